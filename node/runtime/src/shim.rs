@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use corten_shim::{Executable, Propagation, Reply, Request, SOCKET};
+use corten_shim::{Executable, Propagation, Reply, Request, SOCKET, SocketPath};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncWriteExt, Interest};
@@ -67,7 +67,8 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects to the shim of the pod whose folder this is.
     pub(crate) async fn open(dir: &Path) -> io::Result<Self> {
-        Ok(Self { stream: UnixStream::connect(dir.join(SOCKET)).await?, received: Vec::new(), fds: Vec::new() })
+        let stream = UnixStream::connect(&SocketPath::new(dir, SOCKET)?).await?;
+        Ok(Self { stream, received: Vec::new(), fds: Vec::new() })
     }
 
     pub(crate) async fn send(&mut self, request: &Request) -> io::Result<()> {

@@ -5,12 +5,14 @@
 
 pub mod bundle;
 mod executable;
+mod socket_path;
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 pub use executable::Executable;
+pub use socket_path::SocketPath;
 
 /// How a shim is started: JSON on its standard input. Its argument is for people: the pod, as `namespace/name`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

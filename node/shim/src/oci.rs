@@ -9,7 +9,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
@@ -82,11 +82,10 @@ fn make(dir: &Path) -> Result<i32> {
     }
 }
 
-/// Makes the socket that the container waits at. Its path may be longer than such paths can be.
+/// Makes the socket that the container waits at.
 fn listen(dir: &Path) -> Result<UnixListener> {
-    let failed = || format!("cannot listen in {}", dir.display());
-    let folder = File::open(dir).map_err(said(failed()))?;
-    UnixListener::bind(format!("/proc/self/fd/{}/{START}", folder.as_raw_fd())).map_err(said(failed()))
+    let listener = corten_shim::SocketPath::new(dir, START).and_then(UnixListener::bind);
+    listener.map_err(said(format!("cannot listen in {}", dir.display())))
 }
 
 /// Goes along with a new process until it is ready, and runs hooks at their time.

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use corten_shim::{Container, Exit, Pod, PodConfig, Reply, Request, SOCKET, State};
+use corten_shim::{Container, Exit, Pod, PodConfig, Reply, Request, SOCKET, SocketPath, State};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::container::{self, Started};
@@ -105,7 +105,7 @@ impl Server {
             let _ = std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
         }
         sysctls::set(&config.sysctls, users.as_ref())?;
-        let path = config.dir.join(SOCKET);
+        let path = SocketPath::new(&config.dir, SOCKET).map_err(said("cannot open the pod's directory"))?;
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).map_err(said("cannot listen"))?;
         let null = File::options().read(true).write(true).open("/dev/null").map_err(said("no /dev/null"))?;

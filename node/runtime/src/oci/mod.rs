@@ -18,9 +18,8 @@ mod record;
 mod signals;
 mod translate;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -168,9 +167,7 @@ impl Bundles {
             io::ErrorKind::NotFound => running(),
             _ => failed(error),
         })?;
-        // Its path may be longer than such paths can be.
-        let place = File::open(&folder.0).map_err(failed)?;
-        let socket = Path::new("/proc/self/fd").join(place.as_raw_fd().to_string()).join(STARTED);
+        let socket = corten_shim::SocketPath::new(&folder.0, STARTED).map_err(failed)?;
         let mut said = String::new();
         // Its end comes when the program begins.
         UnixStream::connect(socket).and_then(|mut stream| stream.read_to_string(&mut said)).map_err(failed)?;

@@ -27,6 +27,17 @@ fn under(wrapper: &[&str]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_run_directory_may_be_longer_than_a_socket_address() {
+    let Some(mut place) = Place::new() else { return };
+    place.config.run_dir.push("d".repeat(120));
+    let engine = place.engine().await;
+    let mut events = engine.events();
+    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    let result = run(&place, &engine, &mut events, place.container("c", &["testbox", "echo", "runs"])).await;
+    assert_eq!(result, (0, "runs".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_run_with_noexec_directories_under_every_memfd_policy() {
     // The policy belongs to the PID namespace.
     if !under(&["unshare", "--pid", "--fork", "--mount-proc"]) {
