@@ -40,6 +40,12 @@ impl Hierarchy {
         }
     }
 
+    /// The mount table also lists mounts that a later one covers.
+    fn is_visible(&self) -> bool {
+        let magic = if matches!(self, Self::V1(..)) { libc::CGROUP_SUPER_MAGIC } else { libc::CGROUP2_SUPER_MAGIC };
+        rustix::fs::statfs(self.place()).is_ok_and(|found| found.f_type == magic)
+    }
+
     fn settings(&self, dir: &Path, resources: &Resources) -> Settings {
         match self {
             Self::V1(_, controllers) => settings_v1(dir, controllers, resources),
@@ -88,7 +94,9 @@ impl Cgroups {
                 format!("{:?} is no cgroup of corten's own; use one such as /corten", root.display().to_string());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        Ok(Self::parse(&fs::read_to_string("/proc/self/mountinfo")?, root))
+        let mut cgroups = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?, root);
+        cgroups.hierarchies.retain(Hierarchy::is_visible);
+        Ok(cgroups)
     }
 
     /// Whether this machine can limit memory.
@@ -308,7 +316,7 @@ fn make_dirs(place: &Path, path: &Path, prepare: impl Fn(&Path, &Path)) -> io::R
 fn make_dir(place: &Path, dir: &Path, prepare: &dyn Fn(&Path, &Path)) -> io::Result<()> {
     let Some(parent) = dir.parent().filter(|_| dir != place) else { return Ok(()) };
     match fs::create_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && parent != place => {
             make_dir(place, parent, prepare)?;
             return make_dir(place, dir, prepare);
         }
