@@ -24,8 +24,14 @@ pub(crate) struct Desired {
 
 /// Subscribes to the changes that [`reconcile`] may have to undo.
 pub(crate) fn events() -> io::Result<Events> {
-    use libc::{RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV4_ROUTE, RTNLGRP_LINK, RTNLGRP_NEIGH};
-    Events::route(&[RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_NETCONF])
+    Events::route(&[
+        libc::RTNLGRP_LINK,
+        libc::RTNLGRP_NEIGH,
+        libc::RTNLGRP_IPV4_IFADDR,
+        libc::RTNLGRP_IPV4_ROUTE,
+        libc::RTNLGRP_IPV4_RULE,
+        libc::RTNLGRP_IPV4_NETCONF,
+    ])
 }
 
 /// Filters out the routes and neighbours of other networks, which change all the time.

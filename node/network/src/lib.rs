@@ -20,6 +20,8 @@ mod links;
 mod netlink;
 mod network;
 mod nftables;
+mod policy_routing;
+mod probe;
 mod problems;
 mod reconcile;
 mod routing;

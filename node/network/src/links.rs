@@ -66,17 +66,29 @@ pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -
         routing::delete_link(&mut batch, link.index);
         finish(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
     }
+    create(&socket, &name, pod, address, netns, source)
+}
+
+/// Creates and configures a veth pair. `name` and `alias` are those of the node's end.
+pub(crate) fn create(
+    socket: &Socket,
+    name: &str,
+    alias: &str,
+    address: Ipv4Addr,
+    netns: &File,
+    source: Option<Ipv4Addr>,
+) -> io::Result<()> {
     let mut batch = Batch::default();
-    routing::add_pair(&mut batch, (&name, ROUTER_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
+    routing::add_pair(&mut batch, (name, ROUTER_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
     finish(socket.call(&batch)?, &[])?;
-    let link = routing::find_link(&socket, &name)?.ok_or(io::ErrorKind::NotFound)?;
-    connect_node(&socket, pod, link.index, address, source)?;
+    let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
+    connect_node(socket, alias, link.index, address, source)?;
     if !inside(netns, || connect_pod(address))? {
         return Err(io::Error::other("its eth0 vanished"));
     }
     // The node's end has a carrier from now on, but drops what is sent until the kernel has noticed, which may take a while
     // when many links come and go. It looks before it answers this.
-    routing::find_link(&socket, &name).map(drop)
+    routing::find_link(socket, name).map(drop)
 }
 
 /// The node's end.
@@ -120,7 +132,7 @@ fn silence_ipv6(socket: &Socket, link: u32) -> io::Result<()> {
 }
 
 /// Runs `work` in another network namespace, on a thread of its own that ends with it: no other may change its own.
-fn inside<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub(crate) fn inside<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;

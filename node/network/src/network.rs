@@ -13,7 +13,7 @@ use crate::addresses::Addresses;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
-use crate::{Config, Error, Problem, Range, blocking, firewall, host, links, lock, services};
+use crate::{Config, Error, Problem, Range, blocking, firewall, host, links, lock, policy_routing, probe, services};
 
 /// How long a pod may wait for its node's address range.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -181,7 +181,10 @@ impl Network {
 
 /// Removes every link, route and rule that this crate made in this network namespace. Idempotent.
 pub async fn purge() -> Result<(), Error> {
-    blocking(host::purge).await.map_err(|error| Error::cannot("remove the pods' links", error))?;
+    blocking(|| probe::remove_links().and_then(|()| host::purge()))
+        .await
+        .map_err(|error| Error::cannot("remove the pods' links", error))?;
+    blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
     blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
     blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
 }

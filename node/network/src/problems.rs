@@ -1,7 +1,5 @@
 //! Faults that the network cannot or may not repair.
 
-use std::sync::{Mutex, PoisonError};
-
 use tokio::sync::watch;
 
 use crate::{Range, firewall, host, services};
@@ -34,32 +32,36 @@ pub(crate) enum Source {
     Rules,
     Firewall,
     Dns,
+    /// Must be last: it waits for the others.
+    Probe,
 }
 
 /// The latest report of each loop.
 #[derive(Default)]
 pub(crate) struct Problems {
-    by_source: Mutex<[Option<Vec<Problem>>; 4]>,
+    /// `None` before a source's first report.
+    by_source: watch::Sender<[Option<Vec<Problem>>; Source::Probe as usize + 1]>,
     all: watch::Sender<Vec<Problem>>,
-    complete: watch::Sender<bool>,
 }
 
 impl Problems {
     /// Replaces the problems of one source and logs the difference.
     pub(crate) fn report(&self, source: Source, problems: impl IntoIterator<Item = Problem>) {
         let problems: Vec<Problem> = problems.into_iter().collect();
-        let mut by_source = self.by_source.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = by_source[source as usize].replace(problems.clone()).unwrap_or_default();
-        for Problem { reason, message, remedy } in problems.iter().filter(|problem| !before.contains(problem)) {
-            tracing::warn!(reason, remedy, "{message}");
-        }
-        for resolved in before.iter().filter(|old| problems.iter().all(|new| new.reason != old.reason)) {
-            tracing::info!(reason = resolved.reason, "network problem resolved");
-        }
-        if before != problems {
-            self.all.send_replace(by_source.iter().flatten().flatten().cloned().collect());
-        }
-        self.complete.send_replace(by_source.iter().all(Option::is_some));
+        self.by_source.send_if_modified(|by_source| {
+            let before = by_source[source as usize].replace(problems.clone());
+            let known = before.as_deref().unwrap_or_default();
+            for Problem { reason, message, remedy } in problems.iter().filter(|problem| !known.contains(problem)) {
+                tracing::warn!(reason, remedy, "{message}");
+            }
+            for resolved in known.iter().filter(|old| problems.iter().all(|new| new.reason != old.reason)) {
+                tracing::info!(reason = resolved.reason, "network problem resolved");
+            }
+            if known != problems {
+                self.all.send_replace(by_source.iter().flatten().flatten().cloned().collect());
+            }
+            before != Some(problems)
+        });
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<Problem>> {
@@ -68,6 +70,13 @@ impl Problems {
 
     /// Returns once every source has reported.
     pub(crate) async fn complete(&self) {
-        let _ = self.complete.subscribe().wait_for(|complete| *complete).await; // `self` holds the sender
+        let _ = self.by_source.subscribe().wait_for(|all| all.iter().all(Option::is_some)).await; // `self` is the sender
+    }
+
+    /// Waits for the first report of every source but the probe, and returns whether all of them are free of problems.
+    pub(crate) async fn is_reconciled(&self) -> bool {
+        let (mut reports, loops) = (self.by_source.subscribe(), ..Source::Probe as usize);
+        let reports = reports.wait_for(|all| all[loops].iter().all(Option::is_some)).await;
+        reports.is_ok_and(|all| all[loops].iter().flatten().all(Vec::is_empty))
     }
 }

@@ -20,7 +20,7 @@ use crate::netlink::{Events, Socket};
 use crate::problems::{Problems, Source};
 use crate::services::host_ports::HostPorts;
 use crate::services::{self, Services};
-use crate::{Config, blocking, dns, firewall, host, links, lock};
+use crate::{Config, blocking, dns, firewall, host, links, lock, policy_routing, probe};
 
 /// Delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
@@ -42,6 +42,7 @@ pub(crate) struct State {
     pub(crate) dns_port: AtomicU16,
     /// A pending request to the DNS supervisor, announced through `names_changed`.
     pub(crate) dns_replacement: Mutex<Option<dns::Replacement>>,
+    pub(crate) firewall: firewall::Signals,
     pub(crate) problems: Problems,
 }
 
@@ -58,6 +59,7 @@ impl State {
             names_changed,
             dns_port,
             dns_replacement: Mutex::default(),
+            firewall: firewall::Signals::default(),
             problems,
         }
     }
@@ -146,7 +148,8 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
     tokio::select! {
         result = from_api => result,
         result = links_and_routes(state) => result,
-        result = firewall::run(&state.config, port_id, &state.problems) => result,
+        result = firewall::run(&state.config, port_id, &state.firewall, &state.problems) => result,
+        result = probe::run(state, &directory) => result,
     }
 }
 
@@ -154,13 +157,15 @@ async fn links_and_routes(state: &Arc<State>) -> io::Result<()> {
     let mut events = host::events()?;
     loop {
         let shared = Arc::clone(state);
-        let (forwarding, repaired) = blocking(move || Ok((host::enable_forwarding(), shared.reconcile_host()))).await?;
+        let pass = move || {
+            Ok(([host::enable_forwarding(), policy_routing::reconcile(&shared.config)], shared.reconcile_host()))
+        };
+        let (settings, repaired) = blocking(pass).await?;
         if let Ok(count @ 1..) = repaired {
             tracing::info!(count, "restored pod links and routes");
         }
-        state
-            .problems
-            .report(Source::Host, forwarding.err().into_iter().chain(repaired.as_ref().err().map(host::problem)));
+        let problems = settings.into_iter().filter_map(Result::err);
+        state.problems.report(Source::Host, problems.chain(repaired.as_ref().err().map(host::problem)));
         if repaired.is_err() {
             tokio::time::sleep(RETRY).await;
         } else {

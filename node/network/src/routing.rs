@@ -13,8 +13,8 @@ pub(crate) const OUR_PROTOCOL: u8 = 67;
 /// A hardware address.
 pub(crate) type Mac = [u8; 6];
 
-const ACK: i32 = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
-const CREATE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_EXCL;
+pub(crate) const ACK: i32 = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
+pub(crate) const CREATE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const REPLACE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 
 /// A network link.
@@ -285,6 +285,7 @@ pub(crate) fn addresses(socket: &Socket) -> io::Result<Vec<(u32, Ipv4Addr)>> {
     Ok(messages.iter().filter_map(read).collect())
 }
 
-fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
+/// Decodes an address attribute.
+pub(crate) fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
     <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
 }

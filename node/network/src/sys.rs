@@ -37,6 +37,12 @@ pub(crate) fn close_inherited_descriptors() {
     unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
 }
 
+/// Moves the calling thread to a new network namespace.
+pub(crate) fn unshare_network() -> io::Result<()> {
+    // SAFETY: the descriptor table stays shared.
+    Ok(unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?)
+}
+
 fn check(result: i32) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::cluster::{Cluster, WEB, first_word};
+use common::cluster::{API, Cluster, WEB, first_word};
 use common::shell::{Daemon, sh, unshare_mounts};
 use common::talk::{ask_tcp, serve_tcp};
 use common::{Machine, NODE, Namespace, OUTSIDE, config, until};
@@ -57,7 +57,7 @@ fn drop_policies(iptables: &'static str) {
             {iptables} -A FORWARD -p tcp --dport 25 -j REJECT
             {iptables} -A INPUT -p tcp --dport 6443 -j DROP"
         ));
-        let list = || sh(&format!("{iptables} -S"));
+        let list = || sh(&format!("{iptables} --wait -S"));
         let before = list();
         assert_eq!((blocking().len(), diagnose(config().cluster_range, true), list()), (1, vec![], before.clone()));
         let cluster = Cluster::with_web(config(), &outside).await;
@@ -80,7 +80,7 @@ fn drop_policies(iptables: &'static str) {
         outside.run(|| serve_tcp("mail", 25));
         cluster.pods[1].namespace.run(|| ask_tcp((OUTSIDE, 25))).expect_err("the administrator's rule applies");
 
-        sh(&format!("{iptables}-save | {iptables}-restore; {iptables} -D FORWARD 3"));
+        sh(&format!("{iptables}-save | {iptables}-restore --wait; {iptables} --wait -D FORWARD 3"));
         until("the deleted rule is back, and none is doubled", || list() == rules).await;
         cluster.stop().await;
         purge().await.expect("purge");
@@ -102,7 +102,7 @@ fn iptables_legacy_with_drop_policies() {
 fn catch_all_rules_added_later() {
     with_firewalls(|outside| async move {
         let cluster = Cluster::with_web(config(), &outside).await;
-        for iptables in ["iptables-nft", "iptables-legacy"] {
+        for iptables in ["iptables-nft", "iptables-legacy --wait"] {
             sh(&format!(
                 "{iptables} -N last; {iptables} -A last -p tcp --dport 22 -j RETURN; {iptables} -A last -j DROP"
             ));
@@ -114,6 +114,43 @@ fn catch_all_rules_added_later() {
                 assert_eq!(sh(&format!("{iptables} -S")).matches("corten+").count(), 5);
             }
         }
+    });
+}
+
+#[test]
+fn deny_rules_for_ports_or_addresses_do_not_cut_pods_off_from_dns_and_the_api() {
+    with_firewalls(|outside| async move {
+        sh(
+            "iptables-legacy -A INPUT -p tcp --dport 6443 ! -i lo -j DROP; iptables-nft -A INPUT -p udp -m multiport --dports 1:1023 -j REJECT",
+        );
+        let unrelated = "chain counting { type filter hook input priority 9; counter; }";
+        let load = |rule: &str| {
+            let chain =
+                format!("chain incoming {{ type filter hook input priority 0; ct state established accept; {rule}; }}");
+            sh(&format!(
+                "nft 'add table inet host; delete table inet host; table inet host {{ {chain}; {unrelated}; }}'"
+            ));
+        };
+        let list = || sh("iptables-legacy --wait -S; iptables-nft -S; nft --stateless list table inet host");
+        load("tcp flags syn drop");
+        let before = list();
+        let cluster = Cluster::with_web(config(), &outside).await;
+        assert_eq!(*cluster.network.problems().borrow(), []);
+        for rule in [
+            "ip saddr { 10.0.0.0/8, 172.16.0.0/12 } drop",
+            "meta l4proto { tcp, udp } reject",
+            "ct state vmap { new : drop, related : accept }",
+            "tcp flags syn drop",
+        ] {
+            load(rule);
+            until(rule, || list().matches("corten: ").count() == 3).await;
+            let responses = cluster.pods[1].namespace.run(|| [ask_tcp(API).is_ok(), ask_tcp((NODE, 9000)).is_ok()]);
+            assert_eq!(responses, [true, false], "{rule}: only Services are exempt");
+        }
+        outside.run(|| ask_tcp((NODE, 6443))).expect_err("the port stays closed to others");
+        cluster.stop().await;
+        purge().await.expect("purge");
+        assert_eq!(list(), before);
     });
 }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use common::cluster::Cluster;
 use common::shell::{sh, unshare_mounts};
 use common::talk::ask_tcp;
-use common::{Machine, NODE, config, until};
-use corten_network::{AddressWatch, Config, Network, diagnose};
+use common::{Machine, NODE, OUTSIDE, config, until};
+use corten_network::{AddressWatch, Config, Network, diagnose, purge};
+use expect_test::expect;
 use tokio::time::timeout;
 
 /// The link of pod `a`.
@@ -94,6 +95,79 @@ fn forwarding_that_cannot_be_enabled_is_reported() {
         assert_eq!(*problems.borrow(), diagnose(config().cluster_range, true));
         sh("umount --lazy /proc/sys; echo 1 >/proc/sys/net/ipv4/ip_forward");
         until("the problem is cleared", || problems.borrow().is_empty()).await;
+    });
+}
+
+#[test]
+fn routing_rules_of_the_host_do_not_divert_cluster_traffic() {
+    let Some(machine) = Machine::new() else { return };
+    let outside = machine.outside.clone();
+    machine.run(|| async move {
+        let cluster = Cluster::with_web(config(), &outside).await;
+        let ours = || sh("ip rule | grep 'proto 67' | cut -d' ' -f1,4,6 || true");
+        let at = |priority: u32| format!("{priority}:\tfrom 10.42.0.0/16 main\n{priority}:\tfrom 10.43.0.0/16 main\n");
+        assert_eq!(ours(), "");
+        sh(&format!("ip route add default via {OUTSIDE} table 1000; ip route add {OUTSIDE} dev uplink table 1000"));
+        let rules = [
+            (30_000, format!("from {NODE} lookup 1000")),
+            (5270, "lookup 1000".to_owned()),
+            (200, "not fwmark 7 lookup 1000".to_owned()),
+            (1, "to 10.0.0.0/8 unreachable".to_owned()),
+        ];
+        for (priority, rule) in &rules {
+            sh(&format!("ip rule add priority {priority} {rule}"));
+            until(rule, || ours() == at(priority - 1)).await;
+            cluster.check_paths(&outside);
+        }
+        sh("ip rule flush protocol 67");
+        until("deleted rules are restored", || ours() == at(0)).await;
+        rules.iter().for_each(|(priority, _)| drop(sh(&format!("ip rule delete priority {priority}"))));
+        until("unneeded rules are removed", || ours().is_empty()).await;
+
+        let problems = cluster.network.problems();
+        sh("ip rule add priority 0 lookup 1000");
+        until("the conflict is reported", || problems.borrow().iter().any(|it| it.reason == "RoutingRulesConflict"))
+            .await;
+        sh("ip rule delete priority 0 lookup 1000; ip rule add priority 9 lookup 1000");
+        until("the conflict is resolved", || problems.borrow().is_empty() && ours() == at(8)).await;
+        cluster.stop().await;
+        purge().await.expect("purge");
+        assert_eq!(ours(), "");
+    });
+}
+
+#[test]
+fn blocked_traffic_that_cannot_be_repaired_is_reported() {
+    let Some(machine) = Machine::new() else { return };
+    let outside = machine.outside.clone();
+    machine.run(|| async move {
+        let load = |chain: &str| {
+            sh(&format!("nft 'add table ip host; delete table ip host; table ip host {{ chain c {{ {chain}; }}; }}'"));
+        };
+        load("type filter hook prerouting priority 0; policy drop");
+        let cluster = Cluster::with_web(config(), &outside).await;
+        let problems = cluster.network.problems();
+        expect![[r#"
+            [
+                Problem {
+                    reason: "PodTrafficBlocked",
+                    message: "a test connection from a pod to the cluster's DNS (10.43.0.10:53) failed: timed out",
+                    remedy: "accept the traffic of interfaces corten+ in the firewall; its tables are: ip host",
+                },
+            ]
+        "#]]
+        .assert_debug_eq(&*problems.borrow());
+        for (chain, path) in [
+            ("type nat hook prerouting priority -110; tcp dport 443 redirect to 1", "to the kubernetes Service"),
+            ("type filter hook forward priority 0; tcp flags syn reject", "from one pod to another"),
+            ("type filter hook output priority 0; tcp dport 8080 drop", "from the node to a pod"),
+        ] {
+            load(chain);
+            until(path, || problems.borrow().iter().any(|problem| problem.message.contains(path))).await;
+        }
+        sh("nft delete table ip host");
+        until("the problem is cleared", || problems.borrow().is_empty()).await;
+        until("the test pods are gone", || !sh("ip link; ip route").contains("probe")).await;
     });
 }
 

@@ -43,6 +43,15 @@ impl Accept {
         rules.map(|accept| (if accept.goes_first() { 0 } else { blocked_at }, accept)).collect()
     }
 
+    /// The rules for an input chain that does not start with the rule for Services on the node: that one, then those of
+    /// ours that the chain has.
+    pub(super) fn plan_services(chain: &Chain) -> Option<Vec<(usize, &'static Self)>> {
+        let first = ALL.iter().find(|accept| accept.goes_first() && Some(accept.hook) == chain.hook)?;
+        let present = chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::of(rule)?)));
+        let is_done = present.clone().any(|(index, accept)| index == 0 && accept.goes_first());
+        (!is_done).then(|| [(0, first)].into_iter().chain(present.filter(|(_, accept)| !accept.goes_first())).collect())
+    }
+
     /// Recognizes a rule that was added earlier.
     pub(super) fn of(rule: &Rule) -> Option<&'static Self> {
         ALL.iter().find(|accept| accept.comment == rule.comment)

@@ -15,6 +15,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use self::accept::Accept;
 use self::model::{Chains, Condition};
 use crate::netlink::{Events, Socket};
@@ -27,15 +29,32 @@ const LEGACY_POLL: Duration = Duration::from_secs(1);
 const MIN_RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
+/// Connects the firewall loop with the connectivity probe.
+#[derive(Default)]
+pub(crate) struct Signals {
+    /// Changes after each successful reconcile.
+    pub(crate) reconciled: watch::Sender<()>,
+    /// Set once the probe could not reach DNS or the API server. The cause is usually a deny rule that the model cannot
+    /// evaluate, such as one for a port.
+    pub(crate) services_blocked: watch::Sender<bool>,
+}
+
 /// Reconciles now and after every change of the firewall. Returns only if it cannot subscribe to changes.
-pub(crate) async fn run(config: &Config, services_port: u32, problems: &Problems) -> io::Result<()> {
+pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, problems: &Problems) -> io::Result<()> {
     let (pods, manage) = (config.cluster_range, config.manage_firewall);
     let (socket, mut events) = (Arc::new(Socket::netfilter()?), Events::nftables(services_port)?);
     if !manage && let Err(error) = blocking(purge).await {
         tracing::warn!(%error, "cannot remove the firewall rules of an earlier run");
     }
-    let mut retry = MIN_RETRY;
+    let (mut retry, mut services_blocked) = (MIN_RETRY, signals.services_blocked.subscribe());
     loop {
+        if manage && *services_blocked.borrow_and_update() {
+            let socket = Arc::clone(&socket);
+            // The probe reports the consequence.
+            if let Err(error) = blocking(move || allow_services(&socket)).await {
+                tracing::warn!(%error, "cannot add the firewall rule for DNS and the API server");
+            }
+        }
         let (socket, legacy_before) = (Arc::clone(&socket), blocking(legacy::read).await.ok().flatten());
         let result = blocking(move || if manage { repair(&socket, pods) } else { inspect(&socket, pods, false) }).await;
         let failed = result.as_ref().map_or(true, |found| manage && !found.is_empty());
@@ -49,7 +68,9 @@ pub(crate) async fn run(config: &Config, services_port: u32, problems: &Problems
             continue;
         }
         retry = MIN_RETRY;
+        signals.reconciled.send_replace(());
         tokio::select! {
+            _ = services_blocked.changed() => {}
             // Tables, chains and rules; not the set elements that tools such as fail2ban keep changing.
             () = events.changed(|message| message.kind <= DELETE_RULE) => {}
             () = legacy_changed(legacy_before) => {}
@@ -120,6 +141,30 @@ fn repair(socket: &Socket, pods: Range) -> io::Result<Vec<Problem>> {
     Ok(problems)
 }
 
+/// Puts the rule for DNS and the API server first in every input chain that can deny a packet.
+fn allow_services(socket: &Socket) -> io::Result<()> {
+    for table in read(socket)?.iter().filter(|table| table.backend != Backend::Locked) {
+        for (name, chain) in table.chains.iter().filter(|(_, chain)| model::can_deny(&table.chains, chain)) {
+            if let Some(rules) = Accept::plan_services(chain) {
+                table.write(socket, name, &rules)?;
+                log_added(&table.command(name, rules[0].1));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn log_added(command: &str) {
+    tracing::info!("added a firewall rule for pod traffic: {command}");
+}
+
+/// The names of other programs' tables that have any rules or drop policies.
+pub(crate) fn foreign_tables() -> io::Result<Vec<String>> {
+    let is_active = |chain: &model::Chain| chain.drops_by_default || !chain.rules.is_empty();
+    let tables = read(&Socket::netfilter()?)?;
+    Ok(tables.iter().filter(|table| table.chains.values().any(is_active)).map(Table::label).collect())
+}
+
 fn read(socket: &Socket) -> io::Result<Vec<Table>> {
     Ok(nft::read(socket)?.into_iter().chain(legacy::read()?).collect())
 }
@@ -177,13 +222,12 @@ impl Table {
 
     fn allow(&self, socket: &Socket, pods: Range) -> io::Result<()> {
         self.check_writable()?;
-        let log = |rule: String| tracing::info!("added a firewall rule for pod traffic: {rule}");
         if self.backend == Backend::Locked {
-            return firewalld::trust().map(|()| log(firewalld::command(false)));
+            return firewalld::trust().map(|()| log_added(&firewalld::command(false)));
         }
         for (chain, rules) in self.plan(pods) {
             self.write(socket, chain, &rules)?;
-            rules.iter().for_each(|(_, accept)| log(self.command(chain, accept)));
+            rules.iter().for_each(|(_, accept)| log_added(&self.command(chain, accept)));
         }
         Ok(())
     }

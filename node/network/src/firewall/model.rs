@@ -1,9 +1,10 @@
 //! A simplified firewall table, and the fate of typical pod packets in it. Pure.
 //!
 //! A condition that is not modelled, such as a port, never matches. A rule that denies particular traffic is therefore
-//! left in force; only a default deny (a chain's policy or a catch-all rule) counts as blocking pods.
+//! left in force; only a default deny (a chain's policy or a catch-all rule) counts as blocking pods. The connectivity
+//! probe detects what this misses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Range, in_range};
 
@@ -87,6 +88,8 @@ pub(super) enum Action {
     Accept,
     /// Drop or reject.
     Deny,
+    /// A verdict map, whose elements are not read.
+    Map,
     Return,
     Jump(String),
     Goto(String),
@@ -111,6 +114,21 @@ pub(super) fn blocked_at(chains: &Chains, chain: &Chain, pods: Range) -> Option<
         (!accepted.unwrap_or(!chain.drops_by_default)).then(|| logged_at.unwrap_or(ended_at))
     });
     denied.min()
+}
+
+/// Whether a base chain may deny any packet at all, whatever the conditions of its rules.
+pub(super) fn can_deny(chains: &Chains, chain: &Chain) -> bool {
+    let (mut pending, mut seen) = (vec![chain], BTreeSet::new());
+    while let Some(next) = pending.pop() {
+        for rule in &next.rules {
+            match &rule.action {
+                Action::Deny | Action::Map => return true,
+                Action::Jump(name) | Action::Goto(name) if seen.insert(name) => pending.extend(chains.get(name)),
+                _ => {}
+            }
+        }
+    }
+    chain.drops_by_default
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +163,7 @@ impl Packet {
                     logged_at = Some(index);
                     continue;
                 }
-                Action::Accept => Some(true),
+                Action::Accept | Action::Map => Some(true),
                 Action::Deny if self.is_isolated_by(rule) => continue,
                 Action::Deny => Some(false),
                 Action::Return => None,

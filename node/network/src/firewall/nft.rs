@@ -37,7 +37,8 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
         if table.backend == Backend::IptablesNft && hook.is_some() && name != name.to_uppercase() {
             table.backend = Backend::Nftables;
         }
-        table.chains.insert(name, Chain { hook, drops_by_default: number(body, 5) == 0, rules: Vec::new() });
+        let drops_by_default = attribute(body, 5) == Some(&libc::NF_DROP.to_be_bytes());
+        table.chains.insert(name, Chain { hook, drops_by_default, rules: Vec::new() });
     }
     for message in socket.list(GET_RULE, &[0; 4])? {
         let (Some(table), body) = (find(&mut tables, &message), nftables::body(&message)) else { continue };
@@ -179,7 +180,7 @@ fn read_lookup(rule: &mut Rule, loaded: Loaded, data: &[u8]) {
     };
     rule.conditions.push((condition, number(data, 5) & 1 != 0));
     if attribute(data, 3) == Some(&[0; 4]) {
-        rule.action = Action::Accept;
+        rule.action = Action::Map;
     }
 }
 

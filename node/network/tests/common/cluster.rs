@@ -14,7 +14,7 @@ use super::api::{FakeApi, service, slice};
 use super::talk::{ask_tcp, serve_tcp, serve_udp};
 use super::{DNS, NODE, Namespace, OUTSIDE, POD_RANGE, Pod, config};
 
-const API: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 1), 443);
+pub(crate) const API: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 1), 443);
 pub(crate) const WEB: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 20), 80);
 
 /// A network that runs against an API, and three pods that serve under their names.
@@ -38,8 +38,11 @@ impl Cluster {
         let api = FakeApi::new();
         api.apply(balanced("web", 20, json!({ "ports": [{ "port": 80, "nodePort": 30080 }] }), "VIP"));
         api.apply(slice("web", "TCP", 8080, &[("10.42.0.2", true)]));
-        api.apply(service("kubernetes", "10.43.0.1", 443, json!({})));
-        api.apply(slice("kubernetes", "TCP", 6443, &[(&NODE.to_string(), true)]));
+        let endpoints = slice("kubernetes", "TCP", 6443, &[(&NODE.to_string(), true)]);
+        for mut object in [service("kubernetes", "10.43.0.1", 443, json!({})), endpoints] {
+            object["metadata"]["namespace"] = json!("default");
+            api.apply(object);
+        }
         Self::start_with(config, api).await
     }
 

@@ -1,0 +1,89 @@
+//! Connectivity probe: sends real packets from temporary pods, to detect faults that no reconcile loop recognizes.
+//!
+//! It runs at startup and after changes of the firewall or the routing rules. It repeats only while it fails.
+
+mod pods;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use self::pods::Failure;
+pub(crate) use self::pods::remove_links;
+use crate::directory::Directory;
+use crate::links::PREFIX;
+use crate::netlink::Events;
+use crate::problems::Source;
+use crate::reconcile::State;
+use crate::{Problem, blocking, firewall};
+
+/// Limits the rate on hosts whose firewall changes all the time.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_RETRY: Duration = Duration::from_secs(5);
+const MAX_RETRY: Duration = Duration::from_secs(300);
+
+/// Returns only if it cannot subscribe to changes.
+pub(crate) async fn run(state: &Arc<State>, directory: &RwLock<Directory>) -> io::Result<()> {
+    let (mut rules, mut problems) = (Events::route(&[libc::RTNLGRP_IPV4_RULE])?, state.problems.subscribe());
+    let (mut reconciles, mut retry) = (state.firewall.reconciled.subscribe(), MIN_RETRY);
+    loop {
+        problems.mark_unchanged();
+        // The report of a reconcile loop names the cause, so it is the better one.
+        let is_reconciled = state.problems.is_reconciled().await;
+        reconciles.mark_unchanged();
+        let problem = if is_reconciled { check(state, directory).await? } else { None };
+        let failed = problem.is_some();
+        state.problems.report(Source::Probe, problem);
+        tokio::time::sleep(MIN_INTERVAL).await;
+        tokio::select! {
+            _ = reconciles.changed() => {}
+            _ = problems.changed() => {}
+            () = rules.changed(|_| true) => {}
+            () = tokio::time::sleep(retry), if failed => {}
+        }
+        retry = if failed { MAX_RETRY.min(retry * 2) } else { MIN_RETRY };
+    }
+}
+
+/// A first failure may be a repair in progress, or a deny rule that the firewall loop can get past.
+async fn check(state: &Arc<State>, directory: &RwLock<Directory>) -> io::Result<Option<Problem>> {
+    let probe = || {
+        let (state, api) = (Arc::clone(state), api_service(&directory.read().unwrap_or_else(PoisonError::into_inner)));
+        blocking(move || Ok(pods::probe(&state.config, api).err()))
+    };
+    match probe().await? {
+        None => return Ok(None),
+        Some(Failure::Unreachable { is_service: true, .. }) => _ = state.firewall.services_blocked.send_replace(true),
+        Some(_) => {}
+    }
+    let Some(failure) = probe().await? else { return Ok(None) };
+    Ok(Some(describe(failure, &blocking(firewall::foreign_tables).await.unwrap_or_default())))
+}
+
+/// The address of the `kubernetes` Service, if it has an endpoint.
+fn api_service(directory: &Directory) -> Option<SocketAddr> {
+    let (key, service) = directory.service("default", "kubernetes")?;
+    directory.slices(key).flat_map(|slice| &slice.endpoints).find(|endpoint| endpoint.ready)?;
+    Some((service.cluster_ip?, service.ports.first()?.port).into())
+}
+
+fn describe(failure: Failure, tables: &[String]) -> Problem {
+    match failure {
+        Failure::Setup(error) => Problem {
+            reason: "PodLinksUnavailable",
+            message: format!("cannot connect a test pod to the network: {error}"),
+            remedy: "run `modprobe veth`; after a kernel upgrade, reboot first".to_owned(),
+        },
+        Failure::Unreachable { path, error, .. } => Problem {
+            reason: "PodTrafficBlocked",
+            message: format!("a test connection {path} failed: {error}"),
+            remedy: if tables.is_empty() {
+                "look for routes, routing rules (`ip rule`) or traffic filters (`tc`) that affect pods".to_owned()
+            } else {
+                let tables = tables.join(", ");
+                format!("accept the traffic of interfaces {PREFIX}+ in the firewall; its tables are: {tables}")
+            },
+        },
+    }
+}
