@@ -151,7 +151,7 @@ impl Cluster {
             plugins: true,
             shutdown: graces(&settings),
         });
-        let monitor = Monitor::new(Arc::clone(&settings), Arc::clone(&network), &server);
+        let monitor = Monitor::new(Arc::clone(&settings), Arc::clone(&network), containers.engine, &server);
         let node_client = client(Identity::node(&settings.node_name));
         let checks = Arc::clone(&monitor).run(node_client, informers.of(), corten_network::AddressWatch::open()?);
         let cancel = tasks.cancelled();

@@ -13,6 +13,7 @@ use crate::{control, kubeconfig};
 
 /// The store preallocates its log, and images need room as well.
 const LEAST_FREE_BYTES: u64 = 64 << 20;
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 const NEEDED: [(&str, CapabilitySet); 2] =
     [("CAP_SYS_ADMIN", CapabilitySet::SYS_ADMIN), ("CAP_NET_ADMIN", CapabilitySet::NET_ADMIN)];
 
@@ -32,6 +33,9 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     }
     if settings.data_dir == settings.run_dir {
         bail!("--data-dir and --run-dir are both {}: they must differ", settings.data_dir.display());
+    }
+    if control::socket(&settings.run_dir).as_os_str().len() > MAX_SOCKET_PATH_BYTES {
+        bail!("--run-dir {} is too long for the sockets in it: choose a shorter path", settings.run_dir.display());
     }
     if let Some(runtime) = settings.foreign_runtime.as_ref().filter(|own| !own.socket.exists()) {
         bail!("there is no socket {}: start the container runtime first", runtime.socket.display());

@@ -1,6 +1,7 @@
 //! The runtime itself.
 
 mod monitor;
+mod self_test;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
@@ -43,6 +44,7 @@ pub struct Engine {
     ids: Mutex<()>,
     logs: LogLimits,
     overdue: monitor::Overdue,
+    self_test_failure: Mutex<Option<Error>>,
 }
 
 impl Engine {
@@ -72,6 +74,7 @@ impl Engine {
             ids,
             logs,
             overdue: monitor::Overdue::default(),
+            self_test_failure: Mutex::default(),
         });
         engine.recover().await;
         Ok(engine)
@@ -309,6 +312,7 @@ impl Engine {
                 if let Err(error) = self.folders.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }
+                self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
                 Ok(state.into())
             }
             Ok(_) => Err(Error::new("CreateContainerError", "the shim gave an answer to another question")),

@@ -8,8 +8,7 @@ use crate::options::{Configuration, Values};
 use crate::settings::Settings;
 use crate::{control, instance, listeners, preflight, ranges};
 
-const CHECKED: &str =
-    "Checked the configuration, kernel, cgroups, file systems, addresses, ports, firewall, CA bundle and clock";
+const CHECKED: &str = "Checked the configuration, kernel, privileges, cgroups, file systems, addresses, ports, firewall, CA bundle and clock";
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {

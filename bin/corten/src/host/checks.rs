@@ -1,5 +1,7 @@
 //! The host checks: pure functions from facts to problems.
 
+use rustix::thread::CapabilitySet;
+
 use super::Problem;
 use super::Severity::{Error, Fatal, Warning};
 use super::facts::Facts;
@@ -8,6 +10,20 @@ use crate::settings::Settings;
 /// The first version with `mount_setattr`.
 const MIN_KERNEL: (u32, u32) = (5, 12);
 const CONTROLLERS: [&str; 4] = ["cpu", "cpuset", "memory", "pids"];
+/// Needed to set up containers, enter them and serve DNS. The process does not start without SYS_ADMIN and NET_ADMIN.
+const CAPABILITIES: [CapabilitySet; 11] = [
+    CapabilitySet::CHOWN,
+    CapabilitySet::DAC_OVERRIDE,
+    CapabilitySet::FOWNER,
+    CapabilitySet::KILL,
+    CapabilitySet::SETGID,
+    CapabilitySet::SETUID,
+    CapabilitySet::SETPCAP,
+    CapabilitySet::NET_BIND_SERVICE,
+    CapabilitySet::SYS_CHROOT,
+    CapabilitySet::SYS_PTRACE,
+    CapabilitySet::MKNOD,
+];
 /// File systems that cannot be the upper layer of an overlay. FUSE types start with `fuse`.
 const UNSUPPORTED_FILE_SYSTEMS: [&str; 12] =
     ["overlay", "aufs", "nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "vboxsf", "ecryptfs", "vfat", "exfat"];
@@ -29,7 +45,7 @@ pub(super) fn evaluate(facts: &Facts, settings: &Settings) -> Vec<Problem> {
         address_ranges(facts, settings),
     ];
     if settings.foreign_runtime.is_none() {
-        found.extend([overlayfs(facts, settings), ca_bundle(facts)]);
+        found.extend([privileges(facts), overlayfs(facts, settings), ca_bundle(facts)]);
     }
     let mut problems: Vec<Problem> = found.into_iter().flatten().collect();
     problems.sort_by_key(|problem| problem.severity);
@@ -49,6 +65,20 @@ fn namespaces(facts: &Facts) -> Option<Problem> {
     let kind = facts.missing_namespaces.first()?;
     let remedy = format!("run `sysctl user.max_{kind}_namespaces=15000`, or use a kernel that has them");
     Some(Problem::new(Fatal, "NamespacesUnavailable", format!("{kind} namespaces cannot be created"), remedy))
+}
+
+fn privileges(facts: &Facts) -> Option<Problem> {
+    let missing = CAPABILITIES.into_iter().collect::<CapabilitySet>().difference(facts.capabilities);
+    let names: Vec<String> = missing.iter_names().map(|(name, _)| format!("CAP_{name}")).collect();
+    let message = if facts.is_in_user_namespace {
+        "corten runs in a user namespace, where it cannot create the devices of containers".to_owned()
+    } else if names.is_empty() {
+        return None;
+    } else {
+        format!("containers cannot work without {}", names.join(", "))
+    };
+    let remedy = "run it as root with all capabilities: on the host, in a virtual machine or in a privileged container";
+    Some(Problem::new(Error, "InsufficientPrivileges", message, remedy))
 }
 
 fn cgroups(facts: &Facts) -> Option<Problem> {
@@ -144,6 +174,8 @@ mod tests {
             kernel: "6.1.0-28-amd64".into(),
             has_overlayfs: true,
             missing_namespaces: Vec::new(),
+            capabilities: CapabilitySet::all() - CapabilitySet::SYS_RESOURCE,
+            is_in_user_namespace: false,
             cgroup_controllers: CONTROLLERS.map(String::from).into(),
             cgroups_read_only: false,
             data_file_system: "ext4".into(),
@@ -176,6 +208,8 @@ mod tests {
         check(|facts| facts.has_overlayfs = false, "Fatal OverlayfsUnavailable");
         check(|facts| facts.missing_namespaces = vec!["net"], "Fatal NamespacesUnavailable");
         check(|facts| facts.cgroup_controllers.retain(|name| name != "memory"), "Warning CgroupControllersMissing");
+        check(|facts| facts.capabilities.remove(CapabilitySet::MKNOD), "Error InsufficientPrivileges");
+        check(|facts| facts.is_in_user_namespace = true, "Error InsufficientPrivileges");
         check(|facts| facts.cgroups_read_only = true, "Fatal CgroupsReadOnly");
         check(|facts| facts.data_file_system = "fuse.sshfs".into(), "Fatal UnsupportedFileSystem");
         check(|facts| facts.run_free_bytes = Some(0), "Error RunDirectoryFull");

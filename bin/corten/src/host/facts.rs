@@ -8,6 +8,7 @@ use corten_base::{Clock, Timestamp};
 use ipnet::Ipv4Net;
 use rustix::fs::StatVfsMountFlags;
 use rustix::mount::{FsOpenFlags, fsopen};
+use rustix::thread::CapabilitySet;
 
 use crate::settings::Settings;
 use crate::{address, mounts};
@@ -18,6 +19,8 @@ pub(super) struct Facts {
     pub(super) has_overlayfs: bool,
     /// Namespace types that the kernel lacks or that a sysctl limits to zero.
     pub(super) missing_namespaces: Vec<&'static str>,
+    pub(super) capabilities: CapabilitySet,
+    pub(super) is_in_user_namespace: bool,
     pub(super) cgroup_controllers: Vec<String>,
     pub(super) cgroups_read_only: bool,
     /// Type of the file system that holds containers' writable layers.
@@ -46,6 +49,12 @@ pub(super) fn read(settings: &Settings) -> Facts {
         // Unlike /proc/filesystems, this also finds a module that is not loaded yet.
         has_overlayfs: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).err() != Some(rustix::io::Errno::NODEV),
         missing_namespaces: ["mnt", "pid", "net", "ipc", "uts"].into_iter().filter(is_missing).collect(),
+        capabilities: rustix::thread::capabilities(None).map_or(CapabilitySet::all(), |sets| sets.effective),
+        // The initial namespace maps all IDs. A kernel without user namespaces has no such file.
+        is_in_user_namespace: text("/proc/self/uid_map")
+            .split_whitespace()
+            .nth(2)
+            .is_some_and(|ids| ids != "4294967295"),
         cgroup_controllers,
         cgroups_read_only,
         data_file_system: mounts::holding(&mountinfo, &existing(&settings.engine().data_dir))

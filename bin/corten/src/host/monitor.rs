@@ -10,11 +10,12 @@ use corten_api::meta::Time;
 use corten_base::{Clock, Timestamp, chain};
 use corten_client::{Api, Informer};
 use corten_network::{AddressWatch, Network};
+use corten_runtime::Engine;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
-use super::Problem;
+use super::{Problem, Severity};
 use crate::settings::Settings;
 
 const CONDITION: &str = "HostProblem";
@@ -25,15 +26,21 @@ const MIN_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Monitor {
     settings: Arc<Settings>,
     network: Arc<Network>,
+    engine: Option<Arc<Engine>>,
     recheck: Arc<Notify>,
     /// The problems in the node condition; `None` before the first write.
     published: watch::Sender<Option<Vec<Problem>>>,
 }
 
 impl Monitor {
-    pub(crate) fn new(settings: Arc<Settings>, network: Arc<Network>, server: &corten_apiserver::Server) -> Arc<Self> {
+    pub(crate) fn new(
+        settings: Arc<Settings>,
+        network: Arc<Network>,
+        engine: Option<Arc<Engine>>,
+        server: &corten_apiserver::Server,
+    ) -> Arc<Self> {
         let monitor =
-            Arc::new(Self { settings, network, recheck: Arc::default(), published: watch::Sender::new(None) });
+            Arc::new(Self { settings, network, engine, recheck: Arc::default(), published: watch::Sender::new(None) });
         let shared = Arc::clone(&monitor);
         server.add_document("problems", move |path| {
             shared.recheck.notify_one();
@@ -79,6 +86,11 @@ impl Monitor {
     fn check(&self) -> Vec<Problem> {
         let mut problems = super::check(&self.settings);
         problems.extend(self.network.problems().borrow().iter().cloned().map(Problem::from));
+        problems.extend(self.engine.as_ref().and_then(|engine| engine.self_test_failure()).map(|error| {
+            let remedy = "remove the restriction behind this error, such as a sandboxed service, an enclosing container, \
+                          a security module or an unsuitable --data-dir, and restart corten";
+            Problem::new(Severity::Error, "ContainersCannotStart", format!("a test container failed: {error}"), remedy)
+        }));
         problems.sort_by_key(|problem| problem.severity);
         problems
     }

@@ -24,6 +24,8 @@ pub(crate) use network::Network;
 /// What runs the node's containers.
 pub(crate) struct Containers {
     pub(crate) runtime: Arc<dyn ports::Runtime>,
+    /// What is behind `runtime`, unless another program runs the containers.
+    pub(crate) engine: Option<Arc<Engine>>,
     /// Has the pods that are made through the CRI socket, if any can be.
     pub(crate) made: Option<Arc<dyn ports::Runtime>>,
     pub(crate) images: Arc<dyn ports::Images>,
@@ -40,13 +42,15 @@ pub(crate) async fn containers(settings: Arc<Settings>) -> anyhow::Result<Contai
     let images = ImageStore::open(settings.images_dir())?;
     let engine = Engine::open(settings.engine()).await?;
     engine.limit_all(limits(&settings)).await?;
+    engine.self_test().await;
     engine.adopt().await?;
     let made = match &settings.cri_socket {
         Some(_) => Some(made(&settings, &images).await?),
         None => None,
     };
     Ok(Containers {
-        runtime: Arc::new(Runtime::new(engine, images.clone())),
+        runtime: Arc::new(Runtime::new(Arc::clone(&engine), images.clone())),
+        engine: Some(engine),
         made: made.clone(),
         images: Arc::new(Images { store: images, made, settings: Arc::clone(&settings) }),
         versions: Versions::default(),
@@ -84,5 +88,5 @@ async fn foreign(settings: &Settings, own: ForeignRuntime) -> anyhow::Result<Con
         corten_cri::open(config, Arc::new(machine)).await?;
     tracing::info!(version, socket = %own.socket.display(), "containers are run by another runtime");
     let versions = Versions { runtime: version, ..Versions::default() };
-    Ok(Containers { runtime, made: None, images, versions, image_folder })
+    Ok(Containers { runtime, engine: None, made: None, images, versions, image_folder })
 }

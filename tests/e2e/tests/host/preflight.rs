@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::{NONE, after, assert_contains, check, ip, wait_for};
+use crate::{NONE, after, assert_contains, check, corten, ip, start_pod, wait_for};
 
 const OVERLAY: &str = "cd $0; mkdir -p scratch data; mount -t tmpfs scratch scratch; cd scratch; mkdir l u w
                        mount -t overlay -o lowerdir=l,upperdir=u,workdir=w overlay $0/data";
@@ -20,6 +20,7 @@ fn doctor_names_each_problem_and_creates_nothing() {
         drop(port);
         for (script, reason, code) in [
             ("set -- setarch --uname-2.6 \"$@\"", "KernelTooOld", 1),
+            ("set -- setpriv --bounding-set -mknod --inh-caps -mknod \"$@\"", "InsufficientPrivileges", 1),
             (OVERLAY, "UnsupportedFileSystem", 1),
             ("mount -t tmpfs none /sys/fs/cgroup", "CgroupControllersMissing", 0),
             ("export SSL_CERT_FILE=/dev/null SSL_CERT_DIR=$0/none", "CABundleMissing", 0),
@@ -39,6 +40,8 @@ fn up_refuses_a_host_that_cannot_run_pods_unless_told_otherwise() {
     check(|sandbox| {
         assert_contains(&after(sandbox, OVERLAY, sandbox.up().args(["-d"])).fail()?, "is on overlayfs");
         let old_kernel = || sandbox.up().args(["-d"]).under(["setarch", "--uname-2.6"]);
+        let long = format!("--run-dir={}", sandbox.run_dir().join("d".repeat(100)).display());
+        assert_contains(&corten(sandbox, &["doctor", "--config=/dev/null", &long]).fail()?, "choose a shorter path");
         assert_contains(&old_kernel().fail()?, "upgrade the kernel to 5.12");
         assert_contains(&old_kernel().args(["--ignore-preflight-errors"]).run()?, "pods may not work");
         Ok(())
@@ -69,5 +72,36 @@ fn problems_are_reported_until_they_are_fixed() {
         condition("False HostChecksPassed")?;
         ip(sandbox, "addr add 10.42.7.1/24 dev eth0")?;
         condition("True AddressRangeOverlap")
+    });
+}
+
+#[test]
+fn a_failure_that_no_check_predicts_is_found_by_a_test_container() {
+    check(|sandbox| {
+        // Only the containers' own directory is unsuitable.
+        let script =
+            format!("{}/runtime/containers", OVERLAY.replace("scratch data", "scratch data/runtime/containers"));
+        let started = after(sandbox, &script, sandbox.up().args(["-d"])).run()?;
+        assert_contains(&started, "pods may not work");
+        assert_contains(&started, "error: a test container failed: cannot mount");
+        wait_for(
+            sandbox,
+            "node/node-1",
+            ".status.conditions[?(@.type=='HostProblem')].reason",
+            "ContainersCannotStart",
+        )?;
+        sandbox.kill()?;
+        assert_contains(&sandbox.up().args(["-d"]).run()?, "The cluster is ready");
+        assert_eq!(std::fs::read_dir(sandbox.run_dir().join("runtime/pods"))?.count(), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn pods_run_when_cgroup_mounts_are_covered() {
+    check(|sandbox| {
+        let started = after(sandbox, "mount -t tmpfs none /sys/fs/cgroup", sandbox.up().args(["-d"])).run()?;
+        assert_contains(&started, "CgroupControllersMissing");
+        start_pod(sandbox, "web", json!({}), json!({}))
     });
 }
