@@ -10,6 +10,7 @@ mod test;
 mod testbox;
 mod tidy;
 mod up;
+mod upgrade;
 mod vm;
 
 use std::process::Command;
@@ -25,6 +26,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test [FILTER]   set up what is missing, run every check and test: format, lints, layers, unit, integration, end to end
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
+  upgrade [FILTER]
+                  build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
   bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node) with a release build and print
                   its medians
   storm [--kills N] [--seed S]
@@ -45,6 +48,7 @@ fn main() -> Result<()> {
         ["demo"] => end_to_end("demo", &[]),
         ["test", filters @ ..] => test::run(filters),
         ["vm", filters @ ..] => vm::test(filters),
+        ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
         ["storm", words @ ..] => end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),

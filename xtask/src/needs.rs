@@ -33,6 +33,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("corten-e2e", "services"),
     ("corten-e2e", "storm"),
     ("corten-e2e", "story"),
+    ("corten-e2e", "upgrade"),
     ("corten-e2e", "usage"),
     ("corten-e2e", "volumes"),
     ("corten-e2e", "workloads"),

@@ -1,0 +1,199 @@
+//! Compatibility with release 0.1.0, whose binary `cargo xtask upgrade` builds.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use corten_e2e::cluster::{PATIENCE, WebPod, apply, from_client, get, kubectl, processes, ready_pods};
+use corten_testkit::{Program, Sandbox, eventually};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+const NONE: [&str; 0] = [];
+
+/// A sandbox with both versions.
+struct Upgrade {
+    sandbox: Sandbox,
+    released: PathBuf,
+}
+
+fn check(test: impl FnOnce(&Upgrade, &Sandbox) -> Result<()>) {
+    let Some((released, sandbox)) = Sandbox::client("CORTEN_RELEASED").zip(Sandbox::new()) else { return };
+    let upgrade = Upgrade { sandbox, released };
+    if let Err(error) = test(&upgrade, &upgrade.sandbox) {
+        panic!("{error:?}");
+    }
+}
+
+impl Upgrade {
+    /// A command of the release, with the sandbox's directories.
+    fn old(&self, command: &str) -> Program {
+        let program = self.sandbox.inside([&self.released]).args(command.split(' '));
+        let program = program.args(["--data-dir"]).args([self.sandbox.data_dir()]);
+        if command.starts_with("image") { program } else { program.args(["--run-dir"]).args([self.sandbox.run_dir()]) }
+    }
+
+    /// Starts the release with a Deployment, a load balancer, a client pod and a volume that holds a file.
+    fn start_old(&self) -> Result<Vec<WebPod>> {
+        let sandbox = &self.sandbox;
+        // The release executes its shim from the run directory.
+        Program::new(["mount", "-o", "remount,exec"]).args(sandbox.run_dir().parent()).run()?;
+        self.old("image import").args([sandbox.image("v1")]).run()?;
+        let up = self.old("up --detach --node-name old-node --api-port 7443 --service-cidr 10.53.0.0/16");
+        up.args(["--cgroup-root", &format!("/{}", sandbox.name()), "--kubeconfig"])
+            .args([sandbox.kubeconfig()])
+            .run()?;
+        kubectl(sandbox, &["create", "namespace", "demo"])?;
+        eventually("the service account exists", PATIENCE, || get(sandbox, &["serviceaccount/default"]))?;
+        apply(sandbox, "web.yaml")?;
+        apply(sandbox, "data.yaml")?;
+        kubectl(sandbox, &["expose", "service/web", "--name=public", "--type=LoadBalancer", "--target-port=8080"])?;
+        kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/client", "--timeout=30s"])?;
+        kubectl(sandbox, &["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/writer", "--timeout=30s"])?;
+        let pods = ready_pods(sandbox, 3)?;
+        serves(sandbox)?;
+        Ok(pods)
+    }
+
+    /// Starts this version. It must find the node name, ports and paths in the data directory.
+    fn start_new(&self) -> Result<()> {
+        let sandbox = &self.sandbox;
+        let up = sandbox.inside([sandbox.program()]).args(["up", "--detach", "--config=/dev/null", "--data-dir"]);
+        up.args([sandbox.data_dir(), "--pod-logs-dir".into(), sandbox.folder().join("log/pods")]).run().map(drop)
+    }
+}
+
+/// Waits until the Service responds by name from a pod, and at the node's address.
+fn serves(sandbox: &Sandbox) -> Result<()> {
+    eventually("the Service responds", PATIENCE, || from_client(sandbox, &["get", "http://web/"]))?;
+    let url = format!("http://{}/", sandbox.address());
+    eventually("the load balancer responds", PATIENCE, || sandbox.testbox(["get", &url]).run()).map(drop)
+}
+
+/// The identity and content of the objects that users and the cluster created.
+fn objects(sandbox: &Sandbox) -> Result<Vec<Value>> {
+    let list = get(sandbox, &["-A", "nodes,namespaces,configmaps,secrets,sa,deployments,rs,pods,services,pvc,pv"])?;
+    let items = list["items"].as_array().context("no items")?;
+    Ok(items
+        .iter()
+        .map(|item| [&item["metadata"]["uid"], &item["spec"], &item["data"]].map(Value::clone).into())
+        .collect())
+}
+
+fn volume_holds_its_file(sandbox: &Sandbox) -> Result<()> {
+    apply(sandbox, "reader.yaml")?;
+    kubectl(sandbox, &["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/reader", "--timeout=30s"])?;
+    assert_eq!(kubectl(sandbox, &["logs", "reader"])?.trim(), "hello");
+    Ok(())
+}
+
+fn reset_leaves_nothing(sandbox: &Sandbox) -> Result<()> {
+    sandbox.corten("reset", ["--yes"]).run()?;
+    assert_eq!(sandbox.leftovers(), NONE);
+    Ok(())
+}
+
+fn json(program: Program) -> Result<Value> {
+    Ok(serde_json::from_str(&program.args(["-o", "json"]).run()?)?)
+}
+
+#[test]
+fn running_pods_are_adopted() {
+    check(|upgrade, sandbox| {
+        let pods = upgrade.start_old()?;
+        let pids = || pods.iter().map(|pod| processes(&pod.container)).collect::<Result<Vec<_>>>();
+        let (pids_before, objects_before) = (pids()?, objects(sandbox)?);
+        let log = kubectl(sandbox, &["logs", &pods[0].name])?;
+        let token = kubectl(sandbox, &["create", "token", "default"])?;
+        let kubeconfig = sandbox.folder().join("copy.conf");
+        fs::copy(sandbox.kubeconfig(), &kubeconfig)?;
+        let (mut status, images) = (json(upgrade.old("status"))?, json(upgrade.old("image ls"))?);
+
+        sandbox.kill()?;
+        upgrade.start_new()?;
+        serves(sandbox)?;
+        assert_eq!((ready_pods(sandbox, 3)?, pids()?), (pods.clone(), pids_before.clone()));
+        assert_eq!(objects(sandbox)?, objects_before);
+        assert!(!log.is_empty() && kubectl(sandbox, &["logs", &pods[0].name])?.starts_with(&log));
+        status["pid"] = sandbox.pid()?.into();
+        assert_eq!(json(sandbox.corten("status", NONE))?, status);
+        assert_eq!(json(sandbox.corten_image(["ls", "--data-dir"]).args([sandbox.data_dir()]))?, images);
+
+        // Credentials that the release issued.
+        sandbox.kubectl(["get", "node/old-node", "--kubeconfig"]).args([&kubeconfig]).run()?;
+        sandbox.kubectl(["config", "set-credentials", "pod", "--token", token.trim()]).run()?;
+        let user = kubectl(sandbox, &["--user=pod", "auth", "whoami", "-ojsonpath={.status.userInfo.username}"])?;
+        assert_eq!(user, "system:serviceaccount:demo:default");
+
+        // A shim of the release restarts a container for this version.
+        kill_process(Pid::from_raw(pids_before[0][0]).context("no PID")?, Signal::KILL)?;
+        eventually("the container is restarted", PATIENCE, || {
+            let pod = ready_pods(sandbox, 3)?.remove(0);
+            ensure!((&pod.name, pod.restarts) == (&pods[0].name, 1), "{pod:?}");
+            Ok(())
+        })?;
+        assert!(kubectl(sandbox, &["logs", "--previous", &pods[0].name])?.starts_with(&log));
+
+        kubectl(sandbox, &["rollout", "restart", "deployment/web"])?;
+        kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"])?;
+        serves(sandbox)?;
+        volume_holds_its_file(sandbox)?;
+        reset_leaves_nothing(sandbox)
+    });
+}
+
+#[test]
+fn a_stopped_cluster_starts_with_all_its_data() {
+    check(|upgrade, sandbox| {
+        upgrade.start_old()?;
+        let before = objects(sandbox)?;
+        upgrade.old("down").run()?;
+        upgrade.start_new()?;
+        serves(sandbox)?;
+        assert_eq!(objects(sandbox)?, before);
+        volume_holds_its_file(sandbox)?;
+        reset_leaves_nothing(sandbox)
+    });
+}
+
+#[test]
+fn commands_work_on_a_running_process_of_the_release() {
+    check(|upgrade, sandbox| {
+        let pods = upgrade.start_old()?;
+        assert_eq!(json(sandbox.corten("status", NONE))?, json(upgrade.old("status"))?);
+        let remove = sandbox.corten_image(["rm", "localhost/testbox:v1", "--data-dir"]).args([sandbox.data_dir()]);
+        let refusal = remove.fail()?;
+        assert!(refusal.contains("uses it"), "{refusal}");
+        let down = sandbox.corten("down", NONE).output()?;
+        assert!(down.code == 0 && !down.stderr.contains("warning"), "{}", down.all());
+        assert_eq!(processes(&pods[0].container)?, [0; 0]);
+        reset_leaves_nothing(sandbox)
+    });
+}
+
+#[test]
+fn every_command_and_option_still_exists() {
+    check(|upgrade, sandbox| {
+        let (mut commands, mut checked) = (vec![Vec::<String>::new()], 0);
+        while let Some(command) = commands.pop() {
+            let help = |program| Program::new([program]).args(&command).args(["--help"]).run();
+            let (old, new) = (help(upgrade.released.as_path())?, help(sandbox.program())?);
+            let missing: Vec<_> = options(&old).difference(&options(&new)).copied().collect();
+            assert_eq!(missing, NONE, "options of {command:?}");
+            checked += options(&old).len();
+            let list = old.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+            let names = list.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+            let names = names.filter(|name| !["", "help"].contains(name));
+            commands.extend(names.map(|name| [&command[..], &[name.to_owned()]].concat()));
+        }
+        assert!(checked > 100, "only {checked} options were found");
+        Ok(())
+    });
+}
+
+/// The short and long options that a help text declares.
+fn options(help: &str) -> BTreeSet<&str> {
+    let declarations = help.lines().flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
+    declarations.filter_map(|word| word.split([',', '[', '=']).next()).collect()
+}
