@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::netlink::{Batch, Socket, finish};
-use crate::routing::{self, Link, Mac, Via};
+use crate::routing::{self, Link, Mac, Setting, Via};
 
 /// The router of every pod.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
@@ -102,6 +102,8 @@ pub(crate) fn connect_node(
     silence_ipv6(socket, link)?;
     let mut batch = Batch::default();
     routing::set_alias(&mut batch, link, pod);
+    // A new link inherits net.ipv4.conf.default.forwarding, which may be off.
+    routing::configure(&mut batch, link, Setting::Forwarding, true);
     routing::bring_up(&mut batch, link);
     routing::add_neighbour(&mut batch, link, address, pod_mac(address));
     routing::add_route(&mut batch, (address, 32), &Via::Link(link, source));

@@ -45,15 +45,12 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    /// Replaces the problems of one source and logs the difference.
+    /// Replaces the problems of one source. Subscribers log the new ones.
     pub(crate) fn report(&self, source: Source, problems: impl IntoIterator<Item = Problem>) {
         let problems: Vec<Problem> = problems.into_iter().collect();
         self.by_source.send_if_modified(|by_source| {
             let before = by_source[source as usize].replace(problems.clone());
             let known = before.as_deref().unwrap_or_default();
-            for Problem { reason, message, remedy } in problems.iter().filter(|problem| !known.contains(problem)) {
-                tracing::warn!(reason, remedy, "{message}");
-            }
             for resolved in known.iter().filter(|old| problems.iter().all(|new| new.reason != old.reason)) {
                 tracing::info!(reason = resolved.reason, "network problem resolved");
             }
@@ -74,7 +71,7 @@ impl Problems {
     }
 
     /// Waits for the first report of every source but the probe, and returns whether all of them are free of problems.
-    pub(crate) async fn is_reconciled(&self) -> bool {
+    pub(crate) async fn loops_are_healthy(&self) -> bool {
         let (mut reports, loops) = (self.by_source.subscribe(), ..Source::Probe as usize);
         let reports = reports.wait_for(|all| all[loops].iter().all(Option::is_some)).await;
         reports.is_ok_and(|all| all[loops].iter().flatten().all(Vec::is_empty))

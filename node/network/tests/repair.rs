@@ -144,6 +144,8 @@ fn blocked_traffic_that_cannot_be_repaired_is_reported() {
         let load = |chain: &str| {
             sh(&format!("nft 'add table ip host; delete table ip host; table ip host {{ chain c {{ {chain}; }}; }}'"));
         };
+        // Must not affect the test pods.
+        sh("cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 >conf/default/forwarding");
         load("type filter hook prerouting priority 0; policy drop");
         let cluster = Cluster::with_web(config(), &outside).await;
         let problems = cluster.network.problems();

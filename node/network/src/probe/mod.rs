@@ -30,9 +30,9 @@ pub(crate) async fn run(state: &Arc<State>, directory: &RwLock<Directory>) -> io
     loop {
         problems.mark_unchanged();
         // The report of a reconcile loop names the cause, so it is the better one.
-        let is_reconciled = state.problems.is_reconciled().await;
+        let is_healthy = state.problems.loops_are_healthy().await;
         reconciles.mark_unchanged();
-        let problem = if is_reconciled { check(state, directory).await? } else { None };
+        let problem = if is_healthy { check(state, directory).await? } else { None };
         let failed = problem.is_some();
         state.problems.report(Source::Probe, problem);
         tokio::time::sleep(MIN_INTERVAL).await;
