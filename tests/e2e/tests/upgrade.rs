@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, WebPod, apply, from_client, get, kubectl, processes, ready_pods};
+use corten_e2e::cluster::{WebPod, apply, from_client, get, kubectl, processes, ready_pods};
 use corten_testkit::{Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const NONE: [&str; 0] = [];
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A sandbox with both versions.
 struct Upgrade {
@@ -45,7 +47,7 @@ impl Upgrade {
             .args([sandbox.kubeconfig()])
             .run()?;
         kubectl(sandbox, &["create", "namespace", "demo"])?;
-        eventually("the service account exists", PATIENCE, || get(sandbox, &["serviceaccount/default"]))?;
+        eventually("the service account exists", TIMEOUT, || get(sandbox, &["serviceaccount/default"]))?;
         apply(sandbox, "web.yaml")?;
         apply(sandbox, "data.yaml")?;
         kubectl(sandbox, &["expose", "service/web", "--name=public", "--type=LoadBalancer", "--target-port=8080"])?;
@@ -66,9 +68,9 @@ impl Upgrade {
 
 /// Waits until the Service responds by name from a pod, and at the node's address.
 fn serves(sandbox: &Sandbox) -> Result<()> {
-    eventually("the Service responds", PATIENCE, || from_client(sandbox, &["get", "http://web/"]))?;
+    eventually("the Service responds", TIMEOUT, || from_client(sandbox, &["get", "http://web/"]))?;
     let url = format!("http://{}/", sandbox.address());
-    eventually("the load balancer responds", PATIENCE, || sandbox.testbox(["get", &url]).run()).map(drop)
+    eventually("the load balancer responds", TIMEOUT, || sandbox.testbox(["get", &url]).run()).map(drop)
 }
 
 /// The identity and content of the objects that users and the cluster created.
@@ -128,7 +130,7 @@ fn running_pods_are_adopted() {
 
         // A shim of the release restarts a container for this version.
         kill_process(Pid::from_raw(pids_before[0][0]).context("no PID")?, Signal::KILL)?;
-        eventually("the container is restarted", PATIENCE, || {
+        eventually("the container is restarted", TIMEOUT, || {
             let pod = ready_pods(sandbox, 3)?.remove(0);
             ensure!((&pod.name, pod.restarts) == (&pods[0].name, 1), "{pod:?}");
             Ok(())

@@ -24,7 +24,7 @@ pub(crate) use network::Network;
 /// What runs the node's containers.
 pub(crate) struct Containers {
     pub(crate) runtime: Arc<dyn ports::Runtime>,
-    /// What is behind `runtime`, unless another program runs the containers.
+    /// The built-in runtime engine; `None` with an external runtime.
     pub(crate) engine: Option<Arc<Engine>>,
     /// Has the pods that are made through the CRI socket, if any can be.
     pub(crate) made: Option<Arc<dyn ports::Runtime>>,
