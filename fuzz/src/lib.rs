@@ -1,4 +1,4 @@
-//! What targets share: types to hold values against, and inputs of several values.
+//! Helpers shared by the fuzz targets: the API schema, and splitting of inputs into several values.
 
 use std::sync::LazyLock;
 
@@ -7,12 +7,12 @@ use corten_api::protobuf::Protobuf;
 use corten_api::schema::{Schema, TypeRef};
 use serde_json::Value;
 
-/// All types.
+/// The schema of all API types.
 pub static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::build);
-/// The transcoder.
+/// The protobuf transcoder.
 pub static PROTOBUF: LazyLock<Protobuf> = LazyLock::new(|| Protobuf::build(&SCHEMA));
 
-/// Kinds whose types have something of everything: keyed lists, sets, atomic and free parts.
+/// Kinds that together cover keyed lists, sets, and atomic and schemaless fields.
 const KINDS: [(&str, &str); 5] = [
     ("v1", "Pod"),
     ("v1", "Service"),
@@ -21,7 +21,7 @@ const KINDS: [(&str, &str); 5] = [
     ("v1", "ConfigMap"),
 ];
 
-/// One of the kinds, by an input's first byte: version, kind, type.
+/// Selects a kind by the input's first byte. Returns its API version, kind name and root type.
 pub fn kind(byte: u8) -> (&'static str, &'static str, TypeRef) {
     let (api_version, kind) = KINDS[usize::from(byte) % KINDS.len()];
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -29,7 +29,7 @@ pub fn kind(byte: u8) -> (&'static str, &'static str, TypeRef) {
     (api_version, kind, root)
 }
 
-/// The values of an input, with zero bytes between them. An input with too few, or one that is no JSON, is no input.
+/// Splits an input at zero bytes into `N` JSON values. Returns `None` if there are too few, or one is not valid JSON.
 pub fn values<const N: usize>(input: &[u8]) -> Option<[Value; N]> {
     let mut values = Vec::with_capacity(N);
     for part in input.splitn(N, |byte| *byte == 0) {
@@ -38,7 +38,7 @@ pub fn values<const N: usize>(input: &[u8]) -> Option<[Value; N]> {
     values.try_into().ok()
 }
 
-/// A value as its type has it; `None` if it does not fit.
+/// Conforms a value to its type's schema. Returns `None` if it does not match.
 pub fn conform(root: TypeRef, mut value: Value) -> Option<Value> {
     codec::conform(&SCHEMA, root, &mut value, &mut Findings::default()).ok()?;
     Some(value)

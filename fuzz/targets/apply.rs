@@ -1,4 +1,4 @@
-//! Server-side apply: a configuration that is applied already changes nothing, neither the object nor who owns what.
+//! Server-side apply is idempotent: reapplying a configuration changes neither the object nor its managed fields.
 #![no_main]
 
 use corten_api::apply::{Author, Managers, OneVersion, Operation, Reset, Typed, apply};
@@ -21,7 +21,7 @@ fuzz_target!(|input: &[u8]| {
     let managers = Managers::parse(&managed).unwrap_or_default();
     let Ok(once) = apply(typed, Reset::Status, managers, &author, Some(&live), &config, true) else { return };
     let again = apply(typed, Reset::Status, once.managers.clone(), &author, Some(&once.object), &config, true);
-    let again = again.expect("it was applied before");
+    let again = again.expect("reapplying succeeds");
     assert_eq!(again.object, once.object);
     assert_eq!(again.managers.encode(), once.managers.encode());
 });

@@ -1,4 +1,4 @@
-//! JSON patch: all or nothing.
+//! JSON patch is atomic: a failed patch leaves the object unchanged.
 #![no_main]
 
 use corten_api::patch::json_patch;

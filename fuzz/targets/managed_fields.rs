@@ -1,4 +1,4 @@
-//! managedFields as clients send them: what was read is written, and read again as the same.
+//! Client-supplied `managedFields` round-trip through parsing and encoding.
 #![no_main]
 
 use corten_api::apply::Managers;
@@ -9,7 +9,7 @@ fuzz_target!(|input: &[u8]| {
     let Some([managed]) = values(input) else { return };
     let Ok(managers) = Managers::parse(&managed) else { return };
     let Some(written) = managers.encode() else { return };
-    let again = Managers::parse(&written).expect("what we write can be read");
+    let again = Managers::parse(&written).expect("the encoded value parses");
     assert_eq!(again.encode(), Some(written.clone()));
     assert_eq!(Managers::stored(Some(written.clone())).encode(), Some(written));
 });

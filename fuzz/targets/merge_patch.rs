@@ -1,4 +1,4 @@
-//! Merge patch: what is patched already is not changed by the same patch.
+//! JSON merge patch is idempotent.
 #![no_main]
 
 use corten_api::patch::merge_patch;

@@ -1,4 +1,4 @@
-//! Protobuf: an object that was read is written, and read again as the same.
+//! Decoded protobuf objects round-trip through encoding and decoding.
 #![no_main]
 
 use corten_fuzz::{PROTOBUF, kind};
@@ -11,8 +11,8 @@ fuzz_target!(|input: &[u8]| {
     let text = |name: &str| decoded.value[name].as_str().unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
     let json = decoded.value.to_string();
-    // Values that a type cannot hold are refused.
+    // Encoding rejects values that the type cannot hold.
     let Ok(written) = PROTOBUF.encode(&version, &kind, json.as_bytes()) else { return };
-    let again = PROTOBUF.decode(&written, None).expect("what we write can be read");
+    let again = PROTOBUF.decode(&written, None).expect("the encoded object decodes");
     assert_eq!(again.value, decoded.value);
 });

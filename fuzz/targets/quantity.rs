@@ -1,4 +1,4 @@
-//! Quantities: what was read is written, and read again as the same.
+//! Quantities round-trip through formatting and parsing.
 #![no_main]
 
 use corten_api::quantity::Quantity;

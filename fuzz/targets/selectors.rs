@@ -1,4 +1,4 @@
-//! Selectors: what was read is written, and read again as the same.
+//! Label and field selectors round-trip through formatting and parsing.
 #![no_main]
 
 use corten_api::selector::{Fields, Labels};
@@ -12,8 +12,8 @@ fuzz_target!(|input: &[u8]| {
         let _ = labels.matches_by(|key| (key.len() % 2 == 0).then_some("1"));
     }
     if let Ok(mut fields) = Fields::parse(text) {
-        let mut again = Fields::parse(&fields.to_string()).expect("what we write can be read");
-        // They are in the order in which they were written, `==` before `=q`.
+        let mut again = Fields::parse(&fields.to_string()).expect("the formatted selector parses");
+        // Sort first: the order of terms depends on their spelling (`==` sorts before `=q`).
         fields.terms.sort();
         again.terms.sort();
         assert_eq!(again, fields, "{fields}");

@@ -1,4 +1,4 @@
-//! Strategic merge patch: all or nothing, and no directive is left in an object.
+//! Strategic merge patch is atomic, and conforming its result to the schema does not panic.
 #![no_main]
 
 use corten_api::patch::strategic_merge_patch;

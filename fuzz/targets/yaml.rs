@@ -1,4 +1,4 @@
-//! YAML: what it says can be said in JSON.
+//! Decoded YAML is always representable as JSON.
 #![no_main]
 
 use corten_api::codec;

@@ -1,16 +1,16 @@
-//! Access modes of volumes, for volumes and claims alike.
+//! Access modes, shared by PersistentVolumes and PersistentVolumeClaims.
 
 use corten_api::field::FieldErrors;
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
-/// As tables show them, and in this order.
+/// Abbreviations for tables, in display order.
 const SHORT: [(&str, &str); 4] =
     [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
 
-/// The annotation by which a class was named before there was a field.
+/// Legacy annotation that predates `storageClassName`.
 pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// Modes as tables show them: `RWO,ROX`.
+/// Formats access modes for tables: `RWO,ROX`.
 pub(crate) fn shown(modes: Option<&Vec<String>>) -> String {
     let has = |mode: &str| modes.is_some_and(|modes| modes.iter().any(|own| own == mode));
     SHORT.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short).collect::<Vec<_>>().join(",")

@@ -1,4 +1,4 @@
-//! Amounts of resources: which names there are, and what amounts are.
+//! Validation of resource names and quantities.
 //!
 //! Wording and names: pkg/apis/core/helper and pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -10,11 +10,11 @@ use corten_api::quantity::Quantity;
 
 use crate::text;
 
-/// Resources by name.
+/// Quantities by resource name.
 pub(crate) type Amounts = BTreeMap<String, Text>;
 
 const OF_CONTAINERS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// Resources that quotas know by short names.
+/// Standard quota resource names.
 const OF_QUOTAS: [&str; 19] = [
     "cpu",
     "memory",
@@ -36,7 +36,7 @@ const OF_QUOTAS: [&str; 19] = [
     "services.nodeports",
     "services.loadbalancers",
 ];
-/// Those of which there are only whole ones.
+/// Resources whose quantities must be integers.
 const WHOLE: [&str; 9] = [
     "pods",
     "resourcequotas",
@@ -50,28 +50,28 @@ const WHOLE: [&str; 9] = [
 ];
 const HUGE_PAGES: &str = "hugepages-";
 
-/// What the text says, nothing if it says nothing.
+/// Parses a quantity; returns zero if it is invalid.
 pub(crate) fn read(amount: &Text) -> Quantity {
     Quantity::of(amount).unwrap_or(Quantity::ZERO)
 }
 
-/// An amount as messages show it.
+/// Formats a quantity in canonical form, or unchanged if it is invalid.
 pub(crate) fn shown(amount: &Text) -> String {
     Quantity::of(amount).map_or_else(|_| amount.0.clone(), |amount| amount.to_string())
 }
 
-/// Whether it counts against a quota without a prefix that says what it is.
+/// Whether the name is a standard quota resource.
 pub(crate) fn is_standard_quota(name: &str) -> bool {
     OF_QUOTAS.contains(&name) || name.starts_with("requests.hugepages-") || name.starts_with(HUGE_PAGES)
 }
 
-/// Whether it is a vendor's: `example.com/gpu`.
+/// Whether the name is an extended resource, such as `example.com/gpu`.
 pub(crate) fn is_extended(name: &str) -> bool {
     let native = !name.contains('/') || name.contains("kubernetes.io/");
     !native && !name.starts_with("requests.") && corten_api::label::key_problems(&format!("requests.{name}")).is_empty()
 }
 
-/// An amount: a quantity, not negative, whole where there are only whole ones.
+/// Validates a quantity: not negative, and an integer for integer resources.
 pub(crate) fn amount(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
     match Quantity::of(amount) {
         Err(error) => errs.invalid(path, &amount.0, error.to_string()),
@@ -86,7 +86,7 @@ pub(crate) fn amount(name: &str, amount: &Text, path: &str, errs: &mut FieldErro
     }
 }
 
-/// An amount of which there must be some.
+/// Validates that a quantity is greater than zero.
 pub(crate) fn positive(amount: &Text, path: &str, errs: &mut FieldErrors) {
     if let Ok(value) = Quantity::of(amount)
         && (value.is_negative() || value.is_zero())
@@ -95,7 +95,7 @@ pub(crate) fn positive(amount: &Text, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// A resource of containers.
+/// Validates a container resource name.
 pub(crate) fn container_resource(name: &str, path: &str, errs: &mut FieldErrors) {
     text::key(name, path, errs);
     if !name.contains('/') && !OF_CONTAINERS.contains(&name) && !name.starts_with(HUGE_PAGES) {
@@ -103,7 +103,7 @@ pub(crate) fn container_resource(name: &str, path: &str, errs: &mut FieldErrors)
     }
 }
 
-/// A resource that a quota may limit.
+/// Validates a quota resource name.
 pub(crate) fn quota_resource(name: &str, path: &str, errs: &mut FieldErrors) {
     text::key(name, path, errs);
     if !name.contains('/') && !is_standard_quota(name) {

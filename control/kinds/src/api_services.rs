@@ -1,4 +1,4 @@
-//! APIServices: who serves which group and version. All of them are local so far; those of others are kept as objects.
+//! APIService strategy. Only local APIServices are served; others are stored but not proxied.
 //!
 //! Wording: staging/src/k8s.io/kube-aggregator/pkg/apis/apiregistration/validation of Kubernetes v1.36.
 
@@ -127,7 +127,7 @@ impl Kind for ApiServices {
 
     fn warnings(service: &APIService, old: Option<&APIService>) -> Vec<String> {
         let is_other = old.is_none() && service.spec.as_ref().is_some_and(|spec| spec.service.is_some());
-        let text = "an APIService of another server is stored, but requests are not led there yet";
+        let text = "the APIService is stored, but API aggregation is not supported: requests are not proxied to its service";
         is_other.then(|| text.to_owned()).into_iter().collect()
     }
 

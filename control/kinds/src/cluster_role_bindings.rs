@@ -1,4 +1,4 @@
-//! ClusterRoleBindings: who has a role in the whole cluster.
+//! ClusterRoleBinding strategy.
 
 use corten_api::api::rbac::v1::ClusterRoleBinding;
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! ClusterRoles: what may be done in all namespaces, or in those in which a RoleBinding gives it.
+//! ClusterRole strategy.
 
 use corten_api::api::rbac::v1::ClusterRole;
 use corten_api::field::FieldErrors;

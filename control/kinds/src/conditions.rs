@@ -1,4 +1,4 @@
-//! What may be wrong with conditions in the shape that all newer kinds share.
+//! Validation of `metav1.Condition` lists.
 //!
 //! Wording: ValidateConditions of k8s.io/apimachinery/pkg/apis/meta/v1/validation.
 
@@ -8,13 +8,13 @@ use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 use corten_api::meta::Condition;
 
-/// Seconds of the time that Go takes for none.
+/// Unix time of Go's zero `time.Time`.
 pub(crate) const NO_TIME: i64 = -62_135_596_800;
 const MOST_REASON: usize = 1024;
 const MOST_MESSAGE: usize = 32 << 10;
 const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// Notes what is wrong with conditions.
+/// Validates a list of conditions.
 pub(crate) fn validate(conditions: &[Condition], path: &str, errs: &mut FieldErrors) {
     let mut seen = BTreeSet::new();
     for (index, condition) in conditions.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! ConfigMaps: settings.
+//! ConfigMap strategy.
 
 use corten_api::api::core::v1::ConfigMap;
 use corten_api::field::{FieldErrors, Problem};
@@ -10,7 +10,7 @@ use crate::ColumnHead;
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 
-/// Most bytes of all values together.
+/// Maximum total size of all values, in bytes.
 pub(crate) const DATA_BYTES: usize = 1 << 20;
 
 pub(crate) struct ConfigMaps;
@@ -67,7 +67,7 @@ impl Kind for ConfigMaps {
     }
 }
 
-/// Keys of ConfigMaps and Secrets become file names.
+/// Validates a ConfigMap or Secret key, which must be usable as a file name.
 pub(crate) fn check_key(key: &str, path: &str, errs: &mut FieldErrors) {
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     if key.is_empty() || !key.chars().all(fits) {

@@ -1,4 +1,4 @@
-//! ControllerRevisions: what a template once was, so that a controller can go back to it.
+//! ControllerRevision strategy.
 
 use corten_api::api::apps::v1::ControllerRevision;
 use corten_api::field::FieldErrors;

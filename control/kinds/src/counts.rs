@@ -1,4 +1,4 @@
-//! Counts, percentages and other numbers of specs and statuses.
+//! Validation of counts and percentages in specs and statuses.
 //!
 //! Wording: pkg/apis/apps/validation and pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -10,21 +10,21 @@ use crate::selectors;
 
 const PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
-/// A number must not be negative.
+/// Validates that a number is not negative.
 pub(crate) fn not_negative(value: Option<impl Into<i64>>, path: impl Into<String>, errs: &mut FieldErrors) {
     if let Some(value) = value.map(Into::into).filter(|value| *value < 0) {
         errs.invalid(path, value, "must be greater than or equal to 0");
     }
 }
 
-/// None of several numbers under one path may be negative.
+/// Validates that none of the fields under `path` is negative.
 pub(crate) fn none_negative(path: &str, numbers: &[(&str, Option<i64>)], errs: &mut FieldErrors) {
     for (field, value) in numbers {
         not_negative(*value, format!("{path}.{field}"), errs);
     }
 }
 
-/// None of the numbers may exceed another.
+/// Validates that none of the fields under `path` exceeds `max`.
 pub(crate) fn none_above(most: i64, why: &str, path: &str, numbers: &[(&str, Option<i32>)], errs: &mut FieldErrors) {
     for (field, value) in numbers {
         if let Some(value) = value.filter(|value| i64::from(*value) > most) {
@@ -33,14 +33,14 @@ pub(crate) fn none_above(most: i64, why: &str, path: &str, numbers: &[(&str, Opt
     }
 }
 
-/// A count of collisions only grows.
+/// Validates that a collision count does not decrease.
 pub(crate) fn not_decremented(new: Option<i32>, old: Option<i32>, path: &str, errs: &mut FieldErrors) {
     if old.is_some_and(|old| new.is_none_or(|new| new < old)) {
         errs.invalid(path, new.unwrap_or(0), "cannot be decremented");
     }
 }
 
-/// Notes what is wrong with a number or percentage.
+/// Validates a non-negative integer or a percentage.
 pub(crate) fn amount(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     match value {
         IntOrString::Int(number) => not_negative(Some(*number), path, errs),
@@ -49,14 +49,14 @@ pub(crate) fn amount(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// A percentage must not be more than everything.
+/// Validates that a percentage does not exceed 100%.
 pub(crate) fn at_most_all(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     if percent(value).is_some_and(|percent| percent > 100) {
         errs.invalid(path, raw(value), "must not be greater than 100%");
     }
 }
 
-/// The number of a percentage.
+/// Parses a percentage such as `25%`.
 pub(crate) fn percent(value: &IntOrString) -> Option<i64> {
     let IntOrString::String(text) = value else { return None };
     let digits = text.strip_suffix('%')?;
@@ -64,7 +64,7 @@ pub(crate) fn percent(value: &IntOrString) -> Option<i64> {
     is_number.then(|| digits.parse().unwrap_or(i64::MAX))
 }
 
-/// The number, or the number of the percentage; 0 for what is neither.
+/// Returns the integer or the percentage value; 0 if it is neither.
 pub(crate) fn number(value: &IntOrString) -> i64 {
     match value {
         IntOrString::Int(number) => i64::from(*number),
@@ -72,7 +72,7 @@ pub(crate) fn number(value: &IntOrString) -> i64 {
     }
 }
 
-/// A number or percentage as people write it.
+/// Formats an integer or percentage without quotes.
 pub(crate) fn text(value: &IntOrString) -> String {
     match value {
         IntOrString::Int(number) => number.to_string(),
@@ -80,7 +80,7 @@ pub(crate) fn text(value: &IntOrString) -> String {
     }
 }
 
-/// A number or percentage as messages show it.
+/// Formats an integer or percentage as JSON, for error messages.
 fn raw(value: &IntOrString) -> Raw {
     Raw(shown(value))
 }
@@ -97,19 +97,19 @@ fn shown(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// A value that is no scalar is not acceptable: it is shown as JSON.
+/// Adds an Invalid error with the value formatted as JSON.
 pub(crate) fn invalid(path: impl Into<String>, value: &impl Serialize, why: &str, errs: &mut FieldErrors) {
     selectors::invalid_json(errs, path, value, why);
 }
 
-/// A value that was set once stays.
+/// Validates that a field is unchanged.
 pub(crate) fn immutable<T: PartialEq + Serialize>(new: &T, old: &T, path: &str, errs: &mut FieldErrors) {
     if new != old {
         invalid(path, new, "field is immutable", errs);
     }
 }
 
-/// A value is none of the supported ones; it is shown as JSON.
+/// Adds a NotSupported error with the value formatted as JSON.
 pub(crate) fn not_supported(path: &str, value: &impl Serialize, supported: &[&str], errs: &mut FieldErrors) {
     let supported = supported.iter().map(|&value| value.to_owned()).collect();
     errs.push(path, Problem::NotSupported(shown(value), supported));

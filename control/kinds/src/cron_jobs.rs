@@ -1,4 +1,4 @@
-//! CronJobs: jobs on a schedule.
+//! CronJob strategy.
 
 use corten_api::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};
 use corten_api::cron::{self, Schedule};
@@ -13,7 +13,7 @@ use crate::pods::template;
 use crate::table::{NAME, age, column, containers, number, selector, wide};
 use crate::{ColumnHead, Subresource, WriteContext, counts, jobs};
 
-/// A job's name is the cron job's and eleven letters more.
+/// Leaves room for the 11-character suffix of Job names.
 const MOST_NAME: usize = 52;
 const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
 
@@ -52,7 +52,7 @@ impl Kind for CronJobs {
         let inner = spec.job_template.spec.unwrap_or_default();
         let (names, images) = containers(inner.template.spec.as_ref());
         let none = || "<none>".to_owned();
-        // As text: upstream writes booleans as its users know them.
+        // Upstream prints this boolean as a string.
         let suspend = spec.suspend.map_or("<unset>", |suspend| if suspend { "True" } else { "False" });
         vec![
             json!(job.metadata.name),
@@ -74,7 +74,7 @@ impl Kind for CronJobs {
         spec.suspend.get_or_insert(false);
         spec.successful_jobs_history_limit.get_or_insert(3);
         spec.failed_jobs_history_limit.get_or_insert(1);
-        // The rest of a job's defaults comes when there is one.
+        // The remaining Job defaults are applied when the Job is created.
         let inner = spec.job_template.spec.get_or_insert_default();
         template::default(&mut inner.template);
         jobs::default_conditions(inner);
@@ -142,7 +142,7 @@ fn validate_schedule(spec: &CronJobSpec, old: Option<&CronJobSpec>, errs: &mut F
     if let Err(why) = Schedule::parse(text) {
         errs.invalid(path, text, why);
     }
-    // Schedules that named a zone before there was a field for it may stay.
+    // Ratcheting: a schedule that already had a time zone may keep one.
     let allowed = old.is_some_and(|old| old.schedule.contains("TZ"));
     if text.contains("TZ") && !allowed {
         errs.invalid(path, text, "cannot use TZ or CRON_TZ in schedule, use timeZone field instead");

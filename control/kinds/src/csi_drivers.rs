@@ -1,4 +1,4 @@
-//! CSIDrivers: what a storage driver can do and wants.
+//! CSIDriver strategy.
 
 use corten_api::api::storage::v1::CSIDriver;
 use corten_api::field::FieldErrors;

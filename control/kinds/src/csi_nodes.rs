@@ -1,4 +1,4 @@
-//! CSINodes: the storage drivers of a node.
+//! CSINode strategy.
 
 use corten_api::api::storage::v1::{CSINode, CSINodeDriver};
 use corten_api::field::FieldErrors;
@@ -10,7 +10,7 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, column, number};
 use crate::{ColumnHead, text};
 
-/// Most bytes of the name that a driver has for a node.
+/// Maximum length of a driver's node ID, in bytes.
 const LONGEST_ID: usize = 192;
 
 pub(crate) struct CsiNodes;
@@ -50,7 +50,7 @@ impl Kind for CsiNodes {
             }
         }
         let Some(old) = old else { return };
-        // A driver may come and go; one that stays may change what it can carry, and nothing else.
+        // Drivers may be added and removed; in an existing one only `allocatable` is mutable.
         for (index, driver) in drivers.iter().enumerate() {
             let Some(before) = old.spec.drivers.iter().find(|before| before.name == driver.name) else { continue };
             let mut same = before.clone();

@@ -1,4 +1,4 @@
-//! CSIStorageCapacities: how much of a class there is, and where.
+//! CSIStorageCapacity strategy.
 
 use corten_api::api::storage::v1::CSIStorageCapacity;
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! DaemonSets: a pod on every node that fits.
+//! DaemonSet strategy.
 
 use corten_api::IntOrString;
 use corten_api::api::apps::v1::{
@@ -17,7 +17,7 @@ use crate::table::{NAME, age, column, containers, labels, number, selector, wide
 use crate::{ColumnHead, Subresource, WriteContext, counts, selectors};
 
 const ROLLING: &str = "RollingUpdate";
-/// Counts the changes of the template. A field of the kind in versions before v1, and since then an annotation.
+/// Template generation: a spec field before apps/v1, an annotation in apps/v1.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub(crate) struct DaemonSets;
@@ -89,7 +89,7 @@ impl Kind for DaemonSets {
                 new.status = Some(DaemonSetStatus::default());
                 given.unwrap_or(0).max(1)
             }
-            // The client has no say in it.
+            // On update, the client's value is ignored.
             Some(old) => {
                 let before = template_generation(old).ok().flatten().unwrap_or(1);
                 let template = |set: &DaemonSet| set.spec.as_ref().map(|spec| spec.template.clone());
@@ -165,7 +165,7 @@ fn validate_strategy(strategy: &DaemonSetUpdateStrategy, errs: &mut FieldErrors)
     }
 }
 
-/// Either so many pods may be missing, or so many may be too many, not both.
+/// Validates a rolling update: exactly one of `maxUnavailable` and `maxSurge` must be non-zero.
 fn validate_rolling(rolling: &RollingUpdateDaemonSet, path: &str, errs: &mut FieldErrors) {
     let nothing = IntOrString::Int(0);
     let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&nothing);

@@ -1,4 +1,4 @@
-//! Deployments: replica sets over time, one after the other.
+//! Deployment strategy.
 
 use corten_api::IntOrString;
 use corten_api::api::apps::v1::{
@@ -106,7 +106,7 @@ impl Kind for Deployments {
         warnings
     }
 
-    /// Labels are not written through the status; annotations are.
+    /// A status update cannot change labels, but can change annotations.
     fn prepare_status(new: &mut Deployment, old: &Deployment, _cx: &WriteContext<'_>) -> Result<(), Status> {
         new.metadata.labels.clone_from(&old.metadata.labels);
         Ok(())

@@ -1,4 +1,4 @@
-//! EndpointSlices: the addresses behind a service, at most a hundred a piece.
+//! EndpointSlice strategy.
 
 use std::collections::HashSet;
 use std::net::IpAddr;

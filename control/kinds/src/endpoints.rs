@@ -1,4 +1,4 @@
-//! Endpoints: the addresses behind a service, as older clients read them.
+//! Endpoints strategy. The kind is deprecated in favor of EndpointSlice.
 
 use corten_api::api::core::v1::{EndpointSubset, Endpoints};
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! Events: what happened to an object, for people. They end after an hour.
+//! Strategy for core/v1 Events, which expire after an hour.
 
 use std::time::Duration;
 
@@ -107,11 +107,11 @@ impl Kind for Events {
     }
 }
 
-/// What is wrong with an event, whichever group it comes in. `reporter` is what that one calls who reports it.
+/// Validates an event from either API group. `reporter` is that group's name for the reporting controller field.
 pub(crate) fn check(event: &Event, reporter: &str, errs: &mut FieldErrors) {
     let involved = event.involved_object.namespace.as_deref().unwrap_or_default();
     let own = event.metadata.namespace.as_deref().unwrap_or_default();
-    // Events of today have a time of their own, and say who reports what was done.
+    // New-style events have an `eventTime` and must set the reporting fields.
     let is_new = event.event_time.is_some();
     let fits = match involved {
         "" => own == "default" || (is_new && own == "kube-system"),

@@ -1,4 +1,4 @@
-//! Events as the group events.k8s.io shows them: other names for the fields of the core group's events.
+//! The events.k8s.io/v1 view of core/v1 Events: the same objects with different field names.
 
 use corten_api::api::{core, events};
 use corten_api::field::FieldErrors;
@@ -53,7 +53,8 @@ impl View for GroupedEvents {
         }
     }
 
-    /// Rules: ValidateEventCreate and ValidateEventUpdate of pkg/apis/core/validation. Fields have the hub's names there, too.
+    /// Follows ValidateEventCreate and ValidateEventUpdate in pkg/apis/core/validation, which also use the hub's field
+    /// paths.
     fn validate(event: &core::v1::Event, old: Option<&core::v1::Event>, errs: &mut FieldErrors) {
         check(event, "reportingController", errs);
         if let Some(series) = event.series.as_ref().filter(|_| old.is_none_or(|old| old.series != event.series)) {
@@ -110,14 +111,14 @@ impl View for GroupedEvents {
     }
 
     fn of_hub(event: core::v1::Event) -> Result<events::v1::Event, Status> {
-        // A series without a time is one that the core group allows and this one does not.
+        // The core group allows a series without `lastObservedTime`; this group does not.
         let series = event.series.and_then(|series| {
             Some(events::v1::EventSeries {
                 count: series.count.unwrap_or(0),
                 last_observed_time: series.last_observed_time?,
             })
         });
-        // Unlike the core group, this one leaves out who reports if nobody says so.
+        // Unlike the core group, this group omits empty reporting fields.
         let said = |text: Option<String>| text.filter(|text| !text.is_empty());
         Ok(events::v1::Event {
             action: event.action,

@@ -1,4 +1,4 @@
-//! What clients are told of objects that are fine, and that several kinds share.
+//! API warnings shared by several kinds.
 //!
 //! Wording: pkg/api/node/util.go and pkg/api/persistentvolumeclaim/util.go of Kubernetes v1.36.
 
@@ -12,18 +12,18 @@ use corten_api::quantity::Quantity;
 
 use crate::access_modes::CLASS_ANNOTATION;
 
-/// A hint at an annotation that has lost its meaning.
+/// Returns a warning if a deprecated annotation is set.
 pub(crate) fn annotation(metadata: &ObjectMeta, key: &str, why: &str) -> Option<String> {
     let is_set = metadata.annotations.as_ref().is_some_and(|all| all.contains_key(key));
     is_set.then(|| format!("metadata.annotations[{key}]: {why}"))
 }
 
-/// A hint at a class that is named by an annotation.
+/// Returns a warning if the storage class is set by annotation.
 pub(crate) fn storage_class(metadata: &ObjectMeta) -> Option<String> {
     annotation(metadata, CLASS_ANNOTATION, "deprecated since v1.8; use \"storageClassName\" attribute instead")
 }
 
-/// What became of a label that nodes once had.
+/// Returns the deprecation message for a node label.
 pub(crate) fn node_label(key: &str) -> Option<&'static str> {
     let hint = match key {
         "beta.kubernetes.io/arch" => "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
@@ -45,13 +45,13 @@ pub(crate) fn node_label(key: &str) -> Option<&'static str> {
     Some(hint)
 }
 
-/// Hints at the labels by which nodes are chosen.
+/// Returns warnings for deprecated labels in a node selector.
 pub(crate) fn node_selector(selector: Option<&BTreeMap<String, String>>, path: &str) -> Vec<String> {
     let keys = selector.into_iter().flatten().map(|(key, _)| key);
     keys.filter_map(|key| Some(format!("{path}[{key}]: {}", node_label(key)?))).collect()
 }
 
-/// Hints at the labels that a term asks nodes for.
+/// Returns warnings for deprecated labels in a node selector term.
 pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str) -> Vec<String> {
     let asked = term.match_expressions.iter().flatten().enumerate();
     let hint = |(index, asked): (usize, &NodeSelectorRequirement)| {
@@ -61,14 +61,14 @@ pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str) -> Vec<String> {
     asked.filter_map(hint).collect()
 }
 
-/// A hint at an amount of bytes that is none.
+/// Returns a warning for a fractional byte quantity.
 pub(crate) fn fraction(amounts: Option<&BTreeMap<String, Text>>, name: &str, path: &str) -> Option<String> {
     let text = amounts?.get(name)?;
     let is_fraction = Quantity::of(text).is_ok_and(|amount| amount.millis() % 1000 != 0);
     is_fraction.then(|| format!("{path}[{name}]: fractional byte value {:?} is invalid, must be an integer", text.0))
 }
 
-/// Hints at a claim, be it of its own or a template.
+/// Returns warnings for a PersistentVolumeClaim spec, standalone or in a template.
 pub(crate) fn claim(spec: &PersistentVolumeClaimSpec, path: &str) -> Vec<String> {
     let resources = spec.resources.clone().unwrap_or_default();
     let fields = [("requests", resources.requests), ("limits", resources.limits)];
@@ -78,7 +78,7 @@ pub(crate) fn claim(spec: &PersistentVolumeClaimSpec, path: &str) -> Vec<String>
     fields.into_iter().filter_map(hint).collect()
 }
 
-/// A hint that an IPv6 address has a shorter spelling, by which others look for it.
+/// Returns a warning if an IPv6 address is not in canonical form.
 pub(crate) fn other_spelling(text: &str, path: &str) -> Option<String> {
     let address: Ipv6Addr = text.parse().ok()?;
     let canonical = address.to_string();

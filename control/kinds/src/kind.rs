@@ -1,4 +1,4 @@
-//! The typed side of a kind, and the adapter that erases its type.
+//! The typed `Kind` trait, and the adapter that erases its type.
 
 use std::time::Duration;
 
@@ -13,69 +13,71 @@ use serde_json::{Map, Value, json};
 
 use crate::{AnyKind, ColumnHead, Deletion, Operation, Proxied, Row, Subresource, WriteContext, meta, net};
 
-/// A kind: its declaration and its own rules. Everything has a default that fits a kind without behaviour.
+/// A kind's declaration and strategy: defaulting, preparation and validation. The defaults suit a kind with no special
+/// behavior.
 pub(crate) trait Kind: Sync + 'static {
     /// The type of its objects.
     type Object: Typed + Metadata<Ty = ObjectMeta>;
 
     const NAMES: Names;
     const SCOPE: Scope = Scope::Namespaced;
-    /// Part of the storage key after `/registry/`.
+    /// Storage key prefix after `/registry/`.
     const STORAGE: &'static str = Self::NAMES.plural;
     const SUBRESOURCES: &'static [Subresource] = &[];
     const COLUMNS: &'static [ColumnHead];
-    /// What an object's name must be.
+    /// Validation rule for object names.
     const NAME_RULE: meta::NameRule = meta::NameRule::Subdomain;
-    /// Whether `metadata.generation` counts the changes of what is neither metadata nor status.
+    /// Whether `metadata.generation` is incremented on changes outside metadata and status.
     const GENERATION: bool = false;
-    /// Whether a status that comes with a new object stays. Others begin with none, or with what `prepare` makes of it.
+    /// Whether the status is kept on create. Otherwise it is cleared before `prepare` runs.
     const STATUS_ON_CREATE: bool = false;
     /// Field selectors besides metadata.name and metadata.namespace.
     const FIELDS: &'static [&'static str] = &[];
     const TIME_TO_LIVE: Option<Duration> = None;
-    /// Whether a collection can be deleted at one go.
+    /// Whether the `deletecollection` verb is supported.
     const DELETE_COLLECTION: bool = true;
-    /// Whether a PUT creates an object that is not there.
+    /// Whether a PUT creates a missing object.
     const CREATE_ON_UPDATE: bool = false;
-    /// Whether a PUT that names no version replaces whatever is there.
+    /// Whether a PUT without a resourceVersion overwrites the stored object.
     const UNCONDITIONAL_UPDATE: bool = true;
-    /// What is behind `/proxy`.
+    /// The target of `/proxy`.
     const PROXIED: Option<Proxied> = None;
-    /// Whether anything acts on its objects. If not, who makes one is told.
+    /// Whether any component acts on the objects. If not, a create returns a warning.
     const ENFORCED: bool = true;
-    /// What every request for the kind is warned of, if it is outdated.
+    /// Deprecation warning sent with every request, if the kind is deprecated.
     const DEPRECATION: Option<&'static str> = None;
-    /// Whether a deletion that says nothing of dependents lets them go instead of deleting them.
+    /// Whether a delete without a propagation policy orphans dependents.
     const ORPHAN_DEPENDENTS: bool = false;
-    /// What a deletion that orphans because nobody said otherwise is warned of.
+    /// Warning for a delete that orphans dependents by default.
     const ORPHAN_WARNING: Option<&'static str> = None;
-    /// Whether a deletion is answered with the object; others say `Success` and whom it befell.
+    /// Whether a delete responds with the object instead of a `Success` status that identifies it.
     const SHOW_DELETED: bool = false;
 
     /// One cell per column.
     fn cells(object: &Self::Object, now: Timestamp) -> Vec<Value>;
-    /// How an object came to its end, if it has: reason and message.
+    /// Returns the reason and message of the `Completed` row condition, if the object has finished.
     fn completed(_object: &Self::Object) -> Option<(&'static str, &'static str)> {
         None
     }
-    /// Fills in what the client left out.
+    /// Applies defaults.
     fn default(_new: &mut Self::Object) {}
-    /// Takes away what a client may not set, and sets what the server decides.
+    /// Prepares for create or update: clears fields that clients may not set, and sets server-controlled fields.
     fn prepare(_new: &mut Self::Object, _old: Option<&Self::Object>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         Ok(())
     }
-    /// What is wrong with the object, or with the change.
+    /// Validates a create, or an update if `old` is given.
     fn validate(_new: &Self::Object, _old: Option<&Self::Object>, _errs: &mut FieldErrors) {}
-    /// What the client is to be told although nothing is wrong: outdated fields, likely mistakes.
+    /// Returns warnings for a valid object: deprecated fields and likely mistakes.
     fn warnings(_new: &Self::Object, _old: Option<&Self::Object>) -> Vec<String> {
         Vec::new()
     }
-    /// Takes away what a write of the status may not set. All but status and metadata is the old object's already.
+    /// Prepares a status update by resetting fields that it may not change. Everything except status and metadata is
+    /// already copied from the old object.
     fn prepare_status(_new: &mut Self::Object, _old: &Self::Object, _cx: &WriteContext<'_>) -> Result<(), Status> {
         Ok(())
     }
-    /// The object to store after a write to one of its parts (`/ephemeralcontainers`, `/resize`, `/approval`), made of
-    /// the stored one and what the client sent. `None`, the default, takes metadata and status as `/status` does.
+    /// Returns the object to store after a subresource update (`/ephemeralcontainers`, `/resize`, `/approval`), merged
+    /// from the stored object and the request. `None`, the default, takes metadata and status as `/status` does.
     fn part(
         _part: Subresource,
         _new: &Self::Object,
@@ -84,9 +86,9 @@ pub(crate) trait Kind: Sync + 'static {
     ) -> Result<Option<Self::Object>, Status> {
         Ok(None)
     }
-    /// What is wrong with the change of a part.
+    /// Validates a subresource update.
     fn validate_part(_part: Subresource, _new: &Self::Object, _old: &Self::Object, _errs: &mut FieldErrors) {}
-    /// What is wrong with the change of a status.
+    /// Validates a status update.
     fn validate_status(_new: &Self::Object, _old: &Self::Object, _errs: &mut FieldErrors) {}
     /// See [`AnyKind::deletion`].
     fn deletion(_object: &Value, _grace: Option<i64>) -> Deletion {
@@ -94,11 +96,11 @@ pub(crate) trait Kind: Sync + 'static {
     }
     /// See [`AnyKind::mark_deleted`].
     fn mark_deleted(_object: &mut Value) {}
-    /// See [`AnyKind::held`].
+    /// See [`AnyKind::blocks_deletion`].
     fn held(_object: &Value) -> bool {
         false
     }
-    /// The value of one of `FIELDS`: by default, what its path leads to.
+    /// Returns the value of a selectable field in `FIELDS`; by default, the value at its path.
     fn field(object: &Value, name: &str) -> String {
         plain(at(object, name))
     }
@@ -112,12 +114,12 @@ pub(crate) trait Kind: Sync + 'static {
     }
 }
 
-/// What a dotted path leads to.
+/// Returns the value at a dotted field path, or null.
 pub(crate) fn at<'a>(object: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(object, |value, key| value.get(key).unwrap_or(&Value::Null))
 }
 
-/// A scalar as field selectors compare it.
+/// Formats a scalar for comparison in field selectors.
 pub(crate) fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -126,12 +128,12 @@ pub(crate) fn plain(value: &Value) -> String {
     }
 }
 
-/// A kind without its type.
+/// Adapts a typed `Kind` to `AnyKind`.
 pub(crate) struct Erased<K>(pub(crate) K);
 
 impl<K: Kind> Erased<K> {
     pub(crate) fn typed(value: Value) -> Result<K::Object, Status> {
-        // Conforming to the schema is checked before; what is left are values that the type cannot hold.
+        // The schema is already checked, so this fails only on values that the Rust type cannot hold.
         K::Object::from_value(value).map_err(|error| {
             let version = K::NAMES.version;
             let kind = K::NAMES.kind;
@@ -139,7 +141,7 @@ impl<K: Kind> Erased<K> {
         })
     }
 
-    /// The object as it is stored, with its generation one up if the spec is another one.
+    /// Serializes the object, incrementing its generation if the spec changed.
     fn counted(object: &K::Object, old_object: &K::Object, old: &Value) -> Result<Value, Status> {
         let mut new = object.to_value().map_err(Status::internal)?;
         if K::GENERATION {
@@ -337,8 +339,8 @@ impl<K: Kind> AnyKind for Erased<K> {
     }
 }
 
-/// The old object with the status and the metadata of the new one, but for what its life hangs on: who may only write a
-/// status neither keeps an object alive nor lets go of it.
+/// Returns the old object with the status and metadata of the new one. Owner references and finalizers are kept from
+/// the old object, so that permission to write status cannot block or trigger deletion.
 fn with_status_of(old: &Value, new: &Value) -> Value {
     let mut merged = old.clone();
     if let Some(map) = merged.as_object_mut() {
@@ -353,14 +355,14 @@ fn with_status_of(old: &Value, new: &Value) -> Value {
     merged
 }
 
-/// A stored object as the defaults of today would have it: a default that came in later is no change by the client.
+/// Applies current defaults to a stored object, so that a newly added default does not count as a change by the client.
 fn renewed<K: Kind>(old: &Value) -> Result<Value, Status> {
     let mut object = Erased::<K>::typed(old.clone())?;
     K::default(&mut object);
     object.to_value().map_err(Status::internal)
 }
 
-/// What the generation counts the changes of: all but metadata and status.
+/// Returns the fields that the generation tracks: all except type information, metadata and status.
 fn content(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     let apart = ["apiVersion", "kind", "metadata", "status"];
     object.as_object().into_iter().flatten().filter(move |(field, _)| !apart.contains(&field.as_str()))
@@ -392,7 +394,7 @@ fn scale(object: &Value) -> Value {
         "spec": {},
         "status": {"replicas": at(object, "status.replicas").as_i64().unwrap_or(0)},
     });
-    // Upstream writes neither a zero nor an empty text here; the status' count is there always.
+    // Upstream omits a zero `spec.replicas` and an empty selector, but always writes `status.replicas`.
     match at(object, "spec.replicas").as_i64().unwrap_or(1) {
         0 => {}
         replicas => scale["spec"]["replicas"] = replicas.into(),
@@ -403,7 +405,7 @@ fn scale(object: &Value) -> Value {
     scale
 }
 
-/// A selector in the text form that a Scale has. Replication controllers hold a plain map of labels.
+/// Formats a selector for `Scale.status.selector`. ReplicationControllers have a plain label map.
 fn scale_selector(selector: &Value) -> String {
     let parsed = match serde::Deserialize::deserialize(selector) {
         Ok(labels) => Some(corten_api::selector::Labels::from_map(&labels)),

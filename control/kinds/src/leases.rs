@@ -1,4 +1,4 @@
-//! Leases: who holds what, and since when it last said so.
+//! Lease strategy.
 
 use corten_api::api::coordination::v1::Lease;
 use corten_api::field::FieldErrors;
@@ -35,7 +35,7 @@ impl Kind for Leases {
     }
 
     fn prepare(new: &mut Lease, _old: Option<&Lease>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        // Nobody elects leaders for others here: that is off in Kubernetes v1.36.
+        // Drop the coordinated leader election fields: the feature is disabled in Kubernetes v1.36.
         if let Some(spec) = &mut new.spec {
             (spec.strategy, spec.preferred_holder) = (None, None);
         }

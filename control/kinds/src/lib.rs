@@ -1,4 +1,4 @@
-//! The kinds that Corten serves, one file each.
+//! Built-in API kinds, one module each.
 //!
 //! A kind is a declaration (`Kind`) of its names, scope, columns and subresources, plus its own
 //! defaulting, validation and update rules. Everything else (routes, discovery, OpenAPI, tables) derives from it.
@@ -81,7 +81,7 @@ use view::Viewed;
 pub use priority_classes::SYSTEM_CLASSES;
 pub use virtual_kinds::{SCALE, VirtualKind};
 
-/// Every kind that is served, in the order of discovery.
+/// All served kinds, in discovery order.
 pub static KINDS: &[&dyn AnyKind] = &[
     // core
     &virtual_kinds::BINDINGS,
@@ -188,17 +188,17 @@ pub struct ColumnHead {
     pub wide: bool,
 }
 
-/// An object in its kind's table.
+/// One object's row in a table response.
 #[derive(Serialize)]
 pub struct Row {
-    /// One for each column.
+    /// One cell per column.
     pub cells: Vec<Value>,
-    /// What programs are told of the object besides.
+    /// Row conditions (`TableRow.conditions`), for programmatic clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conditions: Option<Value>,
 }
 
-/// What else can be done to an object than the plain verbs.
+/// A subresource of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subresource {
     /// get, update and patch of `/status`.
@@ -227,11 +227,11 @@ pub enum Subresource {
     Resize,
     /// get, update and patch of `/approval` of certificate signing requests.
     Approval,
-    /// Every method on `/proxy` and what is below it: the HTTP server behind a pod, a service or a node.
+    /// Any method on `/proxy` and its subpaths, forwarded to a pod, service or node.
     Proxy,
 }
 
-/// What is behind `/proxy` of a kind.
+/// The target of a kind's `/proxy` subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proxied {
     /// The pod itself.
@@ -242,55 +242,55 @@ pub enum Proxied {
     Node,
 }
 
-/// What a write is.
+/// The type of a write.
 #[derive(Clone, Copy, Debug)]
 pub enum Operation<'a> {
-    /// A new object.
+    /// Creates an object.
     Create,
-    /// A change of the object (not of its status).
+    /// Updates the main resource (not its status).
     Update {
         /// The stored object.
         old: &'a Value,
     },
-    /// A change of the status (besides it, only of metadata).
+    /// Updates `/status`; only status and metadata may change.
     UpdateStatus {
         /// The stored object.
         old: &'a Value,
     },
-    /// A change through another subresource, of that part of the object that the kind says.
+    /// Updates another subresource; the kind defines which fields may change.
     UpdatePart {
         /// The stored object.
         old: &'a Value,
-        /// Which subresource.
+        /// The subresource being written.
         part: Subresource,
     },
 }
 
-/// How an object is to be deleted.
+/// Deletion mode of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
-    /// Removed at once (unless finalizers hold it).
+    /// Removed immediately, unless finalizers block it.
     Immediate,
-    /// Marked, and removed by whoever runs it after at most so many seconds.
+    /// Marked with a deletion timestamp, and removed by the component that runs it within the grace period.
     Graceful {
-        /// Seconds of grace.
+        /// Grace period in seconds.
         seconds: i64,
     },
 }
 
-/// Facts about the cluster and the moment that a write may need.
+/// Request and cluster context of a write.
 pub struct WriteContext<'a> {
-    /// Now.
+    /// Current time.
     pub now: Timestamp,
     /// Finds free cluster-wide values (cluster IPs, node ports).
     pub claims: &'a dyn Claims,
-    /// Who creates the object; nobody where that decides nothing.
+    /// The user who creates the object; `None` where the user is irrelevant.
     pub user: Option<Requester<'a>>,
-    /// What the client is to be told although the write is fine.
+    /// Warnings to return to the client.
     pub warnings: &'a Warnings,
 }
 
-/// Who writes an object, for kinds that record it.
+/// The requesting user, for kinds that record it.
 #[derive(Clone, Copy, Debug)]
 pub struct Requester<'a> {
     /// User name.
@@ -299,7 +299,7 @@ pub struct Requester<'a> {
     pub uid: &'a str,
     /// Groups of the user.
     pub groups: &'a [String],
-    /// What else is known of the user.
+    /// Extra attributes of the user.
     pub extra: &'a BTreeMap<String, Vec<String>>,
 }
 
@@ -308,10 +308,10 @@ pub struct Requester<'a> {
 pub struct Warnings(Mutex<Vec<String>>);
 
 impl Warnings {
-    /// The head of an answer has no room for more texts.
+    /// Limits the size of the response headers.
     const MOST: usize = 256;
 
-    /// Adds texts; one that is there already is not repeated.
+    /// Adds warnings, skipping duplicates.
     pub fn extend(&self, texts: Vec<String>) {
         if texts.is_empty() {
             return;
@@ -324,39 +324,39 @@ impl Warnings {
         }
     }
 
-    /// Takes what was collected.
+    /// Returns the collected warnings and clears the list.
     #[must_use]
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// A range of addresses: its first one, and the length of its prefix.
+/// A CIDR: network address and prefix length.
 pub type Range = (std::net::IpAddr, u8);
 
 /// Cluster-wide unique values. A claim is a string such as `clusterip/10.43.0.7`; the commit of the object also
 /// writes its claims, and fails if another object holds one of them.
 pub trait Claims: Send + Sync {
-    /// Whether nobody holds the claim.
+    /// Whether the claim is unallocated.
     fn is_free(&self, claim: &str) -> bool;
-    /// A number below `bound`, for picking where to start looking.
+    /// Returns a random number below `bound`, used as the starting offset for allocation.
     fn random(&self, bound: usize) -> usize;
-    /// The ranges from which services get addresses today, such as 10.43.0.0/16: those of all ServiceCIDRs that are
-    /// ready.
+    /// Returns the current cluster IP ranges, such as 10.43.0.0/16: those of all ready ServiceCIDRs.
     fn service_ranges(&self) -> Vec<Range>;
-    /// The IP families that services can have here, `IPv4` or `IPv6`, the default one first.
+    /// Returns the cluster's service IP families (`IPv4`, `IPv6`), primary first.
     fn service_families(&self) -> &[&'static str];
 }
 
 /// A kind with its type erased: what the API server's pipeline works with. Objects are JSON values here.
 ///
-/// One kind can be served in several versions, or in two groups (events). One of them, the hub, is stored; the others
-/// are views of it. The pipeline works on stored objects: what comes in goes through [`AnyKind::to_stored`] once, what
-/// goes out through [`AnyKind::to_served`]; every other function here takes and gives stored objects.
+/// One kind can be served in several versions, or in two groups (events). One of them, the hub, is the storage version;
+/// the others are views of it. The pipeline works on the storage version: requests are converted once with
+/// [`AnyKind::to_stored`] and responses with [`AnyKind::to_served`]. All other methods take and return the storage
+/// version.
 pub trait AnyKind: Sync {
-    /// Names under which the kind is served here.
+    /// Names of the served version.
     fn names(&self) -> &'static Names;
-    /// Names of the version that is stored: the same, unless this is a view.
+    /// Names of the storage version; differs from `names` only for a view.
     fn stored(&self) -> &'static Names {
         self.names()
     }
@@ -364,59 +364,59 @@ pub trait AnyKind: Sync {
     fn is_view(&self) -> bool {
         false
     }
-    /// An object of the served version as the stored one, with the defaults that only the served version has.
+    /// Converts from the served version to the storage version, applying defaults specific to the served version.
     fn to_stored(&self, object: Value) -> Result<Value, Status> {
         Ok(object)
     }
-    /// A stored object as the served version shows it.
+    /// Converts from the storage version to the served version.
     fn to_served(&self, object: Value) -> Result<Value, Status> {
         Ok(object)
     }
-    /// Whether nothing of this kind is stored: the API server answers its requests by other means.
+    /// Whether the kind has no storage: the API server handles its requests separately.
     fn is_virtual(&self) -> bool {
         false
     }
-    /// Whether a PUT creates an object that is not there.
+    /// Whether a PUT creates a missing object.
     fn creates_on_update(&self) -> bool {
         false
     }
-    /// Whether a PUT that names no version replaces whatever is there.
+    /// Whether a PUT without a resourceVersion overwrites the stored object.
     fn updates_unconditionally(&self) -> bool {
         true
     }
-    /// What is behind `/proxy`, for kinds with that subresource.
+    /// Returns the target of `/proxy`, for kinds with that subresource.
     fn proxied(&self) -> Option<Proxied> {
         None
     }
-    /// Whether a deletion that says nothing of dependents lets them go instead of deleting them.
+    /// Whether a delete without a propagation policy orphans dependents.
     fn orphans_dependents(&self) -> bool {
         false
     }
-    /// What a deletion that orphans because nobody said otherwise is warned of.
+    /// Returns the warning for a delete that orphans dependents by default.
     fn orphan_warning(&self) -> Option<&'static str> {
         None
     }
-    /// What every request for the kind is warned of, if it is outdated.
+    /// Returns the deprecation warning sent with every request, if the kind is deprecated.
     fn deprecation(&self) -> Option<&'static str> {
         None
     }
-    /// Whether a deletion is answered with the object.
+    /// Whether a delete responds with the deleted object.
     fn shows_deleted(&self) -> bool {
         false
     }
-    /// Scope.
+    /// Whether the kind is namespaced or cluster-scoped.
     fn scope(&self) -> Scope;
-    /// Subresources.
+    /// Supported subresources.
     fn subresources(&self) -> &'static [Subresource];
-    /// Part of the storage key after `/registry/`, as upstream lays it out (`pods`, `services/specs`, `minions`).
+    /// Storage key prefix after `/registry/`, as in upstream (`pods`, `services/specs`, `minions`).
     fn storage(&self) -> &'static str;
-    /// Verbs besides which nothing is allowed.
+    /// Supported verbs.
     fn verbs(&self) -> &'static [&'static str];
     /// Columns of the table.
     fn columns(&self) -> &'static [ColumnHead];
-    /// One object's row in the table.
+    /// Returns the table row of one object.
     fn row(&self, object: &[u8], now: Timestamp) -> Result<Row, Status>;
-    /// The stored object with what the client left out filled in; nothing else is decided or checked.
+    /// Returns the object with defaults applied, without preparing or validating it.
     fn defaulted(&self, object: &Value) -> Result<Value, Status> {
         Ok(object.clone())
     }
@@ -424,33 +424,34 @@ pub trait AnyKind: Sync {
     /// `new` already conforms to the schema; its system metadata (uid, creation time, resourceVersion) is set by the caller.
     /// Bumps `metadata.generation` where the kind has one and its spec changed.
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status>;
-    /// How to delete this object, given the client's `gracePeriodSeconds`.
+    /// Returns the deletion mode of the object, given the client's `gracePeriodSeconds`.
     fn deletion(&self, object: &Value, grace: Option<i64>) -> Deletion;
-    /// Changes made when the deletion mark is set (a namespace's phase becomes Terminating).
+    /// Applies the changes that accompany the deletion timestamp (a namespace's phase becomes Terminating).
     fn mark_deleted(&self, object: &mut Value);
-    /// Whether the object must stay although it has no finalizers (a namespace with spec.finalizers).
+    /// Whether removal is blocked even without `metadata.finalizers` (a namespace with `spec.finalizers`).
     fn held(&self, object: &Value) -> bool;
     /// Values of the field selectors that the kind supports, besides metadata.name and metadata.namespace.
     fn fields(&self, object: &Value) -> Vec<(&'static str, String)>;
     /// Names of those field selectors.
     fn field_names(&self) -> &'static [&'static str];
-    /// What is wrong with another field in a selector, in the words that the kind has upstream.
+    /// Returns upstream's error message for an unsupported field selector.
     fn unknown_field(&self, name: &str) -> String {
         unknown_field(name, self.field_names())
     }
-    /// The claims an object holds.
+    /// Returns the cluster-wide unique values that the object claims.
     fn claims(&self, object: &Value) -> Vec<String>;
     /// `autoscaling/v1` Scale of an object, for kinds with that subresource.
     fn scale(&self, object: &Value) -> Option<Value>;
-    /// The object with another number of replicas.
+    /// Sets the object's replica count.
     fn set_scale(&self, object: &mut Value, replicas: i64);
-    /// How long objects live without being written, if they expire (events: 1 hour).
+    /// Time to live after the last write, for kinds that expire (events: 1 hour).
     fn time_to_live(&self) -> Option<std::time::Duration> {
         None
     }
 }
 
-/// What is wrong with a field in a selector: kinds with fields of their own say it in other words than those without.
+/// Returns the error message for an unsupported field selector. Upstream's wording depends on whether the kind has
+/// selectable fields of its own.
 fn unknown_field(name: &str, known: &[&str]) -> String {
     if known.is_empty() {
         format!("{name:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")

@@ -1,4 +1,4 @@
-//! LimitRanges: how much one pod, container or claim of a namespace may ask for.
+//! LimitRange strategy.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ impl Kind for LimitRanges {
             let request = item.default_request.get_or_insert_default();
             fill(request, default);
             fill(request, item.min.as_ref().unwrap_or(&Amounts::new()));
-            // An empty map is as good as none, and is not written.
+            // Omit empty maps.
             item.default = item.default.take().filter(|amounts| !amounts.is_empty());
             item.default_request = item.default_request.take().filter(|amounts| !amounts.is_empty());
         }
@@ -105,7 +105,7 @@ fn names(item: &LimitRangeItem, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// Holds the amounts of each resource against each other.
+/// Validates the min, max, defaults and ratio of each resource against each other.
 fn bounds(item: &LimitRangeItem, path: &str, errs: &mut FieldErrors) {
     let maps = [&item.max, &item.min, &item.default, &item.default_request, &item.max_limit_request_ratio];
     let resources: BTreeSet<&String> = maps.into_iter().flatten().flat_map(Amounts::keys).collect();
@@ -146,8 +146,8 @@ fn bounds(item: &LimitRangeItem, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// For messages.
-#[expect(clippy::cast_precision_loss, reason = "only shown")]
+/// Converts to a float for error messages.
+#[expect(clippy::cast_precision_loss, reason = "used only in messages")]
 fn approximate(millis: i64) -> f64 {
     millis as f64
 }

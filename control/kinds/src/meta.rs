@@ -1,4 +1,4 @@
-//! Rules of `metadata` that all kinds share.
+//! `ObjectMeta` validation, shared by all kinds.
 //!
 //! Wording: k8s.io/apimachinery/pkg/api/validation and pkg/util/validation.
 
@@ -9,24 +9,24 @@ use corten_api::names::Scope;
 
 use crate::text::invalid_value;
 
-/// What a name must be.
+/// Validation rule for object names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NameRule {
     /// RFC 1123 subdomain, at most 253 bytes.
     Subdomain,
     /// RFC 1123 label, at most 63 bytes.
     Label,
-    /// What this function finds nothing wrong with.
+    /// A custom function that returns the validation errors of a name.
     By(fn(&str) -> Vec<String>),
 }
 
-/// Most bytes of all annotations together.
+/// Maximum total size of all annotations, in bytes.
 const ANNOTATION_BYTES: usize = 256 << 10;
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const RFC_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 
-/// What is wrong with an RFC 1123 label.
+/// Returns the validation errors of an RFC 1123 label.
 pub(crate) fn label_problems(name: &str) -> Vec<String> {
     let mut problems = too_long(name, 63);
     if !is_label(name) {
@@ -35,7 +35,7 @@ pub(crate) fn label_problems(name: &str) -> Vec<String> {
     problems
 }
 
-/// What is wrong with an RFC 1035 label.
+/// Returns the validation errors of an RFC 1035 label.
 pub(crate) fn rfc_1035_problems(name: &str) -> Vec<String> {
     let mut problems = too_long(name, 63);
     if !is_label(name) || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
@@ -44,7 +44,7 @@ pub(crate) fn rfc_1035_problems(name: &str) -> Vec<String> {
     problems
 }
 
-/// What is wrong with a name that only has to fit between two slashes of a path.
+/// Returns the validation errors of a name that only has to be a valid path segment.
 pub(crate) fn segment_problems(name: &str) -> Vec<String> {
     if name == "." || name == ".." {
         return vec![format!("may not be '{name}'")];
@@ -69,7 +69,7 @@ fn name_problems(name: &str, rule: NameRule) -> Vec<String> {
     }
 }
 
-/// What is wrong with the metadata of a new object, or of one that was `old` before.
+/// Validates the metadata on create, or on update if `old` is given.
 pub(crate) fn validate(
     meta: &ObjectMeta,
     old: Option<&ObjectMeta>,
@@ -129,11 +129,11 @@ pub(crate) fn validate(
     }
 }
 
-/// The beginning of a name that is still to be drawn, as if that had been done.
+/// Masks the trailing dash of a `generateName` prefix, so that it can be validated as a name.
 fn with_an_end(stem: &str) -> String {
     let mut name = stem.to_owned();
     if name.len() > 1 && name.ends_with('-') {
-        // As long as upstream makes it: its length is judged too.
+        // Replace two characters with one, as upstream does: the length is validated too.
         name.pop();
         name.pop();
         name.push('a');
@@ -155,7 +155,7 @@ fn finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) 
     }
     for (index, finalizer) in finalizers.iter().enumerate() {
         let is_known = finalizer.contains('/') || ["kubernetes", orphan, foreground].contains(&finalizer.as_str());
-        // What is there may stay: whoever takes away another one must be able to.
+        // Ratcheting: existing finalizers are accepted, so that others can still be removed.
         if !is_known && !before.contains(finalizer) {
             let why = "name is neither a standard finalizer name nor is it fully qualified";
             errs.invalid(format!("{PATH}[{index}]"), finalizer, why);
@@ -163,7 +163,7 @@ fn finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) 
     }
 }
 
-/// What is wrong with a map of labels.
+/// Validates a label map.
 pub(crate) fn labels<'a>(labels: impl Iterator<Item = (&'a String, &'a String)>, path: &str, errs: &mut FieldErrors) {
     for (key, value) in labels {
         for why in label::key_problems(key) {
@@ -175,7 +175,7 @@ pub(crate) fn labels<'a>(labels: impl Iterator<Item = (&'a String, &'a String)>,
     }
 }
 
-/// What is wrong with a map of annotations.
+/// Validates an annotation map.
 pub(crate) fn annotations<'a>(
     annotations: impl Iterator<Item = (&'a String, &'a String)>,
     path: &str,
@@ -193,13 +193,13 @@ pub(crate) fn annotations<'a>(
     }
 }
 
-/// Takes back what a write of the status changed in the metadata, for kinds whose status is all that it may change.
+/// Reverts metadata changes (except `managedFields`) in a status update, for kinds where it may change only the status.
 pub(crate) fn keep_for_status(new: &mut ObjectMeta, old: &ObjectMeta) {
     let managed = new.managed_fields.take();
     *new = ObjectMeta { managed_fields: managed, ..old.clone() };
 }
 
-/// What may not change.
+/// Validates a metadata update.
 fn change(new: &ObjectMeta, old: &ObjectMeta, errs: &mut FieldErrors) {
     let immutable = "field is immutable";
     if new.name != old.name {

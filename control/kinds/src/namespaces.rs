@@ -1,4 +1,4 @@
-//! Namespaces: a scope for names. Deleting one deletes what is in it.
+//! Namespace strategy.
 
 use corten_api::api::core::v1::{Namespace, NamespaceStatus};
 use corten_api::field::FieldErrors;
@@ -12,7 +12,7 @@ use crate::meta::NameRule;
 use crate::table::{NAME, age, column};
 use crate::{ColumnHead, Subresource, WriteContext};
 
-/// Holds a namespace until its content is gone.
+/// Blocks removal of a namespace until its content is deleted.
 const FINALIZER: &str = "kubernetes";
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
@@ -60,7 +60,7 @@ impl Kind for Namespaces {
                 }
                 new.status = Some(NamespaceStatus { phase: Some("Active".to_owned()), ..NamespaceStatus::default() });
             }
-            // Finalizers change by the finalize subresource alone.
+            // `spec.finalizers` can change only through the `/finalize` subresource.
             Some(old) => new.spec = old.spec.clone(),
         }
         Ok(())

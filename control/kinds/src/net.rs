@@ -1,4 +1,4 @@
-//! Addresses, ranges and ports in fields.
+//! Validation of IP addresses, CIDRs and ports.
 //!
 //! Wording: k8s.io/apimachinery/pkg/util/validation.
 
@@ -17,10 +17,10 @@ const RANGE_ZEROS: &str = "must not have leading 0s in IP or prefix length";
 const MAPPED_ADDRESS: &str = "must not be an IPv4-mapped IPv6 address";
 const MAPPED_RANGE: &str = "must not have an IPv4-mapped IPv6 address";
 const HOST_BITS: &str = "must not have bits set beyond the prefix length";
-/// What older versions let pass.
+/// Errors of strict IP and CIDR validation, for values that older versions accepted.
 const STRICT: &[&str] = &[ADDRESS_ZEROS, RANGE_ZEROS, MAPPED_ADDRESS, MAPPED_RANGE, HOST_BITS];
 
-/// An IP address; `None`, with the mistake told, if it is none.
+/// Validates an IP address. Returns `None`, with an error added, if it cannot be parsed.
 pub(crate) fn address(text: &str, path: &str, errs: &mut FieldErrors) -> Option<IpAddr> {
     let address: Option<IpAddr> = text.parse().ok();
     match address {
@@ -32,12 +32,12 @@ pub(crate) fn address(text: &str, path: &str, errs: &mut FieldErrors) -> Option<
     address
 }
 
-/// Whether programs do not agree which family it is of.
+/// Whether the address is an IPv4-mapped IPv6 address, whose family is ambiguous.
 fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some())
 }
 
-/// The text without zeros that some programs read as the mark of an octal number.
+/// Strips leading zeros, which some parsers treat as an octal prefix.
 fn without_zeros(text: &str) -> String {
     let plain = |part: &str| {
         let rest = part.trim_start_matches('0');
@@ -47,7 +47,7 @@ fn without_zeros(text: &str) -> String {
     text.split_inclusive(['.', '/']).map(plain).collect()
 }
 
-/// Lets stay what an object had before such addresses were refused. `old` judges that one.
+/// Ratchets strict IP validation: drops errors that the old object also has. `validate_old` validates the old object.
 pub(crate) fn let_stay(errs: &mut FieldErrors, old: impl FnOnce(&mut FieldErrors)) {
     let is_strict = |error: &FieldError| matches!(&error.problem, Problem::Invalid(_, why) if STRICT.contains(&&**why));
     if errs.0.iter().any(is_strict) {
@@ -57,7 +57,7 @@ pub(crate) fn let_stay(errs: &mut FieldErrors, old: impl FnOnce(&mut FieldErrors
     }
 }
 
-/// A range of addresses such as 10.0.0.0/8: its address as written, and the length of its prefix.
+/// Parses a CIDR such as 10.0.0.0/8 into its unmasked address and prefix length.
 pub(crate) fn parse_range(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) = text.split_once('/')?;
     let address: IpAddr = address.parse().ok()?;
@@ -66,7 +66,7 @@ pub(crate) fn parse_range(text: &str) -> Option<(IpAddr, u8)> {
     (length <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, length))
 }
 
-/// A range of addresses; `None`, with the mistake told, if it is none.
+/// Validates a CIDR. Returns `None`, with an error added, if it cannot be parsed.
 pub(crate) fn range(text: &str, path: &str, errs: &mut FieldErrors) -> Option<(IpAddr, u8)> {
     let range = parse_range(text);
     match range {
@@ -79,12 +79,12 @@ pub(crate) fn range(text: &str, path: &str, errs: &mut FieldErrors) -> Option<(I
     range
 }
 
-/// Whether the first range holds the second and more.
+/// Whether the second CIDR is a strict subset of the first.
 pub(crate) fn is_strictly_within((outer, outer_length): (IpAddr, u8), (inner, inner_length): (IpAddr, u8)) -> bool {
     outer_length < inner_length && network(outer, outer_length) == network(inner, outer_length)
 }
 
-/// The first address of a range.
+/// Returns the network address of a CIDR.
 pub(crate) fn network(address: IpAddr, length: u8) -> IpAddr {
     let length = u32::from(length);
     match address {
@@ -99,14 +99,14 @@ pub(crate) fn network(address: IpAddr, length: u8) -> IpAddr {
     }
 }
 
-/// A port number.
+/// Validates a port number.
 pub(crate) fn port(number: i32, path: &str, errs: &mut FieldErrors) {
     if !(1..=65_535).contains(&number) {
         errs.invalid(path, number, PORT_RANGE);
     }
 }
 
-/// What is wrong with the name of a port.
+/// Returns the validation errors of a port name.
 pub(crate) fn port_name_problems(name: &str) -> Vec<String> {
     let mut problems = Vec::new();
     if name.len() > 15 {
@@ -127,7 +127,7 @@ pub(crate) fn port_name_problems(name: &str) -> Vec<String> {
     problems
 }
 
-/// A port by number or by name.
+/// Validates a port number or name.
 pub(crate) fn port_or_name(port: &IntOrString, path: &str, errs: &mut FieldErrors) {
     match port {
         IntOrString::Int(number) => self::port(*number, path, errs),
@@ -137,14 +137,14 @@ pub(crate) fn port_or_name(port: &IntOrString, path: &str, errs: &mut FieldError
     }
 }
 
-/// A protocol that ports have.
+/// Validates a port protocol.
 pub(crate) fn protocol(protocol: &str, path: &str, errs: &mut FieldErrors) {
     if !PROTOCOLS.contains(&protocol) {
         errs.not_supported(path, protocol, PROTOCOLS);
     }
 }
 
-/// What is wrong with a DNS name that may begin with `*.`.
+/// Returns the validation errors of a wildcard DNS name (`*.example.com`).
 pub(crate) fn wildcard_problems(name: &str) -> Vec<String> {
     let fits =
         name.len() <= 253 && name.strip_prefix("*.").is_some_and(|rest| label::subdomain_problems(rest).is_empty());
@@ -159,7 +159,7 @@ pub(crate) fn wildcard_problems(name: &str) -> Vec<String> {
     ]
 }
 
-/// `example.com/path`, as controllers and signers are named.
+/// Validates a domain-prefixed path such as `example.com/path`, as used for controller and signer names.
 pub(crate) fn domain_path(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.is_empty() {
         return errs.required(path, "");

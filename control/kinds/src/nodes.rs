@@ -1,4 +1,4 @@
-//! Nodes: the machines that run pods.
+//! Node strategy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::table::{NAME, age, column, or_none, wide};
 use crate::{ColumnHead, Proxied, Subresource, net};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
-/// Its value is the role.
+/// Label whose value is the node's role.
 const ROLE: &str = "kubernetes.io/role";
 
 pub(crate) struct Nodes;
@@ -48,7 +48,7 @@ impl Kind for Nodes {
         wide("Kernel-Version"),
         wide("Container-Runtime"),
     ];
-    // A kubelet brings its node's status along.
+    // The kubelet registers its node with a status.
     const STATUS_ON_CREATE: bool = true;
     const FIELDS: &'static [&'static str] = &["spec.unschedulable"];
 

@@ -1,4 +1,4 @@
-//! PersistentVolumeClaims: a wish for storage.
+//! PersistentVolumeClaim strategy.
 
 use corten_api::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus, TypedLocalObjectReference,
@@ -135,12 +135,12 @@ impl Kind for PersistentVolumeClaims {
     }
 }
 
-/// Also for the claims that stateful sets and pods hold as templates.
+/// Defaults a claim spec, including claim templates in StatefulSets and pods.
 pub(crate) fn default_spec(spec: &mut PersistentVolumeClaimSpec) {
     spec.volume_mode.get_or_insert_with(|| "Filesystem".to_owned());
 }
 
-/// A source in the old field and in the new one are the same source.
+/// Sets `dataSource` from `dataSourceRef` or the reverse, if only one is set.
 fn same_source(spec: &mut PersistentVolumeClaimSpec) {
     match (&spec.data_source, &spec.data_source_ref) {
         (Some(source), None) => {
@@ -162,7 +162,7 @@ fn same_source(spec: &mut PersistentVolumeClaimSpec) {
     }
 }
 
-/// Also for the claims that stateful sets and pods hold as templates.
+/// Validates a claim spec, including claim templates in StatefulSets and pods.
 pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     let modes = spec.access_modes.as_deref().unwrap_or_default();
@@ -231,7 +231,8 @@ fn reference((kind, name, group): (&str, &str, Option<&str>), path: &str, errs: 
     }
 }
 
-/// Claims stay what they were, so that quotas and limits hold; what may change is written out here.
+/// Validates an update. The spec is immutable, so that quotas and limits stay enforced, except for the fields handled
+/// here.
 fn validate_change(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, errs: &mut FieldErrors) {
     const WHY: &str =
         "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
@@ -241,7 +242,7 @@ fn validate_change(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
     if before.volume_name.as_deref().is_none_or(str::is_empty) {
         allowed.volume_name.clone_from(&before.volume_name);
     }
-    // A class may be given later to a claim that was made when there was no default one.
+    // A claim created when there was no default class may be assigned one retroactively.
     let beta = old.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CLASS_ANNOTATION));
     if before.storage_class_name.is_none() && !beta {
         allowed.storage_class_name = None;

@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets: how many pods may be evicted at a time. The eviction of pods in control/apiserver honours them.
+//! PodDisruptionBudget strategy. Budgets are enforced by the eviction subresource in control/apiserver.
 
 use corten_api::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use corten_api::field::FieldErrors;

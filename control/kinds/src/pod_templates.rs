@@ -1,4 +1,4 @@
-//! PodTemplates: a template by itself, for whoever wants to make pods of it.
+//! PodTemplate strategy.
 
 use corten_api::api::core::v1::PodTemplate;
 use corten_api::field::FieldErrors;
@@ -39,7 +39,7 @@ impl Kind for PodTemplates {
         template::default(object.template.get_or_insert_default());
     }
 
-    // The generation counts changes of the template, as there is no spec.
+    // There is no spec, so the generation tracks the template.
     fn prepare(new: &mut PodTemplate, old: Option<&PodTemplate>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         new.metadata.generation =
             Some(old.map_or(1, |old| old.metadata.generation.unwrap_or(1) + i64::from(old.template != new.template)));

@@ -1,4 +1,4 @@
-//! PriorityClasses: names for the priorities of pods.
+//! PriorityClass strategy.
 
 use corten_api::api::scheduling::v1::PriorityClass;
 use corten_api::field::FieldErrors;
@@ -11,9 +11,9 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, boolean, column, number};
 use crate::{ColumnHead, WriteContext, text};
 
-/// The highest priority that is for users to give.
+/// The highest user-definable priority.
 const MOST: i32 = 1_000_000_000;
-/// The classes of the cluster itself: what keeps it together, and what keeps a node together.
+/// Built-in priority classes: name, value and description.
 pub const SYSTEM_CLASSES: [(&str, i32, &str); 2] = [
     ("system-cluster-critical", 2_000_000_000, "Pods that keep the cluster working; they may run on another node."),
     ("system-node-critical", 2_000_001_000, "Pods that keep a node working; they cannot run elsewhere."),
@@ -81,7 +81,7 @@ impl Kind for PriorityClasses {
     }
 }
 
-/// Whether it is one of the cluster's own classes, as it must be.
+/// Checks that the class matches one of the built-in system classes.
 fn known(name: &str, value: i32, default: bool) -> Result<(), String> {
     let Some((_, own, _)) = SYSTEM_CLASSES.iter().find(|(own, ..)| *own == name) else {
         return Err(format!("{name} is not a known system priority class"));

@@ -1,4 +1,4 @@
-//! What roles and bindings have in common: the rules of rbac.authorization.k8s.io.
+//! Defaulting and validation shared by RBAC roles and bindings.
 //!
 //! Wording: pkg/apis/rbac/validation of Kubernetes.
 
@@ -10,7 +10,7 @@ use crate::meta::segment_problems;
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// What is wrong with the rules of a role.
+/// Validates the rules of a role.
 pub(crate) fn validate_rules(rules: Option<&[PolicyRule]>, namespaced: bool, errs: &mut FieldErrors) {
     for (index, rule) in rules.unwrap_or_default().iter().enumerate() {
         let path = |field: &str| format!("rules[{index}].{field}");
@@ -39,7 +39,7 @@ pub(crate) fn validate_rules(rules: Option<&[PolicyRule]>, namespaced: bool, err
     }
 }
 
-/// Fills in the groups that references are in.
+/// Defaults the API groups of `roleRef` and subjects.
 pub(crate) fn default_references(role: &mut RoleRef, subjects: Option<&mut Vec<Subject>>) {
     if role.api_group.as_deref().is_none_or(str::is_empty) {
         role.api_group = Some(GROUP.to_owned());
@@ -51,14 +51,14 @@ pub(crate) fn default_references(role: &mut RoleRef, subjects: Option<&mut Vec<S
     }
 }
 
-/// A binding, of either kind.
+/// The role reference and subjects of a RoleBinding or ClusterRoleBinding.
 pub(crate) struct References<'a> {
     pub(crate) role: &'a RoleRef,
     pub(crate) subjects: Option<&'a [Subject]>,
 }
 
 impl References<'_> {
-    /// What is wrong with what a binding refers to. `kinds` are the kinds of roles that it may give.
+    /// Validates the role reference and subjects. `kinds` are the role kinds that the binding may reference.
     pub(crate) fn validate(&self, old: Option<&RoleRef>, kinds: &[&str], namespaced: bool, errs: &mut FieldErrors) {
         let role = self.role;
         let group = role.api_group.as_deref().unwrap_or_default();
@@ -84,7 +84,7 @@ impl References<'_> {
         }
     }
 
-    /// Names of the subjects of a kind, as tables show them.
+    /// Formats the names of the subjects of one kind for tables.
     fn of_kind(&self, kind: &str) -> String {
         let subjects = self.subjects.unwrap_or_default().iter().filter(|subject| subject.kind == kind);
         let names = subjects.map(|subject| match (kind, subject.namespace.as_deref()) {
@@ -95,7 +95,7 @@ impl References<'_> {
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// The cells that say who is given which role.
+    /// Returns the Role, Users, Groups and ServiceAccounts cells.
     pub(crate) fn cells(&self) -> [serde_json::Value; 4] {
         let role = format!("{}/{}", self.role.kind, self.role.name);
         [role, self.of_kind("User"), self.of_kind("Group"), self.of_kind("ServiceAccount")].map(Into::into)

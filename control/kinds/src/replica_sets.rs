@@ -1,4 +1,4 @@
-//! ReplicaSets: so many pods of one template.
+//! ReplicaSet strategy.
 
 use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetSpec, ReplicaSetStatus};
 use corten_api::api::core::v1::PodTemplateSpec;
@@ -104,7 +104,8 @@ fn template_of(object: &ReplicaSet) -> Option<&PodTemplateSpec> {
     object.spec.as_ref().and_then(|spec| spec.template.as_ref())
 }
 
-/// Counts of replicas hang together: of all, and of the labelled, ready and available ones, in this order.
+/// Validates status replica counts against each other. `subtotals` are the fully labeled, ready and available counts,
+/// in that order.
 pub(crate) fn validate_replicas(
     all: i32,
     parts: &[(&str, Option<i32>); 3],

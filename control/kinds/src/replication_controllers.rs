@@ -1,4 +1,4 @@
-//! ReplicationControllers: what ReplicaSets were before there were selectors with operators.
+//! ReplicationController strategy.
 
 use corten_api::api::core::v1::{
     PodTemplateSpec, ReplicationController, ReplicationControllerSpec, ReplicationControllerStatus,

@@ -1,6 +1,6 @@
-//! ResourceQuotas: how much a namespace may hold.
+//! ResourceQuota strategy.
 //!
-//! What is used is counted by the API server's admission, in the same transaction as the object that uses it.
+//! Usage is counted by quota admission in the API server, in the same transaction as the object's write.
 
 use corten_api::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ScopedResourceSelectorRequirement};
 use corten_api::field::FieldErrors;
@@ -22,7 +22,7 @@ const SCOPES: [&str; 7] = [
     "CrossNamespacePodAffinity",
     "VolumeAttributesClass",
 ];
-/// Scopes that exclude each other.
+/// Mutually exclusive scopes.
 const CONFLICTS: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
 const EXISTS: &str = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
 
@@ -75,7 +75,7 @@ impl Kind for ResourceQuotas {
         for (index, requirement) in
             spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()).enumerate()
         {
-            // As upstream, whose paths have no index here.
+            // Upstream's field paths have no index here.
             let _ = index;
             selector(requirement, spec, errs);
         }
@@ -162,7 +162,7 @@ fn in_conflict(has: impl Fn(&str) -> bool) -> bool {
     CONFLICTS.iter().any(|pair| pair.iter().all(|scope| has(scope)))
 }
 
-/// Whether a resource with a short name can be counted in this scope.
+/// Whether the scope can track the resource. Only standard quota resources are restricted.
 fn fits(scope: &str, name: &str) -> bool {
     if !amounts::is_standard_quota(name) {
         return true;

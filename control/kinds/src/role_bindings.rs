@@ -1,4 +1,4 @@
-//! RoleBindings: who has a role in one namespace.
+//! RoleBinding strategy.
 
 use corten_api::api::rbac::v1::RoleBinding;
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! Roles: what may be done in one namespace.
+//! Role strategy.
 
 use corten_api::api::rbac::v1::Role;
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! RuntimeClasses: ways to run containers, by name.
+//! RuntimeClass strategy.
 
 use corten_api::api::node::v1::RuntimeClass;
 use corten_api::field::{FieldErrors, Problem};

@@ -1,4 +1,4 @@
-//! Secrets: what not everybody may read.
+//! Secret strategy.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +88,7 @@ fn needed_keys(kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// What the types of secrets demand besides keys.
+/// Validates type-specific requirements other than required keys.
 fn contents(secret: &Secret, errs: &mut FieldErrors) {
     let data = |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|bytes| bytes.0.as_slice());
     let json = |key: &str, errs: &mut FieldErrors| {

@@ -1,4 +1,4 @@
-//! Label selectors and node selectors in fields.
+//! Validation of label selectors and node selectors.
 //!
 //! Wording: k8s.io/apimachinery/pkg/apis/meta/v1/validation and pkg/apis/core/validation.
 
@@ -10,20 +10,20 @@ use serde::Serialize;
 
 use crate::meta;
 
-/// A value that is not acceptable, shown as JSON.
+/// Adds an Invalid error with the value formatted as JSON.
 pub(crate) fn invalid_json(errs: &mut FieldErrors, path: impl Into<String>, value: &impl Serialize, why: &str) {
     let shown = serde_json::to_string(value).unwrap_or_default();
     errs.push(path, Problem::Invalid(shown, why.to_owned()));
 }
 
-/// A selector of labels, which may be missing.
+/// Validates an optional label selector.
 pub(crate) fn optional(selector: Option<&LabelSelector>, path: &str, errs: &mut FieldErrors) {
     if let Some(selector) = selector {
         labels(selector, path, errs);
     }
 }
 
-/// A selector of labels.
+/// Validates a label selector.
 pub(crate) fn labels(selector: &LabelSelector, path: &str, errs: &mut FieldErrors) {
     meta::labels(selector.match_labels.iter().flatten(), &format!("{path}.matchLabels"), errs);
     for (index, requirement) in selector.match_expressions.iter().flatten().enumerate() {
@@ -54,13 +54,13 @@ fn requirement_of_labels(requirement: &LabelSelectorRequirement, path: &str, err
     }
 }
 
-/// Whether a selector of labels asks for nothing, and so selects everything.
+/// Whether a label selector has no requirements, and so matches everything.
 pub(crate) fn is_empty(selector: &LabelSelector) -> bool {
     selector.match_labels.as_ref().is_none_or(|labels| labels.is_empty())
         && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
 }
 
-/// A selector of nodes.
+/// Validates a node selector.
 pub(crate) fn nodes(selector: &NodeSelector, path: &str, errs: &mut FieldErrors) {
     if selector.node_selector_terms.is_empty() {
         return errs.required(format!("{path}.nodeSelectorTerms"), "must have at least one node selector term");
@@ -70,7 +70,7 @@ pub(crate) fn nodes(selector: &NodeSelector, path: &str, errs: &mut FieldErrors)
     }
 }
 
-/// One term of a selector of nodes.
+/// Validates one node selector term.
 pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str, errs: &mut FieldErrors) {
     for (index, requirement) in term.match_expressions.iter().flatten().enumerate() {
         node_requirement(requirement, &format!("{path}.matchExpressions[{index}]"), errs);

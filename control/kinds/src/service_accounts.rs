@@ -1,4 +1,4 @@
-//! ServiceAccounts: who a pod is.
+//! ServiceAccount strategy.
 
 use corten_api::api::core::v1::{ObjectReference, ServiceAccount};
 use corten_api::names::Names;
@@ -33,7 +33,7 @@ impl Kind for ServiceAccounts {
     }
 
     fn prepare(new: &mut ServiceAccount, _old: Option<&ServiceAccount>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        // They are secrets of its own namespace: there is nothing to say of them but their names.
+        // Secret references are local to the namespace: keep only their names.
         for secret in new.secrets.iter_mut().flatten() {
             *secret = ObjectReference { name: secret.name.take(), ..ObjectReference::default() };
         }

@@ -1,4 +1,4 @@
-//! Services: one stable address for a set of pods.
+//! Service strategy, including cluster IP and node port allocation.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ mod rules;
 
 pub(crate) use rules::{endpoint_address, is_own};
 
-/// Ports that NodePort services get.
+/// The node port range.
 const NODE_PORTS: std::ops::RangeInclusive<i32> = 30_000..=32_767;
 
 pub(crate) struct Services;
@@ -97,7 +97,7 @@ impl Kind for Services {
             rules::drop_outdated(spec, before);
         }
         rules::match_fields(spec, before);
-        // What is wrong with the fields is told with all other mistakes, before anything is drawn.
+        // Skip allocation for an invalid spec; `validate` reports these errors with the others.
         let mut errs = FieldErrors::default();
         rules::validate(spec, before, &mut errs);
         if let Some(before) = before {
@@ -161,7 +161,7 @@ impl Kind for Services {
 
     fn claims(object: &Value) -> Vec<String> {
         let spec = &object["spec"];
-        // One written by an older version may have the first field alone.
+        // A Service stored by an older version may have only `clusterIP`.
         let listed = spec["clusterIPs"].as_array().into_iter().flatten().chain([&spec["clusterIP"]]);
         let ips = listed.filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok()).map(|ip| format!("clusterip/{ip}"));
         let ports = spec["ports"].as_array().into_iter().flatten().filter_map(|port| {
@@ -185,7 +185,7 @@ fn external(service: &Service, spec: &ServiceSpec) -> String {
                 let named = [&ingress.ip, &ingress.hostname].into_iter().flatten();
                 named.into_iter().find(|name| !name.is_empty()).cloned()
             };
-            // In order and each once, as upstream shows them.
+            // Sorted and deduplicated, as in upstream.
             let given: BTreeSet<String> = ingress.iter().filter_map(place).collect();
             let all: Vec<String> = given.into_iter().chain(ips).collect();
             if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
@@ -198,7 +198,7 @@ fn exhausted(name: &str, what: &str) -> Status {
     Status::internal(format!("failed to allocate a {what} for service {name:?}: the range is full"))
 }
 
-/// Gives each port of a service that nodes open its number.
+/// Allocates a node port for each service port that needs one. Returns `None` if the range is exhausted.
 fn allocate_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
     let kind = spec.type_.as_deref().unwrap_or_default();
     let wanted =
@@ -218,7 +218,8 @@ fn allocate_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: 
     Some(())
 }
 
-/// A balancer that keeps traffic on the node asks each node at this port whether it has endpoints.
+/// Allocates `healthCheckNodePort`, on which a load balancer with the `Local` traffic policy probes each node for local
+/// endpoints.
 fn allocate_health_check(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
     if !rules::needs_health_check(spec) {
         return Some(());

@@ -1,4 +1,4 @@
-//! StatefulSets: pods with names and volumes of their own, started and ended in order.
+//! StatefulSet strategy.
 
 use corten_api::api::apps::v1::{
     RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
@@ -39,7 +39,7 @@ impl Kind for StatefulSets {
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Ready"), column("Age"), wide("Containers"), wide("Images")];
     const GENERATION: bool = true;
-    // Its pods are named after it, and their names are host names.
+    // Pod hostnames are derived from the name.
     const NAME_RULE: NameRule = NameRule::Label;
 
     fn cells(set: &StatefulSet, now: Timestamp) -> Vec<Value> {
@@ -139,7 +139,7 @@ fn default_claim(claim: &mut PersistentVolumeClaim) {
     status.phase.get_or_insert_with(|| "Pending".to_owned());
 }
 
-/// The new spec with everything that may change as it was.
+/// Returns the new spec with all mutable fields reset to their old values.
 fn kept(new: &StatefulSetSpec, old: &StatefulSetSpec) -> StatefulSetSpec {
     StatefulSetSpec {
         replicas: old.replicas,
@@ -179,7 +179,7 @@ fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &m
     }
     template::validate_selector(&spec.selector, errs);
     template::validate_match(&spec.selector, &spec.template, "spec.template", errs);
-    // What is wrong with a template that is stored already must not keep the set from being scaled.
+    // Ratcheting: an unchanged invalid template must not block scaling.
     if old.is_none_or(|old| old.template != spec.template) {
         template::validate(&with_claims(spec), "spec.template", errs);
     } else {
@@ -188,7 +188,8 @@ fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &m
     template::validate_endless(&spec.template, "StatefulSet", "spec.template", errs);
 }
 
-/// The template as its pods will be: with a volume for each claim, which takes the place of one of the same name.
+/// Returns the template with a volume for each claim template, replacing any volume of the same name, as in the set's
+/// pods.
 fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
     let mut template = spec.template.clone();
     let claims = spec.volume_claim_templates.iter().flatten().filter_map(|claim| claim.metadata.name.clone());

@@ -1,4 +1,4 @@
-//! StorageClasses: kinds of storage that can be provisioned.
+//! StorageClass strategy.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 use crate::{ColumnHead, text};
 
-/// Most parameters, and most bytes of them.
+/// Maximum number of parameters, and their maximum total size in bytes.
 const MOST: (usize, usize) = (512, 256 << 10);
 
 pub(crate) struct StorageClasses;
@@ -96,7 +96,7 @@ fn is_default(class: &StorageClass) -> bool {
         .any(|key| class.metadata.annotations.as_ref().is_some_and(|all| all.get(*key).is_some_and(|v| v == "true")))
 }
 
-/// Parameters of whatever provisions: opaque, but not without end.
+/// Validates provisioner parameters, which are opaque but limited in number and size.
 pub(crate) fn parameters(parameters: Option<&BTreeMap<String, String>>, errs: &mut FieldErrors) {
     let Some(parameters) = parameters else { return };
     if parameters.len() > MOST.0 {
@@ -110,7 +110,7 @@ pub(crate) fn parameters(parameters: Option<&BTreeMap<String, String>>, errs: &m
     }
 }
 
-/// Topologies in which a class provisions.
+/// Validates `allowedTopologies`.
 fn topologies(terms: &[TopologySelectorTerm], path: &str, errs: &mut FieldErrors) {
     let mut seen = Vec::new();
     for (index, term) in terms.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What cells of tables are made of.
+//! Table column definitions and cell formatting.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,22 +9,22 @@ use corten_base::Timestamp;
 
 use crate::ColumnHead;
 
-/// A column that is always shown.
+/// A string column.
 pub(crate) const fn column(title: &'static str) -> ColumnHead {
     ColumnHead { title, kind: "string", format: "", wide: false }
 }
 
-/// A column of numbers that is always shown.
+/// An integer column.
 pub(crate) const fn number(title: &'static str) -> ColumnHead {
     ColumnHead { title, kind: "integer", format: "", wide: false }
 }
 
-/// A column of yes and no that is always shown.
+/// A boolean column.
 pub(crate) const fn boolean(title: &'static str) -> ColumnHead {
     ColumnHead { title, kind: "boolean", format: "", wide: false }
 }
 
-/// The second column of kinds for which upstream has no columns of their own; its cell is the moment itself.
+/// The second column of upstream's default table; holds the creation timestamp.
 pub(crate) const CREATED_AT: ColumnHead = ColumnHead { title: "Created At", kind: "date", format: "", wide: false };
 
 /// The first column.
@@ -35,17 +35,17 @@ pub(crate) const fn wide(title: &'static str) -> ColumnHead {
     ColumnHead { title, kind: "string", format: "", wide: true }
 }
 
-/// Time since a moment as `kubectl` shows it: `5m20s`, `3d4h`; `<unknown>` without a moment.
+/// Formats the time since a timestamp as `kubectl` does: `5m20s`, `3d4h`; `<unknown>` if there is none.
 pub(crate) fn age(since: Option<&Time>, now: Timestamp) -> String {
     since.map_or_else(|| "<unknown>".to_owned(), |since| human((now.as_second()) - since.0.as_second()))
 }
 
-/// A moment in full.
+/// Formats a timestamp as RFC 3339.
 pub(crate) fn moment(at: Option<&Time>) -> String {
     at.map_or_else(|| "<unknown>".to_owned(), |at| at.0.to_string())
 }
 
-/// Seconds as people read them, at most two units. Behaviour: k8s.io/apimachinery/pkg/util/duration.
+/// Formats seconds with at most two units, like `HumanDuration` in k8s.io/apimachinery/pkg/util/duration.
 pub(crate) fn human(seconds: i64) -> String {
     let pair = |large: i64, large_unit: &str, small: i64, small_unit: &str| match small {
         0 => format!("{large}{large_unit}"),
@@ -68,12 +68,12 @@ pub(crate) fn human(seconds: i64) -> String {
     }
 }
 
-/// `<none>` for what is empty.
+/// Replaces an empty string with `<none>`.
 pub(crate) fn or_none(text: String) -> String {
     if text.is_empty() { "<none>".to_owned() } else { text }
 }
 
-/// `a=b,c=d`.
+/// Formats labels as `a=b,c=d`.
 pub(crate) fn labels(map: Option<&BTreeMap<String, String>>) -> String {
     let pairs = map.into_iter().flatten().map(|(key, value)| format!("{key}={value}"));
     or_none(pairs.collect::<Vec<_>>().join(","))
@@ -97,7 +97,7 @@ pub(crate) fn containers(spec: Option<&PodSpec>) -> (String, String) {
     )
 }
 
-/// The first `most` of them, and how many more there are: `a,b,c + 2 more...`.
+/// Joins the first `max` items and counts the rest: `a,b,c + 2 more...`.
 pub(crate) fn first(items: &[String], most: usize) -> String {
     let mut text = items.iter().take(most).cloned().collect::<Vec<_>>().join(",");
     if items.len() > most {

@@ -1,4 +1,4 @@
-//! What the kinds do to objects.
+//! Tests of defaulting, validation and table columns.
 
 mod golden;
 mod networking;
@@ -45,11 +45,11 @@ fn process(name: &str, new: Value, operation: Operation<'_>) -> Result<Value, St
 }
 
 fn create(name: &str, new: Value) -> Value {
-    process(name, new, Operation::Create).expect("is fine")
+    process(name, new, Operation::Create).expect("the write succeeds")
 }
 
 fn message(result: Result<Value, Status>) -> String {
-    result.expect_err("is not fine").message
+    result.expect_err("the write is rejected").message
 }
 
 fn pod() -> Value {
@@ -138,7 +138,7 @@ fn processing_again_changes_nothing() {
     ];
     for (name, object) in objects {
         let once = create(name, object);
-        let twice = process(name, once.clone(), Operation::Update { old: &once }).expect("is fine");
+        let twice = process(name, once.clone(), Operation::Update { old: &once }).expect("the update succeeds");
         assert_eq!(twice, once, "{name}");
     }
 }
@@ -197,7 +197,7 @@ fn paths_of_a_pod_stay_in_its_volumes() {
     let pod = json!({"metadata": {"name": "a"}, "spec": {
         "volumes": volumes, "containers": [{"name": "c", "image": "x", "volumeMounts": mounts}],
     }});
-    let status = process("Pod", pod, Operation::Create).expect_err("is not fine");
+    let status = process("Pod", pod, Operation::Create).expect_err("the write is rejected");
     let causes = status.details.expect("details")["causes"].as_array().cloned().unwrap_or_default();
     let text = |cause: &Value, field: &str| cause[field].as_str().unwrap_or_default().to_owned();
     let lines: Vec<String> =
@@ -242,7 +242,7 @@ fn a_service_gets_an_address_and_ports_that_nobody_has() {
     changed["spec"]["type"] = "ClusterIP".into();
     changed["spec"].as_object_mut().expect("a map").remove("clusterIP");
     changed["spec"].as_object_mut().expect("a map").remove("clusterIPs");
-    let changed = process("Service", changed, Operation::Update { old: &service }).expect("is fine");
+    let changed = process("Service", changed, Operation::Update { old: &service }).expect("the update succeeds");
     assert_eq!(kind("Service").claims(&changed), ["clusterip/10.43.1.2"]);
     let mut moved = service.clone();
     moved["spec"]["clusterIP"] = "10.43.0.99".into();
@@ -256,17 +256,17 @@ fn the_generation_counts_changes_of_the_spec_alone() {
     let old = create("Deployment", deployment());
     let mut labelled = old.clone();
     labelled["metadata"]["labels"] = json!({"a": "b"});
-    let labelled = process("Deployment", labelled, Operation::Update { old: &old }).expect("is fine");
+    let labelled = process("Deployment", labelled, Operation::Update { old: &old }).expect("the update succeeds");
     assert_eq!(labelled["metadata"]["generation"], 1);
     let mut scaled = old.clone();
     scaled["spec"]["replicas"] = 5.into();
     scaled["status"] = json!({"replicas": 9});
-    let scaled = process("Deployment", scaled, Operation::Update { old: &old }).expect("is fine");
+    let scaled = process("Deployment", scaled, Operation::Update { old: &old }).expect("the update succeeds");
     assert_eq!((&scaled["metadata"]["generation"], scaled.get("status")), (&json!(2), old.get("status")));
     let mut status = old.clone();
     status["status"] = json!({"replicas": 3});
     status["spec"]["replicas"] = 7.into();
-    let status = process("Deployment", status, Operation::UpdateStatus { old: &old }).expect("is fine");
+    let status = process("Deployment", status, Operation::UpdateStatus { old: &old }).expect("the update succeeds");
     assert_eq!((&status["spec"]["replicas"], &status["status"]["replicas"]), (&json!(1), &json!(3)));
 }
 
@@ -344,7 +344,7 @@ fn the_status_column_says_what_is_going_on() {
             "image": "", "imageID": "", "state": state,
             "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2026-01-01T00:09:30Z"}}}]})
     };
-    // The first container is done, the second one runs, and there may be a third one that failed.
+    // The first container has completed, the second is running, and the third has exited with `code`.
     let two = |code: i32| {
         let state = |state: Value, ready: bool| json!({"name": "c", "ready": ready, "state": state});
         json!({"phase": "Running", "containerStatuses": [

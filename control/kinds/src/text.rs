@@ -1,4 +1,4 @@
-//! Checks of single texts: names that refer to something, keys, values.
+//! Validation of string fields: names, keys and values.
 //!
 //! Wording: k8s.io/apimachinery/pkg/util/validation and pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -8,52 +8,52 @@ use serde::Serialize;
 
 use crate::meta::label_problems;
 
-/// Most letters of the name of a CSI or device driver.
+/// Maximum length of a CSI or DRA driver name.
 const DRIVER: usize = 63;
-/// What an update may not change is refused with this.
+/// Error message for a change to an immutable field.
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 
-/// An RFC 1123 subdomain, such as the name of a class.
+/// Validates an RFC 1123 subdomain, such as a class name.
 pub(crate) fn subdomain(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label::subdomain_problems(text) {
         errs.invalid(path, text, why);
     }
 }
 
-/// An RFC 1123 subdomain that must be there.
+/// Validates a required RFC 1123 subdomain.
 pub(crate) fn required_subdomain(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.is_empty() { errs.required(path, "") } else { subdomain(text, path, errs) }
 }
 
-/// An RFC 1123 label.
+/// Validates an RFC 1123 label.
 pub(crate) fn dns_label(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label_problems(text) {
         errs.invalid(path, text, why);
     }
 }
 
-/// A label key: a qualified name.
+/// Validates a qualified name, such as a label key.
 pub(crate) fn key(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label::key_problems(text) {
         errs.invalid(path, text, why);
     }
 }
 
-/// A label value.
+/// Validates a label value.
 pub(crate) fn value(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label::value_problems(text) {
         errs.invalid(path, text, why);
     }
 }
 
-/// A text that must be there.
+/// Validates that a string is not empty.
 pub(crate) fn required(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.is_empty() {
         errs.required(path, "");
     }
 }
 
-/// The name of a CSI or device driver.
+/// Validates a CSI or DRA driver name.
 pub(crate) fn driver(name: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         errs.required(path, "");
@@ -66,26 +66,26 @@ pub(crate) fn driver(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// One of a few words. What is left out is not judged here.
+/// Validates an enum value, if it is set.
 pub(crate) fn one_of(word: Option<&str>, words: &[&str], path: &str, errs: &mut FieldErrors) {
     if let Some(word) = word.filter(|word| !words.contains(word)) {
         errs.not_supported(path, word, words);
     }
 }
 
-/// A path inside something: it never climbs.
+/// Validates that a path has no `..` segments.
 pub(crate) fn no_climbing(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.split('/').any(|part| part == "..") {
         errs.invalid(path, text, "must not contain '..'");
     }
 }
 
-/// A composite value is not acceptable; it is shown as JSON.
+/// Adds an Invalid error with the value formatted as JSON.
 pub(crate) fn invalid_value(value: &impl Serialize, why: &str, path: &str, errs: &mut FieldErrors) {
     errs.push(path, Problem::Invalid(serde_json::to_string(value).unwrap_or_default(), why.to_owned()));
 }
 
-/// What was set stays as it was set.
+/// Validates that a field is unchanged.
 pub(crate) fn unchanged<T: Serialize + PartialEq>(new: &T, old: &T, path: &str, errs: &mut FieldErrors) {
     if new != old {
         invalid_value(new, IMMUTABLE, path, errs);

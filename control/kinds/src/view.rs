@@ -1,7 +1,7 @@
-//! Kinds that are another view of a kind: an older version, or the same objects under another group.
+//! Views: kinds that serve another kind's objects in an older version or under another group.
 //!
-//! Invariant: the store holds objects of the hub only, and its rules hold for all; a view may have some of its own for what
-//! comes in its version.
+//! Invariant: the store holds only hub objects, and the hub's validation applies to all writes. A view may add
+//! validation for requests in its version.
 
 use std::time::Duration;
 
@@ -16,41 +16,41 @@ use serde_json::Value;
 use crate::kind::{Erased, Kind};
 use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteContext};
 
-/// Another view of a hub, which is the kind that is stored.
+/// A view of a hub, the kind's storage version.
 ///
-/// Both conversions must keep everything that clients set: what one shape has no place for goes into annotations.
+/// Conversions must round-trip: fields that one version lacks are preserved in annotations.
 pub(crate) trait View: Sync + 'static {
     /// The type of its objects.
     type Object: Typed;
-    /// The kind that is stored.
+    /// The storage version.
     type Hub: Kind;
 
-    /// Its only value.
+    /// The hub's type-erased instance.
     const HUB: &'static Erased<Self::Hub>;
     const NAMES: Names;
     /// Field selectors, if they are not the hub's.
     const FIELDS: Option<&'static [&'static str]> = None;
 
-    /// What the hub calls one of `FIELDS`.
+    /// Maps one of `FIELDS` to the hub's name for it.
     fn hub_field(name: &'static str) -> &'static str {
         name
     }
-    /// Defaults that this version has and the hub has not.
+    /// Applies defaults specific to this version.
     fn default(_new: &mut Self::Object) {}
-    /// What is wrong with an object, or a change of it, that comes in this version: first what the hub would find.
+    /// Validates a create or update made in this version. Runs before the hub's validation.
     fn validate(
         _new: &<Self::Hub as Kind>::Object,
         _old: Option<&<Self::Hub as Kind>::Object>,
         _errs: &mut FieldErrors,
     ) {
     }
-    /// The object as it is stored.
+    /// Converts to the storage version.
     fn to_hub(view: Self::Object) -> Result<<Self::Hub as Kind>::Object, Status>;
-    /// The stored object as this version shows it.
+    /// Converts from the storage version.
     fn of_hub(hub: <Self::Hub as Kind>::Object) -> Result<Self::Object, Status>;
 }
 
-/// A view without its type.
+/// Adapts a typed `View` to `AnyKind`.
 pub(crate) struct Viewed<V>(pub(crate) V);
 
 impl<V: View> AnyKind for Viewed<V> {

@@ -1,6 +1,6 @@
-//! Kinds of which nothing is stored: questions to the API server, and orders.
+//! Kinds without storage: reviews, bindings, component statuses and metrics.
 //!
-//! Declared here, so that routes, discovery and OpenAPI know them; answered by `virtual_kinds` of control/apiserver.
+//! They are declared here for routing, discovery and OpenAPI, and handled by `virtual_kinds` in control/apiserver.
 
 use corten_api::meta::Time;
 use corten_api::names::{Names, Scope};
@@ -23,12 +23,12 @@ pub struct VirtualKind {
     deprecation: Option<&'static str>,
 }
 
-/// Names of a kind that is only asked for, and what it is called besides.
+/// Returns the names of a v1 kind without short names or categories.
 const fn names(group: &'static str, kind: &'static str, plural: &'static str, singular: &'static str) -> Names {
     Names { group, version: "v1", kind, plural, singular, short: &[], categories: &[] }
 }
 
-/// A kind that can be created, which is to ask or to order, and nothing else.
+/// Declares a kind that supports only `create`.
 const fn order(names: &'static Names, scope: Scope) -> VirtualKind {
     VirtualKind {
         names,
@@ -78,7 +78,7 @@ pub(crate) static LOCAL_SUBJECT_ACCESS_REVIEWS: VirtualKind = order(
     Scope::Namespaced,
 );
 
-/// How many replicas something has: what `/scale` of other kinds is. Nothing is served under its own name.
+/// The kind of `/scale` subresources. It has no resource of its own.
 pub static SCALE: VirtualKind = VirtualKind {
     names: &names("autoscaling", "Scale", "", ""),
     scope: Scope::Namespaced,
@@ -97,7 +97,7 @@ fn scale_cells(scale: &Value, now: Timestamp) -> Vec<Value> {
 
 const METRICS: &str = "metrics.k8s.io";
 
-/// Names of a kind of metrics.k8s.io, whose resources are called like what they are about.
+/// Returns the names of a metrics.k8s.io kind, whose resource is named after the measured resource.
 const fn measured(kind: &'static str, plural: &'static str) -> Names {
     Names { version: "v1beta1", ..names(METRICS, kind, plural, "") }
 }
@@ -120,7 +120,7 @@ pub(crate) static POD_METRICS: VirtualKind = VirtualKind {
     deprecation: None,
 };
 
-/// Columns as metrics-server's.
+/// The same columns as metrics-server.
 const USAGE: &[ColumnHead] = &[NAME, column("cpu"), column("memory"), column("Window")];
 
 fn usage_cells(object: &Value, users: &[Value]) -> Vec<Value> {

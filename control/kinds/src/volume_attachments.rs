@@ -1,4 +1,4 @@
-//! VolumeAttachments: a volume that is to be attached to a node.
+//! VolumeAttachment strategy.
 
 use corten_api::api::storage::v1::{VolumeAttachment, VolumeAttachmentStatus};
 use corten_api::field::{FieldErrors, Problem};
@@ -11,7 +11,7 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, boolean, column};
 use crate::{ColumnHead, Subresource, WriteContext, text};
 
-/// Most bytes of what a driver says about a failure.
+/// Maximum length of an attach or detach error message, in bytes.
 const LONGEST_ERROR: usize = 1024;
 
 pub(crate) struct VolumeAttachments;

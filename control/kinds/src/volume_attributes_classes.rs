@@ -1,4 +1,4 @@
-//! VolumeAttributesClasses: attributes of volumes that can change while they are in use.
+//! VolumeAttributesClass strategy.
 
 use corten_api::api::storage::v1::VolumeAttributesClass;
 use corten_api::field::FieldErrors;

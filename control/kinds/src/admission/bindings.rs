@@ -1,4 +1,4 @@
-//! Bindings put policies to work, with parameters.
+//! ValidatingAdmissionPolicyBinding and MutatingAdmissionPolicyBinding strategies.
 
 use corten_api::api::admissionregistration::v1::{
     MutatingAdmissionPolicyBinding, ParamRef, ValidatingAdmissionPolicyBinding,

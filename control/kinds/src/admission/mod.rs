@@ -1,6 +1,6 @@
-//! admissionregistration.k8s.io: who else is asked before a write.
+//! admissionregistration.k8s.io: admission webhooks and policies.
 //!
-//! These are objects so far: webhooks are not called and expressions are not compiled yet.
+//! The objects are only stored: webhooks are not called and CEL expressions are not compiled yet.
 
 mod bindings;
 mod mutating_policies;

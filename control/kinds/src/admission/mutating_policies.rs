@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicies: changes that are made to objects on their way in.
+//! MutatingAdmissionPolicy strategy.
 
 use corten_api::api::admissionregistration::v1::{MutatingAdmissionPolicy, MutatingAdmissionPolicySpec, Mutation};
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! What validating and mutating policies have in common.
+//! Code shared by validating and mutating admission policies.
 
 use std::collections::HashSet;
 
@@ -52,7 +52,7 @@ pub(super) fn param_kind(kind: Option<&ParamKind>, errs: &mut FieldErrors) {
     }
 }
 
-/// What a policy is asked about.
+/// Validates `spec.matchConstraints`.
 pub(super) fn constraints(constraints: Option<&MatchResources>, errs: &mut FieldErrors) {
     const PATH: &str = "spec.matchConstraints";
     let Some(constraints) = constraints else { return errs.required(PATH, "") };

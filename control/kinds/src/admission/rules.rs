@@ -1,4 +1,4 @@
-//! Rules that say which requests are meant, as webhooks and policies have them.
+//! Match rules and client configuration of admission webhooks and policies.
 //!
 //! Wording: pkg/apis/admissionregistration/validation of Kubernetes v1.36.
 
@@ -15,12 +15,12 @@ use crate::selectors::{self, invalid_json};
 
 const CONDITIONS: usize = 64;
 
-/// What a rule leaves out means everything.
+/// Defaults a rule's scope to `*`.
 pub(super) fn default_scope(scope: &mut Option<String>) {
     scope.get_or_insert_with(|| "*".to_owned());
 }
 
-/// What a policy leaves out of its selection.
+/// Defaults the `MatchResources` of a policy or binding.
 pub(super) fn default_resources(resources: &mut MatchResources) {
     resources.match_policy.get_or_insert_with(|| "Equivalent".to_owned());
     resources.namespace_selector.get_or_insert_default();
@@ -29,7 +29,7 @@ pub(super) fn default_resources(resources: &mut MatchResources) {
     rules.chain(resources.exclude_resource_rules.iter_mut().flatten()).for_each(|rule| default_scope(&mut rule.scope));
 }
 
-/// The selection of a policy or of its binding.
+/// Validates the `MatchResources` of a policy or binding.
 pub(super) fn resources(resources: &MatchResources, path: &str, errs: &mut FieldErrors) {
     match resources.match_policy.as_deref() {
         None => errs.required(format!("{path}.matchPolicy"), ""),
@@ -74,7 +74,7 @@ fn named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut FieldError
     }
 }
 
-/// One rule of a webhook.
+/// Validates one rule.
 pub(super) fn rule(rule: &RuleWithOperations, path: &str, errs: &mut FieldErrors) {
     let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
     let operations = list(&rule.operations);
@@ -108,12 +108,12 @@ fn not_empty_nor_mixed(list: &[String], path: &str, what: &str, errs: &mut Field
     }
 }
 
-/// Resources and subresources: `pods`, `pods/status`, `*/scale`, `pods/*`, `*`, `*/*`.
+/// Validates resources and subresources: `pods`, `pods/status`, `*/scale`, `pods/*`, `*`, `*/*`.
 fn rule_resources(resources: &[String], path: &str, errs: &mut FieldErrors) {
     if resources.is_empty() {
         errs.required(path, "");
     }
-    // `a/*` and `*/b` cover what may then not be named again.
+    // Entries covered by an earlier `a/*` or `*/b` are rejected.
     let (mut whole, mut parts) = (HashSet::new(), HashSet::new());
     for (index, text) in resources.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -146,7 +146,7 @@ fn rule_resources(resources: &[String], path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// Conditions in CEL. What they say is not looked at yet.
+/// Validates match conditions. Their CEL expressions are not compiled yet.
 pub(super) fn conditions(conditions: &[MatchCondition], path: &str, errs: &mut FieldErrors) {
     if conditions.len() > CONDITIONS {
         errs.push(path, Problem::TooMany(conditions.len(), CONDITIONS));
@@ -167,21 +167,21 @@ pub(super) fn conditions(conditions: &[MatchCondition], path: &str, errs: &mut F
     }
 }
 
-/// An expression that must be there.
+/// Validates that an expression is not blank.
 pub(super) fn expression(text: Option<&str>, path: &str, why: &str, errs: &mut FieldErrors) {
     if text.is_none_or(|text| text.trim().is_empty()) {
         errs.required(path, why);
     }
 }
 
-/// One of a set of words.
+/// Validates an enum value.
 pub(super) fn one_of(word: &str, known: &[&str], path: &str, errs: &mut FieldErrors) {
     if !known.contains(&word) {
         errs.not_supported(path, word, known);
     }
 }
 
-/// Where a webhook is reached.
+/// Validates a webhook's client configuration.
 pub(super) fn client(config: &WebhookClientConfig, path: &str, errs: &mut FieldErrors) {
     match (&config.url, &config.service) {
         (Some(url), None) => self::url(url, &format!("{path}.url"), errs),

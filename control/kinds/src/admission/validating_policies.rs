@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies: conditions that objects must meet.
+//! ValidatingAdmissionPolicy strategy.
 
 use std::collections::HashSet;
 
@@ -132,7 +132,7 @@ fn annotations(annotations: &[AuditAnnotation], policy: &str, errs: &mut FieldEr
         if annotation.key.is_empty() {
             errs.required(format!("{path}.key"), "");
         } else {
-            // The policy's name leads the key in the audit log.
+            // In the audit log, the key is prefixed with the policy name.
             let problems = label::key_problems(&format!("{policy}/{}", annotation.key));
             problems.into_iter().for_each(|why| errs.invalid(format!("{path}.key"), &annotation.key, why));
             if !keys.insert(&annotation.key) {

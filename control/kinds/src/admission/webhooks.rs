@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfigurations and MutatingWebhookConfigurations.
+//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration strategies.
 //!
 //! Wording: pkg/apis/admissionregistration/validation of Kubernetes v1.36.
 
@@ -106,7 +106,7 @@ impl Kind for MutatingWebhooks {
     }
 }
 
-/// What both kinds of webhooks have.
+/// The fields that validating and mutating webhooks share.
 struct Webhook<'a> {
     versions: &'a mut Vec<String>,
     client: &'a mut WebhookClientConfig,
@@ -196,7 +196,7 @@ impl Webhook<'_> {
     }
 }
 
-/// A name of at least three parts.
+/// Validates a fully qualified name: at least three dot-separated segments.
 fn qualified(name: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         return errs.required(path, "");

@@ -1,4 +1,4 @@
-//! CertificateSigningRequests: who wants a certificate, whether it may have one, and the certificate.
+//! CertificateSigningRequest strategy, with the `/approval` and `/status` subresources.
 //!
 //! Rules and wording: pkg/apis/certificates and pkg/registry/certificates of Kubernetes v1.36.
 
@@ -83,7 +83,7 @@ impl Kind for SigningRequests {
         cx: &WriteContext<'_>,
     ) -> Result<(), Status> {
         if let Some(old) = old {
-            // What is asked for stays as it was asked.
+            // The spec is immutable: changes are discarded.
             new.spec = old.spec.clone();
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Kind for SigningRequests {
         old: &CertificateSigningRequest,
         cx: &WriteContext<'_>,
     ) -> Result<Option<CertificateSigningRequest>, Status> {
-        // An approval changes the conditions alone, and metadata as far as a write of the status does.
+        // An approval changes only the conditions, and the same metadata as a status update.
         let mut approved = old.clone();
         approved.metadata = ObjectMeta {
             finalizers: old.metadata.finalizers.clone(),
@@ -164,7 +164,7 @@ fn certificate(csr: &CertificateSigningRequest) -> &[u8] {
     csr.status.as_ref().and_then(|status| status.certificate.as_ref()).map_or(&[], |bytes| &bytes.0)
 }
 
-/// Says of conditions that came in when they came in.
+/// Fills in missing `lastUpdateTime` and `lastTransitionTime` on conditions.
 fn stamp(new: &mut CertificateSigningRequest, old: &CertificateSigningRequest, now: Timestamp) {
     let now = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
     let before = conditions(old).to_vec();

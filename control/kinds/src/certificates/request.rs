@@ -1,15 +1,15 @@
-//! What a certificate request says, decoded.
+//! Decoding of PEM certificate requests and certificates.
 
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
-/// What rules ask about a request.
+/// The subject of a certificate request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Subject {
-    /// Organizations, which are groups of a user.
+    /// Organizations, which map to the user's groups.
     pub(super) organizations: Vec<String>,
-    /// The common name, which is the user's.
+    /// The common name, which maps to the user name.
     pub(super) common_name: String,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Subject, String> {
     })
 }
 
-/// What is wrong with the certificates that a signer gives; nothing if they are fine.
+/// Validates the PEM certificates issued by a signer. Returns the error, if any.
 pub(super) fn certificates_problem(bytes: &[u8]) -> Option<String> {
     let mut count = 0;
     for block in Pem::iter_from_buffer(bytes) {

@@ -1,4 +1,4 @@
-//! Rules of the signers that Kubernetes names.
+//! Rules for the built-in Kubernetes signers.
 
 use corten_api::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use corten_api::status::Status;
@@ -11,12 +11,13 @@ const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const SERVING: &str = "kubernetes.io/kubelet-serving";
 const MASTERS: &str = "system:masters";
 
-/// Nobody becomes an administrator by a request. As upstream's admission plugin CertificateSubjectRestriction.
+/// Rejects requests for API server client certificates in `system:masters`, like upstream's
+/// CertificateSubjectRestriction admission plugin.
 pub(super) fn forbid_masters(csr: &CertificateSigningRequest) -> Result<(), Status> {
     if csr.spec.signer_name != CLIENT {
         return Ok(());
     }
-    // What cannot be decoded is refused by the rules of the field.
+    // A request that cannot be decoded is rejected later, by validation of `spec.request`.
     let organizations = request::decode(&csr.spec.request.0).unwrap_or_default().organizations;
     if organizations.iter().any(|organization| organization == MASTERS) {
         let name = csr.metadata.name.as_deref().unwrap_or_default();
@@ -26,7 +27,7 @@ pub(super) fn forbid_masters(csr: &CertificateSigningRequest) -> Result<(), Stat
     Ok(())
 }
 
-/// Requests that their signer will not sign.
+/// Returns a warning if a kubelet signer will not sign the requested subject.
 pub(super) fn warnings(spec: &CertificateSigningRequestSpec) -> Vec<String> {
     let Ok(subject) = request::decode(&spec.request.0) else { return Vec::new() };
     let node = subject.organizations == ["system:nodes"] && subject.common_name.starts_with("system:node:");

@@ -1,4 +1,4 @@
-//! What may be wrong with a request for a certificate, or with what became of it.
+//! Validation of a CertificateSigningRequest's spec and status.
 
 use corten_api::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
@@ -9,7 +9,7 @@ use corten_api::label;
 use super::{APPROVED, DENIED, FAILED, request};
 use crate::selectors::invalid_json;
 
-/// What a certificate may be used for.
+/// Supported key usages.
 const USAGES: [&str; 23] = [
     "any",
     "cert sign",
@@ -35,7 +35,7 @@ const USAGES: [&str; 23] = [
     "signing",
     "timestamping",
 ];
-/// Longest name of a signer: a namespaced service account in a domain, and a path.
+/// Maximum length of a signer name: enough for a domain and a path that names a namespaced service account.
 const SIGNER_BYTES: usize = 571;
 const LEAST_SECONDS: i32 = 600;
 
@@ -67,7 +67,7 @@ pub(super) fn spec(spec: &CertificateSigningRequestSpec, errs: &mut FieldErrors)
     }
 }
 
-/// Bytes as a message shows them.
+/// Formats bytes as base64 in error messages.
 struct Base64<'a>(&'a [u8]);
 
 impl std::fmt::Debug for Base64<'_> {
@@ -129,7 +129,7 @@ pub(super) fn conditions(csr: &CertificateSigningRequest, errs: &mut FieldErrors
     }
 }
 
-/// A certificate comes once and stays.
+/// Validates `status.certificate`, which is immutable once set.
 pub(super) fn certificate(new: &CertificateSigningRequest, old: &CertificateSigningRequest, errs: &mut FieldErrors) {
     const PATH: &str = "status.certificate";
     let (bytes, before) = (super::certificate(new), super::certificate(old));
@@ -144,7 +144,7 @@ pub(super) fn certificate(new: &CertificateSigningRequest, old: &CertificateSign
     }
 }
 
-/// Whether it may have a certificate is not decided through the status.
+/// Validates that a status update does not change the Approved or Denied condition, or remove the Failed condition.
 pub(super) fn decisions(new: &CertificateSigningRequest, old: &CertificateSigningRequest, errs: &mut FieldErrors) {
     let of = |csr: &CertificateSigningRequest, kind: &str| -> Option<CertificateSigningRequestCondition> {
         super::conditions(csr).iter().find(|condition| condition.type_ == kind).cloned()
@@ -163,7 +163,7 @@ pub(super) fn decisions(new: &CertificateSigningRequest, old: &CertificateSignin
     }
 }
 
-/// A decision stays as it was made.
+/// Validates an approval update: Approved, Denied and Failed cannot be removed, and Failed cannot be modified.
 pub(super) fn approval(new: &CertificateSigningRequest, old: &CertificateSigningRequest, errs: &mut FieldErrors) {
     for before in super::conditions(old) {
         let kind = before.type_.as_str();

@@ -1,4 +1,4 @@
-//! ResourceClaimTemplates: claims that pods get one each of.
+//! ResourceClaimTemplate strategy.
 
 use corten_api::api::resource::v1::ResourceClaimTemplate;
 use corten_api::field::FieldErrors;

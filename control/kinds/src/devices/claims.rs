@@ -1,4 +1,4 @@
-//! ResourceClaims: devices that pods of a namespace want.
+//! ResourceClaim strategy.
 
 use corten_api::api::resource::v1::{ResourceClaim, ResourceClaimStatus};
 use corten_api::field::FieldErrors;

@@ -1,4 +1,4 @@
-//! DeviceClasses: names for kinds of devices, and how they are set up.
+//! DeviceClass strategy.
 
 use corten_api::api::resource::v1::DeviceClass;
 use corten_api::field::FieldErrors;

@@ -1,7 +1,7 @@
-//! resource.k8s.io: devices, classes of them, and claims to them.
+//! resource.k8s.io: Dynamic Resource Allocation (DRA) kinds.
 //!
-//! Wording and limits: pkg/apis/resource/validation of Kubernetes v1.36. Expressions of selectors are held against
-//! their length; they are compiled once there is an engine for CEL.
+//! Wording and limits: pkg/apis/resource/validation of Kubernetes v1.36. CEL selector expressions are checked only for
+//! length, because there is no CEL engine yet.
 
 mod claim_templates;
 mod claims;
@@ -21,19 +21,19 @@ pub(crate) use claims::ResourceClaims;
 pub(crate) use classes::DeviceClasses;
 pub(crate) use slices::ResourceSlices;
 
-/// Most requests, constraints, configurations, selectors or results.
+/// Maximum number of requests, constraints, configurations, selectors or results.
 const MOST: usize = 32;
-/// Most bytes of an expression, or of parameters for a driver.
+/// Maximum size of a CEL expression or of opaque driver parameters, in bytes.
 const LONGEST: usize = 10 << 10;
 
-/// A list may not be longer than this.
+/// Validates a list's length.
 fn at_most(length: usize, most: usize, path: &str, errs: &mut FieldErrors) {
     if length > most {
         errs.push(path, Problem::TooMany(length, most));
     }
 }
 
-/// Names the entries that repeat an earlier one.
+/// Adds a Duplicate error for each entry that repeats an earlier one.
 fn no_duplicates<T: Ord + Debug>(
     values: impl Iterator<Item = T>,
     path: impl Fn(usize) -> String,

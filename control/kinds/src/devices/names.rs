@@ -1,10 +1,10 @@
-//! Names of pools, attributes and capacities.
+//! Validation of pool, attribute and capacity names.
 
 use corten_api::field::{FieldErrors, Problem};
 
 use crate::text;
 
-/// Most bytes of a pool's name, and of an identifier.
+/// Maximum lengths of a pool name and of an identifier, in bytes.
 const POOL: usize = 253;
 const IDENTIFIER: usize = 32;
 const C_IDENTIFIER: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
@@ -21,7 +21,7 @@ pub(super) fn pool(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// `identifier` or `domain/identifier`.
+/// Validates `identifier` or `domain/identifier`.
 pub(super) fn qualified(name: &str, path: &str, errs: &mut FieldErrors) {
     match name.split_once('/') {
         None if name.is_empty() => errs.required(path, "name required"),
@@ -41,7 +41,7 @@ pub(super) fn qualified(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// `domain/identifier`.
+/// Validates `domain/identifier`.
 pub(super) fn fully_qualified(name: &str, path: &str, errs: &mut FieldErrors) {
     qualified(name, path, errs);
     if !name.is_empty() && !name.contains('/') {

@@ -1,4 +1,4 @@
-//! What a claim asks for.
+//! Defaulting and validation of a claim's device requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use corten_api::field::{FieldErrors, Problem};
 use super::{LONGEST, MOST, at_most, names, no_duplicates};
 use crate::text;
 
-/// Most alternatives of one request, and most tolerations.
+/// Maximum numbers of subrequests and of tolerations in one request.
 const ALTERNATIVES: usize = 8;
 const TOLERATIONS: usize = 16;
 const REFERENCE: &str =
     "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 pub(super) const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-/// Fills in how many devices are meant.
+/// Defaults allocation modes, counts and toleration operators.
 pub(super) fn default(devices: &mut DeviceClaim) {
     fn count(mode: &mut Option<String>, count: &mut Option<i64>) {
         let mode = mode.get_or_insert_with(|| "ExactCount".to_owned());
@@ -42,7 +42,7 @@ pub(super) fn default(devices: &mut DeviceClaim) {
     }
 }
 
-/// The names by which requests are referred to, each with its alternatives.
+/// A claim's request names, each with its subrequest names.
 pub(super) struct Requests<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl<'a> Requests<'a> {
@@ -61,7 +61,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Holds a reference against the names.
+    /// Validates a reference to a request or subrequest.
     pub(super) fn reference(&self, name: &str, path: &str, errs: &mut FieldErrors) {
         if name.split('/').count() > 2 {
             return errs.invalid(path, name, REFERENCE);
@@ -72,7 +72,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Holds a list of references against the names.
+    /// Validates a list of request references.
     pub(super) fn references(&self, references: Option<&Vec<String>>, path: &str, errs: &mut FieldErrors) {
         let references = references.map(Vec::as_slice).unwrap_or_default();
         for (index, name) in references.iter().enumerate() {
@@ -211,7 +211,7 @@ fn tolerations(tolerations: Option<&Vec<DeviceToleration>>, path: &str, errs: &m
     at_most(tolerations.len(), TOLERATIONS, &format!("{path}.tolerations"), errs);
 }
 
-/// Parameters that only the driver understands.
+/// Validates an opaque driver configuration.
 pub(super) fn configuration(config: Option<&OpaqueDeviceConfiguration>, path: &str, errs: &mut FieldErrors) {
     let path = format!("{path}.opaque");
     let Some(config) = config else { return errs.required(path, "") };
@@ -219,7 +219,7 @@ pub(super) fn configuration(config: Option<&OpaqueDeviceConfiguration>, path: &s
     raw(&config.parameters.0, &format!("{path}.parameters"), errs);
 }
 
-/// Any JSON object, but not too large a one.
+/// Validates a raw extension: a JSON object of limited size.
 pub(super) fn raw(value: &serde_json::Value, path: &str, errs: &mut FieldErrors) {
     if value.is_null() {
         errs.required(path, "");

@@ -1,4 +1,4 @@
-//! ResourceSlices: the devices of a driver in one pool.
+//! ResourceSlice strategy.
 
 use corten_api::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, ResourceSlice, ResourceSliceSpec};
 use corten_api::field::{FieldErrors, Problem};
@@ -15,9 +15,9 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 use crate::{ColumnHead, WriteContext, selectors, text};
 
-/// Most devices of a slice; of a slice with taints or counters.
+/// Maximum devices per slice: in general, and if any device has taints or consumes counters.
 const DEVICES: (usize, usize) = (128, 64);
-/// Most sets of counters, taints of a device, and bytes of an attribute's value.
+/// Limits on counter sets per slice, taints per device, and bytes per attribute value.
 const COUNTER_SETS: usize = 8;
 const TAINTS: usize = 16;
 const VALUE: usize = 64;
@@ -91,7 +91,7 @@ impl Kind for ResourceSlices {
     }
 }
 
-/// The devices are on one node, on those that a selector selects, on all, or each says for itself.
+/// Validates that exactly one of `nodeName`, `nodeSelector`, `allNodes` and `perDeviceNodeSelection` is set.
 fn whose(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     let mut set = Vec::new();
@@ -131,7 +131,7 @@ fn one_term(selector: &corten_api::api::core::v1::NodeSelector, path: &str, errs
     }
 }
 
-/// What devices of the slice share.
+/// Validates `spec.sharedCounters`.
 fn counters(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     let sets = spec.shared_counters.as_deref().unwrap_or_default();
     for (index, set) in sets.iter().enumerate() {
@@ -186,7 +186,7 @@ fn device(device: &Device, spec: &ResourceSliceSpec, path: &str, errs: &mut Fiel
     binding(ready, device.binding_failure_conditions.as_deref().unwrap_or_default(), path, errs);
 }
 
-/// A device says where it is if, and only if, the slice leaves that to its devices.
+/// Validates that a device selects nodes if, and only if, `perDeviceNodeSelection` is true.
 fn own_nodes(device: &Device, wanted: bool, path: &str, errs: &mut FieldErrors) {
     let set = [
         ("nodeName", device.node_name.is_some()),

@@ -1,4 +1,4 @@
-//! What became of a claim: the devices that it was given, and who uses them.
+//! Validation of a ResourceClaim's status: its allocation, consumers and device statuses.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use super::requests::{Requests, configuration, raw};
 use super::{MOST, at_most, names, no_duplicates};
 use crate::{selectors, text};
 
-/// Most users of one claim, and most binding conditions of one device.
+/// Maximum consumers per claim, and binding conditions per device.
 const USERS: usize = 256;
 const BINDING: usize = 4;
-/// Most conditions and addresses that a driver reports for one device.
+/// Maximum conditions and IP addresses in one device status.
 const CONDITIONS: usize = 8;
 const ADDRESSES: usize = 16;
 
@@ -53,7 +53,7 @@ pub(super) fn validate(claim: &ResourceClaim, old: &ResourceClaim, errs: &mut Fi
     }
 }
 
-/// Driver, pool, device and share.
+/// A device ID: driver, pool, device name and share ID.
 type Device<'a> = (&'a str, &'a str, &'a str, Option<&'a str>);
 
 fn identity(device: &AllocatedDeviceStatus) -> Device<'_> {
@@ -91,7 +91,7 @@ fn allocation(allocation: &AllocationResult, requests: &Requests<'_>, errs: &mut
     }
 }
 
-/// Conditions that must hold before a pod is bound, and those that tell that it cannot be.
+/// Validates `bindingConditions` and `bindingFailureConditions`.
 pub(super) fn binding(ready: &[String], failed: &[String], path: &str, errs: &mut FieldErrors) {
     for (field, conditions) in [("bindingConditions", ready), ("bindingFailureConditions", failed)] {
         let path = format!("{path}.{field}");
@@ -145,7 +145,7 @@ fn reported(device: &AllocatedDeviceStatus, given: &BTreeSet<Device<'_>>, path: 
     no_duplicates(addresses.iter(), |index| format!("{path}.ips[{index}]"), errs);
 }
 
-/// An address with the length of its network's prefix.
+/// Whether the text is an IP address with a prefix length; host bits may be set.
 fn is_interface_address(text: &str) -> bool {
     let Some((address, prefix)) = text.split_once('/') else { return false };
     let Ok(address) = address.parse::<std::net::IpAddr>() else { return false };

@@ -1,4 +1,4 @@
-//! FlowSchemas: which requests belong to which priority level.
+//! FlowSchema strategy.
 //!
 //! Wording: pkg/apis/flowcontrol/validation of Kubernetes v1.36.
 
@@ -204,7 +204,7 @@ fn subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// A list that has entries, and where `*` stands alone.
+/// Validates that a list is not empty, and that `*` is its only entry if present.
 fn list(list: &[String], path: &str, (missing, others): (&str, &str), errs: &mut FieldErrors) {
     if list.is_empty() {
         errs.required(path, missing);

@@ -1,4 +1,4 @@
-//! PriorityLevelConfigurations: how many requests of a level run at once, and which wait.
+//! PriorityLevelConfiguration strategy.
 //!
 //! Wording: pkg/apis/flowcontrol/validation of Kubernetes v1.36.
 
@@ -18,7 +18,7 @@ use crate::table::{NAME, age, column};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 const MOST_QUEUES: i32 = 10_000_000;
-/// Bits of a hash that dealing a hand of queues may use up.
+/// Maximum hash bits that shuffle sharding may use.
 const MOST_BITS: f64 = 60.0;
 
 pub(crate) struct PriorityLevels;
@@ -192,7 +192,8 @@ fn queuing(queuing: &QueuingConfiguration, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// Bits that dealing a hand out of a deck takes, rounded up; stops where it is too many anyway.
+/// Returns the entropy bits that shuffle sharding needs for a deck and hand size, rounded up. Stops early above the
+/// limit.
 fn entropy(deck: i32, hand: i32) -> f64 {
     let mut bits = 0.0_f64;
     for step in 0..hand {

@@ -1,6 +1,6 @@
-//! flowcontrol.apiserver.k8s.io: how requests share the API server.
+//! flowcontrol.apiserver.k8s.io: API Priority and Fairness.
 //!
-//! These are objects so far: requests are not queued by them.
+//! The objects are only stored: requests are not queued by them yet.
 
 mod flow_schemas;
 mod levels;

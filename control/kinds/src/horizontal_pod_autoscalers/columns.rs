@@ -1,4 +1,4 @@
-//! How `kubectl get hpa` shows an autoscaler.
+//! Table columns for `kubectl get hpa`.
 
 use corten_api::api::autoscaling::v2::{
     HorizontalPodAutoscaler, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
@@ -10,7 +10,7 @@ use crate::ColumnHead;
 use crate::table::{NAME, age, column};
 
 const UNKNOWN: &str = "<unknown>";
-/// So many metrics are shown one by one.
+/// Maximum number of metrics listed in the Targets column.
 const MOST: usize = 2;
 
 pub(super) const COLUMNS: &[ColumnHead] = &[
@@ -48,7 +48,7 @@ fn targets(metrics: &[MetricSpec], statuses: &[MetricStatus]) -> String {
     if metrics.len() > MOST { format!("{shown} + {} more...", metrics.len() - MOST) } else { shown }
 }
 
-/// `cpu: 10%/80%`: what is, and what is aimed at.
+/// Formats a metric as current/target: `cpu: 10%/80%`.
 fn one(metric: &MetricSpec, status: Option<&MetricStatus>) -> String {
     let status = status.cloned().unwrap_or_default();
     match metric.type_.as_str() {

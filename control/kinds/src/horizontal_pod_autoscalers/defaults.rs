@@ -1,4 +1,4 @@
-//! What an autoscaler is given where the client says nothing.
+//! HorizontalPodAutoscaler defaulting.
 //!
 //! Source: pkg/apis/autoscaling/v2/defaults.go of Kubernetes v1.36.
 
@@ -6,7 +6,7 @@ use corten_api::api::autoscaling::v2::{
     HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricTarget, ResourceMetricSource,
 };
 
-/// Percent of the requested CPU that is aimed at.
+/// Default target CPU utilization, in percent of requests.
 const CPU: i32 = 80;
 const PERIOD: i32 = 15;
 
@@ -16,7 +16,7 @@ pub(super) fn autoscaler(autoscaler: &mut HorizontalPodAutoscaler) {
     if spec.metrics.as_ref().is_none_or(Vec::is_empty) {
         spec.metrics = Some(vec![cpu(CPU)]);
     }
-    // Rules are filled in where there are some; without any the controller follows the same ones.
+    // Scaling rules are defaulted only if `behavior` is set; otherwise the controller applies the same defaults.
     if let Some(behavior) = &mut spec.behavior {
         let policy = |kind: &str, value| HPAScalingPolicy { type_: kind.to_owned(), value, period_seconds: PERIOD };
         let up = behavior.scale_up.get_or_insert_default();
@@ -26,7 +26,7 @@ pub(super) fn autoscaler(autoscaler: &mut HorizontalPodAutoscaler) {
     }
 }
 
-/// The metric that version 1 knows.
+/// Returns a CPU utilization metric, the only one that v1 has a field for.
 pub(super) fn cpu(percent: i32) -> MetricSpec {
     let target =
         MetricTarget { type_: "Utilization".to_owned(), average_utilization: Some(percent), ..MetricTarget::default() };

@@ -1,4 +1,4 @@
-//! Metrics that an autoscaler follows, and their targets.
+//! Validation of autoscaler metrics and their targets.
 
 use corten_api::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarget};
 use corten_api::field::FieldErrors;
@@ -24,7 +24,7 @@ pub(super) fn validate(metric: &MetricSpec, path: &str, errs: &mut FieldErrors) 
     if !TYPES.contains(&kind) {
         errs.not_supported(format!("{path}.type"), kind, &TYPES);
     }
-    // In the order in which upstream looks for them; only the first that is there is looked into.
+    // In upstream's order; only the first source that is set is validated.
     let sources = [
         ("Object", "object", metric.object.is_some()),
         ("External", "external", metric.external.is_some()),

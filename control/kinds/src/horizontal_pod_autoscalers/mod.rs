@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers: as many replicas as the load demands. Version 2 is what is stored; version 1 is a view.
+//! HorizontalPodAutoscaler strategy. autoscaling/v2 is the storage version; autoscaling/v1 is a view.
 
 mod columns;
 mod defaults;
@@ -18,7 +18,7 @@ use crate::{ColumnHead, Subresource, WriteContext};
 
 pub(crate) use v1::HorizontalPodAutoscalersV1;
 
-/// What version 1 has no field for is in these annotations when it is shown; version 2 has none of them.
+/// Round-trip annotations for the v2 fields that v1 lacks. They never appear on v2 objects.
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";

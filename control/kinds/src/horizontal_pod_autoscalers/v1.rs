@@ -1,6 +1,6 @@
-//! Version 1 of autoscalers, which knows CPU alone: everything else is in annotations.
+//! The autoscaling/v1 view. It has fields only for CPU utilization; everything else round-trips through annotations.
 //!
-//! Shapes in the annotations: the unpublished types of k8s.io/api/autoscaling/v1, whose fields have older names.
+//! The annotations hold the unpublished types of k8s.io/api/autoscaling/v1, which have older field names.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl View for HorizontalPodAutoscalersV1 {
     fn to_hub(view: v1::HorizontalPodAutoscaler) -> Result<v2::HorizontalPodAutoscaler, Status> {
         let v1::HorizontalPodAutoscaler { mut metadata, spec, status } = view;
         let annotations = metadata.annotations.get_or_insert_default();
-        // What cannot be read is dropped, as upstream does.
+        // Malformed annotations are dropped, as in upstream.
         let old: Vec<Value> = take(annotations, METRICS).unwrap_or_default();
         let mut metrics: Vec<v2::MetricSpec> = old.iter().filter_map(spec_of_old).collect();
         metrics.extend(spec.target_cpu_utilization_percentage.map(defaults::cpu));
@@ -115,7 +115,7 @@ fn take<T: DeserializeOwned>(annotations: &mut BTreeMap<String, String>, key: &s
     serde_json::from_str(&annotations.remove(key)?).ok()
 }
 
-/// Puts what is not empty into an annotation.
+/// Stores a list as JSON in an annotation, unless it is empty.
 fn put<T: Serialize>(annotations: &mut BTreeMap<String, String>, key: &str, items: &[T]) -> Result<(), Status> {
     if !items.is_empty() {
         annotations.insert(key.to_owned(), serde_json::to_string(items).map_err(Status::internal)?);
@@ -123,7 +123,7 @@ fn put<T: Serialize>(annotations: &mut BTreeMap<String, String>, key: &str, item
     Ok(())
 }
 
-/// The percentage of CPU that a metric aims at, if that is what it does.
+/// Returns the target percentage of a CPU utilization metric.
 fn cpu_percent(metric: &v2::MetricSpec) -> Option<i32> {
     let resource = metric.resource.as_ref().filter(|of| metric.type_ == "Resource" && of.name == "cpu")?;
     resource.target.average_utilization
@@ -135,10 +135,10 @@ fn current_cpu(percent: i32) -> v2::MetricStatus {
     v2::MetricStatus { type_: "Resource".to_owned(), resource, ..Default::default() }
 }
 
-/// What a source of metrics and its fields are called in both versions: its path in version 2, its name in version 1.
+/// Field mappings of a metric source: the path in v2 and the name in v1.
 type Renames = &'static [(&'static [&'static str], &'static str)];
 
-/// Fields of sources. A status has the same ones, with `Current` for `Target` (see `old_name`).
+/// Field mappings by source. A status has the same fields, with `current` in place of `target` (see `v1_name`).
 const SOURCES: [(&str, Renames); 5] = [
     (
         "object",
@@ -186,7 +186,7 @@ const SOURCES: [(&str, Renames); 5] = [
     ),
 ];
 
-/// Whether metrics to follow or their last values are converted.
+/// Whether a metric spec or a metric status is converted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
     Spec,
@@ -194,12 +194,12 @@ enum Side {
 }
 
 impl Side {
-    /// A part of a path in version 2.
+    /// Returns the v2 name of a path segment.
     fn new_name(self, name: &'static str) -> &'static str {
         if self == Self::Status && name == "target" { "current" } else { name }
     }
 
-    /// A field in version 1.
+    /// Returns the v1 name of a field.
     fn old_name(self, name: &'static str) -> String {
         match name.strip_prefix("target").filter(|rest| self == Self::Status && !rest.is_empty()) {
             Some(rest) => format!("current{rest}"),
@@ -246,7 +246,7 @@ fn of_old(metric: &Value, side: Side) -> Value {
         let (old, mut inner) = (&metric[*source], json!({}));
         for (path, name) in *fields {
             let value = &old[&side.old_name(name)];
-            // The amounts that upstream's version 1 demands are zero where there is none.
+            // Upstream's v1 types have required quantities, which are zero when unset.
             let is_nothing = value == "0" && side == Side::Spec;
             if !value.is_null() && !is_nothing {
                 let place = path.iter().fold(&mut inner, |place, part| &mut place[side.new_name(part)]);
@@ -261,7 +261,7 @@ fn of_old(metric: &Value, side: Side) -> Value {
     new
 }
 
-/// What kind of target it is, which version 1 leaves to be guessed.
+/// Infers the target type, which v1 does not record.
 fn target_type(target: &Value) -> &'static str {
     if !target["averageUtilization"].is_null() {
         "Utilization"

@@ -1,4 +1,4 @@
-//! What may be wrong with an autoscaler.
+//! HorizontalPodAutoscaler validation.
 //!
 //! Wording and order: pkg/apis/autoscaling/validation of Kubernetes v1.36.
 
@@ -59,7 +59,7 @@ pub(super) fn reference(to: &CrossVersionObjectReference, path: &str, errs: &mut
     }
 }
 
-/// What must be there, and must be able to be part of a path.
+/// Validates a required path segment name.
 pub(super) fn segment(text: &str, path: &str, missing: &str, errs: &mut FieldErrors) {
     match text {
         "" => errs.required(path, missing),

@@ -1,9 +1,9 @@
-//! Indexes of the pods of a job, written as intervals: `1,3-5,7`.
+//! Completion index lists, written as intervals: `1,3-5,7`.
 
 /// First and last index of an interval.
 type Interval = (i32, i32);
 
-/// How many indexes there are, all of them below `completions`.
+/// Validates a list and counts its indexes, which must be increasing and below `completions`.
 pub(super) fn count(text: &str, completions: i32) -> Result<i64, String> {
     let mut total = 0;
     let mut last = None;
@@ -18,7 +18,7 @@ pub(super) fn count(text: &str, completions: i32) -> Result<i64, String> {
     Ok(total)
 }
 
-/// The first index that is in both lists; intervals that cannot be read are passed over.
+/// Returns the first index that is in both lists, skipping malformed intervals.
 pub(super) fn common(left: &str, right: &str, completions: i32) -> Option<i32> {
     let intervals = |text: &str| -> Vec<Interval> {
         text.split(',').filter_map(|interval| parse(interval, completions).ok()).collect()

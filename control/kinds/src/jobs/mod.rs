@@ -1,4 +1,4 @@
-//! Jobs: pods that run to their end.
+//! Job strategy.
 
 mod indexes;
 mod policies;
@@ -55,7 +55,7 @@ impl Kind for Jobs {
     ];
     const GENERATION: bool = true;
     const FIELDS: &'static [&'static str] = &["status.successful"];
-    // As upstream, for the sake of old clients.
+    // As in upstream, for compatibility with old clients.
     const ORPHAN_DEPENDENTS: bool = true;
     const ORPHAN_WARNING: Option<&'static str> = Some(
         "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
@@ -84,7 +84,7 @@ impl Kind for Jobs {
     fn default(job: &mut Job) {
         let spec = job.spec.get_or_insert_default();
         template::default(&mut spec.template);
-        // With a parallelism alone it is a work queue, whose pods decide when it is done.
+        // A Job with only `parallelism` is a work queue: `completions` stays unset.
         if spec.parallelism.is_none() {
             spec.completions.get_or_insert(1);
         }
@@ -144,14 +144,14 @@ impl Kind for Jobs {
     }
 }
 
-/// Gives the pods of a job labels that no other job's have, and selects them by these.
+/// Adds unique labels to the pod template, and a selector that matches them.
 fn generate_selector(job: &mut Job) {
     let name = job.metadata.name.clone().unwrap_or_default();
     let uid = job.metadata.uid.clone().unwrap_or_default();
     let Some(spec) = job.spec.as_mut().filter(|spec| spec.manual_selector != Some(true)) else { return };
     let labels = spec.template.metadata.get_or_insert_default().labels.get_or_insert_default();
     let own = [(OLD_JOB_NAME, &name), (JOB_NAME, &name), (OLD_CONTROLLER_UID, &uid), (CONTROLLER_UID, &uid)];
-    // What the client set stays, and is refused if it is wrong.
+    // Values set by the client are kept; validation rejects wrong ones.
     for (key, value) in own {
         labels.entry(key.to_owned()).or_insert_with(|| value.clone());
     }
@@ -163,7 +163,7 @@ fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some(INDEXED)
 }
 
-/// Whether a condition holds.
+/// Whether the condition is present with status `True`.
 fn holds(conditions: Option<&[JobCondition]>, kind: &str) -> bool {
     conditions.into_iter().flatten().any(|condition| condition.type_ == kind && condition.status == "True")
 }

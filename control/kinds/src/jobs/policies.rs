@@ -1,4 +1,4 @@
-//! What a job makes of the ends of its pods: when it fails, when it succeeds, and when a pod is replaced.
+//! Validation of a Job's pod failure, success and pod replacement policies.
 
 use std::collections::BTreeSet;
 
@@ -150,7 +150,7 @@ fn success_rule(spec: &JobSpec, rule: &SuccessPolicyRule, path: &str, errs: &mut
     if rule.succeeded_count.is_none() && rule.succeeded_indexes.is_none() {
         errs.required(path, "at least one of succeededCount or succeededIndexes must be specified");
     }
-    // Upstream demands completions of indexed jobs, and says so elsewhere.
+    // A missing `completions` in an Indexed Job is reported elsewhere, as in upstream.
     let completions = spec.completions.unwrap_or(0);
     let mut total = None;
     if let Some(text) = &rule.succeeded_indexes {

@@ -1,4 +1,4 @@
-//! What may be wrong with a job's spec.
+//! Job spec validation.
 //!
 //! Wording and order: pkg/apis/batch/validation of Kubernetes v1.36.
 
@@ -13,12 +13,12 @@ use crate::pods::template;
 use crate::{counts, selectors};
 
 const MOST_MANAGED_BY: usize = 63;
-/// Most pods of an indexed job at a time, and most indexes that may fail.
+/// Maximum `parallelism` and `maxFailedIndexes` of an Indexed Job.
 const MOST_INDEXES: i32 = 100_000;
-/// The same where there are more than `MOST_INDEXES` completions and each index has its own back-off limit.
+/// The same limit for Jobs with more than `MAX_INDEXES` completions and `backoffLimitPerIndex`.
 const MOST_OF_MANY: i32 = 10_000;
 
-/// A condition that is asked for without a status is asked to hold.
+/// Defaults the status of `onPodConditions` patterns to `True`.
 pub(crate) fn default_conditions(spec: &mut JobSpec) {
     let rules = spec.pod_failure_policy.iter_mut().flat_map(|policy| &mut policy.rules);
     for pattern in rules.flat_map(|rule| rule.on_pod_conditions.iter_mut().flatten()) {
@@ -28,7 +28,7 @@ pub(crate) fn default_conditions(spec: &mut JobSpec) {
     }
 }
 
-/// What the client is to be told of a job with so many indexes that they may be too many to list.
+/// Returns a warning for an Indexed Job so large that `completedIndexes` may overflow.
 pub(super) fn warning(spec: &JobSpec) -> Option<String> {
     let many = spec.completions.is_some_and(|count| count > MOST_INDEXES)
         && spec.parallelism.is_some_and(|count| count > MOST_OF_MANY);
@@ -51,7 +51,7 @@ pub(super) fn validate(job: &Job, old: Option<&Job>, errs: &mut FieldErrors) {
             counts::invalid("spec.template.metadata.labels", &labels, why, errs);
         }
     }
-    // The host name of a pod is made of the job's name and the pod's index.
+    // A pod's hostname is the Job name plus its index.
     if let Some(completions) = spec.completions.filter(|count| is_indexed(spec) && *count > 0) {
         let name = job.metadata.name.as_deref().unwrap_or_default();
         let longest = format!("{name}-{}", completions - 1);
@@ -62,7 +62,7 @@ pub(super) fn validate(job: &Job, old: Option<&Job>, errs: &mut FieldErrors) {
     }
 }
 
-/// Labels that were to be generated must be the generated ones.
+/// Validates the generated labels and selector, unless `manualSelector` is true.
 fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut FieldErrors) {
     let Some(selector) = spec.selector.as_ref().filter(|_| spec.manual_selector != Some(true)) else { return };
     let uid = job.metadata.uid.clone().unwrap_or_default();
@@ -91,7 +91,7 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
     }
 }
 
-/// Rules of a job's spec that hold in the template of a cron job too.
+/// Validates the parts of a Job spec that also apply to a CronJob's template.
 pub(crate) fn validate_any(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     let whole = |count: Option<i32>| count.map(i64::from);
     let numbers = [
@@ -175,7 +175,7 @@ fn validate_indexed(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// Somebody else than the job controller, as `example.com/name`.
+/// Validates `managedBy`: the managing controller, as `example.com/name`.
 fn validate_managed_by(manager: &str, path: &str, errs: &mut FieldErrors) {
     if manager.is_empty() {
         return errs.required(path, "");

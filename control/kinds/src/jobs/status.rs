@@ -1,6 +1,6 @@
-//! What may be wrong with a job's status, whoever manages it.
+//! Job status validation, which applies to any managing controller.
 //!
-//! Rules that a status may break already are asked only about what the write changes.
+//! Rules that an existing status may already violate are ratcheted: they apply only when the relevant fields change.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,8 @@ fn numbers(status: &JobStatus, errs: &mut FieldErrors) {
     counts::none_negative("status", &numbers.map(|(field, count)| (field, count.map(i64::from))), errs);
 }
 
-/// Pods whose end is not counted yet: a job's finalizer holds each until it is, so none may be counted twice.
+/// Validates `uncountedTerminatedPods`. The Job's finalizer holds each pod until it is counted, so a UID may appear
+/// only once.
 fn uncounted(status: &JobStatus, errs: &mut FieldErrors) {
     let Some(pods) = &status.uncounted_terminated_pods else { return };
     let mut seen = BTreeSet::new();
@@ -173,7 +174,7 @@ fn success(job: &Job, status: &JobStatus, errs: &mut FieldErrors) {
     }
 }
 
-/// What ended stays ended, and counts only grow.
+/// Validates that terminal conditions are not removed and counters do not decrease.
 fn transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
     let path = "status.conditions";
     for condition in ["Failed", "Complete", "FailureTarget"] {
@@ -184,7 +185,7 @@ fn transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut Fie
     if status.failed.unwrap_or(0) < before.failed.unwrap_or(0) {
         errs.invalid("status.failed", status.failed.unwrap_or(0), "cannot decrease the failed counter");
     }
-    // An indexed job that runs all its indexes at a time can shrink.
+    // An elastic Indexed Job (`completions` equals `parallelism`) can scale down.
     let spec = job.spec.clone().unwrap_or_default();
     let elastic = is_indexed(&spec) && spec.completions == spec.parallelism;
     if !elastic && status.succeeded.unwrap_or(0) < before.succeeded.unwrap_or(0) {

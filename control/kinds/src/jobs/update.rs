@@ -1,4 +1,4 @@
-//! What of a job may change after its creation.
+//! Job update validation.
 
 use corten_api::api::batch::v1::{Job, JobSpec};
 use corten_api::api::core::v1::PodTemplateSpec;
@@ -24,7 +24,7 @@ pub(super) fn validate(job: &Job, old: &Job, errs: &mut FieldErrors) {
     counts::immutable(&new.success_policy, &before.success_policy, "spec.successPolicy", errs);
 }
 
-/// An indexed job can grow and shrink, if it runs all its indexes at a time.
+/// `completions` is mutable only in an Indexed Job, and only together with `parallelism`.
 fn validate_completions(new: &JobSpec, old: &JobSpec, errs: &mut FieldErrors) {
     let path = "spec.completions";
     if !is_indexed(new) {
@@ -38,14 +38,15 @@ fn validate_completions(new: &JobSpec, old: &JobSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// Whether no pod of the job runs or did since it was suspended: then queues may still decide where they will.
+/// Whether the Job is suspended and either never started or has no active pods. Its scheduling directives are then
+/// mutable.
 fn waits(job: &Job, spec: &JobSpec) -> bool {
     let status = job.status.clone().unwrap_or_default();
     let suspended = holds(status.conditions.as_deref(), "Suspended") && status.active.unwrap_or(0) == 0;
     spec.suspend == Some(true) && (status.start_time.is_none() || suspended)
 }
 
-/// Takes over from the new template what may change: where pods run, and what they are given there.
+/// Copies the mutable fields from the new template: metadata, scheduling directives and container resources.
 fn allow(allowed: &mut PodTemplateSpec, new: &PodTemplateSpec) {
     let metadata = new.metadata.clone().unwrap_or_default();
     if let Some(own) = &mut allowed.metadata {

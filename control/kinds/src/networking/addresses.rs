@@ -1,4 +1,4 @@
-//! IPAddresses: who holds an address of the service ranges.
+//! IPAddress strategy.
 
 use std::net::IpAddr;
 

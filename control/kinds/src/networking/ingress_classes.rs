@@ -1,4 +1,4 @@
-//! IngressClasses: which controller serves an ingress.
+//! IngressClass strategy.
 
 use corten_api::api::networking::v1::{IngressClass, IngressClassParametersReference};
 use corten_api::field::{FieldErrors, Problem};

@@ -1,4 +1,4 @@
-//! Ingresses: which requests from outside reach which services.
+//! Ingress strategy.
 //!
 //! Rules and wording: pkg/apis/networking/validation of Kubernetes v1.36.
 
@@ -20,7 +20,7 @@ use crate::selectors::invalid_json;
 use crate::table::{NAME, age, column, first};
 use crate::{ColumnHead, Subresource, WriteContext, net};
 
-/// How the class was named before it had a field.
+/// Legacy annotation that predates `ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(crate) struct Ingresses;

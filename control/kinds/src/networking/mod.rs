@@ -1,4 +1,4 @@
-//! networking.k8s.io: what leads traffic into the cluster and who may talk to whom.
+//! networking.k8s.io kinds.
 
 mod addresses;
 mod ingress_classes;

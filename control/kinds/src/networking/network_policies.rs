@@ -1,4 +1,4 @@
-//! NetworkPolicies: who may talk to whom.
+//! NetworkPolicy strategy.
 //!
 //! Rules and wording: pkg/apis/networking/validation of Kubernetes v1.36. Nothing enforces them on nodes yet.
 

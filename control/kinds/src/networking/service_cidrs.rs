@@ -1,4 +1,4 @@
-//! ServiceCIDRs: the ranges that services get their addresses from.
+//! ServiceCIDR strategy.
 
 use std::net::IpAddr;
 
@@ -49,7 +49,7 @@ impl Kind for ServiceCidrs {
         let ranges = ranges(cidr);
         if let Some(old) = old {
             let before = self::ranges(old);
-            // A second family may come later.
+            // A second IP family may be added.
             let grown = before.len() == 1 && ranges.len() == 2 && ranges.first() == before.first();
             if !grown && ranges != before {
                 invalid_json(errs, "spec.cidrs", &ranges, "field is immutable");

@@ -1,4 +1,4 @@
-//! PersistentVolumes: storage of the cluster.
+//! PersistentVolume strategy.
 
 mod sources;
 
@@ -101,7 +101,7 @@ impl Kind for PersistentVolumes {
     fn prepare_status(new: &mut PersistentVolume, old: &PersistentVolume, cx: &WriteContext<'_>) -> Result<(), Status> {
         let before = old.status.clone().unwrap_or_default();
         let status = new.status.get_or_insert_default();
-        // Whoever says when is believed.
+        // Keep a transition time that the client set.
         if status.last_phase_transition_time == before.last_phase_transition_time && status.phase != before.phase {
             status.last_phase_transition_time = Some(Time(cx.now));
         }
@@ -126,12 +126,12 @@ impl Kind for PersistentVolumes {
     }
 
     fn field(object: &Value, _name: &str) -> String {
-        // An old way to say metadata.name, which clients still use.
+        // A legacy alias of `metadata.name` that clients still use.
         object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
     }
 }
 
-/// Hints at what a volume should no longer be.
+/// Returns warnings for deprecated fields and values.
 fn outdated(spec: &PersistentVolumeSpec) -> Vec<String> {
     let mut texts = Vec::new();
     if spec.persistent_volume_reclaim_policy.as_deref() == Some("Recycle") {
@@ -162,7 +162,7 @@ fn outdated(spec: &PersistentVolumeSpec) -> Vec<String> {
     texts
 }
 
-/// Also judges the inline volume of an attachment.
+/// Validates a volume spec, including the inline spec of a VolumeAttachment.
 pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     let modes = spec.access_modes.as_deref().unwrap_or_default();
@@ -216,7 +216,7 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut 
     }
 }
 
-/// A path without its detours.
+/// Removes empty and `.` segments from a path.
 fn normal(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     format!("/{}", parts.join("/"))
@@ -225,7 +225,7 @@ fn normal(path: &str) -> String {
 fn validate_change(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, errs: &mut FieldErrors) {
     let mut source = sources::only(spec);
     let was = sources::only(before);
-    // The secret for growing may come later than the volume.
+    // `controllerExpandSecretRef` may be set after creation.
     if let (Some(csi), Some(old)) = (&mut source.csi, &was.csi)
         && old.controller_expand_secret_ref.is_none()
     {

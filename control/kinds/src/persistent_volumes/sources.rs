@@ -1,4 +1,4 @@
-//! Where a persistent volume's bytes are: one of many sources, most of them of old.
+//! Defaulting and validation of PersistentVolume sources, most of which are legacy in-tree plugins.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36. Defaults: pkg/apis/core/v1/defaults.go.
 
@@ -7,7 +7,7 @@ use corten_api::field::FieldErrors;
 
 use crate::text::{dns_label, driver, no_climbing, one_of, required};
 
-/// Fills in what a source leaves out.
+/// Applies the source's defaults.
 pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
     fn word(field: &mut Option<String>, default: &str) {
         if field.as_deref().is_none_or(str::is_empty) {
@@ -37,7 +37,7 @@ pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
     }
 }
 
-/// The spec with its source alone.
+/// Returns the spec with everything but the volume source cleared.
 pub(super) fn only(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
     PersistentVolumeSpec {
         access_modes: None,
@@ -53,7 +53,7 @@ pub(super) fn only(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
     }
 }
 
-/// Holds every source that is set against its rules, and demands exactly one.
+/// Validates the volume source, of which exactly one must be set.
 pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
     let mut rules = Rules { path, found: 0, errs };
     if let Some(source) = &spec.host_path
@@ -276,7 +276,7 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     }
 }
 
-/// What the rules of all sources share.
+/// Validation state and helpers shared by all sources.
 struct Rules<'a, 'b> {
     path: &'a str,
     found: u32,
@@ -288,7 +288,7 @@ impl Rules<'_, '_> {
         format!("{}.{field}", self.path)
     }
 
-    /// Whether this source is the first, whose fields are judged.
+    /// Records a source and returns whether it is the first. Only the first is validated; the others are rejected.
     fn begin(&mut self, source: &str) -> bool {
         self.found += 1;
         if self.found > 1 {

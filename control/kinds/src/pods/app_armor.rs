@@ -1,11 +1,11 @@
-//! AppArmor profiles by annotation, as they were named before v1.30.
+//! AppArmor profiles set by annotation, deprecated since v1.30.
 //!
 //! Behaviour and wording: applyAppArmorVersionSkew of pkg/registry/core/pod/strategy.go of Kubernetes v1.36.
 
 use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec};
 use corten_api::meta::ObjectMeta;
 
-/// Gives the containers of a new pod the profiles that its annotations name. Returns what to tell of it.
+/// Copies the profiles from a new pod's annotations to its containers. Returns deprecation warnings.
 pub(super) fn take(pod: &mut Pod) -> Vec<String> {
     let Some(spec) = &mut pod.spec else { return Vec::new() };
     let of_pod = of_pod(spec).cloned();
@@ -20,12 +20,13 @@ pub(super) fn take(pod: &mut Pod) -> Vec<String> {
     texts
 }
 
-/// The profile that all containers have which name none.
+/// Returns the pod-level profile, which containers without their own inherit.
 pub(super) fn of_pod(spec: &PodSpec) -> Option<&AppArmorProfile> {
     spec.security_context.as_ref()?.app_armor_profile.as_ref()
 }
 
-/// The profile that only an annotation gives a container, if it is one, and what to tell of it.
+/// If only an annotation sets the container's profile, returns that profile (`None` if invalid) and a deprecation
+/// warning.
 pub(super) fn outdated(
     container: &Container,
     of_pod: Option<&AppArmorProfile>,

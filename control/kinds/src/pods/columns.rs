@@ -1,4 +1,4 @@
-//! How `kubectl get pods` shows a pod.
+//! Table columns for `kubectl get pods`.
 //!
 //! Behaviour of the STATUS column: printPod of pkg/printers/internalversion/printers.go.
 

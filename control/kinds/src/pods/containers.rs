@@ -1,4 +1,4 @@
-//! Containers of every sort, and what is mounted into them.
+//! Validation of regular, init and ephemeral containers, including their ports and mounts.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -14,7 +14,7 @@ use crate::net;
 const EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 const NO_SIDECAR: &str = "may not be set for init containers without restartPolicy=Always";
 
-/// What containers may refer to in their pod.
+/// The parts of a pod that its containers may reference.
 pub(super) struct Pod<'a> {
     pub(super) spec: &'a PodSpec,
     pub(super) volumes: &'a BTreeMap<&'a str, &'a Volume>,
@@ -77,7 +77,7 @@ fn name_once<'a>(name: &'a str, names: &mut HashSet<&'a str>, path: &str, errs: 
     }
 }
 
-/// The containers for looking into a running pod.
+/// Validates the ephemeral containers.
 fn ephemeral<'a>(pod: &Pod<'a>, names: &mut HashSet<&'a str>, path: &str, errs: &mut FieldErrors) {
     let targets: HashSet<&str> = {
         let inits = pod.spec.init_containers.iter().flatten();
@@ -157,7 +157,7 @@ fn common(container: &Container, pod: &Pod<'_>, path: &str, errs: &mut FieldErro
     }
 }
 
-/// A word that must be there, and known.
+/// Validates a required enum value.
 pub(super) fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: &mut FieldErrors) {
     match value {
         None | Some("") => errs.required(path, ""),

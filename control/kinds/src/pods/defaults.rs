@@ -1,4 +1,4 @@
-//! What a pod's spec is given where the client says nothing.
+//! Pod spec defaulting.
 //!
 //! Source: pkg/apis/core/v1/defaults.go of Kubernetes v1.36.
 
@@ -8,7 +8,7 @@ use corten_api::api::core::v1::{
     ResourceRequirements, Volume,
 };
 
-/// What the spec of a pod gets that stands in a template as well.
+/// Applies the defaults common to pods and pod templates.
 pub(super) fn pod_spec(spec: &mut PodSpec) {
     text(&mut spec.restart_policy, "Always");
     text(&mut spec.dns_policy, "ClusterFirst");
@@ -29,7 +29,7 @@ pub(super) fn pod_spec(spec: &mut PodSpec) {
     spec.volumes.iter_mut().flatten().for_each(volume);
 }
 
-/// What a pod gets that a template leaves open.
+/// Applies all pod defaults, including those that templates do not get.
 pub(super) fn pod(spec: &mut PodSpec) {
     pod_spec(spec);
     spec.enable_service_links.get_or_insert(true);
@@ -75,7 +75,7 @@ fn container(container: &mut Container) {
     container.resources.get_or_insert_default();
 }
 
-/// An ephemeral container seen as any other.
+/// Converts an ephemeral container to a `Container`, to share defaulting and validation.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Container {
     let EphemeralContainer { name, image, ports, env, env_from, .. } = ephemeral.clone();
     Container {
@@ -102,18 +102,18 @@ pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Container {
     }
 }
 
-/// Gives an ephemeral container what it got as a container.
+/// Copies defaulted fields back to the ephemeral container.
 fn take_over(ephemeral: &mut EphemeralContainer, plain: Container) {
     ephemeral.image_pull_policy = plain.image_pull_policy;
     ephemeral.termination_message_path = plain.termination_message_path;
     ephemeral.termination_message_policy = plain.termination_message_policy;
     ephemeral.env = plain.env;
-    // What such a container may not have is kept as given, so that it can be refused.
+    // Fields forbidden in ephemeral containers are kept, so that validation can reject them.
     ephemeral.ports = plain.ports;
     ephemeral.resources = plain.resources;
 }
 
-/// What is limited and not requested is requested.
+/// Defaults missing requests to their limits.
 fn resources(resources: &mut ResourceRequirements) {
     let Some(limits) = &resources.limits else { return };
     let requests = resources.requests.get_or_insert_default();
@@ -122,7 +122,7 @@ fn resources(resources: &mut ResourceRequirements) {
     }
 }
 
-/// A pod that has resources of its own requests what its containers do, else what it is limited to.
+/// Defaults pod-level requests to the containers' aggregate requests, or else to the pod-level limits.
 fn pod_resources(spec: &mut PodSpec) {
     let Some(mut own) = spec.resources.take() else { return };
     let named = own.requests.iter().chain(&own.limits).any(|map| !map.is_empty());

@@ -1,4 +1,4 @@
-//! Environment variables and where their values come from.
+//! Validation of `env`, `envFrom` and downward API references.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -10,7 +10,7 @@ use corten_api::{label, quantity::Quantity};
 
 use crate::config_maps::check_key;
 
-/// Fields of a pod that variables can hold.
+/// Pod fields that the downward API exposes as environment variables.
 const VARIABLE_FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",
@@ -22,7 +22,7 @@ const VARIABLE_FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields of a pod that files can hold.
+/// Pod fields that the downward API exposes as files.
 const FILE_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 const RESOURCES: [&str; 6] = [
@@ -34,7 +34,7 @@ const RESOURCES: [&str; 6] = [
     "requests.memory",
 ];
 
-/// What is wrong with the name of a variable.
+/// Returns the validation error of a variable name, if any.
 fn name_problem(name: &str) -> Option<&'static str> {
     let printable = |c: char| (' '..='~').contains(&c) && c != '=';
     (!name.chars().all(printable) || name.is_empty())
@@ -90,7 +90,7 @@ fn value_from(from: &EnvVarSource, filled: bool, volumes: &dyn Fn(&str) -> bool,
     }
 }
 
-/// A field of the pod. Labels and annotations are asked for by key: `metadata.labels['a']`.
+/// Validates a `fieldRef`. Labels and annotations can be selected by key: `metadata.labels['a']`.
 pub(super) fn field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &str, errs: &mut FieldErrors) {
     let text = field.field_path.as_str();
     let path = |part: &str| format!("{path}.{part}");
@@ -117,12 +117,12 @@ pub(super) fn field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &
     }
 }
 
-/// A field of the pod that a file holds.
+/// Validates a `fieldRef` in a downward API volume.
 pub(super) fn file_field_ref(field: &ObjectFieldSelector, path: &str, errs: &mut FieldErrors) {
     field_ref(field, &FILE_FIELDS, path, errs);
 }
 
-/// A resource of a container.
+/// Validates a `resourceFieldRef`.
 pub(super) fn resource_ref(field: &ResourceFieldSelector, in_volume: bool, path: &str, errs: &mut FieldErrors) {
     if in_volume && field.container_name.as_deref().is_none_or(str::is_empty) {
         return errs.required(format!("{path}.containerName"), "");
@@ -197,7 +197,7 @@ fn file_ref(reference: &FileKeySelector, volumes: &dyn Fn(&str) -> bool, path: &
     }
 }
 
-/// Whole maps that become variables.
+/// Validates `envFrom`.
 pub(super) fn sources(sources: &[EnvFromSource], path: &str, errs: &mut FieldErrors) {
     for (index, source) in sources.iter().enumerate() {
         let path = format!("{path}[{index}]");

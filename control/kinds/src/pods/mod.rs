@@ -1,4 +1,4 @@
-//! Pods: containers that live and die together.
+//! Pod strategy.
 
 mod app_armor;
 mod columns;
@@ -126,12 +126,12 @@ impl Kind for Pods {
     }
 
     fn warnings(pod: &Pod, old: Option<&Pod>) -> Vec<String> {
-        // Who changes a pod is seldom the one who wrote it.
+        // Warn only on create: the client that updates a pod is seldom its author.
         if old.is_none() { warnings::pod(pod) } else { Vec::new() }
     }
 
     fn part(part: Subresource, new: &Pod, old: &Pod, _cx: &WriteContext<'_>) -> Result<Option<Pod>, Status> {
-        // Who may change a part changes nothing else, such as labels.
+        // A subresource update changes nothing else, not even labels.
         let mut pod = old.clone();
         match part {
             Subresource::EphemeralContainers => {
@@ -189,16 +189,16 @@ impl Kind for Pods {
     fn field(object: &Value, name: &str) -> String {
         match (name, plain(at(object, name))) {
             ("spec.hostNetwork", text) if text.is_empty() => "false".to_owned(),
-            // Its name in versions before the first.
+            // The pre-v1 name of `spec.nodeName`.
             ("spec.host", _) => plain(at(object, "spec.nodeName")),
-            // As upstream, which takes this one and knows it of no pod.
+            // As in upstream, this selector is accepted but its value is always empty.
             ("status.podIPs", _) => String::new(),
             (_, text) => text,
         }
     }
 }
 
-/// What a new pod says whose gates are closed.
+/// Returns the initial `PodScheduled` condition of a pod with scheduling gates.
 fn gated(spec: &PodSpec) -> Option<PodCondition> {
     spec.scheduling_gates.as_ref().filter(|gates| !gates.is_empty())?;
     Some(PodCondition {
@@ -210,7 +210,7 @@ fn gated(spec: &PodSpec) -> Option<PodCondition> {
     })
 }
 
-/// Says that a pod is the image of one that a node runs on its own.
+/// Marks a mirror pod: the API representation of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 fn mirror(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
@@ -232,7 +232,7 @@ fn mirror(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
 /// `Guaranteed`, `Burstable` or `BestEffort`. Spec: <https://kubernetes.io/docs/concepts/workloads/pods/pod-qos/>
 fn qos_class(spec: &PodSpec) -> &'static str {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    // What a pod asks for as a whole counts alone.
+    // Pod-level resources, if set, take precedence over container resources.
     let own = spec.resources.as_ref().filter(|own| own.requests.iter().chain(&own.limits).any(|all| !all.is_empty()));
     let parts: Vec<_> =
         if own.is_some() { vec![own] } else { containers.map(|container| container.resources.as_ref()).collect() };

@@ -1,4 +1,4 @@
-//! Files of one volume that are put over or under each other.
+//! Warnings for overlapping file paths in a volume.
 //!
 //! Wording and order: pkg/api/pod/warnings.go of Kubernetes v1.36.
 
@@ -6,13 +6,13 @@ use corten_api::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Volume, Volume
 
 use crate::Warnings;
 
-/// So many files of a volume are compared, each with each.
+/// Maximum number of files per volume to compare pairwise.
 const MOST: usize = 256;
 
-/// Paths, and where the files are from.
+/// A source's description and its file paths.
 type Part<'a> = (String, Vec<&'a str>);
 
-/// Adds what to tell of a volume, unless there is more already than anybody is told.
+/// Appends the warnings for a volume, stopping at `Warnings::MAX`.
 pub(super) fn warnings(volume: &Volume, texts: &mut Vec<String>) {
     let (what, parts) = if let Some(map) = &volume.config_map {
         (format!("ConfigMap {:?}", map.name), vec![(String::new(), keys(&map.items))])

@@ -1,4 +1,4 @@
-//! Paths in a pod's volumes, which must stay inside them.
+//! Validation of paths inside a pod's volumes, which must not escape them.
 //!
 //! Wording and order: pkg/apis/core/validation/validation.go of Kubernetes v1.36.
 
@@ -7,7 +7,7 @@ use corten_api::field::FieldErrors;
 
 use super::env;
 
-/// A path that leads down from where it starts.
+/// Validates a relative path without `..` segments.
 pub(super) fn descending(value: &str, path: &str, errs: &mut FieldErrors) {
     if value.starts_with('/') {
         errs.invalid(path, value, "must be a relative path");
@@ -17,7 +17,7 @@ pub(super) fn descending(value: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// A path of a file in a volume that is made of parts. Names that begin with two dots are for the volume's own use.
+/// Validates the path of a projected file. Names that start with `..` are reserved for the atomic writer.
 pub(super) fn file(value: &str, path: &str, errs: &mut FieldErrors) {
     if value.is_empty() {
         return errs.required(path, "");
@@ -28,7 +28,7 @@ pub(super) fn file(value: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// What a mount shows of its volume.
+/// Validates a mount's `subPath` and `subPathExpr`.
 pub(super) fn mount(mount: &VolumeMount, path: &str, errs: &mut FieldErrors) {
     let given = |value: &Option<String>| value.clone().filter(|value| !value.is_empty());
     let (sub_path, sub_path_expr) = (given(&mount.sub_path), given(&mount.sub_path_expr));
@@ -44,7 +44,7 @@ pub(super) fn mount(mount: &VolumeMount, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// Files that a volume is made of.
+/// Validates the file items of a volume.
 pub(super) fn volume(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     if let Some(source) = &volume.config_map {
         items(source.items.as_deref(), &format!("{path}.configMap"), errs);

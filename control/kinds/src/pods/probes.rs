@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks.
+//! Validation of probes and lifecycle hooks.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -9,7 +9,7 @@ use corten_api::field::FieldErrors;
 
 use crate::net;
 
-/// The probes of a container.
+/// Validates a container's probes.
 pub(super) fn container(container: &Container, path: &str, errs: &mut FieldErrors) {
     for (field, probe) in [
         ("livenessProbe", &container.liveness_probe),
@@ -56,7 +56,7 @@ fn probe(probe: &Probe, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// The hooks of a container. `grace` is what the pod has to end.
+/// Validates a container's lifecycle hooks. `grace` is the pod's termination grace period, in seconds.
 pub(super) fn lifecycle(
     lifecycle: &Lifecycle,
     grace: Option<i64>,
@@ -82,7 +82,7 @@ pub(super) fn lifecycle(
         Some("windows") if !["SIGKILL", "SIGTERM"].contains(&signal) => {
             errs.not_supported(path, signal, &["SIGKILL", "SIGTERM"]);
         }
-        Some("linux") if !is_signal(signal) => errs.invalid(path, signal, "must be a signal of Linux, such as SIGTERM"),
+        Some("linux") if !is_signal(signal) => errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM"),
         Some(_) => {}
     }
 }
@@ -99,7 +99,7 @@ fn is_signal(name: &str) -> bool {
     NAMES.contains(&rest) || ["VTALRM", "XCPU", "XFSZ"].contains(&rest) || real_time
 }
 
-/// What is done to ask or tell a container something: exactly one of these.
+/// A probe or lifecycle handler. Exactly one action must be set.
 struct Handler<'a> {
     exec: Option<&'a ExecAction>,
     http_get: Option<&'a HTTPGetAction>,

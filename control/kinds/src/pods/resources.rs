@@ -1,4 +1,4 @@
-//! What containers ask for and may use at most.
+//! Validation of container and pod-level resource requests and limits.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -15,7 +15,7 @@ const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
 type Amounts = BTreeMap<String, Text>;
 
-/// Whether pods as a whole can have such a resource.
+/// Whether the resource is supported at pod level.
 pub(super) fn is_for_pods(name: &str) -> bool {
     ["cpu", "memory"].contains(&name) || name.starts_with(HUGE)
 }
@@ -24,18 +24,18 @@ fn is_standard(name: &str) -> bool {
     is_for_pods(name) || name == "ephemeral-storage"
 }
 
-/// A resource that is not Kubernetes' own, such as `example.com/device`.
+/// Whether the name is an extended resource, such as `example.com/device`.
 fn is_extended(name: &str) -> bool {
     let (Some((domain, _)), false) = (name.split_once('/'), name.starts_with("requests.")) else { return false };
     domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io")
 }
 
-/// Whether more may be used than is asked for.
+/// Whether the limit may exceed the request.
 fn can_overcommit(name: &str) -> bool {
     !is_extended(name) && !name.starts_with(HUGE)
 }
 
-/// What all containers of a pod ask for together, as the scheduler counts it.
+/// Returns the aggregate requests or limits of a pod's containers, as the scheduler computes them.
 pub(super) fn aggregate(
     spec: &PodSpec,
     which: impl Fn(&ResourceRequirements) -> Option<&Amounts>,
@@ -70,7 +70,7 @@ pub(super) fn aggregate(
     sum
 }
 
-/// The resources of a container.
+/// Validates a container's resources.
 pub(super) fn container(resources: &ResourceRequirements, claims: &HashSet<&str>, path: &str, errs: &mut FieldErrors) {
     let (limits, requests) = (resources.limits.as_ref(), resources.requests.as_ref());
     for (field, map) in [("limits", limits), ("requests", requests)] {
@@ -143,7 +143,7 @@ fn amount(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// The resources of a pod as a whole.
+/// Validates pod-level resources.
 pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let Some(resources) = &spec.resources else { return };
     let own = format!("{path}.resources");
@@ -184,7 +184,7 @@ pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// What a pod's own machinery takes.
+/// Validates the pod overhead.
 pub(super) fn overhead(overhead: Option<&Amounts>, path: &str, errs: &mut FieldErrors) {
     for (name, amount) in overhead.into_iter().flatten() {
         let path = format!("{path}[{name}]");
@@ -193,7 +193,7 @@ pub(super) fn overhead(overhead: Option<&Amounts>, path: &str, errs: &mut FieldE
     }
 }
 
-/// How a container takes a change of its resources.
+/// Validates a container's `resizePolicy`.
 pub(super) fn resize_policies(
     policies: &[ContainerResizePolicy],
     restart_policy: Option<&str>,

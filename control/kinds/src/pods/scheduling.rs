@@ -1,4 +1,4 @@
-//! Where a pod may run.
+//! Validation of affinity, topology spread constraints and tolerations.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 

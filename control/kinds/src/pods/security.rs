@@ -1,4 +1,4 @@
-//! Who a pod and its containers run as, and what they may do.
+//! Validation of security contexts, host namespaces and OS-specific fields.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -28,7 +28,7 @@ fn one_of(word: Option<&str>, known: &[&str], path: &str, errs: &mut FieldErrors
     }
 }
 
-/// The security of a container.
+/// Validates a container's security context.
 pub(super) fn container(context: &SecurityContext, host_users: Option<bool>, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     user(context.run_as_user, &at("runAsUser"), errs);
@@ -146,7 +146,7 @@ fn windows(options: &WindowsSecurityContextOptions, path: &str, errs: &mut Field
     }
 }
 
-/// The security of a pod, and the host's namespaces that it shares.
+/// Validates a pod's security context and host namespace settings.
 pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.share_process_namespace == Some(true) && spec.host_pid == Some(true) {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -188,7 +188,7 @@ pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// On the host's network a port of the container is one of the host. Templates leave that open until they are pods.
+/// With `hostNetwork`, validates that `hostPort` equals `containerPort`. Applies to pods only, not templates.
 pub(super) fn host_ports(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.host_network != Some(true) {
         return;
@@ -214,7 +214,7 @@ fn sysctls(context: &PodSecurityContext, spec: &PodSpec, path: &str, errs: &mut 
             let why = r"must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9](\*)?$";
             errs.invalid(field, name, why);
         } else {
-            // Slashes and dots are the same, until the first of either says otherwise.
+            // Slashes are treated as dots for comparison.
             let dotted = name.replace('/', ".");
             if !names.insert(dotted.clone()) {
                 errs.duplicate(&field, name);
@@ -240,7 +240,7 @@ fn is_sysctl(name: &str) -> bool {
     name.len() <= 253 && name.split(['.', '/']).all(part)
 }
 
-/// What an operating system lacks.
+/// Validates `spec.os` and rejects fields that the OS does not support.
 pub(super) fn system(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let Some(os) = &spec.os else { return };
     match os.name.as_str() {

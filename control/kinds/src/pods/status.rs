@@ -1,4 +1,4 @@
-//! What a write of a pod's status may say, and what of it stays.
+//! Preparation and validation of pod status updates.
 //!
 //! Behaviour and wording: ValidatePodStatusUpdate of pkg/apis/core/validation and podStatusStrategy of
 //! pkg/registry/core/pod of Kubernetes v1.36.
@@ -9,7 +9,8 @@ use corten_api::label;
 
 use crate::{counts, net};
 
-/// Fills in what the writer left out: who writes a whole status seldom knows what others say in it.
+/// Preserves fields that the writer omitted, since it may not know fields that other components set. Also synchronizes
+/// `podIP` and `podIPs`.
 pub(super) fn complete(status: &mut PodStatus, before: &PodStatus) {
     status.qos_class = status.qos_class.take().or_else(|| before.qos_class.clone());
     status.observed_generation = status.observed_generation.or(before.observed_generation);
@@ -22,14 +23,14 @@ pub(super) fn complete(status: &mut PodStatus, before: &PodStatus) {
     }
     let first = status.pod_ips.iter().flatten().next().map(|own| own.ip.clone());
     match status.pod_ip.clone().filter(|ip| !ip.is_empty()) {
-        // Some nodes know of one address alone.
+        // Some kubelets set only `podIP`.
         Some(ip) if first.as_ref() != Some(&ip) => status.pod_ips = Some(vec![PodIP { ip }]),
         Some(_) => {}
         None => status.pod_ip = first,
     }
 }
 
-/// Notes what is wrong with a status that follows another.
+/// Validates a status update.
 pub(super) fn validate(status: &PodStatus, before: &PodStatus, spec: &PodSpec, errs: &mut FieldErrors) {
     for (index, condition) in status.conditions.iter().flatten().enumerate() {
         for why in label::key_problems(&condition.type_) {
@@ -44,7 +45,7 @@ pub(super) fn validate(status: &PodStatus, before: &PodStatus, spec: &PodSpec, e
         }
     }
     counts::immutable(&status.qos_class, &before.qos_class, "status.qosClass", errs);
-    // Init containers run again where a node has lost what they prepared.
+    // Init containers are exempt: they rerun if the node has lost their results.
     let containers = (&status.container_statuses, &before.container_statuses);
     if !has_own_policies(spec) {
         stay_ended(containers, spec.restart_policy.as_deref(), "status.containerStatuses", errs);
@@ -57,7 +58,7 @@ pub(super) fn validate(status: &PodStatus, before: &PodStatus, spec: &PodSpec, e
     addresses(&ips, "status.hostIPs", errs);
 }
 
-/// Whether it is not the pod alone that says which containers run again.
+/// Whether any container overrides the pod's restart policy.
 fn has_own_policies(spec: &PodSpec) -> bool {
     spec.containers.iter().any(|own| own.restart_policy.is_some())
         || spec.init_containers.iter().flatten().any(|own| own.restart_policy_rules.is_some())
@@ -65,7 +66,7 @@ fn has_own_policies(spec: &PodSpec) -> bool {
 
 type Statuses<'a> = &'a Option<Vec<ContainerStatus>>;
 
-/// A container that has ended runs again only if the policy says so.
+/// Validates that a terminated container restarts only if the restart policy allows it.
 fn stay_ended((new, old): (Statuses<'_>, Statuses<'_>), policy: Option<&str>, path: &str, errs: &mut FieldErrors) {
     let end = |status: &ContainerStatus| status.state.as_ref()?.terminated.as_ref().map(|end| end.exit_code);
     for (index, before) in old.iter().flatten().enumerate() {
@@ -80,7 +81,7 @@ fn stay_ended((new, old): (Statuses<'_>, Statuses<'_>), policy: Option<&str>, pa
     }
 }
 
-/// One address of each family.
+/// Validates an IP list: at most one address per family.
 fn addresses(ips: &[&str], path: &str, errs: &mut FieldErrors) {
     let parse = |(index, ip): (usize, &&str)| net::address(ip, &format!("{path}[{index}]"), errs);
     let families: Vec<bool> = ips.iter().enumerate().filter_map(parse).map(|ip| ip.is_ipv4()).collect();

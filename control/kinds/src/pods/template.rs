@@ -1,4 +1,4 @@
-//! Pod templates, as the kinds that make pods hold them.
+//! Defaulting, validation and warnings for the pod templates of workload kinds.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{counts, meta, selectors};
 
 const NO_MATCH: &str = "`selector` does not match template `labels`";
 
-/// Fills in what a template gets; what only pods get waits until there is one.
+/// Applies template defaults. Pod-only defaults are applied when a pod is created.
 pub(crate) fn default(template: &mut PodTemplateSpec) {
     defaults::pod_spec(template.spec.get_or_insert_default());
 }
@@ -22,7 +22,7 @@ pub(crate) fn labels(template: &PodTemplateSpec) -> BTreeMap<String, String> {
     template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default()
 }
 
-/// Notes what is wrong with a template by itself.
+/// Validates a template's metadata and spec.
 pub(crate) fn validate(template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
     validate_metadata(template, path, errs);
     let Some(spec) = &template.spec else { return errs.required(format!("{path}.spec.containers"), "") };
@@ -33,14 +33,14 @@ pub(crate) fn validate(template: &PodTemplateSpec, path: &str, errs: &mut FieldE
     }
 }
 
-/// Notes what is wrong with a template's labels and annotations.
+/// Validates a template's labels and annotations.
 pub(crate) fn validate_metadata(template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
     let Some(metadata) = &template.metadata else { return };
     meta::labels(metadata.labels.iter().flatten(), &format!("{path}.labels"), errs);
     meta::annotations(metadata.annotations.iter().flatten(), &format!("{path}.annotations"), errs);
 }
 
-/// What serves without end restarts its containers always, and has no deadline.
+/// Validates the template of a long-running workload: `restartPolicy: Always` and no `activeDeadlineSeconds`.
 pub(crate) fn validate_endless(template: &PodTemplateSpec, kind: &str, path: &str, errs: &mut FieldErrors) {
     let Some(spec) = &template.spec else { return };
     let policy = spec.restart_policy.as_deref().unwrap_or_default();
@@ -53,9 +53,9 @@ pub(crate) fn validate_endless(template: &PodTemplateSpec, kind: &str, path: &st
     }
 }
 
-/// Notes what is wrong with the selector of a kind, which must demand something.
+/// Validates a workload's selector, which must not be empty.
 ///
-/// The types here do not tell a missing selector from an empty one: both are answered as upstream answers the first.
+/// The API types cannot distinguish a missing selector from an empty one: both get upstream's error for a missing one.
 pub(crate) fn validate_selector(selector: &LabelSelector, errs: &mut FieldErrors) {
     if selectors::is_empty(selector) {
         errs.required("spec.selector", "");
@@ -63,7 +63,7 @@ pub(crate) fn validate_selector(selector: &LabelSelector, errs: &mut FieldErrors
     selectors::labels(selector, "spec.selector", errs);
 }
 
-/// The selector must find the pods of the template; one that is missing finds none.
+/// Validates that the selector matches the template's labels. A missing selector matches nothing.
 pub(crate) fn validate_match(selector: &LabelSelector, template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
     let labels = labels(template);
     let parsed = Labels::from_selector(selector);
@@ -72,7 +72,7 @@ pub(crate) fn validate_match(selector: &LabelSelector, template: &PodTemplateSpe
     }
 }
 
-/// The labels that a plain selector demands must be on the pods of the template.
+/// Validates that a label-map selector matches the template's labels.
 pub(crate) fn validate_plain_match(
     selector: &BTreeMap<String, String>,
     template: &PodTemplateSpec,
@@ -85,7 +85,7 @@ pub(crate) fn validate_plain_match(
     }
 }
 
-/// What the client is to be told of a new object's name, which the names of its pods begin with.
+/// Returns a warning if a new workload's name, the prefix of its pod names, is not a DNS label.
 pub(crate) fn name_warnings(metadata: &ObjectMeta) -> Vec<String> {
     let problems = meta::label_problems(metadata.name.as_deref().unwrap_or_default());
     if problems.is_empty() {
@@ -96,7 +96,7 @@ pub(crate) fn name_warnings(metadata: &ObjectMeta) -> Vec<String> {
     vec![format!("metadata.name: {why}: [{}]", problems.join(" "))]
 }
 
-/// What the client is to be told of a template: all of a new one, nothing of one that stays.
+/// Returns the warnings for a new or changed template; none for an unchanged one.
 pub(crate) fn warnings(template: &PodTemplateSpec, old: Option<&PodTemplateSpec>, path: &str) -> Vec<String> {
     match &template.spec {
         Some(spec) if old != Some(template) => {
@@ -106,16 +106,16 @@ pub(crate) fn warnings(template: &PodTemplateSpec, old: Option<&PodTemplateSpec>
     }
 }
 
-/// All rules of a template for replicas of a Deployment or ReplicaSet.
+/// Validates the template of a Deployment or ReplicaSet.
 pub(crate) fn validate_replicas(selector: &LabelSelector, template: &PodTemplateSpec, errs: &mut FieldErrors) {
     let path = "spec.template";
     validate_match(selector, template, path, errs);
     validate(template, path, errs);
-    // As upstream, which says so of both kinds.
+    // Upstream's message says "ReplicaSet" for both kinds.
     validate_endless(template, "ReplicaSet", path, errs);
 }
 
-/// A selector stays what it was.
+/// Validates that the selector is unchanged.
 pub(crate) fn validate_selector_change(new: &LabelSelector, old: Option<&LabelSelector>, errs: &mut FieldErrors) {
     if let Some(old) = old {
         counts::immutable(new, old, "spec.selector", errs);

@@ -1,4 +1,4 @@
-//! What of a pod may change after its creation: by an update, and through `/resize` and `/ephemeralcontainers`.
+//! Validation of pod updates, including the `/resize` and `/ephemeralcontainers` subresources.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -52,7 +52,7 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
         allowed.termination_grace_period_seconds = Some(1);
     }
     if gates(new, old, errs) {
-        // As long as it is held back, where it may run can be narrowed.
+        // While the pod is gated, its node selector and node affinity may be tightened.
         allowed.node_selector = narrowed_labels(new, old).or(allowed.node_selector);
         allowed.affinity = new.affinity.clone().filter(|_| narrowed_affinity(new, old)).or(allowed.affinity);
     }
@@ -66,7 +66,7 @@ fn list(list: Option<&Vec<Container>>) -> &[Container] {
     list.map_or(&[], |list| list)
 }
 
-/// A deadline can come, and come nearer. Whether to look on.
+/// Validates that `activeDeadlineSeconds` is only set or decreased. Returns whether validation should continue.
 fn deadline(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     const PATH: &str = "spec.activeDeadlineSeconds";
     match (new.active_deadline_seconds, old.active_deadline_seconds) {
@@ -86,7 +86,7 @@ fn deadline(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     }
 }
 
-/// Tolerations can come; of those that are there only the time of `NoExecute` may change.
+/// Validates that tolerations are only added; in existing ones only `tolerationSeconds` may change.
 fn tolerations(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     let all = new.tolerations.as_deref().unwrap_or_default();
     for before in old.tolerations.iter().flatten() {
@@ -105,7 +105,7 @@ fn tolerations(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// Gates can only go. Whether the pod is held back so far.
+/// Validates that scheduling gates are only removed. Returns whether the old pod was gated.
 fn gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     let before = old.scheduling_gates.as_deref().unwrap_or_default();
     for (index, gate) in new.scheduling_gates.iter().flatten().enumerate() {
@@ -117,14 +117,14 @@ fn gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     !before.is_empty()
 }
 
-/// The new labels that nodes must have, if none of the old ones went or changed.
+/// Returns the new node selector if it only adds to the old one.
 fn narrowed_labels(new: &PodSpec, old: &PodSpec) -> Option<BTreeMap<String, String>> {
     let labels = new.node_selector.clone().unwrap_or_default();
     let kept = old.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
     kept.then_some(labels).filter(|_| new.node_selector.is_some())
 }
 
-/// Whether of the affinity only that to nodes changed, and only so that fewer are left.
+/// Whether only node affinity changed, and its required terms were only tightened.
 fn narrowed_affinity(new: &PodSpec, old: &PodSpec) -> bool {
     let (mut after, mut before) = (new.affinity.clone().unwrap_or_default(), old.affinity.clone().unwrap_or_default());
     let take = |affinity: &mut corten_api::api::core::v1::Affinity| {
@@ -143,7 +143,7 @@ fn narrowed_affinity(new: &PodSpec, old: &PodSpec) -> bool {
         })
 }
 
-/// The fields in which two specs differ, as a hint: `- path: before`, `+ path: after`.
+/// Returns a diff of two specs for error messages: `- path: before`, `+ path: after`.
 fn difference(before: &PodSpec, after: &PodSpec) -> String {
     let value = |spec: &PodSpec| spec.to_value().unwrap_or_default();
     let mut lines = Vec::new();
@@ -175,7 +175,8 @@ fn compare(before: &Value, after: &Value, path: &str, lines: &mut Vec<String>) {
     }
 }
 
-/// What a write to `/resize` takes of the new spec: nothing that it may not is lost, so that it can be refused.
+/// Validates a `/resize` update. `new` is the full requested spec, so that forbidden changes are rejected rather than
+/// dropped.
 pub(super) fn validate_resize(new: &PodSpec, old: &PodSpec, qos: (&str, &str), errs: &mut FieldErrors) {
     if new.os.as_ref().is_some_and(|os| os.name == "windows") {
         errs.forbidden("spec", "windows pods cannot be resized");
@@ -242,7 +243,7 @@ fn removals(
     }
 }
 
-/// Ephemeral containers only come; those that are there stay as they are.
+/// Validates that ephemeral containers are only added, never changed or removed.
 pub(super) fn validate_ephemeral(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     const PATH: &str = "spec.ephemeralContainers";
     let after = new.ephemeral_containers.as_deref().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What may be wrong with a pod's spec.
+//! Pod spec validation.
 //!
 //! Wording and order: pkg/apis/core/validation/validation.go of Kubernetes v1.36.
 
@@ -13,7 +13,7 @@ use crate::meta::label_problems;
 use crate::net;
 use crate::selectors::invalid_json;
 
-/// The spec of a pod, or of its template.
+/// Validates the spec of a pod or pod template.
 pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     let volumes = volumes::validate(spec.volumes.as_deref().unwrap_or_default(), &at("volumes"), errs);
@@ -42,7 +42,7 @@ pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     security::system(spec, path, errs);
 }
 
-/// What holds for new pods but not for templates.
+/// Validates rules that apply to new pods but not to templates.
 pub(super) fn new_pod(spec: &PodSpec, errs: &mut FieldErrors) {
     if spec.ephemeral_containers.as_ref().is_some_and(|list| !list.is_empty()) {
         errs.forbidden("spec.ephemeralContainers", "cannot be set on create");
@@ -185,7 +185,7 @@ fn dns(config: Option<&PodDNSConfig>, policy: Option<&str>, path: &str, errs: &m
         invalid_json(errs, format!("{path}.searches"), &searches, &why);
     }
     for (index, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {
-        // Underscores are in use, and a dot at the end says that the name is whole.
+        // Allow underscores, and the trailing dot of a fully qualified name.
         let plain = search.strip_suffix('.').unwrap_or(search).replace('_', "-");
         let plain = plain.trim_start_matches('-');
         let path = format!("{path}.searches[{index}]");

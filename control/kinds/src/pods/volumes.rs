@@ -1,4 +1,4 @@
-//! The volumes of a pod, by type.
+//! Pod volume validation.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
@@ -17,7 +17,7 @@ use crate::{net, selectors};
 
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
-/// The volumes by name.
+/// Validates the volumes and returns them by name.
 pub(super) fn validate<'a>(volumes: &'a [Volume], path: &str, errs: &mut FieldErrors) -> BTreeMap<&'a str, &'a Volume> {
     let mut names = BTreeMap::new();
     for (index, volume) in volumes.iter().enumerate() {
@@ -44,7 +44,7 @@ fn source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         errs.forbidden(format!("{path}.{extra}"), "may not specify more than 1 volume type");
     }
     let path = format!("{path}.{kind}");
-    // Fields that must be filled, by type; the rest has rules of its own below.
+    // Required fields by volume type; `validate_type_specific` has the other rules.
     let needed: &[&str] = match kind.as_str() {
         "awsElasticBlockStore" | "cinder" | "portworxVolume" => &["volumeID"],
         "azureDisk" => &["diskName", "diskURI"],
@@ -194,7 +194,7 @@ fn special(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     if let Some(source) = &volume.projected {
         projected(source, path, errs);
     }
-    // Paths of files; its own path is that of the volume.
+    // `validate_volume_items` takes the volume's field path, without the source type.
     let volume_path = path.rsplit_once('.').map_or(path, |(volume, _)| volume);
     paths::volume(volume, volume_path, errs);
 }

@@ -1,4 +1,4 @@
-//! What a client is told of a pod that is fine: outdated fields and likely mistakes.
+//! API warnings for valid pods: deprecated fields and likely mistakes.
 //!
 //! Wording and order: pkg/api/pod/warnings.go of Kubernetes v1.36.
 
@@ -14,12 +14,12 @@ use super::{app_armor, overlaps};
 use crate::hints;
 use crate::meta::label_problems;
 
-/// So many ports of a pod are compared, each with each.
+/// Maximum number of ports per pod to compare pairwise.
 const MOST_PORTS: usize = 256;
 const NO_POD: &str = "a null labelSelector results in matching no pod";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-/// Annotations that became fields.
+/// Deprecated annotations that were replaced by fields.
 const ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
@@ -29,7 +29,7 @@ const ANNOTATIONS: [(&str, &str); 3] = [
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
 
-/// What to tell of a new pod.
+/// Returns the warnings for a new pod.
 pub(super) fn pod(pod: &Pod) -> Vec<String> {
     let mut texts = Vec::new();
     let problems = label_problems(pod.metadata.name.as_deref().unwrap_or_default());
@@ -42,7 +42,8 @@ pub(super) fn pod(pod: &Pod) -> Vec<String> {
     texts
 }
 
-/// What to tell of a pod or a template. `root` is empty, or the template's path with a dot behind it.
+/// Returns the warnings for a pod or template spec. `root` is empty for a pod, or the template's field path followed by
+/// a dot.
 pub(crate) fn spec(spec: &PodSpec, metadata: Option<&ObjectMeta>, root: &str) -> Vec<String> {
     let path = format!("{root}spec");
     let mut texts = hints::node_selector(spec.node_selector.as_ref(), &format!("{path}.nodeSelector"));
@@ -72,7 +73,7 @@ pub(crate) fn spec(spec: &PodSpec, metadata: Option<&ObjectMeta>, root: &str) ->
             let key = format!("container.seccomp.security.alpha.kubernetes.io/{}", container.name);
             texts.extend(annotated(&key, seccomp));
         }
-        // A pod has been given what its annotations name.
+        // Templates only: a pod's annotations are already copied to its fields.
         if let Some(metadata) = metadata.filter(|_| !root.is_empty()) {
             let outdated = app_armor::outdated(container, app_armor::of_pod(spec), metadata);
             texts.extend(outdated.map(|(_, text)| format!("{root}{text}")));
@@ -101,7 +102,7 @@ pub(crate) fn spec(spec: &PodSpec, metadata: Option<&ObjectMeta>, root: &str) ->
     texts
 }
 
-/// Which nodes it wants, and how it spreads over them.
+/// Appends warnings for node affinity and topology spread constraints.
 fn nodes(spec: &PodSpec, path: &str, texts: &mut Vec<String>) {
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.clone()).unwrap_or_default();
     let base = format!("{path}.affinity.nodeAffinity");
@@ -130,7 +131,7 @@ fn nodes(spec: &PodSpec, path: &str, texts: &mut Vec<String>) {
     }
 }
 
-/// Which pods it wants beside it, and which not.
+/// Appends warnings for pod affinity and anti-affinity.
 fn pods(affinity: &Affinity, path: &str, texts: &mut Vec<String>) {
     let mut judge =
         |required: Option<&Vec<PodAffinityTerm>>, preferred: Option<&Vec<WeightedPodAffinityTerm>>, kind: &str| {
@@ -177,7 +178,7 @@ fn volume(volume: &Volume, path: &str, texts: &mut Vec<String>) {
     texts.extend(late.iter().filter_map(told));
 }
 
-/// What is there twice.
+/// Appends warnings for duplicate host aliases, and for duplicate or empty image pull secrets.
 fn repeated(spec: &PodSpec, path: &str, texts: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (index, alias) in spec.host_aliases.iter().flatten().enumerate() {
@@ -207,7 +208,7 @@ fn container(container: &Container, path: &str, texts: &mut Vec<String>) {
     let mut names = HashSet::new();
     for (index, variable) in container.env.iter().flatten().enumerate() {
         let (name, value) = (&variable.name, variable.value.as_deref().unwrap_or_default());
-        // One that adds to an earlier one by `$(NAME)` is meant so.
+        // Redefining a variable to extend its earlier value with `$(NAME)` is intentional.
         let own = format!("$({name})");
         let adds = variable.value_from.is_none() && value != own && value.contains(&own);
         if !names.insert(name) && !adds {
@@ -217,7 +218,8 @@ fn container(container: &Container, path: &str, texts: &mut Vec<String>) {
     }
 }
 
-/// Ports that get in each other's way, and names that several have: a service that names one reaches only the first.
+/// Appends warnings for conflicting ports and duplicate port names. A Service that selects a port by name uses only the
+/// first.
 fn ports(containers: &[(String, &Container)], texts: &mut Vec<String>) {
     let all: Vec<(String, &ContainerPort)> = containers
         .iter()
@@ -266,7 +268,7 @@ fn ports(containers: &[(String, &Container)], texts: &mut Vec<String>) {
     }
 }
 
-/// Where a port is on the node: its address and number.
+/// Returns a port's `hostIP` and `hostPort`.
 fn on_host(port: &ContainerPort) -> (&str, i32) {
     (port.host_ip.as_deref().unwrap_or_default(), port.host_port.unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Draws a service's addresses from the cluster's ranges.
+//! Cluster IP allocation.
 //!
 //! Behaviour: pkg/registry/core/service/ipallocator of Kubernetes v1.36.
 
@@ -14,10 +14,10 @@ use super::{Services, exhausted};
 use crate::kind::Kind;
 use crate::{Claims, Range};
 
-/// So many addresses are tried in a range; an IPv6 range is never full before.
+/// Maximum addresses to probe per range, which bounds the search in IPv6 ranges.
 const MOST_TRIED: u64 = 1 << 20;
 
-/// Gives a service an address of each of its families, or holds the one that it asks for against the ranges.
+/// Allocates a cluster IP for each of the Service's families, and checks requested IPs against the service ranges.
 pub(super) fn allocate(
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -30,7 +30,7 @@ pub(super) fn allocate(
     }
     let had = before.and_then(|before| before.cluster_ips.as_deref()).unwrap_or_default();
     let mut ips = spec.cluster_ips.take().unwrap_or_default();
-    // One that it has may come from a range that is no more: the ranges of today are for new ones.
+    // An existing IP may be from a deleted range: only new IPs are checked against the current ranges.
     if ips.len() < spec.ip_families.iter().flatten().count() || ips.iter().any(|ip| !had.contains(ip)) {
         let ranges = claims.service_ranges();
         for ip in ips.iter().filter(|ip| !had.contains(ip)) {
@@ -48,8 +48,8 @@ pub(super) fn allocate(
     Ok(())
 }
 
-/// The last offset of a range that services may have; the first is 1. The first address of a range is the network's, and
-/// the last one of IPv4 reaches all.
+/// Returns the last allocatable offset in a range; the first is 1. The network address and the IPv4 broadcast address
+/// are excluded.
 fn last_offset((address, length): Range) -> u64 {
     let bits = if address.is_ipv4() { 32 } else { 128 } - u32::from(length);
     let size = 1_u64.checked_shl(bits).unwrap_or(u64::MAX);
@@ -65,7 +65,7 @@ fn at(network: IpAddr, offset: u64) -> IpAddr {
     }
 }
 
-/// Whether this is an address of the range that services may have.
+/// Whether the address is allocatable in the range.
 fn holds(range: Range, address: IpAddr) -> bool {
     let offset = match (range.0, address) {
         (IpAddr::V4(network), IpAddr::V4(own)) => u32::from(own).checked_sub(u32::from(network)).map(u128::from),
@@ -90,8 +90,8 @@ fn in_range(name: &str, text: &str, ranges: &[Range]) -> Result<(), Status> {
     Err(Status::invalid(&Services::NAMES, name, &errs))
 }
 
-/// An address that nobody claims. The lower end of a range is for those who ask for an address by name, as long as there
-/// are others (KEP-3070).
+/// Returns an unallocated address. The lower band of the range is reserved for static allocation, and used only when
+/// the rest is full (KEP-3070).
 fn free_address(range: Range, claims: &dyn Claims) -> Option<IpAddr> {
     let last = last_offset(range);
     let band = if last <= 16 { 0 } else { (last / 16).clamp(16, 256) };

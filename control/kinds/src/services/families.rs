@@ -1,7 +1,8 @@
-//! Which IP families a service has: by what is asked of it and what the cluster offers.
+//! Resolves a Service's IP families from its spec and the cluster's configured families.
 //!
-//! Behaviour: `initIPFamilyFields` in pkg/registry/core/service/storage/alloc.go of Kubernetes v1.36.
-//! Invariant: a service gains or loses its second family only when somebody changes it, never because the cluster did.
+//! Behaviour: `initIPFamilyFields` in pkg/registry/core/service/storage/alloc.go of Kubernetes v1.36. Invariant: a
+//! Service gains or loses its secondary family only through a client's update, never through a change in cluster
+//! configuration.
 
 use std::net::IpAddr;
 
@@ -25,8 +26,8 @@ fn other(family: &str) -> &'static str {
     if family == IPV4 { IPV6 } else { IPV4 }
 }
 
-/// Fills in policy and families; `offered` has those of the cluster, the default one first. The spec is valid in itself,
-/// and no ExternalName.
+/// Sets `ipFamilyPolicy` and `ipFamilies`. `configured` lists the cluster's families, primary first. The spec must be
+/// valid and not of type ExternalName.
 pub(super) fn settle(
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
@@ -77,7 +78,7 @@ pub(super) fn settle(
     if families.is_empty() {
         families.push(first.to_owned());
     }
-    // Who has endpoints of his own and no address may have them in families that the cluster lacks.
+    // A headless Service without a selector may use families that the cluster does not have.
     if policy != SINGLE && families.len() == 1 && (alone || offered.len() == 2) {
         families.push(other(&families[0]).to_owned());
     }
@@ -85,7 +86,7 @@ pub(super) fn settle(
     spec.cluster_ips = Some(ips).filter(|ips| !ips.is_empty());
 }
 
-/// Whether a service that takes what it gets was not changed in this regard.
+/// Whether a `PreferDualStack` Service's policy, cluster IPs and families are unchanged.
 fn stays_preferred(spec: &ServiceSpec, before: &ServiceSpec) -> bool {
     let prefers = |spec: &ServiceSpec| spec.ip_family_policy.as_deref() == Some(PREFER);
     let has = before.ip_families.as_ref().is_some_and(|families| !families.is_empty());
@@ -95,7 +96,7 @@ fn stays_preferred(spec: &ServiceSpec, before: &ServiceSpec) -> bool {
         && spec.ip_families == before.ip_families
 }
 
-/// Lets go of the second of two if the policy says so, and refuses to if it does not.
+/// Releases the secondary value if the policy is `SingleStack`, and rejects its removal otherwise.
 fn release_second(
     policy: &str,
     values: &mut Vec<String>,

@@ -1,4 +1,4 @@
-//! Defaults and rules of a service's spec.
+//! Service spec defaulting and validation.
 //!
 //! Wording: pkg/apis/core/validation and pkg/registry/core/service of Kubernetes v1.36.
 
@@ -29,12 +29,12 @@ pub(super) fn headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
-/// Whether its endpoints are somebody else's affair.
+/// Whether the Service has no selector, so that its endpoints are managed externally.
 pub(super) fn unselected(spec: &ServiceSpec) -> bool {
     spec.selector.as_ref().is_none_or(|selector| selector.is_empty())
 }
 
-/// Whether traffic from outside comes in: through a node port, a balancer or an external address.
+/// Whether the Service is externally accessible: through a node port, a load balancer or an external IP.
 fn is_external(spec: &ServiceSpec) -> bool {
     let through_node = is_a(spec, "NodePort") || is_a(spec, "LoadBalancer");
     through_node || (is_a(spec, "ClusterIP") && spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()))
@@ -80,7 +80,8 @@ pub(super) fn default(spec: &mut ServiceSpec) {
     }
 }
 
-/// Takes away what the old type had and the new one has not, unless the client set it anew.
+/// Clears fields that the old type used and the new type does not, unless the client changed them. Restores allocated
+/// values that the client omitted.
 pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
     let addressed = |spec: &ServiceSpec| !is_a(spec, "ExternalName");
     if addressed(before) && !addressed(spec) {
@@ -127,7 +128,7 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
     if is_external(before) && !is_external(spec) && spec.external_traffic_policy == before.external_traffic_policy {
         spec.external_traffic_policy = None;
     }
-    // Who writes back what it once made may leave out what the server chose.
+    // A client that resubmits its original manifest omits the values that the server allocated.
     if addressed(before) && addressed(spec) {
         if spec.cluster_ip.as_deref().is_none_or(str::is_empty) {
             spec.cluster_ip = before.cluster_ip.clone();
@@ -147,7 +148,7 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
     }
 }
 
-/// Makes the two fields of the address tell the same.
+/// Synchronizes `clusterIPs` with `clusterIP`.
 pub(super) fn match_fields(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
     if is_a(spec, "ExternalName") {
         return;
@@ -155,7 +156,7 @@ pub(super) fn match_fields(spec: &mut ServiceSpec, before: Option<&ServiceSpec>)
     let first = |spec: &ServiceSpec| spec.cluster_ips.as_ref().and_then(|ips| ips.first().cloned());
     let single = spec.cluster_ip.clone().filter(|ip| !ip.is_empty());
     match (single, first(spec), before) {
-        // An older client that knows the first field alone cleared or changed it.
+        // An older client that knows only `clusterIP` changed it.
         (Some(ip), Some(listed), Some(before)) if ip != listed && first(before) == Some(listed.clone()) => {
             spec.cluster_ips = Some(vec![ip]);
         }
@@ -215,12 +216,13 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     }
 }
 
-/// Whether this is where the API server itself is found, which on a machine without network is the machine itself.
+/// Whether the object belongs to the `default/kubernetes` Service, whose endpoint is a loopback address on a host
+/// without a network.
 pub(crate) fn is_own(meta: &corten_api::meta::ObjectMeta) -> bool {
     meta.name.as_deref() == Some("kubernetes") && meta.namespace.as_deref() == Some("default")
 }
 
-/// Addresses that reach the machine itself or only its link are no endpoints.
+/// Rejects unspecified, loopback and link-local addresses as endpoints.
 pub(crate) fn endpoint_address(address: IpAddr, text: &str, path: &str, errs: &mut FieldErrors) {
     let local = match address {
         IpAddr::V4(address) => address.is_link_local(),
@@ -282,10 +284,10 @@ fn ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErro
                 errs.duplicate(path("nodePort"), number);
             }
         }
-        // A service without address does not translate ports, so that the target is the port.
+        // Duplicate ports are allowed in a headless Service.
         let key = (protocol, port.port);
         if !numbers.insert(key) && !headless {
-            // As upstream shows a port of which it knows no more.
+            // Upstream prints the port with only its number and protocol set.
             let shown = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": port.port,
                 "TargetPort": 0, "NodePort": 0});
             errs.push(format!("spec.ports[{index}]"), Problem::Duplicate(shown.to_string()));
@@ -323,7 +325,7 @@ fn affinity(spec: &ServiceSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// The addresses that a client asks for.
+/// Validates the requested cluster IPs.
 fn addresses(spec: &ServiceSpec, errs: &mut FieldErrors) {
     const PATH: &str = "spec.clusterIPs";
     let ips = spec.cluster_ips.as_deref().unwrap_or_default();
@@ -363,7 +365,7 @@ fn addresses(spec: &ServiceSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// What can be said of the families without knowing the cluster's.
+/// Validates the IP family fields, independent of cluster configuration.
 fn families(spec: &ServiceSpec, errs: &mut FieldErrors) {
     const PATH: &str = "spec.ipFamilies";
     let families = spec.ip_families.as_deref().unwrap_or_default();
@@ -393,7 +395,7 @@ fn families(spec: &ServiceSpec, errs: &mut FieldErrors) {
 fn balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldErrors) {
     let balanced = is_a(spec, "LoadBalancer");
     const ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
-    // Upstream spells it so in what it tells.
+    // Upstream's error uses this capitalization.
     const RANGES: &str = "spec.LoadBalancerSourceRanges";
     let ranges = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
     if !ranges.is_empty() && !balanced {
@@ -456,7 +458,7 @@ fn policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// An address stays as long as the service has one; a second one may come, and go.
+/// Validates that cluster IPs and families are unchanged, except that a secondary one may be added or removed.
 fn address_stays(spec: &ServiceSpec, before: &ServiceSpec, errs: &mut FieldErrors) {
     let had = before.cluster_ips.as_deref().unwrap_or_default();
     if is_a(before, "ExternalName") || is_a(spec, "ExternalName") || had.first().is_none_or(String::is_empty) {

@@ -1,4 +1,4 @@
-//! Objects of Kubernetes v1.36 with every field set: none of it may get lost, or be defaulted although it is there.
+//! Golden objects of Kubernetes v1.36, with every field set: defaulting must not drop or overwrite any field.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::KINDS;
 
 const ARCHIVE: &str = "shared/data/kubernetes-1.36-golden-objects.tar.xz";
 
-/// Where the reference data is: in `shared` beside the repository, or further up where this is a worktree.
+/// Finds the reference archive in `shared` next to the repository, or further up for a worktree.
 fn archive() -> Option<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().map(|folder| folder.join(ARCHIVE)).find(|file| file.is_file())
@@ -22,7 +22,7 @@ fn object(archive: &Path, name: &str) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
-/// Without what means the same as nothing: null, and what is nothing inside.
+/// Removes null fields recursively.
 fn tidy(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -34,7 +34,7 @@ fn tidy(value: &mut Value) {
     }
 }
 
-/// Paths at which two objects differ.
+/// Collects the paths at which two objects differ.
 fn differences(path: &str, left: &Value, right: &Value, found: &mut Vec<String>) {
     match (left, right) {
         (Value::Object(a), Value::Object(b)) => {
@@ -55,7 +55,7 @@ fn differences(path: &str, left: &Value, right: &Value, found: &mut Vec<String>)
 #[test]
 fn what_is_there_stays_as_it_is() {
     let Some(archive) = archive() else {
-        println!("skipped: the reference data is not at hand");
+        println!("skipped: the reference data was not found");
         return;
     };
     let mut lines = Vec::new();
@@ -69,7 +69,7 @@ fn what_is_there_stays_as_it_is() {
         let Some(mut golden) = object(&archive, &format!("{group}.{}.{}", names.version, names.kind)) else { continue };
         seen += 1;
         tidy(&mut golden);
-        let mut made = kind.defaulted(&golden).expect("it can be read");
+        let mut made = kind.defaulted(&golden).expect("the golden object parses");
         tidy(&mut made);
         differences(names.kind, &golden, &made, &mut lines);
     }

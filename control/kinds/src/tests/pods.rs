@@ -1,4 +1,4 @@
-//! Pods and services: their rules, and what may change.
+//! Tests of pod and Service validation and updates.
 
 use expect_test::expect;
 use serde_json::{Value, json};
@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use super::{Free, create, kind, message, pod, process};
 use crate::{Operation, Subresource, Warnings, WriteContext};
 
-/// The causes of a refusal, a line each.
+/// Returns the causes of a rejected create, one per line.
 fn causes(name: &str, object: Value) -> String {
-    let status = process(name, object, Operation::Create).expect_err("is not fine");
+    let status = process(name, object, Operation::Create).expect_err("the create is rejected");
     let causes = status.details.expect("details")["causes"].as_array().cloned().unwrap_or_default();
     let text = |cause: &Value, field: &str| cause[field].as_str().unwrap_or_default().to_owned();
     causes.iter().map(|cause| format!("{}: {}\n", text(cause, "field"), text(cause, "message"))).collect()
@@ -183,7 +183,7 @@ fn resources_change_through_resize_alone() {
         kind("Pod").process(new, Operation::UpdatePart { old: &old, part }, &cx)
     };
     let resized = part(Subresource::Resize, &|pod| pod["spec"]["containers"][0]["resources"] = sized("2", "2Gi"))
-        .expect("is fine");
+        .expect("the resize succeeds");
     assert_eq!(
         (&resized["metadata"]["generation"], &resized["spec"]["containers"][0]["resources"]["limits"]["cpu"]),
         (&json!(2), &json!("2"))
@@ -204,7 +204,7 @@ fn resources_change_through_resize_alone() {
         pod["spec"]["ephemeralContainers"] = debug.clone();
         pod["spec"]["containers"][0]["image"] = json!("ignored");
     })
-    .expect("is fine");
+    .expect("the update succeeds");
     assert_eq!(looked["spec"]["containers"], old["spec"]["containers"]);
     assert_eq!(looked["spec"]["ephemeralContainers"][0]["terminationMessagePolicy"], "File");
     let mut less = looked.clone();
@@ -239,7 +239,7 @@ fn likely_mistakes_are_told_as_warnings() {
     pod["spec"]["containers"][0]["ports"] = json!([
         {"name": "a", "containerPort": 80}, {"containerPort": 80}, {"containerPort": 80, "hostPort": 8080},
     ]);
-    let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("is fine");
+    let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("the create succeeds");
     expect![[r#"
         metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')]
         spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead
@@ -256,12 +256,12 @@ fn likely_mistakes_are_told_as_warnings() {
     .assert_eq(&warnings.take().join("\n"));
     let mut changed = pod.clone();
     changed["metadata"]["labels"] = json!({"a": "b"});
-    kind("Pod").process(changed, Operation::Update { old: &pod }, &cx).expect("is fine");
-    assert_eq!(warnings.take(), Vec::<String>::new(), "who labels a pod did not write it");
+    kind("Pod").process(changed, Operation::Update { old: &pod }, &cx).expect("the update succeeds");
+    assert_eq!(warnings.take(), Vec::<String>::new(), "pod updates do not warn");
     let ports = vec![json!({"containerPort": 80}); 1000];
     let many = with(json!({"containers": [{"name": "c", "image": "i", "ports": ports}]}));
-    kind("Pod").process(many, Operation::Create, &cx).expect("is fine");
-    assert_eq!(warnings.take().len(), 256, "not one for each pair");
+    kind("Pod").process(many, Operation::Create, &cx).expect("the create succeeds");
+    assert_eq!(warnings.take().len(), 256, "warnings are capped");
 }
 
 #[test]
@@ -312,13 +312,13 @@ fn services_are_judged_and_let_go_of_what_they_lose() {
         .assert_eq(&message(process("Service", new, Operation::Update { old: &old })));
     let mut plain = old.clone();
     plain["spec"]["type"] = "ClusterIP".into();
-    let plain = process("Service", plain, Operation::Update { old: &old }).expect("is fine");
+    let plain = process("Service", plain, Operation::Update { old: &old }).expect("the update succeeds");
     assert_eq!(kind("Service").claims(&plain), ["clusterip/10.43.1.2"]);
     assert_eq!(plain["spec"].get("loadBalancerClass"), None);
     let mut named = plain.clone();
     named["spec"]["type"] = "ExternalName".into();
     named["spec"]["externalName"] = "example.com".into();
-    let named = process("Service", named, Operation::Update { old: &plain }).expect("is fine");
+    let named = process("Service", named, Operation::Update { old: &plain }).expect("the update succeeds");
     assert_eq!(kind("Service").claims(&named), Vec::<String>::new());
 }
 
@@ -350,7 +350,7 @@ fn a_status_that_leaves_out_the_class_keeps_it() {
     let old = create("Pod", pod());
     let mut new = old.clone();
     new["status"] = json!({"phase": "Running"});
-    let written = process("Pod", new, Operation::UpdateStatus { old: &old }).expect("is fine");
+    let written = process("Pod", new, Operation::UpdateStatus { old: &old }).expect("the update succeeds");
     assert_eq!(written["status"], json!({"phase": "Running", "qosClass": "BestEffort"}));
 }
 
@@ -369,18 +369,18 @@ fn what_a_pods_status_says_follows_from_what_it_said() {
         process("Pod", new, Operation::UpdateStatus { old })
     };
     let runs = json!({"running": {}});
-    // Some nodes write one address alone, and nobody else's generation.
+    // Some kubelets set only `podIP`, and omit the conditions' `observedGeneration`.
     let written = write(
         &old,
         json!({"phase": "Running", "podIP": "10.42.0.2", "conditions": [{"type": "Ready", "status": "False"}],
             "containerStatuses": [state("c", ended(0)), state("d", runs.clone())]}),
     );
-    let written = written.expect("is fine");
+    let written = written.expect("the update succeeds");
     assert_eq!(written["status"]["podIPs"], json!([{"ip": "10.42.0.2"}]));
     assert_eq!(written["status"]["conditions"][0]["observedGeneration"], 3);
     let status = json!({"qosClass": "Guaranteed", "nominatedNodeName": "A", "conditions": [{"type": "a b", "status": "True"}],
         "containerStatuses": [state("c", runs.clone())], "podIPs": [{"ip": "10.42.0.1"}, {"ip": "10.42.0.2"}]});
-    let refused = write(&old, status).expect_err("is not fine");
+    let refused = write(&old, status).expect_err("the update is rejected");
     let causes = refused.details.expect("details")["causes"].as_array().cloned().unwrap_or_default();
     let fields: Vec<&str> = causes.iter().filter_map(|cause| cause["field"].as_str()).collect();
     let expected = [
@@ -391,7 +391,7 @@ fn what_a_pods_status_says_follows_from_what_it_said() {
         "status.podIPs",
     ];
     assert_eq!(fields, expected);
-    // Where containers have policies of their own, the node knows better.
+    // State transitions are not validated if containers have their own restart policies.
     old["spec"]["containers"][0]["restartPolicy"] = "Always".into();
     assert!(write(&old, json!({"containerStatuses": [state("c", runs)]})).is_ok());
 }
@@ -419,12 +419,12 @@ fn profiles_by_annotation_hold_and_files_over_each_other_are_told() {
         with(json!({"volumes": [{"name": "v", "secret": {"secretName": "s", "items": [item("x"), item("x")]}},
         {"name": "w", "projected": {"sources": sources}}]}));
     pod["metadata"]["annotations"] = annotations.clone();
-    let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("is fine");
+    let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("the create succeeds");
     let profile = json!({"type": "Localhost", "localhostProfile": "strict"});
     assert_eq!(pod["spec"]["containers"][0]["securityContext"]["appArmorProfile"], profile);
     let mut deployment = super::deployment();
     deployment["spec"]["template"]["metadata"]["annotations"] = annotations;
-    kind("Deployment").process(deployment, Operation::Create, &cx).expect("is fine");
+    kind("Deployment").process(deployment, Operation::Create, &cx).expect("the create succeeds");
     expect![[r#"
         metadata.annotations[container.apparmor.security.beta.kubernetes.io/c]: deprecated since v1.30; use the "appArmorProfile" field instead
         volume "v" (Secret "s"): overlapping paths: "x" with "x"

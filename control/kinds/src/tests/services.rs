@@ -1,4 +1,4 @@
-//! Services in clusters of one and of two IP families.
+//! Tests of Services in single-stack and dual-stack clusters.
 
 use std::net::IpAddr;
 
@@ -48,7 +48,7 @@ fn service(fields: Value) -> Value {
     json!({"metadata": {"name": "a"}, "spec": spec})
 }
 
-/// Policy, families and addresses of a service, or what is wrong with it.
+/// Formats a Service's IP family policy, families and cluster IPs, or its validation error.
 fn shown(result: &Result<Value, Status>) -> String {
     match result {
         Err(status) => status.message.replace("Service \"a\" is invalid: ", ""),
@@ -129,10 +129,10 @@ fn a_second_family_comes_and_goes_by_the_policy_alone() {
         }
         write(&DUAL, new, Operation::Update { old })
     };
-    let one = write(&DUAL, service(json!({})), Operation::Create).expect("is fine");
+    let one = write(&DUAL, service(json!({})), Operation::Create).expect("the create succeeds");
     let two = update(&one, json!({"ipFamilyPolicy": "PreferDualStack"}));
     let mut lines = format!("{}\n", shown(&two));
-    let two = two.expect("is fine");
+    let two = two.expect("the update succeeds");
     for change in [
         json!({"ipFamilyPolicy": "SingleStack"}),
         json!({"clusterIPs": ["10.0.0.17"], "ipFamilies": ["IPv4"]}),
@@ -142,9 +142,9 @@ fn a_second_family_comes_and_goes_by_the_policy_alone() {
     ] {
         lines.push_str(&format!("{}\n", shown(&update(&two, change))));
     }
-    // What was made before the cluster had a second family stays as it was.
+    // A Service created before the cluster became dual-stack stays single-stack.
     let preferring = write(&SINGLE, service(json!({"ipFamilyPolicy": "PreferDualStack"})), Operation::Create);
-    lines.push_str(&shown(&update(&preferring.expect("is fine"), json!({"sessionAffinity": "ClientIP"}))));
+    lines.push_str(&shown(&update(&preferring.expect("the create succeeds"), json!({"sessionAffinity": "ClientIP"}))));
     expect![[r#"
         PreferDualStack ["IPv4","IPv6"] ["10.0.0.17","fd00::101"]
         SingleStack ["IPv4"] ["10.0.0.17"]
@@ -164,7 +164,7 @@ fn clients_are_told_what_a_service_will_not_do() {
         let cx = WriteContext { now, claims: &SINGLE, user: None, warnings: &warnings };
         let mut service = service(fields);
         service["metadata"]["annotations"] = annotations;
-        kind("Service").process(service, Operation::Create, &cx).expect("is fine");
+        kind("Service").process(service, Operation::Create, &cx).expect("the create succeeds");
         warnings.take().join("\n")
     };
     let ips = json!(["2001:db8:0::1"]);

@@ -1,11 +1,11 @@
-//! What becomes of a status that a client sends along with a new object.
+//! Tests that a status sent on create is discarded.
 
 use serde_json::{Value, json};
 
 use super::{create, kind};
 use crate::{KINDS, Subresource};
 
-/// The least that each kind with a status takes.
+/// Returns a minimal valid spec for each kind with a status.
 fn objects() -> Vec<(&'static str, Value)> {
     let selector = json!({"matchLabels": {"app": "web"}});
     let template = |policy: &str| {

@@ -1,4 +1,4 @@
-//! Volumes, claims, classes, limits, quotas and devices.
+//! Tests of volumes, claims, classes, limit ranges, quotas and DRA kinds.
 
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use super::{Free, create, kind, process};
 use crate::{Operation, Warnings, WriteContext};
 
-/// What is wrong with a new object, a line each.
+/// Asserts the validation errors of a create, one per line.
 fn mistakes(kind: &str, object: Value, expected: &Expect) {
     expected.assert_eq(&causes(process(kind, object, Operation::Create)));
 }
 
-/// What is wrong with a change of an object.
+/// Asserts the validation errors of an update, one per line.
 fn refused(kind: &str, object: Value, change: impl Fn(&mut Value), expected: &Expect) {
     let old = create(kind, object);
     let mut new = old.clone();
@@ -600,7 +600,7 @@ fn outdated_volumes_and_claims_are_told_as_warnings() {
         let now = "2026-01-01T00:00:00Z".parse().expect("a time");
         let cx = WriteContext { now, claims: &Free, user: None, warnings: &warnings };
         object["metadata"]["annotations"] = json!({annotation: "a"});
-        kind(name).process(object, Operation::Create, &cx).expect("is fine");
+        kind(name).process(object, Operation::Create, &cx).expect("the create succeeds");
         warnings.take().join("\n")
     };
     let mut recycled = volume();

@@ -1,4 +1,4 @@
-//! Kinds that run pods, and kinds that say how many.
+//! Tests of workload kinds, autoscalers and disruption budgets.
 
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ fn budget(spec: Value) -> Value {
     json!({"metadata": {"name": "b", "namespace": "default"}, "spec": spec})
 }
 
-/// Puts the fields of one map into another; null removes.
+/// Merges one map into another recursively; null removes a field.
 fn merge(into: &mut Value, from: Value) {
     let (Value::Object(into), Value::Object(from)) = (into, from) else { return };
     for (key, value) in from {
@@ -64,7 +64,7 @@ fn templates_are_warned_of_like_pods() {
         let warnings = crate::Warnings::default();
         let cx = crate::WriteContext { now, claims: &super::Free, user: None, warnings: &warnings };
         let operation = old.map_or(Operation::Create, |old| Operation::Update { old });
-        let made = kind(name).process(new.clone(), operation, &cx).expect("is fine");
+        let made = kind(name).process(new.clone(), operation, &cx).expect("the write succeeds");
         (made, warnings.take())
     };
     let renamed = json!({"beta.kubernetes.io/os": "linux"});
@@ -97,7 +97,7 @@ fn templates_are_warned_of_like_pods() {
             r#"{path}.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead"#
         );
         assert!(warnings.contains(&expected), "{name}: {warnings:?}");
-        // What stays was told before.
+        // An unchanged template produces no warnings.
         assert_eq!(told(name, &made, Some(&made)).1, Vec::<String>::new(), "{name}");
     }
 }
@@ -123,13 +123,13 @@ fn update_status(name: &str, old: &Value, status: Value) -> Result<Value, corten
     process(name, new, Operation::UpdateStatus { old })
 }
 
-/// The message of each mistake, a line each.
+/// Returns the error message for each invalid object, one per line.
 fn mistakes(name: &str, objects: impl IntoIterator<Item = Value>) -> String {
     let all = objects.into_iter().map(|object| message(process(name, object, Operation::Create)));
     all.collect::<Vec<_>>().join("\n")
 }
 
-/// What the server made of an object, without its pod template.
+/// Creates an object and returns its spec, without the pod template, and its status.
 fn made(name: &str, object: Value) -> String {
     let mut object = create(name, object);
     if let Some(spec) = object["spec"].as_object_mut() {
@@ -201,7 +201,7 @@ fn a_second_pass_changes_nothing() {
     ];
     for (name, object) in objects {
         let once = create(name, object);
-        assert_eq!(update(name, &once, json!({})).expect("is fine"), once, "{name}");
+        assert_eq!(update(name, &once, json!({})).expect("the update succeeds"), once, "{name}");
     }
 }
 
@@ -405,7 +405,7 @@ fn what_of_a_set_may_change() {
     let fine = json!({"spec": {"replicas": 3, "minReadySeconds": 1, "revisionHistoryLimit": 2,
         "ordinals": {"start": 1}, "updateStrategy": {"rollingUpdate": {"partition": 1}},
         "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}});
-    let new = update("StatefulSet", &old, fine).expect("is fine");
+    let new = update("StatefulSet", &old, fine).expect("the update succeeds");
     assert_eq!(new["metadata"]["generation"], 2);
     let error = message(update("StatefulSet", &old, json!({"spec": {"serviceName": "t"}})));
     assert_eq!(
@@ -427,10 +427,10 @@ fn daemon_sets_count_the_changes_of_their_template() {
     let old = create("DaemonSet", with_template("d", json!({})));
     assert_eq!(old["metadata"]["annotations"][KEY], "1");
     let set = json!({"metadata": {"annotations": {KEY: "7"}}, "spec": {"minReadySeconds": 3}});
-    let same = update("DaemonSet", &old, set).expect("is fine");
+    let same = update("DaemonSet", &old, set).expect("the update succeeds");
     assert_eq!((&same["metadata"]["annotations"][KEY], &same["metadata"]["generation"]), (&json!("1"), &json!(2)));
     let image = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
-    let changed = update("DaemonSet", &same, image).expect("is fine");
+    let changed = update("DaemonSet", &same, image).expect("the update succeeds");
     assert_eq!(
         (&changed["metadata"]["annotations"][KEY], &changed["metadata"]["generation"]),
         (&json!("2"), &json!(3))
@@ -452,9 +452,9 @@ fn what_of_a_job_may_change() {
     let tolerations = json!({"spec": {"template": {"spec": {"nodeSelector": {"a": "b"}}}}});
     assert!(message(update("Job", &old, tolerations.clone())).contains("spec.template: Invalid value"));
     let suspended = create("Job", job(json!({"suspend": true})));
-    assert!(update("Job", &suspended, tolerations.clone()).is_ok(), "it waits");
-    let started = update_status("Job", &suspended, json!({"startTime": "2026-01-01T00:00:00Z"})).expect("is fine");
-    assert!(update("Job", &started, tolerations).is_err(), "it ran");
+    assert!(update("Job", &suspended, tolerations.clone()).is_ok(), "the Job is suspended and has not started");
+    let started = update_status("Job", &suspended, json!({"startTime": "2026-01-01T00:00:00Z"})).expect("the update succeeds");
+    assert!(update("Job", &started, tolerations).is_err(), "the Job has started");
     let indexed = create("Job", job(json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2})));
     assert!(update("Job", &indexed, json!({"spec": {"completions": 3, "parallelism": 3}})).is_ok());
     assert!(
@@ -469,7 +469,7 @@ fn a_jobs_status_tells_one_story() {
     let condition = |kind: &str| json!({"type": kind, "status": "True"});
     let complete = json!({"startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z", "succeeded": 3,
         "completedIndexes": "0-2", "conditions": [condition("SuccessCriteriaMet"), condition("Complete")]});
-    let done = update_status("Job", &old, complete).expect("is fine");
+    let done = update_status("Job", &old, complete).expect("the update succeeds");
     let mut lines = Vec::new();
     let mut check = |old: &Value, status: Value| lines.push(message(update_status("Job", old, status)));
     check(&old, json!({"active": -1, "uncountedTerminatedPods": {"succeeded": ["a", ""], "failed": ["a"]}}));
@@ -531,7 +531,7 @@ fn a_deployments_labels_are_not_written_through_its_status() {
         let old = create(name, with_template("w", json!({})));
         let mut new = old.clone();
         merge(&mut new["metadata"], meta.clone());
-        let new = process(name, new, Operation::UpdateStatus { old: &old }).expect("is fine");
+        let new = process(name, new, Operation::UpdateStatus { old: &old }).expect("the update succeeds");
         (new["metadata"]["labels"].clone(), new["metadata"]["annotations"].clone())
     };
     assert_eq!(written("Deployment"), (Value::Null, json!({"a": "b"})));
@@ -644,7 +644,7 @@ fn autoscalers_of_version_1_lose_nothing() {
         {"type": "Object", "object": {"describedObject": {"kind": "Service", "name": "s"},
             "metric": {"name": "hits"}, "current": {"value": "7"}}},
     ]});
-    let served = v1.to_served(hub.clone()).expect("is shown");
+    let served = v1.to_served(hub.clone()).expect("converts to v1");
     expect_test::expect![[r#"
         {
           "apiVersion": "autoscaling/v1",
@@ -675,10 +675,10 @@ fn autoscalers_of_version_1_lose_nothing() {
             "desiredReplicas": 2
           }
         }"#]].assert_eq(&serde_json::to_string_pretty(&served).expect("JSON"));
-    assert_eq!(v1.to_stored(served).expect("is read"), hub);
+    assert_eq!(v1.to_stored(served).expect("converts to v2"), hub);
     let plain = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
         "spec": {"maxReplicas": 3, "scaleTargetRef": {"kind": "D", "name": "d"}, "targetCPUUtilizationPercentage": 60}});
-    let stored = v1.to_stored(plain).expect("is read");
+    let stored = v1.to_stored(plain).expect("converts to v2");
     let made = create("HorizontalPodAutoscaler", stored);
-    assert_eq!(v1.to_served(made).expect("is shown")["spec"]["targetCPUUtilizationPercentage"], 60);
+    assert_eq!(v1.to_served(made).expect("converts to v1")["spec"]["targetCPUUtilizationPercentage"], 60);
 }
