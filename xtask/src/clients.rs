@@ -1,8 +1,8 @@
 //! Fetches real clients from Debian, PyPI and npm without installing them into the system.
 //!
-//! An apt configuration of its own (lists, cache and state under target/clients/apt) knows one suite besides the
-//! machine's; `apt-get download` and `dpkg-deb -x` unpack a package under target/clients/NAME. The mirror is taken
-//! from the machine's own apt sources.
+//! A private apt configuration (lists, cache and state under target/clients/apt) selects one Debian suite, independent
+//! of the machine's. `apt-get download` and `dpkg-deb -x` unpack a package under target/clients/NAME. The mirror comes
+//! from the machine's apt sources.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,27 +12,28 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::{find, has, run, target};
 
-/// What tests import.
+/// Python packages that the tests import.
 const PYTHON_PACKAGES: &[&str] = &["kubernetes==37.0.2", "schemathesis==4.32.5"];
 
 /// The JavaScript client. 2.x needs a newer Node.js than stable distributions have.
 const NODE_PACKAGE: &str = "@kubernetes/client-node@1.4.0";
 
-/// A client that some tests need. Tests find it by a variable of their environment.
+/// A client that some tests need. They find it through an environment variable.
 pub(crate) struct Client {
-    /// Names the variable.
+    /// Name of the environment variable.
     pub(crate) variable: &'static str,
-    /// For people.
+    /// Description for messages.
     pub(crate) what: &'static str,
-    /// Programs of corten-e2e (or `package::program`), and which of their tests need it: a regular expression.
+    /// The tests that need it: a test binary of corten-e2e (or `package::binary`) and a regular expression of test
+    /// names.
     pub(crate) tests: &'static [(&'static str, &'static str)],
     fetch: fn() -> Result<PathBuf>,
 }
 
-/// All of them.
+/// All clients.
 pub(crate) const CLIENTS: &[Client] = &[
     Client {
-        // It speaks SPDY alone.
+        // It supports only SPDY.
         variable: "CORTEN_KUBECTL_OLD",
         what: "kubectl 1.20, the oldest that Debian has",
         tests: &[("old_kubectl", "^"), ("kubectl", "^the_oldest_kubectl$")],
@@ -83,7 +84,7 @@ pub(crate) const CLIENTS: &[Client] = &[
 ];
 
 impl Client {
-    /// Where it is, fetched if need be. None, and it says why, if it cannot be fetched.
+    /// Returns the client's path, fetching it if necessary. Prints the error and returns `None` on failure.
     pub(crate) fn find(&self) -> Option<PathBuf> {
         (self.fetch)().inspect_err(|error| eprintln!("cannot get {}: {error:#}", self.what)).ok()
     }
@@ -99,19 +100,19 @@ pub(crate) fn stable_kubectl() -> Result<PathBuf> {
     debian("kubectl", "trixie", "usr/bin/kubectl")
 }
 
-/// What the benchmark of our runtime needs of others: variables of its environment.
+/// Fetches the runtimes that the runtime benchmark compares against, and returns their environment variables.
 pub(crate) fn runtimes() -> Result<[(&'static str, PathBuf); 4]> {
     let of = |package, path| debian(package, "bookworm", path);
     Ok([
         ("CORTEN_RUNC", of("runc", "usr/sbin/runc")?),
         ("CORTEN_CRUN", of("crun", "usr/bin/crun")?),
         ("CORTEN_SECCOMP", of("golang-github-containers-common", "usr/share/containers/seccomp.json")?),
-        // crun's.
+        // Needed by crun.
         ("LD_LIBRARY_PATH", of("libyajl2", "usr/lib/x86_64-linux-gnu")?),
     ])
 }
 
-/// A Python that has [`PYTHON_PACKAGES`], in an environment of its own.
+/// Returns the interpreter of a virtual environment with [`PYTHON_PACKAGES`].
 fn python() -> Result<PathBuf> {
     let folder = target().join("clients/python");
     let program = folder.join("bin/python");
@@ -126,7 +127,7 @@ fn python() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// A folder with containerd, what it starts, and its plugins for the network: `bin` and `cni`.
+/// Returns a directory with containerd and its helpers in `bin`, and its CNI plugins in `cni`.
 fn containerd() -> Result<PathBuf> {
     const SUITE: &str = "bookworm";
     let folder = target().join("clients/containerd");
@@ -142,12 +143,12 @@ fn containerd() -> Result<PathBuf> {
         let link = folder.join(place).join(program.file_name().context("a program has a name")?);
         fs::create_dir_all(folder.join(place))?;
         let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink(&program, &link).with_context(|| format!("cannot make {}", link.display()))?;
+        std::os::unix::fs::symlink(&program, &link).with_context(|| format!("cannot create {}", link.display()))?;
     }
     Ok(folder)
 }
 
-/// A folder whose node_modules hold [`NODE_PACKAGE`].
+/// Returns a directory whose node_modules contains [`NODE_PACKAGE`].
 fn javascript() -> Result<PathBuf> {
     let folder = target().join("clients/node");
     let mark = folder.join("package");
@@ -165,7 +166,7 @@ fn javascript() -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// A program of a Debian package of `suite`.
+/// Unpacks a Debian package of `suite` and returns the path of `program` in it.
 pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBuf> {
     let folder = target().join("clients").join(format!("{package}-{suite}"));
     let path = folder.join(program);
@@ -194,7 +195,7 @@ pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBu
         }
     }
     if !path.exists() {
-        bail!("Debian's package {package} of {suite} holds no {program}");
+        bail!("Debian's package {package} of {suite} does not contain {program}");
     }
     Ok(path)
 }
@@ -223,7 +224,7 @@ fn firewalls() -> Result<PathBuf> {
     Ok(root)
 }
 
-/// Options that keep apt inside `folder`.
+/// Prepares a private apt state in `dir` and returns the options that select it.
 fn configure(folder: &Path, suite: &str) -> Result<Vec<String>> {
     for part in ["lists/partial", "cache/archives/partial", "etc"] {
         fs::create_dir_all(folder.join(part))?;

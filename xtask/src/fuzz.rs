@@ -1,4 +1,4 @@
-//! Runs the fuzzers of fuzz/ for a while: cargo-fuzz on stable Rust, without a sanitizer, since what is fuzzed has no
+//! Runs the fuzz targets in fuzz/ with cargo-fuzz on stable Rust. No sanitizer is used, since the fuzzed code has no
 //! `unsafe`.
 
 use std::fs;
@@ -9,13 +9,13 @@ use anyhow::{Context, Result, bail};
 use crate::run::{Cargo, has, root, run as run_command};
 use crate::setup;
 
-/// Seconds for each target if nobody says otherwise.
+/// Default duration per target.
 const SECONDS: u32 = 60;
-/// Seconds that one input may take, on a machine that does other things too.
+/// Time limit per input, generous enough for a busy machine.
 const LONGEST: u32 = 10;
-/// Megabytes that a fuzzer may take.
+/// Memory limit of a fuzzer.
 const MOST_MEMORY: u32 = 2048;
-/// Bytes of an input.
+/// Size limit of an input.
 const MOST_INPUT: u32 = 8192;
 
 /// `cargo xtask fuzz [SECONDS] [TARGET...]`: all targets, or those named.
@@ -26,7 +26,7 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
     };
     let all = targets()?;
     if let Some(unknown) = names.iter().find(|name| !all.iter().any(|own| own == *name)) {
-        bail!("there is no fuzz target {unknown}: there are {}", all.join(", "));
+        bail!("unknown fuzz target {unknown}; available targets: {}", all.join(", "));
     }
     setup::machine()?;
     // libFuzzer is C++.
@@ -43,12 +43,12 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         }
     }
     if !failed.is_empty() {
-        bail!("fuzzers found something: {}; the inputs are in fuzz/artifacts", failed.join(", "));
+        bail!("fuzz targets failed: {}; the inputs are in fuzz/artifacts", failed.join(", "));
     }
     Ok(())
 }
 
-/// The targets' names: those of their files.
+/// Returns the target names, which are their file names.
 fn targets() -> Result<Vec<String>> {
     let folder = root().join("fuzz/targets");
     let entries = fs::read_dir(&folder).with_context(|| format!("cannot list {}", folder.display()))?;
@@ -76,7 +76,7 @@ fn fuzz(target: &str, seconds: u32) -> Result<()> {
             format!("-dict={}", folder.join("words.dict").display()),
             "-print_final_stats=1".to_owned(),
         ])
-        // The flags of coverage are the compiler's own business, which stable Rust lets nobody touch otherwise.
+        // Coverage instrumentation uses unstable compiler flags.
         .env("RUSTC_BOOTSTRAP", "1")
         .run()
 }

@@ -1,4 +1,4 @@
-//! The project's own commands. `cargo xtask` lists them.
+//! Development tasks. `cargo xtask` lists them.
 
 mod clients;
 mod dist;
@@ -22,8 +22,8 @@ use crate::run::{Cargo, target};
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
   dist            build a tarball and a Debian package in target/dist
-  demo            set up what is missing, build release, run the whole story, print its timeline, tear down
-  test [FILTER]   set up what is missing, run every check and test: format, lints, layers, unit, integration, end to end
+  demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
+  test [FILTER]   install missing tools, run every check and test: format, lints, layers, unit, integration, end to end
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   upgrade [FILTER]
@@ -31,12 +31,12 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node) with a release build and print
                   its medians
   storm [--kills N] [--seed S]
-                  kill -9 corten, supervisors and containers at random, and see that nothing is lost or left
-  fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (60)
+                  kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked
+  fuzz [S] [NAME] run the fuzzers of fuzz/, or those named, for S seconds each (default: 60)
   sim [--seeds N] [--first S] | sim --seed S --trace
                   simulate the control plane, or replay a seed: docs/simulation.md
   testbox         build the test application's images: target/testbox/*.tar
-  tidy            hold the crates against the layering table
+  tidy            check crate dependencies against the layering table
   deny            check licences, sources and duplicates of all dependencies";
 
 fn main() -> Result<()> {

@@ -1,14 +1,14 @@
-//! Which tests need what a machine may lack. They are left out of the run, which nextest reports as skipped: a test that
-//! returns early would count as passed.
+//! Tests with requirements that a machine may not meet. They are filtered out, so that nextest reports them as skipped;
+//! a test that returned early would count as passed.
 
 use std::process::{Command, Stdio};
 
 use crate::clients::Client;
 
-/// Set where the machine has all: a test that would skip itself fails instead.
+/// Set when the machine meets all requirements: a test that would skip itself fails instead.
 pub(crate) const MUST_RUN: &str = "CORTEN_MUST_RUN";
 
-/// Test programs that make namespaces, all of their tests.
+/// Test binaries whose tests all create namespaces.
 const PROGRAMS: &[(&str, &str)] = &[
     ("corten-e2e", "commands"),
     ("corten-e2e", "container_runtime"),
@@ -46,7 +46,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("corten-network", "services"),
     ("corten-runtime", "containers"),
 ];
-/// Unit tests that mount, or make what only root can make.
+/// Unit tests that need root, for example to mount.
 const UNITS: &[(&str, &str)] = &[
     ("corten-agent", "a_silent_server_holds_up_nobody_for_ever"),
     ("corten-agent", "all_in_a_volume_is_given_and_nothing_behind_a_link"),
@@ -69,24 +69,24 @@ const UNITS: &[(&str, &str)] = &[
     ("corten-runtime", "the_kernel_holds_processes_to_the_program"),
 ];
 
-/// Whether this process may make namespaces.
+/// Whether this process can create namespaces.
 pub(crate) fn namespaces() -> bool {
     let mut probe = Command::new("unshare");
     probe.args(["--net", "--mount", "true"]).stdout(Stdio::null()).stderr(Stdio::null());
     has_root() && probe.status().is_ok_and(|status| status.success())
 }
 
-/// Whether this process is root. A folder of `/proc` belongs to whom its process runs as.
+/// Whether this process runs as root. `/proc/self` is owned by the process's effective user.
 pub(crate) fn has_root() -> bool {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata("/proc/self").is_ok_and(|meta| meta.uid() == 0)
 }
 
-/// A nextest expression of all tests but those that this machine cannot run; says which and why.
+/// Returns a nextest filter that excludes the tests this machine cannot run, and prints the reasons.
 pub(crate) fn expression(namespaces: bool, missing: &[&Client]) -> String {
     let mut without: Vec<String> = Vec::new();
     if !namespaces {
-        eprintln!("skipped: tests that make namespaces or mounts, since this process may not (they need root)");
+        eprintln!("skipped: tests that create namespaces or mounts, which need root");
         without.extend(PROGRAMS.iter().map(|(package, program)| all_of(package, program)));
         without.extend(UNITS.iter().map(|(package, test)| format!("(package({package}) and test(/(^|::){test}$/))")));
     }
@@ -101,13 +101,13 @@ pub(crate) fn expression(namespaces: bool, missing: &[&Client]) -> String {
     if without.is_empty() { "all()".to_owned() } else { format!("not ({})", without.join(" or ")) }
 }
 
-/// All tests of a program. Without a word about tests, nextest would not even ask the program which it has, and would
-/// not count them as skipped.
+/// Matches all tests of a binary. Without a `test()` predicate, nextest would not list the binary's tests and would not
+/// count them as skipped.
 fn all_of(package: &str, program: &str) -> String {
     some_of(package, program, "^")
 }
 
-/// The tests of a program whose names match a regular expression.
+/// Matches the tests of a binary whose names match a regular expression.
 fn some_of(package: &str, program: &str, tests: &str) -> String {
     format!("(package({package}) and binary({program}) and test(/{tests}/))")
 }
@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// Names of the tests of a source whose own body, or a `root()` it calls, may skip.
+    /// Returns the tests in a source file that may skip themselves, directly or through `root()`.
     fn skipping(source: &str) -> Vec<String> {
         let mut found = Vec::new();
         for part in

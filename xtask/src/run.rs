@@ -1,4 +1,4 @@
-//! Runs other programs and says which one failed.
+//! Helpers for running external commands.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// The project's folder.
+/// Returns the repository root.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
 }
 
-/// Where cargo puts what it builds.
+/// Returns cargo's target directory.
 pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Runs a command in the project's folder; an error if it fails.
+/// Runs a command in the repository root, and fails if it does.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let text = format!("{command:?}").replace('"', "");
     eprintln!("$ {text}");
@@ -74,7 +74,7 @@ pub(crate) fn has(program: &str) -> bool {
     find(program).is_some()
 }
 
-/// Where on the PATH it is.
+/// Searches the PATH for a program.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
@@ -87,8 +87,8 @@ impl Cargo {
     pub(crate) fn new(verb: &str) -> Self {
         let mut command = Command::new("cargo");
         command.arg(verb);
-        // What `cargo run` tells of xtask itself. ring's build script looks at it: if it came and went, cargo would
-        // build ring, and all that stands on it, again each time.
+        // Remove the variables that `cargo run` set for xtask itself. ring's build script tracks them, so otherwise
+        // cargo would rebuild ring and its dependents each time they appear or disappear.
         let own = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_CRATE_", "CARGO_BIN_"];
         for (name, _) in std::env::vars_os() {
             if own.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {

@@ -1,4 +1,4 @@
-//! Installs what the machine lacks.
+//! Installs missing build and test dependencies.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::run::{Cargo, has, run};
 
-/// Programs that builds and tests call, and the Debian packages that bring them.
+/// Programs that builds and tests run, and the Debian packages that provide them.
 const PROGRAMS: [(&str, &str); 9] = [
     ("gcc", "gcc"),
     ("ip", "iproute2"),
@@ -21,10 +21,10 @@ const PROGRAMS: [(&str, &str); 9] = [
 ];
 /// Files that builds need. gcc alone only recommends the C library's headers.
 const FILES: [(&str, &str); 1] = [("/usr/include/stdlib.h", "libc6-dev")];
-/// What Python's environments need. Debian's python3 comes without.
+/// Needed for Python virtual environments, which Debian's python3 package does not include.
 const PYTHON: (&str, &str) = ("python3", "python3-venv");
 
-/// Installs Debian packages that are missing. Does nothing on a machine that has all.
+/// Installs any missing Debian packages.
 pub(crate) fn machine() -> Result<()> {
     let programs = PROGRAMS.iter().filter(|(program, _)| !has(program));
     let files = FILES.iter().filter(|(file, _)| !Path::new(file).exists());
@@ -32,7 +32,7 @@ pub(crate) fn machine() -> Result<()> {
     install(programs.chain(files).chain(python).map(|&(_, package)| package).collect())
 }
 
-/// Installs what a build needs beyond the linker, which has built this program.
+/// Installs what a build needs besides the linker, which is present since it built this program.
 pub(crate) fn compiler() -> Result<()> {
     install(FILES.iter().filter(|(file, _)| !Path::new(file).exists()).map(|&(_, package)| package).collect())
 }
@@ -51,7 +51,7 @@ fn install(missing: Vec<&str>) -> Result<()> {
     run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install).args(missing))
 }
 
-/// Whether Python can make environments.
+/// Whether Python can create virtual environments.
 fn has_venv() -> bool {
     let mut probe = Command::new(PYTHON.0);
     probe.args(["-c", "import ensurepip, venv"]).stderr(Stdio::null());

@@ -1,4 +1,4 @@
-//! Every check and every test, in the order in which they fail fastest.
+//! Runs all checks and tests, the fastest first.
 
 use anyhow::Result;
 
@@ -6,7 +6,7 @@ use crate::clients::Client;
 use crate::run::{Cargo, target};
 use crate::{clients, needs, setup, testbox, tidy};
 
-/// `cargo xtask test`: all of it; with filters, only the tests whose names contain one.
+/// `cargo xtask test`: runs everything or, with filters, only the tests whose names contain one.
 pub(crate) fn run(filters: &[&str]) -> Result<()> {
     setup::machine()?;
     setup::cargo_tool("cargo-nextest")?;
@@ -26,8 +26,8 @@ pub(crate) fn run(filters: &[&str]) -> Result<()> {
     let mut tests = Cargo::new("nextest")
         .args(["run", "--workspace", "-E", &needs::expression(namespaces, &missing)])
         .args(filters)
-        // Built with the tests, for bin/corten has one that runs it. A build of its own would choose other features
-        // of dependencies, and so build most of them once more.
+        // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
+        // different dependency features and rebuild most dependencies.
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
         .env("CORTEN_KUBECTL", kubectl);

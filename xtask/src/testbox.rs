@@ -15,12 +15,12 @@ const TARGET: &str = "x86_64-unknown-linux-gnu";
 const IMAGES: [(&str, &str, &[&str]); 3] = [
     ("testbox", "v1", &["/testbox"]),
     ("testbox", "v2", &["/testbox"]),
-    // Holds a pod's namespaces, for container runtimes that have a process for that.
+    // Holds a pod's namespaces, for runtimes that use a pause container.
     ("pause", "v1", &["/testbox", "sleep"]),
 ];
 
-/// Leaves `target/testbox/testbox-v1.tar` and so on: docker-archives of localhost/testbox:v1 and the others, and the binary
-/// itself beside them.
+/// Writes the binary and the images to `target/testbox`, as docker archives such as `testbox-v1.tar`
+/// (localhost/testbox:v1).
 pub(crate) fn build() -> Result<()> {
     let build = target().join("testbox-build");
     Cargo::new("build")
@@ -51,11 +51,11 @@ fn write_through(path: &Path, bytes: &[u8]) -> Result<()> {
     fs::rename(&temporary, path).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// One file or folder of a layer.
+/// An entry of a tar archive.
 enum Item<'a> {
     File(&'a str, &'a [u8], u32),
     Folder(&'a str, u32),
-    /// A name, and what it leads to.
+    /// A symlink: name and target.
     Link(&'a str, &'a str),
 }
 
@@ -94,7 +94,7 @@ fn archive(binary: &[u8], (name, version): (&str, &str), command: &[&str]) -> Re
     ])
 }
 
-/// A tar whose bytes depend on nothing but the items.
+/// Builds a reproducible tar archive.
 fn pack(items: &[Item<'_>]) -> Result<Vec<u8>> {
     let mut builder = tar::Builder::new(Vec::new());
     for item in items {

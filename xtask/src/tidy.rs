@@ -1,4 +1,4 @@
-//! Holds `cargo metadata` against the layering table of ARCHITECTURE.md.
+//! Checks `cargo metadata` against the layering table of ARCHITECTURE.md.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::run::root;
 
-/// For each crate, the crates of ours that it may use. All may use base; what is not listed may use nothing else.
+/// The workspace crates that each crate may depend on, in addition to `corten-base`.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("corten-base", &[]),
     ("corten-api", &[]),
@@ -29,10 +29,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("testbox", &[]),
     ("xtask", &[]),
 ];
-/// Crates that wire or test all others.
+/// Crates that wire up or test the others, and may depend on any of them.
 const MAY_USE_ALL: &[&str] = &["corten", "corten-testkit", "corten-e2e", "corten-simulation"];
 
-/// Fails on the first edges that the table does not allow. Development dependencies are free.
+/// Fails if any dependency is not allowed by the table. Dev and build dependencies are not checked.
 pub(crate) fn check() -> Result<()> {
     let output = Command::new("cargo")
         .args(["metadata", "--no-deps", "--format-version", "1", "--locked"])

@@ -1,4 +1,4 @@
-//! Finds the node's own address, name and whether either may be one.
+//! Detects and validates the node's IP address and name.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::settings::Settings;
 /// A DHCP client or `ifup` changes addresses and routes in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
 
-/// The addresses that the node could have.
+/// Candidate addresses for the node IP.
 struct Candidates {
     /// The source address of the default route.
     routed: Option<Ipv4Addr>,
@@ -32,15 +32,16 @@ impl Candidates {
         self.routed.or(present).or(self.all.first().copied()).or(previous)
     }
 
-    /// The address to move to. One that has been the default route's stays while the host has it, so that connecting a VPN
-    /// does not move the node; a fallback, such as the address of docker0, is given up when a default route appears.
+    /// Returns the new node IP, if it must change. A former default route address is kept while the host has it, so
+    /// that connecting a VPN does not change the node IP; a fallback, such as the address of docker0, is replaced when
+    /// a default route appears.
     fn replacement(&self, current: Ipv4Addr, was_routed: bool) -> Option<Ipv4Addr> {
         let keep = was_routed && self.all.contains(&current);
         self.choose(Some(current)).filter(|chosen| *chosen != current && !keep)
     }
 }
 
-/// Returns when the node must move to another address.
+/// Waits until the node IP must change.
 pub(crate) async fn changed(settings: &Settings) -> anyhow::Result<()> {
     let mut watch = corten_network::AddressWatch::open()?;
     let mut was_routed = false;
@@ -65,20 +66,20 @@ fn local_addresses() -> BTreeSet<Ipv4Addr> {
     local(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default())
 }
 
-/// The node's address: that of the default route, else the previous one, else the first global one.
+/// Returns the node IP: the default route's source address, else the previous address, else the first global one.
 pub(crate) fn node_ip(ranges: &Ranges, previous: Option<Ipv4Addr>) -> anyhow::Result<Ipv4Addr> {
     Candidates::read(ranges)
         .choose(previous)
         .with_context(|| {
             let Ranges { cluster_cidr, service_cidr } = ranges;
             format!(
-                "this machine has no IPv4 address that others could reach, but for those in the ranges of pods ({cluster_cidr}) and \
-                 services ({service_cidr}): give it one, or choose other ranges by --cluster-cidr and --service-cidr"
+                "this machine has no routable IPv4 address outside the pod CIDR ({cluster_cidr}) and the \
+                 service CIDR ({service_cidr}): assign one, or choose other ranges with --cluster-cidr and --service-cidr"
             )
         })
 }
 
-/// The source address of packets to far away. Nothing is sent: connecting a UDP socket only looks up the route.
+/// Returns the source address of the default route. Nothing is sent: connecting a UDP socket only looks up the route.
 fn of_default_route() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
@@ -88,12 +89,12 @@ fn of_default_route() -> Option<Ipv4Addr> {
     }
 }
 
-/// Whether others may reach the address: the machine has some of the cluster's, too, once that has run.
+/// Whether other hosts can reach the address. Cluster addresses are excluded: the host has some once a cluster has run.
 fn is_global(address: Ipv4Addr, ranges: &Ranges) -> bool {
     !(address.is_loopback() || address.is_link_local() || address.is_unspecified() || ranges.has(address))
 }
 
-/// This machine's own addresses according to the kernel's routing table.
+/// Parses the host's local addresses from `/proc/net/fib_trie`.
 fn local(table: &str) -> BTreeSet<Ipv4Addr> {
     let mut found = BTreeSet::new();
     let mut last: Option<Ipv4Addr> = None;
@@ -108,12 +109,12 @@ fn local(table: &str) -> BTreeSet<Ipv4Addr> {
     found
 }
 
-/// This machine's host name, as a node is named.
+/// Returns the default node name: the host name in lower case.
 pub(crate) fn node_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().to_lowercase()
 }
 
-/// What is wrong with a node's name, if anything: it must be a DNS subdomain.
+/// Validates that a node name is a DNS subdomain.
 pub(crate) fn check_node_name(name: &str) -> Result<(), &'static str> {
     let is_label = |label: &str| {
         let edge = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();

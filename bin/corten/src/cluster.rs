@@ -1,7 +1,7 @@
-//! Starts the parts of a cluster and connects them.
+//! Starts and connects the components of a cluster.
 //!
-//! What does not depend on each other starts at once: the store and the keys; containers and network meanwhile. The API
-//! serves as soon as the first two are there.
+//! Independent components start concurrently: the store, the PKI, the container runtime and the network. The API server
+//! starts as soon as the store and the PKI are open.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,12 +29,12 @@ use crate::ranges::parts;
 use crate::settings::{DOMAIN, Settings};
 use crate::{control, kubeconfig, ports, resolver};
 
-/// How long the past stays readable. As long as upstream's API server lets etcd keep it: who goes on later with a list in
-/// pieces is told that it is too old, and clients count on that.
+/// How long old revisions stay readable. Matches upstream's etcd compaction interval: clients expect a continue token
+/// to expire after this time.
 const HISTORY: Duration = Duration::from_secs(5 * 60);
-/// How much of the past is kept at most, of all kinds together. Hundreds of changes a second should fit for as long as a
-/// client takes from its list to its watch: it is refused with 410 where they do not, and lists everything anew. A quiet
-/// cluster pays nothing for it, as time alone clears away what it has.
+/// Size limit of the history across all resource types. At hundreds of writes per second it should cover the time
+/// between a client's list and its watch; otherwise the watch fails with 410 and the client relists. An idle cluster
+/// does not use this much, because revisions also expire by age.
 const HISTORY_BYTES: usize = 64 << 20;
 /// Short, because a corrected clock can invalidate certificates at any moment.
 const RENEWAL: Duration = Duration::from_secs(10 * 60);
@@ -46,14 +46,14 @@ pub(crate) struct Cluster {
     agent: Arc<Agent>,
     monitor: Arc<Monitor>,
     network: Arc<Network>,
-    /// Has the pods that are made through the CRI socket, if any can be.
+    /// Sandboxes created through the CRI socket, if that is supported.
     made: Option<Arc<Made>>,
-    /// Ends when a part has died or the process is to stop.
+    /// Cancelled when a component fails or the process is stopping.
     pub(crate) tasks: Tasks,
 }
 
 impl Cluster {
-    /// Starts everything. The API serves when this returns; the node may take a little longer.
+    /// Starts all components. The API server is serving on return; the node may become Ready later.
     pub(crate) async fn start(settings: Arc<Settings>, listeners: Listeners) -> anyhow::Result<Self> {
         let (clock, random, tasks) = (Clock::system(), Random::system(), Tasks::new());
         let containers = start(ports::containers(Arc::clone(&settings)));
@@ -91,14 +91,14 @@ impl Cluster {
             node_cidr_mask_size: settings.node_cidr_mask_size,
             left_out: settings.disabled_controllers.clone(),
         };
-        // One cache of each kind for all who read all of it.
+        // Components that watch a whole resource type share one informer for it.
         let informers = Informers::new(client(Identity::controller_manager()), tasks.cancelled());
         let candidate =
             |lease| Candidate::new(client(Identity::controller_manager()), lease, &settings.node_name, clock.clone());
         let (controllers, caches) = (client(Identity::controller_manager()), informers.clone());
         let work = move |stop| corten_controllers::run(controllers.clone(), caches.clone(), config.clone(), stop);
         tasks.spawn("controllers", candidate("kube-controller-manager").lead(tasks.cancelled(), work));
-        // A part that dies takes the process with it, so that they are well until they are told to stop.
+        // A failed component stops the process, so components are healthy until they are cancelled.
         for name in ["controller-manager", "scheduler"] {
             let stopping = tasks.cancelled();
             server.add_component(
@@ -176,7 +176,7 @@ impl Cluster {
                 let resolv_conf = resolver::for_pods();
                 let making = Making { folder, runtime, network, images, resolv_conf, clock, random };
                 let opened = Made::open(making).await;
-                made = Some(opened.context("cannot find the pods that were made through --cri-socket")?);
+                made = Some(opened.context("cannot load the pods created through --cri-socket")?);
             }
             let server = corten_cri::Server {
                 lookup: agent.lookup(),
@@ -190,7 +190,7 @@ impl Cluster {
             let (listener, cancel) = (control::bind(socket)?, tasks.cancelled());
             tasks.spawn("cri", async move {
                 if let Err(error) = server.serve(listener, cancel).await {
-                    tracing::error!(error = chain(&error), "nobody answers crictl any more");
+                    tracing::error!(error = chain(&error), "the CRI server failed");
                 }
             });
             let (own, cancel) = (Arc::clone(&agent), tasks.cancelled());
@@ -220,7 +220,7 @@ impl Cluster {
         tokio::join!(self.agent.suspend(), self.stop_cri_pods());
     }
 
-    /// Pods created through the CRI socket have no priority, and the agent does not know them.
+    /// Stops the pods created through the CRI socket. They have no priority, and the agent does not manage them.
     async fn stop_cri_pods(&self) {
         if let Some(made) = &self.made {
             made.shut_down().await;
@@ -234,14 +234,14 @@ impl Cluster {
         }
     }
 
-    /// Stops everything but the containers.
+    /// Stops all components. Containers keep running.
     pub(crate) async fn stop(self) {
         self.tasks.stop(GRACE).await;
         self.store.close().await;
     }
 }
 
-/// Static pods are read by the rules of the API.
+/// Configures static pods, which are decoded and validated by the API server.
 fn manifests(settings: &Settings, server: Arc<Server>) -> Manifests {
     let read = Arc::new(move |text: &[u8]| server.static_pod(text));
     Manifests { folder: settings.pod_manifest_path.clone(), read }
@@ -252,7 +252,7 @@ fn graces(settings: &Settings) -> Vec<Grace> {
     graces.map(|own| Grace { priority: own.priority, time: Duration::from_secs(own.seconds.into()) }).collect()
 }
 
-/// Lets a part start meanwhile.
+/// Starts a component in the background.
 fn start<T: Send + 'static>(
     part: impl Future<Output = anyhow::Result<T>> + Send + 'static,
 ) -> JoinHandle<anyhow::Result<T>> {
@@ -260,7 +260,7 @@ fn start<T: Send + 'static>(
 }
 
 async fn joined<T>(part: JoinHandle<anyhow::Result<T>>) -> anyhow::Result<T> {
-    part.await.context("it panicked")?
+    part.await.context("the task panicked")?
 }
 
 async fn store(settings: &Settings, clock: &Clock) -> anyhow::Result<Store> {
@@ -282,7 +282,7 @@ async fn pki(settings: &Settings, clock: &Clock) -> anyhow::Result<Arc<Pki>> {
     };
     let (folder, now) = (settings.pki_dir(), clock.now());
     let opened = tokio::task::spawn_blocking(move || Pki::open(&folder, &options, now)).await;
-    Ok(Arc::new(opened.context("it panicked")?.context("cannot open the cluster's keys")?))
+    Ok(Arc::new(opened.context("the task panicked")?.context("cannot open the cluster's PKI")?))
 }
 
 async fn network(settings: Arc<Settings>) -> anyhow::Result<Arc<Network>> {
@@ -293,7 +293,7 @@ async fn network(settings: Arc<Settings>) -> anyhow::Result<Arc<Network>> {
         service_range: parts(settings.ranges.service_cidr),
         dns_address: settings.ranges.dns_address(),
         cluster_domain: DOMAIN.to_owned(),
-        // Asked from the node, where a stub resolver answers.
+        // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.
         resolv_conf: PathBuf::from(resolver::OWN),
         dns: resolver::dns_process(&settings),
         manage_firewall: !settings.disable_firewall_rules,
@@ -301,14 +301,14 @@ async fn network(settings: Arc<Settings>) -> anyhow::Result<Arc<Network>> {
     Ok(Network::open(config).await?)
 }
 
-/// The certificate authority as the controllers use it.
+/// Adapts the cluster CA to the controllers' signer interface.
 fn signer(pki: Arc<Pki>) -> Signer {
     Signer::new(move |CertificateOrder { request, usages, lifetime, serial, now }| {
         pki.sign(&SigningOrder { request: &request, usages: &usages, lifetime, serial, now })
     })
 }
 
-/// Renews certificates long before they end; what is connected goes on.
+/// Renews certificates well before they expire. Established connections are unaffected.
 async fn renew(pki: Arc<Pki>, settings: Arc<Settings>, clock: Clock, tasks: Tasks) {
     let cancel = tasks.cancelled();
     while cancel.run_until_cancelled(tokio::time::sleep(RENEWAL)).await.is_some() {
@@ -322,7 +322,7 @@ async fn renew(pki: Arc<Pki>, settings: Arc<Settings>, clock: Clock, tasks: Task
         if let Err(error) = renewed {
             tracing::error!(
                 error = format!("{error:#}"),
-                "cannot renew the cluster's certificates; trying again later"
+                "cannot renew the cluster's certificates; will retry"
             );
         }
     }

@@ -1,5 +1,5 @@
-//! The API as the administrator, over a Unix socket that only root can open: how `status` sees the cluster from any
-//! network namespace and without certificates.
+//! Admin access to the API over a root-only Unix socket. It lets `status` query the cluster from any network namespace
+//! and without certificates.
 
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -12,27 +12,27 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
-/// The socket in the run folder, which is its owner's only.
+/// Returns the path of the control socket in the run directory.
 pub(crate) fn socket(run_dir: &Path) -> PathBuf {
     run_dir.join("api.sock")
 }
 
-/// Opens a socket that only its owner can use; one that an earlier process left is replaced.
+/// Binds a socket that only its owner can use, replacing a stale one.
 pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     use std::os::unix::fs::PermissionsExt;
     clear(path)?;
     let listener = UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("cannot protect {}", path.display()))?;
+        .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
     Ok(listener)
 }
 
-/// Removes a socket on which nobody listens any more. Whatever else is in its place is somebody's, and stays.
+/// Removes a stale socket. Fails if the path is a live socket or another type of file.
 pub(crate) fn clear(path: &Path) -> anyhow::Result<()> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).with_context(|| format!("cannot look at {}", path.display())),
-        Ok(found) if !found.file_type().is_socket() => bail!("{} is there already and is no socket", path.display()),
+        Err(error) => return Err(error).with_context(|| format!("cannot stat {}", path.display())),
+        Ok(found) if !found.file_type().is_socket() => bail!("{} already exists and is not a socket", path.display()),
         Ok(_) => {}
     }
     match std::os::unix::net::UnixStream::connect(path) {
@@ -67,7 +67,7 @@ pub(crate) fn query<T>(
     })
 }
 
-/// A client of the cluster that runs in this run folder.
+/// Creates a client that connects to the control socket in `run_dir`.
 fn client(run_dir: &Path) -> kube::Client {
     let path = socket(run_dir);
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {

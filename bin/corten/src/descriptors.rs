@@ -1,16 +1,16 @@
-//! How many files may be open.
+//! Open file limit (`RLIMIT_NOFILE`).
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// The kernel's default ceiling. Shims set the limit of containers themselves.
 const MOST: u64 = 1 << 20;
 
-/// Takes what the hard limit allows. Shells and systemd give 1,024 for the sake of `select(2)`: too few for the watches and
-/// pods of a node.
+/// Raises the soft limit to the hard limit. Shells and systemd set 1,024 for compatibility with `select(2)`, which is
+/// too low for a node's watches and pods.
 pub(crate) fn raise_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.current.max(Some(limit.maximum.map_or(MOST, |hard| hard.min(MOST))));
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }

@@ -1,4 +1,4 @@
-//! Reaches the kubelets for the API server.
+//! Connections from the API server to kubelets.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const KUBELET_PORT: u16 = 10250;
 
-/// Dials the node's internal address over TLS, as the API server.
+/// Dials a node's internal address over TLS with the API server's client certificate.
 pub(crate) struct Dialer {
     connector: TlsConnector,
 }
@@ -37,11 +37,11 @@ impl NodeDialer for Dialer {
         };
         match tokio::time::timeout(TIMEOUT, connect).await {
             Ok(stream) => Ok(Box::new(stream?)),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{address}:{port} does not answer"))),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("connection to {address}:{port} timed out"))),
         }
     }
 
-    /// The process is in the node's network namespace, whose routes lead to pods and nodes.
+    /// Dials directly: the process runs in the node's network namespace, which has routes to pods and nodes.
     async fn dial_address(&self, address: SocketAddr) -> io::Result<Box<dyn NodeStream>> {
         match tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await {
             Ok(stream) => {
@@ -49,12 +49,12 @@ impl NodeDialer for Dialer {
                 stream.set_nodelay(true)?;
                 Ok(Box::new(stream))
             }
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"))),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("connection to {address} timed out"))),
         }
     }
 }
 
-/// Where the node says that its server listens.
+/// Returns the kubelet endpoint from the node's status.
 fn endpoint(node: &Node) -> Option<(IpAddr, u16)> {
     let status = node.status.as_ref()?;
     let internal = status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?;

@@ -1,8 +1,8 @@
-//! The running process of a cluster: found by a lock that it holds for its life, stopped by a pidfd.
+//! Finds the cluster process by the lock that it holds while it runs, and signals it through a pidfd.
 //!
-//! Both folders are locked: the pid file in the run folder says who it is; the one in the data folder keeps a second
-//! process with another run folder away. Neither file is ever removed by a running process, so a lock always means the
-//! same file.
+//! Both directories are locked. The pid file in the run directory identifies the process; the lock file in the data
+//! directory excludes a second process with a different run directory. A running process never removes either file, so
+//! a lock always refers to the same inode.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
@@ -21,42 +21,42 @@ use crate::settings::Settings;
 
 const PID_FILE: &str = "corten.pid";
 const LOCK_FILE: &str = "corten.lock";
-/// How long the kernel may take to clear away a process that was killed.
+/// Time allowed for a killed process to exit.
 const DYING: Duration = Duration::from_secs(2);
 /// Time that the process gets to exit after each signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps other processes out of a cluster's folders as long as it lives.
+/// Exclusive lock on a cluster's data and run directories, released on drop.
 pub(crate) struct Lock {
     _run: File,
     _data: DataLock,
 }
 
-/// Keeps them out of the data folder.
+/// Exclusive lock on the data directory.
 pub(crate) struct DataLock {
     _file: File,
 }
 
 impl Lock {
-    /// Takes both folders, or says who has them.
+    /// Locks both directories. The error names the current holder.
     pub(crate) fn take(settings: &Settings) -> anyhow::Result<Self> {
         DataLock::take(settings)?.with_run(settings)
     }
 }
 
 impl DataLock {
-    /// Takes the data folder, or says who has it.
+    /// Locks the data directory. The error names the current holder.
     pub(crate) fn take(settings: &Settings) -> anyhow::Result<Self> {
         Ok(Self { _file: lock("--data-dir", &settings.data_dir, LOCK_FILE)? })
     }
 
-    /// Takes the run folder, too.
+    /// Also locks the run directory.
     pub(crate) fn with_run(self, settings: &Settings) -> anyhow::Result<Lock> {
         Ok(Lock { _run: lock("--run-dir", &settings.run_dir, PID_FILE)?, _data: self })
     }
 }
 
-/// Locks a folder by a file in it, and writes there who has it.
+/// Locks the file `name` in `dir` and writes this process's ID to it.
 fn lock(option: &str, dir: &Path, name: &str) -> anyhow::Result<File> {
     let path = dir.join(name);
     // The run directory is gone after a reboot.
@@ -71,7 +71,7 @@ fn lock(option: &str, dir: &Path, name: &str) -> anyhow::Result<File> {
 }
 
 fn open(path: &Path) -> std::io::Result<File> {
-    // Whoever can open it can lock it, and a lock stands for a running process.
+    // Mode 0600, because any user who can open the file can lock it, and a held lock means that the cluster is running.
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
@@ -92,12 +92,12 @@ fn in_use(option: &str, dir: &Path, file: &Path) -> String {
 
 /// A running cluster process.
 pub(crate) struct Running {
-    /// Its process id.
+    /// Process ID.
     pub(crate) pid: i32,
     pidfd: OwnedFd,
 }
 
-/// The process that runs the cluster in this run folder, if one does.
+/// Returns the cluster process that holds the lock in `run_dir`, if any.
 pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<Running>> {
     let path: PathBuf = run_dir.join(PID_FILE);
     let mut file = match OpenOptions::new().read(true).write(true).open(&path) {
@@ -111,15 +111,15 @@ pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<Running>> {
     let mut text = String::new();
     file.read_to_string(&mut text).with_context(|| format!("cannot read {}", path.display()))?;
     let Some(pid) = text.trim().parse().ok().and_then(Pid::from_raw) else {
-        bail!("{} is locked but names no process: try again", path.display());
+        bail!("{} is locked but contains no process ID: try again", path.display());
     };
     let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else { return Ok(None) };
     let running = Running { pid: pid.as_raw_nonzero().get(), pidfd };
-    // A process that was killed holds its locks and ports until its last thread is gone: nobody to talk to any more.
+    // A killed process holds its locks and ports until its last thread exits, but no longer responds.
     if running.is_ending() && running.ended(DYING)? {
         return Ok(None);
     }
-    // Only now is it certain that the id has not passed to another process.
+    // Check the lock again after opening the pidfd, to rule out PID reuse.
     if is_free(&file) {
         return Ok(None);
     }
@@ -130,7 +130,8 @@ fn is_free(file: &File) -> bool {
     file.try_lock().is_ok_and(|()| file.unlock().is_ok())
 }
 
-/// By `/proc/PID/stat` and `/proc/PID/status`: its first thread has ended or is about to, or SIGKILL is under way.
+/// Whether `/proc/PID/stat` and `/proc/PID/status` show that the main thread has exited or is exiting, or that SIGKILL
+/// is pending.
 fn is_ending(stat: &str, status: &str) -> bool {
     const EXITING: u64 = 0x4;
     const KILL: u64 = 1 << 8;
@@ -143,14 +144,14 @@ fn is_ending(stat: &str, status: &str) -> bool {
 }
 
 impl Running {
-    /// A cluster process that this process has started.
+    /// Wraps a cluster process that is a child of this one.
     pub(crate) fn of_child(child: &std::process::Child) -> anyhow::Result<Self> {
         let pid = Pid::from_child(child);
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).context("cannot open the child process")?;
         Ok(Self { pid: pid.as_raw_nonzero().get(), pidfd })
     }
 
-    /// False if the process keeps running while nobody holds this data directory's lock.
+    /// False if the process keeps running while this data directory is unlocked.
     pub(crate) fn uses(&self, data_dir: &Path) -> bool {
         !File::open(data_dir.join(LOCK_FILE)).is_ok_and(|file| is_free(&file)) || self.ended(DYING).unwrap_or(false)
     }
@@ -172,28 +173,28 @@ impl Running {
                 return Ok(());
             }
         }
-        bail!("process {} does not end", self.pid)
+        bail!("process {} did not exit", self.pid)
     }
 
-    /// Tells the process that the machine is about to go off, and returns when it has ended all pods and itself.
+    /// Requests a graceful node shutdown and waits until the process has terminated all pods and exited.
     pub(crate) fn shut_down(&self) -> anyhow::Result<()> {
         self.request(Request::ShutDown)?;
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
         poll(&mut fds, None).context("cannot wait for the process").map(drop)
     }
 
-    /// Whether it is on its way out whatever anybody does.
+    /// Whether the process is exiting or has been killed.
     fn is_ending(&self) -> bool {
         let read = |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
         is_ending(&read("stat"), &read("status"))
     }
 
-    /// The network namespace in which it runs; `None` if it has ended by now.
+    /// Opens the process's network namespace; `None` if the process has exited.
     pub(crate) fn network_namespace(&self) -> anyhow::Result<Option<File>> {
         match network_namespace::of(self.pid) {
             Ok(namespace) => Ok(Some(namespace)),
             Err(error) if self.ended(DYING)? => {
-                tracing::debug!("process {} has just ended: {error:#}", self.pid);
+                tracing::debug!("process {} has exited: {error:#}", self.pid);
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -203,7 +204,7 @@ impl Running {
     /// Waits for the process to exit; false on timeout.
     pub(crate) fn ended(&self, timeout: Duration) -> anyhow::Result<bool> {
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
-        let timeout = Timespec::try_from(timeout).context("too long a time")?;
+        let timeout = Timespec::try_from(timeout).context("the timeout is too long")?;
         Ok(poll(&mut fds, Some(&timeout)).context("cannot wait for the process")? > 0)
     }
 }
@@ -218,12 +219,12 @@ mod tests {
         let status = |own: &str, all: &str| format!("Name:\ta\nSigPnd:\t{own}\nShdPnd:\t{all}\nSigBlk:\t0\n");
         let quiet = status("0000000000000000", "0000000000004000");
         assert!(!is_ending(&stat("S", 0x40_0100), &quiet));
-        assert!(is_ending(&stat("R", 0x40_0104), &quiet), "it exits");
+        assert!(is_ending(&stat("R", 0x40_0104), &quiet), "PF_EXITING is set");
         assert!(is_ending(&stat("Z", 0x40_0100), &quiet), "a zombie");
-        assert!(is_ending(&stat("S", 0), &status("0000000000000100", "0000000000000000")), "killed, and not yet aware");
+        assert!(is_ending(&stat("S", 0), &status("0000000000000100", "0000000000000000")), "SIGKILL is pending");
         assert!(is_ending("", ""), "gone");
         let own = |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).expect("readable");
-        assert!(!is_ending(&own("stat"), &own("status")), "this one");
+        assert!(!is_ending(&own("stat"), &own("status")), "the test process");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 
-/// Fails if the file is there and somebody else's.
+/// Fails if the file exists and was not written by corten.
 pub(crate) fn check(path: &Path) -> anyhow::Result<()> {
     if path.is_dir() || path.exists() && !is_ours(path) {
         bail!("{} is not a kubeconfig that corten wrote: choose another --kubeconfig", path.display());
@@ -13,17 +13,17 @@ pub(crate) fn check(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ours has one context, which is named like this cluster; one that people have merged theirs into is theirs. An empty
-/// file is nobody's.
+/// Whether corten may overwrite the file: it is empty, or its only context is `corten`. A file into which the user has
+/// merged other contexts belongs to the user.
 fn is_ours(path: &Path) -> bool {
     fs::read_to_string(path).is_ok_and(|text| {
-        // Once in each entry of `contexts`, whichever key the writer put first.
+        // This key appears once per entry of `contexts`, in either position.
         let contexts = text.lines().filter(|line| ["- context:", "  context:"].contains(&line.trim_end())).count();
         text.is_empty() || text.contains("\ncurrent-context: corten\n") && contexts <= 1
     })
 }
 
-/// Writes it whole or not at all, for its owner only.
+/// Writes the kubeconfig atomically, with mode 0600.
 pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     if fs::read_to_string(path).is_ok_and(|there| there == text) {
         return Ok(());
@@ -31,7 +31,7 @@ pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     crate::files::replace(path, text.as_bytes(), 0o600).context("cannot save the kubeconfig")
 }
 
-/// Removes it if it is ours, and its folder if that is then empty and ours.
+/// Removes the kubeconfig if corten wrote it, and its directory if that is `/etc/corten` and empty.
 pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     if !is_ours(path) {
         return Ok(());
@@ -59,7 +59,7 @@ mod tests {
         let context = |name: &str| format!("- context:\n    cluster: {name}\n  name: {name}\n");
         let text = format!("contexts:\n{}{}current-context: corten\n", context("corten"), context("production"));
         fs::write(&merged, text).expect("written");
-        assert!(check(&merged).is_err(), "somebody merged theirs into it");
+        assert!(check(&merged).is_err(), "it contains a user's context");
         check(&own).expect("free");
         write(&own, "kind: Config\ncurrent-context: corten\n").expect("written");
         check(&own).expect("ours");

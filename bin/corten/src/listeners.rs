@@ -1,4 +1,4 @@
-//! The ports that a cluster listens on, taken before anything else is done.
+//! The cluster's listening ports, bound before the components start.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,11 +8,11 @@ use anyhow::anyhow;
 use crate::host::{Problem, Severity};
 use crate::settings::Settings;
 
-/// Listening sockets. Clients that come early wait in their queues.
+/// Listening sockets. Early clients wait in the accept backlog.
 pub(crate) struct Listeners {
-    /// The API server's.
+    /// API server listener.
     pub(crate) api: TcpListener,
-    /// The node's.
+    /// Kubelet API listener.
     pub(crate) node: TcpListener,
 }
 
@@ -24,7 +24,7 @@ impl Listeners {
     }
 }
 
-/// A problem for each port that cannot be bound.
+/// Returns a problem for each port that cannot be bound.
 pub(crate) fn check(settings: &Settings) -> impl Iterator<Item = Problem> {
     bind_all(settings).into_iter().filter_map(Result::err)
 }
@@ -42,6 +42,6 @@ fn bind(option: &str, server: &str, port: u16) -> Result<TcpListener, Problem> {
             }
             _ => (format!("cannot listen on port {port} of {server}: {error}"), ""),
         };
-        Problem::new(Severity::Fatal, "PortUnavailable", message, format!("{alternative}choose another by {option}"))
+        Problem::new(Severity::Fatal, "PortUnavailable", message, format!("{alternative}choose another with {option}"))
     })
 }

@@ -70,7 +70,7 @@ fn rotate(path: &Path) -> io::Result<()> {
     if current.st_nlink > 0 && usize::try_from(current.st_size).is_ok_and(|size| size < MAX_FILE_BYTES) {
         return Ok(());
     }
-    // Fails if somebody has already moved or deleted the file.
+    // Fails if the file was already moved or deleted.
     let _ = fs::rename(path, path.with_extension("log.1"));
     redirect(path).or_else(|_| Ok(rustix::fs::ftruncate(io::stderr(), 0)?))
 }

@@ -1,11 +1,11 @@
-//! Corten: Kubernetes, whole, in one binary.
+//! Corten: a complete Kubernetes distribution in one binary.
 //!
-//! This crate is the command line and the wiring; what the parts do is in their own crates.
+//! This crate contains the command line and the wiring; each component lives in its own crate.
 //!
-//! Architecture invariant: no logic of Kubernetes here. `commands` has one file per command, `cluster` starts the parts
-//! and connects them, `ports` lets the node agent use the runtime, the image store and the network.
+//! Architecture invariant: no Kubernetes logic here. `commands` has one file per command, `cluster` starts and connects
+//! the components, and `ports` adapts the runtime, the image store and the network to the node agent's traits.
 
-/// Prints a line for people. Who has closed our output, such as `head`, has read enough: the work goes on.
+/// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
 macro_rules! say {
     ($($text:tt)*) => {{
         let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*)));

@@ -1,4 +1,4 @@
-//! Mounts below our folders, and who sees them.
+//! Mount propagation and cleanup below corten's directories.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use rustix::mount::{
     MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount, open_tree, unmount,
 };
 
-/// Lets what is mounted below a folder reach the containers that ask for that, and what they mount there the machine. With
-/// systemd all mounts do so; where they do not, the folder is mounted on itself.
+/// Makes `dir` a shared mount, so that mounts below it propagate between the host and containers that request it. With
+/// systemd all mounts are already shared; otherwise the directory is bind-mounted onto itself.
 pub(crate) fn share(folder: &Path) -> anyhow::Result<()> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     let folder = folder.canonicalize().with_context(|| format!("cannot find {}", folder.display()))?;
@@ -21,14 +21,15 @@ pub(crate) fn share(folder: &Path) -> anyhow::Result<()> {
     let failed = || format!("cannot share the mounts below {}", folder.display());
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let copy = open_tree(CWD, &folder, flags).with_context(failed)?;
-    // Those of pods that run are in the copy. Here they would be hidden below it, where nobody could unmount them any more.
+    // The clone contains the mounts of running pods. The originals would be hidden below it and could never be
+    // unmounted.
     unmount_below(std::slice::from_ref(&folder))?;
     move_mount(&copy, "", CWD, &folder, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
         .and_then(|()| mount_change(&folder, MountPropagationFlags::SHARED))
         .with_context(failed)
 }
 
-/// Undoes [`share`]. A disk that somebody has mounted there is left alone.
+/// Undoes [`make_shared`]. A separate file system mounted there is left alone.
 pub(crate) fn unshare(folder: &Path) -> anyhow::Result<()> {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
@@ -61,7 +62,7 @@ pub(crate) fn parse(table: &str) -> impl Iterator<Item = Mount<'_>> {
     })
 }
 
-/// The mount that holds a canonical path. Of several on one mount point, the last one counts.
+/// Returns the mount that contains a canonical path. Of several on one mount point, the last one wins.
 pub(crate) fn holding<'a>(table: &'a str, path: &Path) -> Option<Mount<'a>> {
     parse(table).filter(|mount| path.starts_with(&mount.path)).max_by_key(|mount| mount.path.components().count())
 }
@@ -70,7 +71,7 @@ fn is_shared(table: &str, path: &Path) -> bool {
     holding(table, path).is_some_and(|mount| mount.shared)
 }
 
-/// Unmounts everything strictly below these folders, the newest first.
+/// Unmounts everything strictly below these directories, newest first.
 pub(crate) fn unmount_below(folders: &[PathBuf]) -> anyhow::Result<()> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     let folders: Vec<PathBuf> = folders.iter().filter_map(|folder| folder.canonicalize().ok()).collect();

@@ -1,4 +1,4 @@
-//! Which network namespace this process is in, and entering another's.
+//! Identifies, claims and enters network namespaces.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -12,13 +12,13 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 const OWN: &str = "/proc/self/ns/net";
 
-/// Name of the socket that stands for a namespace with a cluster.
+/// Name of the abstract socket that marks a namespace as used by a cluster.
 const CLAIM: &str = "corten";
 
-/// Claims this process's network namespace as long as the answer lives: links and rules of two clusters would be one
-/// another's. An abstract socket name is each namespace's own, and goes with its process.
+/// Claims the current network namespace until the listener is dropped, because the links and rules of two clusters
+/// would conflict. Abstract socket names are per namespace and are released when the process exits.
 pub(crate) fn claim() -> anyhow::Result<UnixListener> {
-    let name = SocketAddr::from_abstract_name(CLAIM).context("cannot name a socket")?;
+    let name = SocketAddr::from_abstract_name(CLAIM).context("invalid abstract socket name")?;
     UnixListener::bind_addr(&name).map_err(|error| match error.kind() {
         ErrorKind::AddrInUse => {
             anyhow!("another cluster runs in this network namespace: stop it first (`corten down`)")
@@ -27,18 +27,18 @@ pub(crate) fn claim() -> anyhow::Result<UnixListener> {
     })
 }
 
-/// Identity of this process's network namespace.
+/// Returns the inode number of the current network namespace.
 pub(crate) fn own() -> anyhow::Result<u64> {
     std::fs::metadata(OWN).map(|meta| meta.ino()).with_context(|| format!("cannot read {OWN}"))
 }
 
-/// The network namespace of another process, kept even when that process ends.
+/// Opens another process's network namespace. The descriptor stays valid after that process exits.
 pub(crate) fn of(pid: i32) -> anyhow::Result<File> {
     let path = format!("/proc/{pid}/ns/net");
     File::open(&path).with_context(|| format!("cannot open {path}"))
 }
 
-/// Moves the calling thread, and those that it starts from now on.
+/// Moves the calling thread into the namespace. Threads that it spawns later inherit it.
 pub(crate) fn enter(namespace: &File) -> anyhow::Result<()> {
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
         .context("cannot enter the cluster's network namespace")

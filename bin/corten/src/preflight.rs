@@ -1,4 +1,4 @@
-//! What must be true before anything is made.
+//! Preflight checks, and creation of the data and run directories.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -11,16 +11,16 @@ use crate::address::check_node_name;
 use crate::settings::Settings;
 use crate::{control, kubeconfig};
 
-/// The store preallocates its log, and images need room as well.
+/// The store preallocates its log, and images need space as well.
 const LEAST_FREE_BYTES: u64 = 64 << 20;
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 const NEEDED: [(&str, CapabilitySet); 2] =
     [("CAP_SYS_ADMIN", CapabilitySet::SYS_ADMIN), ("CAP_NET_ADMIN", CapabilitySet::NET_ADMIN)];
 
-/// Whether the settings can be right at all.
+/// Validates the settings.
 pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     if let Err(why) = check_node_name(&settings.node_name) {
-        bail!("{:?} cannot be the name of a node: {why}; choose one by --node-name", settings.node_name);
+        bail!("{:?} is not a valid node name: {why}; set one with --node-name", settings.node_name);
     }
     if settings.api_port == settings.node_port {
         bail!("--api-port and --node-port are both {}: they must differ", settings.api_port);
@@ -38,36 +38,36 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
         bail!("--run-dir {} is too long for the sockets in it: choose a shorter path", settings.run_dir.display());
     }
     if let Some(runtime) = settings.foreign_runtime.as_ref().filter(|own| !own.socket.exists()) {
-        bail!("there is no socket {}: start the container runtime first", runtime.socket.display());
+        bail!("socket {} does not exist: start the container runtime first", runtime.socket.display());
     }
     if let (Some(socket), Some(runtime)) = (&settings.cri_socket, &settings.foreign_runtime)
         && [&runtime.socket, &runtime.image_socket].contains(&socket)
     {
-        bail!("--cri-socket {} is that of the container runtime: choose another path", socket.display());
+        bail!("--cri-socket {} is the container runtime's socket: choose another path", socket.display());
     }
     crate::registries::check(settings)?;
     kubeconfig::check(&settings.kubeconfig)
 }
 
-/// Fails if this process may not make containers.
+/// Fails if this process lacks the capabilities to create containers.
 pub(crate) fn privileges() -> anyhow::Result<()> {
     let own = rustix::thread::capabilities(None).context("cannot read this process's capabilities")?;
     let missing: Vec<&str> =
         NEEDED.iter().filter(|(_, needed)| !own.effective.contains(*needed)).map(|(name, _)| *name).collect();
     if !missing.is_empty() {
-        bail!("corten needs to run as root to make containers; this process lacks {}", missing.join(" and "));
+        bail!("corten needs to run as root to create containers; this process lacks {}", missing.join(" and "));
     }
     Ok(())
 }
 
-/// Fails if this machine has less than the settings take for granted.
+/// Fails if the machine's capacity is too small for the node settings.
 pub(crate) fn room(settings: &Settings) -> anyhow::Result<()> {
     let machine = corten_agent::Machine::look(&settings.agent_dir());
     settings.node.check_room(&machine).map_err(anyhow::Error::msg)
 }
 
-/// Makes a folder that is root's only, and in it those that hold Secrets. A folder that is there and not ours keeps its
-/// mode: others may have their files in it.
+/// Creates `dir` and the subdirectories that hold Secrets with mode 0700. If `dir` exists it keeps its mode, since it
+/// may be shared with other programs.
 fn make_private(folder: &Path, own: &[std::path::PathBuf]) -> std::io::Result<()> {
     let private = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     private(folder)?;
@@ -78,7 +78,7 @@ fn make_private(folder: &Path, own: &[std::path::PathBuf]) -> std::io::Result<()
     Ok(())
 }
 
-/// Makes a folder with those in it, and makes sure that it can be written to.
+/// Creates a directory and its private subdirectories, and checks that it is writable.
 fn make(option: &str, folder: &Path, settings: &Settings) -> anyhow::Result<()> {
     let attempt = || -> std::io::Result<()> {
         make_private(folder, &settings.own_folders(folder))?;
@@ -86,22 +86,22 @@ fn make(option: &str, folder: &Path, settings: &Settings) -> anyhow::Result<()> 
         fs::write(&probe, "x")?;
         fs::remove_file(&probe)
     };
-    attempt().with_context(|| format!("{option} {} cannot be written to", folder.display()))
+    attempt().with_context(|| format!("{option} {} is not writable", folder.display()))
 }
 
-/// Makes the run folder: last of all, so that who is refused leaves none.
+/// Creates the run directory. Called last, so that a failed check leaves none behind.
 pub(crate) fn run_folder(settings: &Settings) -> anyhow::Result<()> {
     make("--run-dir", &settings.run_dir, settings)
 }
 
-/// Makes the data folder, if there is room for it and for the socket: who is refused leaves none.
+/// Checks the CRI socket path and the free disk space, then creates the data directory. A failed check creates nothing.
 pub(crate) fn data_folder(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.data_dir;
     if let Some(socket) = &settings.cri_socket {
         let option = || format!("--cri-socket {} cannot be used", socket.display());
         let is_made = |folder: &Path| folder == settings.run_dir || folder == settings.data_dir;
         if !socket.parent().is_some_and(|parent| parent.is_dir() || is_made(parent)) {
-            return Err(anyhow::anyhow!("its folder is missing")).with_context(option);
+            return Err(anyhow::anyhow!("its directory does not exist")).with_context(option);
         }
         control::clear(socket).with_context(option)?;
     }
@@ -113,7 +113,7 @@ pub(crate) fn data_folder(settings: &Settings) -> anyhow::Result<()> {
 pub(crate) fn free_space(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.data_dir;
     let above = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
-    let disk = rustix::fs::statvfs(above).with_context(|| format!("cannot look at the disk of {}", dir.display()))?;
+    let disk = rustix::fs::statvfs(above).with_context(|| format!("cannot stat the file system of {}", dir.display()))?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < LEAST_FREE_BYTES {
         bail!(
@@ -139,7 +139,7 @@ mod tests {
         let settings = Settings::assumed(&data, &run);
         data_folder(&settings).and_then(|()| run_folder(&settings)).expect("made");
         let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode() & 0o777;
-        assert_eq!([mode(&data), mode(&run)], [0o755, 0o700], "what was there may be shared with others");
+        assert_eq!([mode(&data), mode(&run)], [0o755, 0o700], "an existing directory keeps its mode");
         for name in ["store", "images", "agent", "runtime"] {
             assert_eq!(mode(&data.join(name)), 0o700, "{name}");
         }
@@ -159,8 +159,8 @@ mod tests {
             assert!(why.contains("--cri-socket"), "{why}");
         };
         refused("missing/cri.sock");
-        assert!(!folder.path().join("data").exists(), "who is refused leaves none");
-        with("run/cri.sock").expect("there is room");
+        assert!(!folder.path().join("data").exists(), "a failed check creates no directory");
+        with("run/cri.sock").expect("the path is free");
         refused("data/store");
         assert!(folder.path().join("data/store").is_dir());
     }

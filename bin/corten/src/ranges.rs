@@ -1,4 +1,4 @@
-//! The addresses that a cluster gives out.
+//! The cluster's pod and service CIDRs.
 
 use std::net::Ipv4Addr;
 
@@ -6,17 +6,18 @@ use anyhow::bail;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-/// Chosen when a cluster is made. They stay for as long as it does: its objects are full of them.
+/// Pod and service CIDRs. Fixed when the cluster is created, because stored objects contain addresses from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Ranges {
-    /// All pods' addresses.
+    /// Range of pod IPs.
     pub(crate) cluster_cidr: Ipv4Net,
-    /// Cluster IPs.
+    /// Range of service cluster IPs.
     pub(crate) service_cidr: Ipv4Net,
 }
 
-/// Bits of a service range's network: below, the API server has too many addresses to look through; above, too few.
+/// Allowed prefix lengths of the service CIDR. A larger range is too slow for the API server to scan; a smaller one has
+/// too few addresses.
 const SERVICE_PREFIXES: std::ops::RangeInclusive<u8> = 12..=24;
 
 impl Default for Ranges {
@@ -29,7 +30,7 @@ impl Default for Ranges {
 }
 
 impl Ranges {
-    /// What is asked for, or what the cluster has that is there already; fails if these differ.
+    /// Returns the requested ranges, defaulting to those of the existing cluster. Fails if the two differ.
     pub(crate) fn choose(
         cluster_cidr: Option<Ipv4Net>,
         service_cidr: Option<Ipv4Net>,
@@ -42,8 +43,8 @@ impl Ranges {
         };
         if let Some(own) = own.filter(|own| *own != ranges) {
             bail!(
-                "the cluster has --cluster-cidr {} and --service-cidr {}, which cannot change: leave them out, \
-                 or make another cluster after `corten reset`",
+                "the cluster has --cluster-cidr {} and --service-cidr {}, which cannot change: omit these options, \
+                 or create a new cluster after `corten reset`",
                 own.cluster_cidr,
                 own.service_cidr
             );
@@ -51,11 +52,11 @@ impl Ranges {
         Ok(ranges)
     }
 
-    /// Fails if no cluster can have them, with this address of its node and this size of each node's part.
+    /// Validates the ranges against each other, the node IP and the node CIDR mask size.
     pub(crate) fn check(&self, node_ip: Ipv4Addr, node_prefix: u8) -> anyhow::Result<()> {
         let Self { cluster_cidr, service_cidr } = self;
         if cluster_cidr.contains(service_cidr) || service_cidr.contains(cluster_cidr) {
-            bail!("--cluster-cidr {cluster_cidr} and --service-cidr {service_cidr} have addresses in common");
+            bail!("--cluster-cidr {cluster_cidr} and --service-cidr {service_cidr} overlap");
         }
         if !SERVICE_PREFIXES.contains(&service_cidr.prefix_len()) {
             bail!(
@@ -65,27 +66,27 @@ impl Ranges {
             );
         }
         if cluster_cidr.prefix_len() > node_prefix {
-            bail!("--cluster-cidr {cluster_cidr} is smaller than a node's part of it, a /{node_prefix}");
+            bail!("--cluster-cidr {cluster_cidr} is smaller than a node's pod CIDR (/{node_prefix})");
         }
         if self.has(node_ip) {
             bail!(
-                "the node's address {node_ip} is among those of pods and services: choose others by --cluster-cidr and --service-cidr"
+                "the node's address {node_ip} is inside the pod or service CIDR: choose other ranges with --cluster-cidr and --service-cidr"
             );
         }
         Ok(())
     }
 
-    /// Whether pods or services have the address.
+    /// Whether the address is in the pod or service CIDR.
     pub(crate) fn has(&self, address: Ipv4Addr) -> bool {
         self.cluster_cidr.contains(&address) || self.service_cidr.contains(&address)
     }
 
-    /// Where services reach the API server: the first address, as everywhere.
+    /// Returns the cluster IP of the `kubernetes` service: the first address, as upstream.
     pub(crate) fn api_address(&self) -> Ipv4Addr {
         self.service(1)
     }
 
-    /// Where the cluster's DNS answers: the tenth, as nearly everywhere.
+    /// Returns the cluster DNS address: the tenth, by convention.
     pub(crate) fn dns_address(&self) -> Ipv4Addr {
         self.service(10)
     }
@@ -95,21 +96,21 @@ impl Ranges {
     }
 }
 
-/// A range as the other crates take it.
+/// Splits a CIDR into network address and prefix length, as the other crates expect.
 pub(crate) fn parts(range: Ipv4Net) -> (Ipv4Addr, u8) {
     (range.network(), range.prefix_len())
 }
 
-/// Reads a range of private or shared addresses, such as `10.42.0.0/16`.
+/// Parses a CIDR of private or shared addresses, such as `10.42.0.0/16`.
 pub(crate) fn cidr(text: &str) -> Result<Ipv4Net, String> {
-    let range: Ipv4Net = text.parse().map_err(|_| "it must be a range of IPv4 addresses, such as 10.42.0.0/16")?;
+    let range: Ipv4Net = text.parse().map_err(|_| "it must be an IPv4 CIDR, such as 10.42.0.0/16")?;
     if range.trunc() != range {
-        return Err(format!("the range begins at {}", range.trunc()));
+        return Err(format!("host bits are set: use {}", range.trunc()));
     }
     let network = range.network();
     if range.prefix_len() < 8 || network.is_loopback() || network.is_link_local() || network.octets()[0] >= 224 {
         return Err(
-            "these addresses have another meaning: choose some of 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16".into()
+            "this range includes reserved addresses: choose one within 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16".into()
         );
     }
     Ok(range)
@@ -141,10 +142,10 @@ mod tests {
         let node = Ipv4Addr::new(192, 0, 2, 1);
         ranges("10.0.0.0/9", "10.128.0.0/12").check(node, 24).expect("good");
         for (cluster, service, why) in [
-            ("10.0.0.0/8", "10.43.0.0/16", "in common"),
+            ("10.0.0.0/8", "10.43.0.0/16", "overlap"),
             ("10.42.0.0/16", "10.0.0.0/11", "must be a /12 to /24"),
             ("10.42.0.0/16", "10.43.0.0/25", "must be a /12 to /24"),
-            ("10.42.0.0/25", "10.43.0.0/16", "smaller than a node's part"),
+            ("10.42.0.0/25", "10.43.0.0/16", "smaller than a node's pod CIDR"),
             ("192.0.0.0/16", "10.43.0.0/16", "the node's address 192.0.2.1"),
         ] {
             let error = ranges(cluster, service).check(node, 24).expect_err(why).to_string();

@@ -14,7 +14,7 @@ pub(crate) fn load(file: Option<&Path>) -> corten_image::Result<Registries> {
     file.or(default_file()).map_or_else(|| Ok(Registries::default()), Registries::load)
 }
 
-/// Fails if the registry configuration is invalid, or was asked for and would have no effect.
+/// Fails if the registry configuration is invalid, or was specified and would have no effect.
 pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     let file = settings.private_registry.as_deref();
     if settings.foreign_runtime.is_none() {

@@ -1,4 +1,4 @@
-//! Removing what a cluster made: its containers, and for a reset everything.
+//! Cluster teardown: removes its containers and, for a reset, all of its files.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,19 +10,19 @@ use crate::instance::{Lock, Running};
 use crate::settings::Settings;
 use crate::{control, instance, kubeconfig, mounts, network_namespace};
 
-/// What is ours in the data folder and in the run folder; nothing else is ever removed.
+/// Entries that corten creates in the data and run directories. Nothing else is ever removed.
 const DATA: [&str; 9] =
     ["store", "pki", "images", "agent", "runtime", "corten.json", "corten.tmp", "corten.lock", ".writable"];
 const RUN: [&str; 9] =
     ["runtime", "agent", "api.sock", "cni.sock", "corten.log", "corten.log.1", "corten.pid", "corten.tmp", ".writable"];
 
-/// A cluster, running or not.
+/// An existing cluster, running or not.
 pub(crate) struct Found {
     pub(crate) settings: Settings,
     pub(crate) running: Option<Running>,
     /// Number of pods that run although the cluster process is gone.
     pub(crate) orphans: usize,
-    /// The namespace of its links and rules; `None` if it cannot be reached from here.
+    /// The network namespace with its links and rules; `None` if this process cannot reach it.
     pub(crate) namespace: Option<File>,
 }
 
@@ -33,13 +33,13 @@ pub(crate) struct Remains {
     _lock: Lock,
 }
 
-/// Finds the cluster; `None` if the data directory never had one. Without saved settings nothing is known to be ours: not
-/// directories with our names, nor a cgroup that another cluster may use.
+/// Finds the cluster; `None` if the data directory never had one. Without saved settings ownership is unknown, so
+/// neither directories with matching names nor a cgroup that another cluster may use are touched.
 pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Found>> {
     let Some(settings) = Settings::load(data_dir)? else {
         if let Some(running) = instance::find(run_dir)? {
             bail!(
-                "process {} runs a cluster in --run-dir {}, but there is none in --data-dir {}: give the one it has",
+                "process {} runs a cluster in --run-dir {}, but there is none in --data-dir {}: pass its --data-dir",
                 running.pid,
                 run_dir.display(),
                 data_dir.display()
@@ -49,7 +49,7 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Fou
     };
     if settings.run_dir != run_dir {
         bail!(
-            "the cluster of {} was started with --run-dir {}: give that one",
+            "the cluster of {} was started with --run-dir {}: pass that directory",
             data_dir.display(),
             settings.run_dir.display()
         );
@@ -58,12 +58,12 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Fou
     let mut namespace = None;
     if let Some(own) = running.take() {
         namespace = own.network_namespace()?;
-        // One that ends while it is looked at counts as one that had ended before.
+        // A process that exits during this check counts as not running.
         running = namespace.is_some().then_some(own);
     }
     let namespace = match &running {
         Some(_) => namespace,
-        // Without a process to ask, only the namespace we are in can be meant, and only if it is the right one.
+        // Without a running process, only the current namespace is reachable, and only usable if it is the cluster's.
         None if settings.network_namespace == network_namespace::own()? => {
             Some(File::open("/proc/self/ns/net").context("cannot open this process's network namespace")?)
         }
@@ -71,7 +71,7 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Fou
     };
     if let Some(running) = running.as_ref().filter(|running| !running.uses(data_dir)) {
         bail!(
-            "process {} runs in --run-dir {} with another data directory than {}: give the one it has",
+            "process {} runs in --run-dir {} with another data directory than {}: pass its --data-dir",
             running.pid,
             run_dir.display(),
             data_dir.display()
@@ -98,14 +98,14 @@ impl Found {
     }
 }
 
-/// How many pods run now that no process looks after them.
+/// Counts the pods that still run without a cluster process.
 pub(crate) fn orphans(settings: &Settings) -> anyhow::Result<usize> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match &settings.foreign_runtime {
             Some(own) => corten_cri::running_pods(&own.socket, &settings.owner())
                 .await
-                .with_context(|| format!("cannot ask {} whether pods of the cluster still run", own.socket.display())),
+                .with_context(|| format!("cannot list the cluster's running pods at {}", own.socket.display())),
             None => {
                 let made = corten_runtime::running_pods(&settings.made_engine()).await;
                 Ok(made + corten_runtime::running_pods(&settings.engine()).await)
@@ -114,10 +114,10 @@ pub(crate) fn orphans(settings: &Settings) -> anyhow::Result<usize> {
     })
 }
 
-/// Removes what nobody would find any more with a cluster's new settings.
+/// Removes the sockets and pods that the new settings would orphan.
 pub(crate) fn left_behind(before: &Settings, now: &Settings) -> anyhow::Result<()> {
     if let Some(socket) = before.cri_socket.as_ref().filter(|socket| now.cri_socket.as_ref() != Some(socket)) {
-        // Somebody else may have taken its place.
+        // The path may have been reused by another program.
         let _ = control::clear(socket);
     }
     let runtime = |settings: &Settings| settings.foreign_runtime.as_ref().map(|own| own.socket.clone());
@@ -125,47 +125,47 @@ pub(crate) fn left_behind(before: &Settings, now: &Settings) -> anyhow::Result<(
         return leave_runtime(before);
     }
     if before.cri_socket.is_some() && now.cri_socket.is_none() {
-        // Without it nobody could see or end them.
+        // Without the socket these pods could no longer be listed or stopped.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(end_made(before));
     }
     Ok(())
 }
 
-/// Ends the pods that were made through the CRI socket, and forgets them.
+/// Removes the pods created through the CRI socket, and their state.
 async fn end_made(settings: &Settings) -> anyhow::Result<()> {
     let engine = settings.made_engine();
-    corten_runtime::purge(&engine).await.context("cannot remove the containers that were made through --cri-socket")?;
+    corten_runtime::purge(&engine).await.context("cannot remove the containers created through --cri-socket")?;
     remove(&engine.data_dir)?;
     remove(&engine.run_dir)
 }
 
-/// Removes all that a cluster has in the container runtime of these settings.
+/// Removes everything that the cluster has in the configured container runtime.
 fn leave_runtime(settings: &Settings) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         if let Some(own) = &settings.foreign_runtime {
-            // If it is gone, its containers still end with their cgroups.
+            // If the runtime is down, its containers are still killed through their cgroups.
             if let Err(error) = corten_cri::purge(&own.socket, &settings.owner()).await {
                 eprintln!("warning: cannot remove the pods from {}: {error}", own.socket.display());
             }
             let closed = corten_cri::close(&own.socket, &settings.cni_socket()).await;
-            closed.context("cannot remove the plugin of the pods' network")?;
+            closed.context("cannot remove the CNI plugin")?;
         }
-        // First, since they are below the others.
+        // Remove these first: they are nested below the agent's pods.
         end_made(settings).await?;
         corten_runtime::purge(&settings.engine()).await.context("cannot remove the containers")
     })
 }
 
-/// A number of pods that run, for people.
+/// Formats a count of running pods for messages.
 pub(crate) fn still_running(pods: usize) -> String {
     if pods == 1 { "1 pod still runs".to_owned() } else { format!("{pods} pods still run") }
 }
 
 impl Remains {
-    /// Ends all pods and removes what they had: processes, cgroups, mounts, links and rules. True if links and rules
-    /// had to stay, since they are in a namespace that cannot be reached from here.
+    /// Stops all pods and removes their processes, cgroups, mounts, links and rules. Returns true if links and rules
+    /// were left because their network namespace is unreachable.
     pub(crate) fn remove_pods(&self) -> anyhow::Result<bool> {
         if let Some(namespace) = &self.namespace {
             network_namespace::enter(namespace)?;
@@ -182,7 +182,8 @@ impl Remains {
         Ok(self.namespace.is_none() && settings.network_namespace != 0)
     }
 
-    /// Nothing of the cluster is in another container runtime any more, even if that does not answer: it may go on without.
+    /// Removes the external runtime from the saved settings, so that the cluster can restart without it even if it is
+    /// down.
     pub(crate) fn forget_runtime(&self) -> anyhow::Result<()> {
         match self.settings.foreign_runtime {
             Some(_) => Settings { foreign_runtime: None, ..self.settings.clone() }.save(),
@@ -190,7 +191,7 @@ impl Remains {
         }
     }
 
-    /// Removes all files. Returns what was found in their places and is not ours.
+    /// Removes all of corten's files. Returns the paths of foreign files, which are left in place.
     pub(crate) fn remove_files(&self) -> anyhow::Result<Vec<String>> {
         kubeconfig::remove(&self.settings.kubeconfig)?;
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
@@ -204,7 +205,7 @@ impl Remains {
             for name in names {
                 remove(&folder.join(name))?;
             }
-            // The folder itself may be a mount point, or hold files of others: then it stays.
+            // The directory itself stays if it is a mount point or contains foreign files.
             if fs::remove_dir(folder).is_err() {
                 let entries = fs::read_dir(folder).into_iter().flatten().flatten();
                 foreign.extend(entries.map(|entry| entry.path().display().to_string()));

@@ -1,6 +1,6 @@
-//! What a detached process tells the command that started it: that it is ready, or why it is not.
+//! Startup result that a detached process sends to the command that started it.
 //!
-//! One JSON line on standard output, which is a pipe then; afterwards standard output leads nowhere.
+//! It is one JSON line on standard output, which is a pipe. Afterwards standard output is redirected to `/dev/null`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -22,18 +22,18 @@ pub(crate) fn summary(settings: &Settings, problems: &[Problem]) -> String {
     lines.join("\n")
 }
 
-/// The one line.
+/// The startup result.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Report {
     /// The cluster serves and its node is Ready. Holds the [`summary`].
     Ready(String),
-    /// It does not, and has stopped.
+    /// Startup failed and the process is exiting. Holds the error.
     Failed(String),
 }
 
 impl Report {
-    /// Tells it. Fails if nobody listens any more.
+    /// Sends the report. Fails if the parent has closed the pipe.
     pub(crate) fn send(&self) -> anyhow::Result<()> {
         let mut out = std::io::stdout().lock();
         writeln!(out, "{}", serde_json::to_string(self)?)
@@ -43,7 +43,7 @@ impl Report {
         rustix::stdio::dup2_stdout(&nowhere).context("cannot redirect standard output")
     }
 
-    /// Waits for it; `None` if the process ended without a word.
+    /// Waits for the report; `None` if the process exited without sending one.
     pub(crate) fn receive(pipe: impl Read) -> Option<Self> {
         let mut line = String::new();
         BufReader::new(pipe).read_line(&mut line).ok()?;

@@ -12,14 +12,14 @@ use corten_runtime::Executable;
 
 use crate::settings::Settings;
 
-/// What programs on the machine itself read.
+/// The host's resolver configuration.
 pub(crate) const OWN: &str = "/etc/resolv.conf";
-/// Where systemd-resolved lists the servers that it asks.
+/// The upstream name servers of systemd-resolved.
 const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Runs the DNS server from this very binary, even if an upgrade has replaced the file.
+/// Configures the DNS server to run from the current executable, even if an upgrade has replaced the file.
 pub(crate) fn dns_process(settings: &Settings) -> DnsProcess {
     let root = settings.cgroup_root.clone();
     DnsProcess {
@@ -37,7 +37,7 @@ pub(crate) async fn release_binary(network: &Network) -> anyhow::Result<()> {
     Ok(tokio::time::timeout(HANDOVER_TIMEOUT, network.run_dns_from(program)).await??)
 }
 
-/// Ends the DNS server process, if it runs.
+/// Stops the DNS server process, if it is running.
 pub(crate) fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime
@@ -45,18 +45,18 @@ pub(crate) fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
         .context("cannot stop the DNS server")
 }
 
-/// The file that is copied into pods of the CRI socket that have no DNS configuration of their own.
+/// Returns the resolv.conf for pods created through the CRI socket without a DNS configuration.
 pub(crate) fn for_pods() -> PathBuf {
     choose(Path::new(OWN), Path::new(BEHIND_STUB))
 }
 
-/// `own`, unless its servers are out of a pod's reach and `behind` knows others.
+/// Returns `host`, unless pods cannot reach its name servers and `upstream` exists.
 fn choose(own: &Path, behind: &Path) -> PathBuf {
     let is_stub = fs::read_to_string(own).is_ok_and(|text| asks_only_itself(&text));
     if is_stub && behind.exists() { behind.to_owned() } else { own.to_owned() }
 }
 
-/// Whether all name servers are at loopback addresses, which in a pod are the pod's own.
+/// Whether all name servers have loopback addresses, which a pod cannot reach.
 fn asks_only_itself(text: &str) -> bool {
     let mut servers = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
@@ -75,7 +75,7 @@ mod tests {
         let [own, behind] = ["own", "behind"].map(|name| folder.path().join(name));
         let stub = "# by systemd-resolved\nnameserver 127.0.0.53\noptions edns0\n";
         fs::write(&own, stub).expect("written");
-        assert_eq!(choose(&own, &behind), own, "no others are known");
+        assert_eq!(choose(&own, &behind), own, "there is no upstream file");
         fs::write(&behind, "nameserver 192.0.2.1\n").expect("written");
         for (text, chosen) in [
             (stub, &behind),

@@ -1,4 +1,4 @@
-//! How a cluster was started: what `status`, `down` and `reset` need to know of it afterwards.
+//! A cluster's effective settings, saved for `status`, `down` and `reset`.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -14,77 +14,77 @@ use crate::options::Values;
 use crate::ranges::Ranges;
 use crate::{files, remove};
 
-/// Domain of the cluster's names.
+/// Cluster DNS domain.
 pub(crate) const DOMAIN: &str = "cluster.local";
 /// Default data directory.
 pub(crate) const DATA_DIR: &str = "/var/lib/corten";
 /// Default run directory.
 pub(crate) const RUN_DIR: &str = "/run/corten";
-/// cgroup below which everything runs, unless told otherwise.
+/// Default root cgroup.
 pub(crate) const CGROUP_ROOT: &str = "/corten";
-/// Admin kubeconfig, unless told otherwise.
+/// Default path of the admin kubeconfig.
 pub(crate) const KUBECONFIG: &str = "/etc/corten/admin.conf";
 
-/// Size of a node's range of pod addresses, as upstream.
+/// Default prefix length of a node's pod CIDR, as upstream.
 pub(crate) const NODE_CIDR_MASK_SIZE: u8 = 24;
 
 const FILE: &str = "corten.json";
-/// Folder, and cgroup, of what is made through the CRI socket.
+/// Subdirectory and child cgroup for pods created through the CRI socket.
 const MADE: &str = "cri";
 
-/// A cluster's settings, kept in its data folder.
+/// A cluster's settings, stored in its data directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
     /// Name of this machine's node.
     pub(crate) node_name: String,
-    /// Its address.
+    /// IP address of the node.
     pub(crate) node_ip: Ipv4Addr,
-    /// What pods and services get.
+    /// Pod and service CIDRs.
     #[serde(default)]
     pub(crate) ranges: Ranges,
-    /// Bits of the network of each node's pods.
+    /// Prefix length of each node's pod CIDR.
     #[serde(default = "node_cidr_mask_size")]
     pub(crate) node_cidr_mask_size: u8,
     /// Port of the API server.
     pub(crate) api_port: u16,
-    /// Port of the node's own server.
+    /// Port of the kubelet API.
     pub(crate) node_port: u16,
     /// Parent of all cgroups.
     pub(crate) cgroup_root: PathBuf,
     /// The administrator's kubeconfig.
     pub(crate) kubeconfig: PathBuf,
-    /// What lasts.
+    /// Directory for persistent state.
     pub(crate) data_dir: PathBuf,
-    /// What does not outlive a reboot.
+    /// Directory for runtime state, which does not survive a reboot.
     pub(crate) run_dir: PathBuf,
-    /// Sysctls that pods may set beside the safe ones.
+    /// Unsafe sysctls that pods may set.
     #[serde(default)]
     pub(crate) unsafe_sysctls: Vec<String>,
-    /// Controllers that do not run.
+    /// Names of disabled controllers.
     #[serde(default)]
     pub(crate) disabled_controllers: Vec<String>,
-    /// How pods are placed. Nobody needs it afterwards.
+    /// Scheduler profiles. Not saved.
     #[serde(skip)]
     pub(crate) scheduler_profiles: Vec<corten_scheduler::Profile>,
-    /// Identity of the network namespace in which it runs.
+    /// Inode number of the cluster's network namespace.
     pub(crate) network_namespace: u64,
-    /// Folder of the node's static pods.
+    /// Directory of static pod manifests.
     #[serde(default)]
     pub(crate) pod_manifest_path: PathBuf,
-    /// How long pods may take to end when the machine goes off.
+    /// Grace periods for graceful node shutdown, by pod priority.
     #[serde(default)]
     pub(crate) shutdown_graces: Vec<ShutdownGrace>,
-    /// What pods may have of this machine. Nobody needs it afterwards.
+    /// Node resource and eviction settings. Not saved.
     #[serde(skip)]
     pub(crate) node: NodeSettings,
-    /// How much of each container's log is kept.
+    /// Container log rotation limits.
     #[serde(skip)]
     pub(crate) logs: LogLimits,
-    /// Sockets of the container runtime that is not our own, if one runs the containers.
+    /// Sockets of the external container runtime, if one is used.
     #[serde(default)]
     pub(crate) foreign_runtime: Option<ForeignRuntime>,
-    /// Where `crictl` gets answers, if anywhere.
+    /// Socket of the built-in CRI server for `crictl`, if enabled.
     #[serde(default)]
     pub(crate) cri_socket: Option<PathBuf>,
     /// Registry configuration in the format of k3s's registries.yaml, if `--private-registry` names one.
@@ -102,12 +102,12 @@ pub(crate) struct Settings {
     /// The command-line flags in effect. The first release did not record them.
     #[serde(default)]
     pub(crate) flags: Option<Values>,
-    /// The options that the configuration file had at the start.
+    /// The options in the configuration file at startup.
     #[serde(default)]
     pub(crate) file_options: Values,
 }
 
-/// A container runtime that somebody else runs.
+/// An external CRI runtime, such as containerd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ForeignRuntime {
@@ -121,10 +121,10 @@ fn node_cidr_mask_size() -> u8 {
     NODE_CIDR_MASK_SIZE
 }
 
-/// Seconds that pods of a priority have to end, as `PRIORITY=SECONDS`.
+/// Shutdown grace period for a pod priority, written as `PRIORITY=SECONDS`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShutdownGrace {
-    /// The lowest priority.
+    /// The lowest priority that it applies to.
     pub(crate) priority: i32,
     pub(crate) seconds: u32,
 }
@@ -140,13 +140,13 @@ impl FromStr for ShutdownGrace {
     }
 }
 
-/// Folder of the images, which `corten image` uses without the rest.
+/// Returns the image store directory. `corten image` uses it without loading the settings.
 pub(crate) fn images_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("images")
 }
 
 impl Settings {
-    /// Where the API server is reached.
+    /// Returns the API server URL.
     pub(crate) fn url(&self) -> String {
         format!("https://{}:{}", self.node_ip, self.api_port)
     }
@@ -171,17 +171,17 @@ impl Settings {
         self.run_dir.join("agent")
     }
 
-    /// By which our pods are told from others at a container runtime.
+    /// Returns the ID that distinguishes this cluster's pods from others in an external runtime.
     pub(crate) fn owner(&self) -> String {
         self.data_dir.to_string_lossy().into_owned()
     }
 
-    /// Where the network plugin of another container runtime finds the running corten.
+    /// Returns the socket through which the CNI plugin of an external runtime reaches corten.
     pub(crate) fn cni_socket(&self) -> PathBuf {
         self.run_dir.join("cni.sock")
     }
 
-    /// Folders of ours in the data or the run folder that nobody else may look into.
+    /// Returns the root-only subdirectories of `parent`, which is the data or run directory.
     pub(crate) fn own_folders(&self, parent: &Path) -> Vec<PathBuf> {
         let engine = self.engine();
         let all = [
@@ -195,7 +195,7 @@ impl Settings {
         all.into_iter().filter(|path| path.parent() == Some(parent)).collect()
     }
 
-    /// Folders and cgroup of the runtime.
+    /// Returns the directories and cgroup of the built-in runtime.
     pub(crate) fn engine(&self) -> corten_runtime::EngineConfig {
         corten_runtime::EngineConfig {
             data_dir: self.data_dir.join("runtime"),
@@ -206,12 +206,13 @@ impl Settings {
         }
     }
 
-    /// The same for pods that are made through the CRI socket: within the node's own, whose agent never sees them.
+    /// Returns the runtime configuration for pods created through the CRI socket. It is nested in the node's, and
+    /// hidden from the agent.
     pub(crate) fn made_engine(&self) -> corten_runtime::EngineConfig {
         self.engine().within(MADE)
     }
 
-    /// The settings of the cluster in this data folder, if there is one.
+    /// Loads the settings of the cluster in `data_dir`, if there is one.
     pub(crate) fn load(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(FILE);
         match fs::read(&path) {
@@ -228,25 +229,25 @@ impl Settings {
         }
     }
 
-    /// The settings of before, if the cluster was started already. Fails if these have other places, and pods may still be in
-    /// the old ones.
+    /// Returns the previous settings, if any. Fails if the run directory, root cgroup or runtime changed while pods may
+    /// still use the old one.
     pub(crate) fn check_places(&self) -> anyhow::Result<Option<Self>> {
         let Some(before) = Self::load(&self.data_dir)? else { return Ok(None) };
         if before.places() != self.places() {
-            self.check_moves(&before, remove::orphans(&before).context("stop the cluster first by `corten down`")?)?;
+            self.check_moves(&before, remove::orphans(&before).context("stop the cluster first with `corten down`")?)?;
         }
         Ok(Some(before))
     }
 
-    /// Where pods are: their folders, their cgroups, and the container runtime that has them.
+    /// Returns the run directory, the root cgroup and the external runtime's socket.
     fn places(&self) -> (&Path, &Path, Option<&Path>) {
         (&self.run_dir, &self.cgroup_root, self.foreign_runtime.as_ref().map(|own| &*own.socket))
     }
 
-    /// The same by the settings of before, with which so many pods run.
+    /// Fails if these settings would orphan pods that were started with `before`. `pods` is the number that still run.
     fn check_moves(&self, before: &Self, pods: usize) -> anyhow::Result<()> {
         let (was, is) = (before.places(), self.places());
-        // A pod whose supervisor does not answer is still in its folder.
+        // A pod whose supervisor does not respond still has its directory.
         let has_any = |engine: corten_runtime::EngineConfig| {
             fs::read_dir(engine.run_dir.join("pods")).is_ok_and(|mut entries| entries.next().is_some())
         };
@@ -254,7 +255,7 @@ impl Settings {
         if has_pods && (was.0, was.1) != (is.0, is.1) {
             anyhow::bail!(
                 "pods of the cluster in {} still run below --run-dir {} and --cgroup-root {}: \
-                 give these, or stop them first by `corten down`",
+                 pass these values, or stop the pods first with `corten down`",
                 self.data_dir.display(),
                 before.run_dir.display(),
                 before.cgroup_root.display()
@@ -263,14 +264,14 @@ impl Settings {
         if pods > 0 && was.2 != is.2 {
             let runtime = was.2.map_or("corten's own".to_owned(), |socket| socket.display().to_string());
             anyhow::bail!(
-                "{} in the container runtime that the cluster had until now ({runtime}): stop them first by `corten down`",
+                "{} in the cluster's previous container runtime ({runtime}): stop them first with `corten down`",
                 remove::still_running(pods)
             );
         }
         Ok(())
     }
 
-    /// Keeps them in the data folder.
+    /// Saves the settings in the data directory.
     pub(crate) fn save(&self) -> anyhow::Result<()> {
         files::replace(&self.data_dir.join(FILE), serde_json::to_string_pretty(self)?.as_bytes(), 0o644)
     }
@@ -281,7 +282,7 @@ impl Settings {
         if is_same { self } else { Self { data_dir: data_dir.to_owned(), ..self } }
     }
 
-    /// What a cluster in these folders would have, as far as a clean-up needs it.
+    /// Returns default settings for these directories, sufficient for cleanup.
     pub(crate) fn assumed(data_dir: &Path, run_dir: &Path) -> Self {
         Self {
             node_name: String::new(),
@@ -328,10 +329,10 @@ mod tests {
         fs::create_dir_all(settings(&run).engine().run_dir.join("pods/uid")).expect("made");
         let why = settings(&elsewhere).check_places().expect_err("a pod may run").to_string();
         assert!(why.contains(&run.display().to_string()), "{why}");
-        settings(&run).check_places().expect("the same places");
+        settings(&run).check_places().expect("the same directories");
         fs::remove_dir_all(settings(&run).engine().run_dir.join("pods")).expect("removed");
         fs::create_dir_all(settings(&run).made_engine().run_dir.join("pods/id")).expect("made");
-        settings(&elsewhere).check_places().expect_err("a pod that was made through the socket may run");
+        settings(&elsewhere).check_places().expect_err("a pod created through the CRI socket may run");
     }
 
     #[test]

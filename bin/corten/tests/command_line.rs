@@ -1,4 +1,4 @@
-//! The program itself, where no cluster is needed.
+//! Command-line tests that need no cluster.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,27 +1,27 @@
-//! Which pod has which address. Pure: the kernel's links are what lasts.
+//! Pod IP allocation (IPAM). In memory only: the state is recovered from the kernel's links.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use crate::Range;
 
-/// The addresses of this node's pods.
+/// Allocator of this node's pod IPs.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     range: Option<Range>,
     by_pod: HashMap<String, Ipv4Addr>,
     used: HashSet<Ipv4Addr>,
-    /// The address given last: the search for a free one begins after it, so that none comes back at once.
+    /// The most recent allocation. The search continues after it, so that a released address is not reused immediately.
     last: Option<Ipv4Addr>,
 }
 
 impl Addresses {
-    /// Takes new addresses from this range. Those given before stay.
+    /// Sets the range for new allocations. Existing ones are unaffected.
     pub(crate) fn set_range(&mut self, range: Range) {
         self.range = Some(range);
     }
 
-    /// Notes an address that a pod has already.
+    /// Records an address that a pod already has.
     pub(crate) fn keep(&mut self, pod: &str, address: Ipv4Addr) {
         self.used.insert(address);
         self.by_pod.insert(pod.to_owned(), address);
@@ -33,12 +33,12 @@ impl Addresses {
         self.by_pod.get(pod).copied()
     }
 
-    /// The pods that have one.
+    /// Returns the pods that have an address.
     pub(crate) fn pods(&self) -> impl Iterator<Item = &str> {
         self.by_pod.keys().map(String::as_str)
     }
 
-    /// The address of a pod: the one that it has, or else a free one. None if the range is used up or not known.
+    /// Returns the pod's address, allocating one if needed. `None` if the range is exhausted or not set.
     pub(crate) fn take(&mut self, pod: &str) -> Option<Ipv4Addr> {
         if let Some(address) = self.get(pod) {
             return Some(address);
@@ -66,7 +66,7 @@ impl Addresses {
     }
 }
 
-/// First and last address for pods: neither the range's own, nor the one that users take for a router, nor broadcast.
+/// Returns the first and last pod address, excluding the network, conventional gateway and broadcast addresses.
 fn bounds((network, prefix): Range) -> Option<(u32, u32)> {
     let size = 1u64.checked_shl(32 - u32::from(prefix.min(32)))?;
     let network = u64::from(u32::from(network)) & !(size - 1);

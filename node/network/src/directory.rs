@@ -1,4 +1,4 @@
-//! Services and their endpoints, reduced to what rules and names need.
+//! Cache of Services and EndpointSlices, reduced to the fields that the service rules and DNS need.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -10,29 +10,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Range, in_range};
 
-/// Joins a slice to its service.
+/// Label that links an EndpointSlice to its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Says that another service proxy serves this service.
+/// Label that assigns a Service to another service proxy.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
-/// Label of a node: where it is.
+/// Node label for the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// How long a client sticks to its endpoint, unless the service says otherwise.
+/// Default timeout of `ClientIP` session affinity.
 const AFFINITY_SECONDS: i32 = 10_800;
 
-/// What services there are.
+/// All Services and their IPv4 EndpointSlices.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     services: BTreeMap<Key, Service>,
     /// Slices by service and name.
     slices: BTreeMap<Key, BTreeMap<String, Slice>>,
     by_address: HashMap<Ipv4Addr, Key>,
-    /// Where this node is; empty if its object does not say.
+    /// This node's zone; empty if it has no zone label.
     zone: String,
     /// Services that changed since the DNS server was last updated.
     changed: BTreeSet<Key>,
 }
 
-/// A service with its slices, as it is copied to the DNS server's directory.
+/// A Service with its EndpointSlices, as sent to the DNS server's cache.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Entry {
     namespace: String,
@@ -45,42 +45,42 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Service {
     pub(crate) cluster_ip: Option<Ipv4Addr>,
-    /// Where an ExternalName service points.
+    /// Target of an ExternalName Service.
     pub(crate) external_name: Option<String>,
     pub(crate) external_ips: Vec<Ipv4Addr>,
-    /// Addresses at which a load balancer hands on what it gets as it is.
+    /// Load balancer ingress IPs that traffic is delivered to unchanged (`ipMode: VIP`).
     pub(crate) balancer_ips: Vec<Ipv4Addr>,
-    /// Whom the load balancer serves; `None` for all.
+    /// `loadBalancerSourceRanges`; `None` if unrestricted.
     pub(crate) clients: Option<Vec<Range>>,
     pub(crate) ports: Vec<Port>,
-    /// Seconds for which a client sticks to an endpoint.
+    /// Session affinity timeout in seconds.
     pub(crate) affinity: Option<u32>,
-    /// Traffic from inside goes to endpoints of this node only.
+    /// `internalTrafficPolicy: Local`.
     pub(crate) internal_local: bool,
-    /// Traffic from outside goes to endpoints of this node only.
+    /// `externalTrafficPolicy: Local`.
     pub(crate) external_local: bool,
-    /// Where load balancers ask whether this node has endpoints.
+    /// `healthCheckNodePort`.
     pub(crate) health_port: Option<u16>,
-    /// Names lead to endpoints that are not ready, too.
+    /// `publishNotReadyAddresses`: DNS records include endpoints that are not ready.
     pub(crate) publish_not_ready: bool,
-    /// Someone else redirects its traffic.
+    /// Handled by another service proxy.
     pub(crate) foreign: bool,
 }
 
-/// What a port speaks.
+/// Transport protocol of a port. Each discriminant is the IP protocol number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Protocol {
-    /// Its number in IP headers, as all of these.
+    /// TCP.
     Tcp = 6,
-    /// User datagrams.
+    /// UDP.
     Udp = 17,
-    /// Stream control.
+    /// SCTP.
     Sctp = 132,
 }
 
 impl Protocol {
-    /// `TCP`, `UDP` or `SCTP`; TCP if nothing is said.
+    /// Parses `TCP`, `UDP` or `SCTP`. Defaults to TCP.
     #[must_use]
     pub fn parse(text: Option<&str>) -> Option<Self> {
         match text.unwrap_or("TCP") {
@@ -91,7 +91,7 @@ impl Protocol {
         }
     }
 
-    /// As in DNS names.
+    /// Returns the lowercase name, as used in SRV record names.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -124,15 +124,15 @@ pub(crate) struct Endpoint {
     pub(crate) hostname: Option<String>,
     pub(crate) node: Option<String>,
     pub(crate) ready: bool,
-    /// Still answers although it is about to go: taken if there is no other.
+    /// Terminating but still serving. Used only if no endpoint is ready.
     pub(crate) last_resort: bool,
-    /// The nodes and the zones that it should serve before others.
+    /// Topology hints: the nodes and zones that should prefer this endpoint.
     pub(crate) for_nodes: Vec<String>,
     pub(crate) for_zones: Vec<String>,
 }
 
 impl Directory {
-    /// Takes over a change of a service.
+    /// Applies a Service add, update or delete.
     pub(crate) fn set_service(&mut self, before: Option<&ApiService>, after: Option<&ApiService>) {
         if let Some(key) = after.or(before).map(Key::of) {
             self.changed.insert(key.clone());
@@ -141,7 +141,7 @@ impl Directory {
     }
 
     fn replace_service(&mut self, key: Key, service: Option<Service>) {
-        // The address may have passed to another service already.
+        // The cluster IP may already have been reassigned to another Service.
         if let Some(address) = self.services.remove(&key).and_then(|old| old.cluster_ip)
             && self.by_address.get(&address) == Some(&key)
         {
@@ -163,13 +163,13 @@ impl Directory {
         self.changed = self.services.keys().cloned().collect();
     }
 
-    /// Copies a service out.
+    /// Exports a Service with its slices.
     pub(crate) fn entry(&self, key: Key) -> Entry {
         let (service, slices) = (self.services.get(&key).cloned(), self.slices.get(&key).cloned());
         Entry { namespace: key.namespace, name: key.name, service, slices }
     }
 
-    /// Copies a service in.
+    /// Imports a Service with its slices.
     pub(crate) fn set_entry(&mut self, Entry { namespace, name, service, slices }: Entry) {
         let key = Key { namespace, name };
         self.slices.remove(&key);
@@ -177,7 +177,7 @@ impl Directory {
         self.replace_service(key, service);
     }
 
-    /// Takes over a change of a slice.
+    /// Applies an EndpointSlice add, update or delete.
     pub(crate) fn set_slice(&mut self, before: Option<&EndpointSlice>, after: Option<&EndpointSlice>) {
         self.changed.extend([before, after].into_iter().flatten().filter_map(owner).map(|(key, _)| key));
         if let Some((key, name)) = before.and_then(owner)
@@ -196,7 +196,7 @@ impl Directory {
         }
     }
 
-    /// Takes over the labels of this node. Says whether that changes anything.
+    /// Updates the zone from this node's labels. Returns whether it changed.
     pub(crate) fn set_node(&mut self, node: &Node) -> bool {
         let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
         let is_new = self.zone != zone;
@@ -216,7 +216,7 @@ impl Directory {
         self.services.iter()
     }
 
-    /// A service.
+    /// Looks up a Service by name.
     pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<(&Key, &Service)> {
         self.services.get_key_value(&Key::new(namespace, name))
     }
@@ -226,7 +226,7 @@ impl Directory {
         self.services.range(Key::new(namespace, "")..).next().is_some_and(|(key, _)| key.namespace == namespace)
     }
 
-    /// The service that has a cluster IP.
+    /// Looks up a Service by cluster IP.
     pub(crate) fn by_address(&self, address: Ipv4Addr) -> Option<&Key> {
         self.by_address.get(&address)
     }
@@ -249,7 +249,8 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
     Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
 }
 
-/// The addresses that can lead to a service from outside. Others would catch what the node sends to itself, or all of it.
+/// Parses external IPs. Skips unspecified, loopback, link-local and multicast addresses, whose rules would capture the
+/// node's own traffic.
 fn outside<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<Ipv4Addr> {
     let is_reachable = |address: &Ipv4Addr| {
         !(address.is_unspecified() || address.is_loopback() || address.is_link_local() || address.is_multicast())
@@ -257,7 +258,7 @@ fn outside<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<Ipv4Addr> {
     ips.filter_map(|ip| ip.parse().ok()).filter(is_reachable).collect()
 }
 
-/// The IPv4 ranges among these, none inside another; `None` if there is no limit.
+/// Parses the IPv4 source ranges, dropping those contained in another. `None` if all sources are allowed.
 fn clients(ranges: &[String]) -> Option<Vec<Range>> {
     let read = |range: &String| {
         let (address, length) = range.trim().split_once('/')?;
@@ -283,7 +284,7 @@ impl Service {
         let Some(spec) = &service.spec else { return Self::default() };
         let is_external_name = spec.type_.as_deref() == Some("ExternalName");
         let ingress = service.status.iter().filter_map(|s| s.load_balancer.as_ref()?.ingress.as_ref()).flatten();
-        // Others (`Proxy`) send to node ports or pods, and must not be passed by.
+        // With `ipMode: Proxy` the load balancer sends to node ports or pods, and must not be bypassed.
         let balancer = ingress.filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
         let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
             let client_ip = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
@@ -306,7 +307,7 @@ impl Service {
         }
     }
 
-    /// A service without an address of its own: its name leads to its endpoints.
+    /// Whether the Service has no cluster IP, so that its name resolves to its endpoints.
     pub(crate) fn is_headless(&self) -> bool {
         self.cluster_ip.is_none() && self.external_name.is_none()
     }
@@ -361,7 +362,7 @@ impl Endpoint {
     }
 }
 
-/// Objects for tests, as YAML would write them.
+/// Builds a cache from Service, Node and EndpointSlice objects, for tests.
 #[cfg(test)]
 pub(crate) fn directory_of(objects: &[serde_json::Value]) -> Directory {
     let mut directory = Directory::default();

@@ -1,8 +1,8 @@
-//! What can go wrong.
+//! The crate's error type.
 
 use std::fmt::Display;
 
-/// What can go wrong.
+/// A failed network operation.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -11,7 +11,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// "cannot `what`: `why`".
+    /// Formats the message as "cannot `what`: `why`".
     pub(crate) fn cannot(what: impl Display, why: impl Display) -> Self {
         Self { message: format!("cannot {what}: {why}") }
     }

@@ -1,5 +1,5 @@
-//! Tells load balancers whether this node has endpoints of a service: each that keeps its traffic on the node
-//! (`externalTrafficPolicy: Local`) has a port for that question, `healthCheckNodePort`.
+//! Health-check listeners for Services with `externalTrafficPolicy: Local`. Load balancers query `healthCheckNodePort`
+//! to learn whether this node has endpoints.
 //!
 //! Behaviour: upstream's pkg/proxy/healthcheck/service_health.go.
 
@@ -22,22 +22,22 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::directory::Directory;
 
-/// A question and its answer take no longer.
+/// Time limit for one request and its response.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Questions that are answered at a time; further ones are turned away.
+/// Maximum concurrent connections per listener; further ones are closed.
 const MOST: usize = 32;
-/// How long to wait before a port that is taken is tried again.
+/// Delay before retrying a failed bind.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What is answered at a port.
+/// The state that one health-check listener reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Health {
     service: Key,
-    /// Endpoints that are ready on this node.
+    /// Number of ready endpoints on this node.
     local: usize,
 }
 
-/// What is to be answered at which port.
+/// Returns the desired health-check listeners, by port.
 pub(crate) fn plan(directory: &Directory, node: &str) -> BTreeMap<u16, Health> {
     let asked = directory.services().filter(|(_, service)| !service.foreign);
     let ports = asked.filter_map(|(key, service)| {
@@ -50,12 +50,12 @@ pub(crate) fn plan(directory: &Directory, node: &str) -> BTreeMap<u16, Health> {
     ports.collect()
 }
 
-/// The ports that are answered. Dropping it closes them.
+/// The running health-check listeners. Dropping this closes them.
 #[derive(Default)]
 pub(crate) struct Doors(BTreeMap<u16, (watch::Sender<Health>, AbortOnDropHandle<()>)>);
 
 impl Doors {
-    /// Answers at these ports from now on, and at no others.
+    /// Opens, updates and closes listeners to match `desired`.
     pub(crate) fn keep(&mut self, wanted: BTreeMap<u16, Health>) {
         self.0.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
@@ -70,22 +70,22 @@ impl Doors {
     }
 }
 
-/// Answers at a port for as long as it is polled.
+/// Serves health checks on `port` until the future is dropped.
 async fn serve(port: u16, health: watch::Receiver<Health>) {
     let listener = loop {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
             Ok(listener) => break listener,
             Err(error) => {
                 let service = health.borrow().service.clone();
-                tracing::warn!(%service, port, %error, "load balancers cannot ask for a service's health; trying again");
+                tracing::warn!(%service, port, %error, "cannot bind the health-check node port; retrying");
                 tokio::time::sleep(RETRY).await;
             }
         }
     };
     let mut answers = JoinSet::new();
-    corten_base::accept(&listener, "a health check's port", &CancellationToken::new(), |stream| {
+    corten_base::accept(&listener, "a health-check node port", &CancellationToken::new(), |stream| {
         while answers.try_join_next().is_some() {}
-        // Who asks more at a time is not a load balancer.
+        // Load balancers never need this many connections.
         if answers.len() < MOST {
             answers.spawn(answer(stream, health.clone()));
         }
@@ -99,7 +99,7 @@ async fn answer(stream: TcpStream, health: watch::Receiver<Health>) {
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
-    // Whoever asks learns of what went wrong; nobody else cares.
+    // The client sees any failure, so it is not logged.
     let _ = tokio::time::timeout(PATIENCE, connection).await;
 }
 

@@ -1,4 +1,4 @@
-//! The node's side of pod networking: forwarding, links and routes, and their repair when others change them.
+//! Host side of pod networking: IP forwarding, links and routes, and their repair after external changes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,7 @@ use crate::netlink::{Batch, Events, Message, Socket, finish};
 use crate::routing::{self, Link, OUR_PROTOCOL, Route, Setting, Via};
 use crate::{Config, Problem, Range, in_range, links};
 
-/// Holds the address of the cluster's DNS, and the route that covers the service range. Leads nowhere.
+/// Dummy link that holds the cluster DNS address and the route for the service CIDR.
 const SERVICE_LINK: &str = "corten-dns";
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -107,8 +107,8 @@ fn configure(socket: &Socket, link: &Link, setting: Setting, value: bool) -> io:
     finish(socket.call(&batch)?, &[Errno::NODEV])
 }
 
-/// The service range needs a route, or the node's own processes could not even try to reach a service: their packets
-/// are redirected only after a route was found. What no rule redirects is refused by the rules, or ends here.
+/// Sets up the link and route for the service CIDR. Local processes need the route to reach Services, because DNAT
+/// happens after the route lookup. Packets that no rule redirects are rejected by the rules or dropped on this link.
 fn service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> io::Result<()> {
     let link = match routing::find_link(socket, SERVICE_LINK)? {
         Some(link) => link,
@@ -122,14 +122,14 @@ fn service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> i
     routing::silence_ipv6(&mut batch, link.index);
     finish(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
     let mut batch = Batch::default();
-    // Scope host: the node must never choose this address as the source of what it sends elsewhere.
+    // Host scope keeps the kernel from choosing this address as the source of outgoing packets.
     routing::add_address(&mut batch, link.index, config.dns_address, libc::RT_SCOPE_HOST);
     routing::bring_up(&mut batch, link.index);
     routing::add_route(&mut batch, config.service_range, &Via::Link(link.index, source));
     finish(socket.call(&batch)?, &[])
 }
 
-/// Kernels without dummy links take a bridge that nothing is plugged into for one.
+/// Creates a dummy link, or an empty bridge on kernels without dummy support.
 fn add_service_link(socket: &Socket) -> io::Result<()> {
     let add = |kind| {
         let mut batch = Batch::default();
@@ -139,7 +139,7 @@ fn add_service_link(socket: &Socket) -> io::Result<()> {
     add("dummy").or_else(|_| add("bridge"))
 }
 
-/// The node's address, if one of its links has it.
+/// Returns the node IP if it is assigned to a local link.
 pub(crate) fn own_address(socket: &Socket, node: IpAddr) -> io::Result<Option<Ipv4Addr>> {
     let IpAddr::V4(node) = node else { return Ok(None) };
     Ok(routing::addresses(socket)?.into_iter().map(|(_, address)| address).find(|address| *address == node))
@@ -176,7 +176,7 @@ fn is_unreachable(route: &Route) -> bool {
     route.protocol == OUR_PROTOCOL && route.kind == libc::RTN_UNREACHABLE
 }
 
-/// Refuses what is sent to an address of the node's range that no pod has, instead of letting it leave the machine.
+/// Adds an unreachable route for the node's pod CIDR, so that packets for unallocated pod IPs do not leave the host.
 pub(crate) fn refuse_unknown_pods(range: Range) -> io::Result<()> {
     let socket = Socket::route()?;
     let outdated = |route: &Route| is_unreachable(route) && route.to != range;
@@ -186,7 +186,7 @@ pub(crate) fn refuse_unknown_pods(range: Range) -> io::Result<()> {
     finish(socket.call(&batch)?, &[Errno::SRCH])
 }
 
-/// Removes every link, address and route of ours.
+/// Removes all links, addresses and routes that corten created.
 pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::route()?;
     let mut ours = links::pod_links(&socket)?;

@@ -1,12 +1,14 @@
-//! The network of one node: pod links and addresses, service rules, cluster DNS.
+//! Node networking: pod veth pairs and IP allocation, Service rules and cluster DNS.
 //!
-//! Everything is made in the network namespace in which the process runs, and found again there by the next process.
+//! All state is created in the process's network namespace, and the next process recovers it from there.
 //!
-//! - [`Network::open`] sets up the node, [`Network::attach`] and [`Network::detach`] connect pods, [`Network::expose`]
-//!   opens ports of the node to them, [`Network::run`] keeps rules and names true to the API,
-//!   [`purge`] and [`stop_dns`] remove every trace.
+//! - [`Network::open`] sets up the node.
+//! - [`Network::attach`] and [`Network::detach`] connect and disconnect pods.
+//! - [`Network::expose`] maps host ports to pods.
+//! - [`Network::run`] reconciles the rules and DNS records with the API.
+//! - [`purge`] and [`stop_dns`] remove everything.
 //!
-//! Architecture invariant: no file says what the kernel knows better.
+//! Architecture invariant: kernel state is never duplicated in files.
 
 mod address_watch;
 mod addresses;
@@ -42,22 +44,22 @@ pub use services::host_ports::HostPort;
 /// An address range: network address and prefix length.
 pub type Range = (Ipv4Addr, u8);
 
-/// What a node's network is told.
+/// Configuration of a node's network.
 #[derive(Clone)]
 pub struct Config {
-    /// Name of this node, by which services find the endpoints that are on it or near by.
+    /// Name of this node, used to select local and topologically close endpoints.
     pub node_name: String,
     /// Address of this node.
     pub node_ip: IpAddr,
-    /// All pods' addresses, of every node.
+    /// Pod CIDR of the whole cluster.
     pub cluster_range: Range,
-    /// Cluster IPs.
+    /// Service CIDR.
     pub service_range: Range,
-    /// Where the cluster's DNS answers: an address of the service range.
+    /// Address of the cluster DNS server, within the service CIDR.
     pub dns_address: Ipv4Addr,
-    /// Such as `cluster.local`.
+    /// Cluster DNS domain, such as `cluster.local`.
     pub cluster_domain: String,
-    /// The node's own resolver configuration, to which other names are forwarded.
+    /// The node's resolver configuration. Queries outside the cluster domain are forwarded to its name servers.
     pub resolv_conf: std::path::PathBuf,
     /// The DNS server process.
     pub dns: DnsProcess,

@@ -1,10 +1,11 @@
-//! One pair of links per pod: one end here, the other, `eth0`, in the pod's namespace. No bridge.
+//! Pod links: one veth pair per pod, with one end on the host and the other, `eth0`, in the pod's namespace. There is
+//! no bridge.
 //!
-//! The pod reaches everything through 169.254.1.1, an address that no one has: a permanent neighbour entry says
-//! that the other end's hardware address is its. The node has a route to the pod's single address.
+//! The pod's gateway is 169.254.1.1, which is not assigned to any interface: a permanent neighbour entry maps it to the
+//! MAC address of the host end. The host has a /32 route to the pod.
 //!
-//! The kernel is the only state: a link's name is derived from the pod's UID, its alias is the UID, and its route is
-//! the pod's address. Should the route be lost, the hardware address of the pod's end encodes the address too.
+//! The kernel holds the only state: a link's name is derived from the pod UID, its alias is the UID, and its route
+//! gives the pod IP. If the route is lost, the IP is recovered from the MAC address of the pod end.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,13 +20,13 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use crate::netlink::{Batch, Socket, finish};
 use crate::routing::{self, Link, Mac, Setting, Via};
 
-/// The router of every pod.
+/// Default gateway of every pod.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The hardware address of the node's end of every pair. One for all will do: each pair is a network of its own.
+/// MAC address of the host end of every veth pair. It can be shared because each pair is a separate L2 segment.
 const ROUTER_MAC: Mac = [0xee; 6];
-/// The pod's end.
+/// Interface name inside the pod.
 const POD_LINK: &str = "eth0";
-/// Begins the name of every link of ours.
+/// Name prefix of all links that corten creates.
 pub(crate) const PREFIX: &str = "corten";
 
 /// A pod's network namespace. It is not held open, which would keep it alive.
@@ -40,7 +41,7 @@ impl Namespace {
         Some(Self { path: path.to_owned(), inode: path.metadata().ok()?.ino() })
     }
 
-    /// Connects the pod again if its link was deleted while the namespace lives on. Returns whether it did.
+    /// Recreates the pod's veth pair if it was deleted while the namespace still exists. Returns whether it did.
     pub(crate) fn reattach(&self, socket: &Socket, pod: &str, address: Ipv4Addr, node: IpAddr) -> io::Result<bool> {
         if routing::find_link(socket, &link_name(pod))?.is_some() || Self::at(&self.path).as_ref() != Some(self) {
             return Ok(false);
@@ -49,7 +50,7 @@ impl Namespace {
     }
 }
 
-/// Connects a pod's namespace; finishes or repeats what an earlier call began.
+/// Connects a pod's namespace to the host. Idempotent; completes an interrupted earlier call.
 pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -> io::Result<()> {
     let netns = &File::open(netns).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", netns.display())))?;
     let (socket, name) = (Socket::route()?, link_name(pod));
@@ -61,7 +62,7 @@ pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -
         if inside(netns, || connect_pod(address))? {
             return connect_node(&socket, pod, link.index, address, source);
         }
-        // Its other end is in a namespace that the pod no longer uses, or that is half-made.
+        // The peer is in a namespace that the pod no longer uses, or that was only partly set up.
         let mut batch = Batch::default();
         routing::delete_link(&mut batch, link.index);
         finish(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
@@ -69,7 +70,7 @@ pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -
     create(&socket, &name, pod, address, netns, source)
 }
 
-/// Creates and configures a veth pair. `name` and `alias` are those of the node's end.
+/// Creates and configures a veth pair. `name` and `alias` apply to the host end.
 pub(crate) fn create(
     socket: &Socket,
     name: &str,
@@ -84,14 +85,14 @@ pub(crate) fn create(
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
     connect_node(socket, alias, link.index, address, source)?;
     if !inside(netns, || connect_pod(address))? {
-        return Err(io::Error::other("its eth0 vanished"));
+        return Err(io::Error::other("eth0 disappeared from the pod's namespace"));
     }
-    // The node's end has a carrier from now on, but drops what is sent until the kernel has noticed, which may take a while
-    // when many links come and go. It looks before it answers this.
+    // The host end now has carrier, but drops packets until the kernel processes the link event, which can take a while
+    // when many links change. Querying the link makes the kernel process it first.
     routing::find_link(socket, name).map(drop)
 }
 
-/// The node's end.
+/// Configures the host end of a veth pair.
 pub(crate) fn connect_node(
     socket: &Socket,
     pod: &str,
@@ -110,7 +111,7 @@ pub(crate) fn connect_node(
     finish(socket.call(&batch)?, &[])
 }
 
-/// The pod's end; runs in its namespace. False if the pod has no such link.
+/// Configures the pod end. Must run in the pod's namespace. Returns false if the pod has no such link.
 fn connect_pod(address: Ipv4Addr) -> io::Result<bool> {
     let socket = Socket::route()?;
     let Some(link) = routing::find_link(&socket, POD_LINK)? else { return Ok(false) };
@@ -129,18 +130,18 @@ fn connect_pod(address: Ipv4Addr) -> io::Result<bool> {
 fn silence_ipv6(socket: &Socket, link: u32) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::silence_ipv6(&mut batch, link);
-    let _ = socket.call(&batch)?; // a kernel without IPv6 is silent anyway
+    let _ = socket.call(&batch)?; // fails harmlessly on a kernel without IPv6
     Ok(())
 }
 
-/// Runs `work` in another network namespace, on a thread of its own that ends with it: no other may change its own.
+/// Runs `work` in another network namespace, on a dedicated thread so that no other thread changes namespace.
 pub(crate) fn inside<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
             work()
         });
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread in the pod's namespace died")))
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread in the pod's namespace panicked")))
     })
 }
 
@@ -152,24 +153,24 @@ pub(crate) fn detach(pod: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes links; one that is gone already is fine.
+/// Removes links, ignoring those that no longer exist.
 pub(crate) fn remove(socket: &Socket, links: &[Link]) -> io::Result<()> {
     let mut batch = Batch::default();
     links.iter().for_each(|link| routing::delete_link(&mut batch, link.index));
     finish(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
 }
 
-/// The node's ends of all pods' pairs, also of such as were never finished (those have no alias).
+/// Lists the host ends of all pod veth pairs, including partly configured ones, which have no alias.
 pub(crate) fn pod_links(socket: &Socket) -> io::Result<Vec<Link>> {
     Ok(routing::links(socket)?.into_iter().filter(is_pod_link).collect())
 }
 
-/// Whether a link is the node's end of a pod's pair.
+/// Whether a link is the host end of a pod's veth pair.
 pub(crate) fn is_pod_link(link: &Link) -> bool {
     if link.alias.is_empty() { is_link_name(&link.name) } else { link.name == link_name(&link.alias) }
 }
 
-/// Says of unfinished links whose they are, if they are those of one of these pods.
+/// Fills in the alias of partly configured links that belong to one of `pods`.
 pub(crate) fn name_owners<'a>(links: &mut [Link], pods: impl Iterator<Item = &'a str>) {
     if links.iter().all(|link| !link.alias.is_empty()) {
         return;
@@ -182,7 +183,7 @@ pub(crate) fn name_owners<'a>(links: &mut [Link], pods: impl Iterator<Item = &'a
     }
 }
 
-/// The pods that are connected, and their addresses.
+/// Lists the connected pods and their IPs.
 pub(crate) fn pods(socket: &Socket) -> io::Result<Vec<(String, Ipv4Addr)>> {
     let routes: HashMap<u32, Ipv4Addr> = routing::routes(socket)?
         .into_iter()
@@ -200,10 +201,10 @@ pub(crate) fn pods(socket: &Socket) -> io::Result<Vec<(String, Ipv4Addr)>> {
     Ok(pods.collect())
 }
 
-/// The name of the node's end: fifteen characters, the most that the kernel takes.
+/// Returns the name of the host end: 15 characters, the kernel's maximum.
 fn link_name(pod: &str) -> String {
     const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-    // FNV-1a: stable across versions of everything, which a link that outlives us needs.
+    // FNV-1a, because the name must be stable across releases: links outlive the process.
     let hash = pod
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
@@ -216,7 +217,7 @@ fn is_link_name(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|rest| rest.len() == 9 && rest.chars().all(digit))
 }
 
-/// A pod's hardware address follows from its IP address.
+/// Derives a pod's MAC address from its IP address.
 fn pod_mac(address: Ipv4Addr) -> Mac {
     let [a, b, c, d] = address.octets();
     [0x0a, 0x58, a, b, c, d]

@@ -1,4 +1,4 @@
-//! The node's network as its users see it: the shell around everything else.
+//! [`Network`], the crate's public interface.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
 use crate::{Config, Error, Problem, Range, blocking, firewall, host, links, lock, policy_routing, probe, services};
 
-/// How long a pod may wait for its node's address range.
+/// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node's network.
@@ -25,7 +25,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Sets up forwarding, the DNS address and the rules' table, and repairs the routes of existing pods.
+    /// Sets up forwarding, the DNS address and the nftables table, and repairs the routes of existing pods.
     pub async fn open(config: Config) -> Result<Arc<Self>, Error> {
         let state = Arc::new(State::new(config));
         let shared = Arc::clone(&state);
@@ -46,24 +46,25 @@ impl Network {
         Ok(Arc::new(Self { state, range: watch::Sender::new(None) }))
     }
 
-    /// Gives a pod's network namespace an address and a link. Idempotent by UID, also across processes.
+    /// Allocates an IP and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes.
     pub async fn attach(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
         let address = self.address_for(pod_uid).await?;
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
-        // The address stays the pod's if this fails: a half-made link may have it, and detach or retain frees it.
+        // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
+        // it.
         blocking(move || state.attach(pod, address, &netns))
             .await
             .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
         Ok(vec![IpAddr::V4(address)])
     }
 
-    /// Opens exactly these ports of this node to an attached pod. Those of a pod close when it is detached.
+    /// Replaces the host ports of an attached pod. They are closed when the pod is detached.
     pub fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), Error> {
         for HostPort { address, port, .. } in ports {
-            // Else a pod could have what is meant for others.
+            // Otherwise a pod could intercept traffic for other hosts.
             if let Some(address) = address.filter(|address| !self.is_own(*address)) {
                 let what = format_args!("open port {port} to pod {pod_uid}");
-                return Err(Error::cannot(what, format_args!("{address} is no address of this node")));
+                return Err(Error::cannot(what, format_args!("{address} is not an address of this node")));
             }
         }
         let mut all = lock(&self.state.host_ports);
@@ -80,24 +81,24 @@ impl Network {
         Ok(())
     }
 
-    /// Whether what is sent to this address means this node.
+    /// Whether the address is one of this node's, excluding the cluster DNS address.
     fn is_own(&self, address: Ipv4Addr) -> bool {
         address != self.state.config.dns_address && std::net::UdpSocket::bind((address, 0)).is_ok()
     }
 
     async fn address_for(&self, pod: &str) -> Result<Ipv4Addr, Error> {
-        let failed = |why: &str| Error::cannot(format_args!("give pod {pod} an address"), why);
+        let failed = |why: &str| Error::cannot(format_args!("allocate an IP for pod {pod}"), why);
         if let Some(address) = self.addresses().get(pod) {
             return Ok(address);
         }
         let mut range = self.range.subscribe();
         match tokio::time::timeout(RANGE_TIMEOUT, range.wait_for(Option::is_some)).await {
-            Ok(_) => self.addresses().take(pod).ok_or_else(|| failed("the node's pod range is used up")),
-            Err(_) => Err(failed("the node has no pod range yet")),
+            Ok(_) => self.addresses().take(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted")),
+            Err(_) => Err(failed("the node has no pod CIDR yet")),
         }
     }
 
-    /// Takes them away. Idempotent.
+    /// Removes a pod's host ports and veth pair, and releases its IP. Idempotent.
     pub async fn detach(&self, pod_uid: &str) -> Result<(), Error> {
         self.expose(pod_uid, &[])?;
         let (pod, state) = (pod_uid.to_owned(), Arc::clone(&self.state));
@@ -111,11 +112,11 @@ impl Network {
         Ok(())
     }
 
-    /// Removes the links of all pods that are not to be kept, by their UIDs. A link that is being made is its pod's already.
+    /// Removes the links of all pods whose UID fails `keep`. A link that is still being created counts as its pod's.
     pub async fn retain(&self, keep: impl Fn(&str) -> bool + Send) -> Result<(), Error> {
-        let failed = |error| Error::cannot("disconnect the pods that are gone", error);
+        let failed = |error| Error::cannot("remove the links of deleted pods", error);
         let mut surplus = blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
-        // Asked only now: a pod has its address before its link.
+        // Read the allocations after listing the links, because a pod's IP is allocated before its link is created.
         links::name_owners(&mut surplus, self.addresses().pods());
         surplus.retain(|link| !keep(&link.alias));
         let state = Arc::clone(&self.state);
@@ -132,7 +133,7 @@ impl Network {
         Ok(())
     }
 
-    /// Tells the range from which this node's pods get their addresses.
+    /// Sets the node's pod CIDR, from which pod IPs are allocated.
     pub async fn set_pod_range(&self, range: Range) -> Result<(), Error> {
         if *self.range.borrow() == Some(range) {
             return Ok(());
@@ -146,10 +147,11 @@ impl Network {
             host::refuse_unknown_pods(range)
         })
         .await
-        .map_err(|error| Error::cannot("add the route for the pod range", error))
+        .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
     }
 
-    /// Reconciles service rules, DNS, routes and the firewall until `cancel` fires. All of them stay when it returns.
+    /// Reconciles service rules, DNS, routes and the firewall until `cancel` fires. All of them stay in place
+    /// afterwards.
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {
         let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, informers))).await;
         result.unwrap_or(Ok(())).map_err(|error| Error::cannot("watch the kernel's network state", error))
@@ -179,7 +181,7 @@ impl Network {
     }
 }
 
-/// Removes every link, route and rule that this crate made in this network namespace. Idempotent.
+/// Removes every link, route and rule that this crate created in this network namespace. Idempotent.
 pub async fn purge() -> Result<(), Error> {
     blocking(|| probe::remove_links().and_then(|()| host::purge()))
         .await

@@ -1,7 +1,8 @@
 //! Keeps the host's routing rules (`ip rule`) from diverting packets for pods and Services.
 //!
-//! The cluster's routes are in the main table. VPN clients and hosts with several uplinks have rules that consult another
-//! table first, whose default route then wins. Only on such hosts, rules of ours go before them and select the main table.
+//! The cluster's routes are in the main table. VPN clients and hosts with several uplinks have rules that consult
+//! another table first, whose default route then wins. Only on such hosts, corten inserts earlier rules that select the
+//! main table.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -61,7 +62,7 @@ fn plan(rules: &[Rule], range: Range) -> io::Result<Option<Rule>> {
     if let Some(existing) = rules[..conflict].iter().find(|rule| rule.is_ours && rule.to == range) {
         return Ok(Some(*existing));
     }
-    // A new rule goes after the others of its priority.
+    // The kernel places a new rule after existing rules of the same priority.
     let next = rules[conflict].priority;
     let priority = next.checked_sub(1).filter(|priority| *priority >= rules[0].priority);
     let priority = priority.ok_or_else(|| io::Error::other(format!("no rule fits before priority {next}")))?;

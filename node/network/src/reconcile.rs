@@ -32,7 +32,7 @@ pub(crate) struct State {
     /// The pods that this process has attached, by UID.
     attached: Mutex<HashMap<String, (Ipv4Addr, links::Namespace)>>,
     pub(crate) host_ports: Mutex<HostPorts>,
-    /// Held exclusively during a repair, which must not mistake a half-made link for a damaged one.
+    /// Write-locked during a repair, which must not mistake a partly configured link for a damaged one.
     pub(crate) host: RwLock<host::Desired>,
     /// Signals that the service rules are outdated.
     pub(crate) changed: Notify,
@@ -96,7 +96,7 @@ impl State {
         self.update_host(|_| true)
     }
 
-    /// The same after an update of the desired state, which returns whether it changed anything.
+    /// Applies `update` to the desired state and, if it returns true, repairs links and routes.
     fn update_host(&self, update: impl FnOnce(&mut host::Desired) -> bool) -> io::Result<usize> {
         let mut desired = self.host.write().unwrap_or_else(PoisonError::into_inner);
         if !update(&mut desired) {

@@ -1,4 +1,4 @@
-//! Links, addresses, routes and neighbours as messages, and as they are listed.
+//! rtnetlink messages for links, addresses, routes and neighbours.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -7,10 +7,10 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use crate::Range;
 use crate::netlink::{Batch, Message, Socket, attribute, text, u16_at, u32_at};
 
-/// Marks our routes, so that they are found again: a number that no routing daemon uses.
+/// Route protocol number that identifies corten's routes. No routing daemon uses it.
 pub(crate) const OUR_PROTOCOL: u8 = 67;
 
-/// A hardware address.
+/// A MAC address.
 pub(crate) type Mac = [u8; 6];
 
 pub(crate) const ACK: i32 = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
@@ -24,7 +24,7 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) alias: String,
     pub(crate) is_up: bool,
-    /// Namespace ID and index of the other end of a pair.
+    /// Namespace ID and interface index of the veth peer.
     peer: Option<(u32, u32)>,
     /// The IPv4 settings, four bytes each.
     settings: Vec<u8>,
@@ -46,11 +46,11 @@ impl Link {
     }
 }
 
-/// A route of the main table to IPv4 addresses.
+/// An IPv4 route in the main table.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) to: Range,
-    /// Index of the link; 0 for routes that lead nowhere.
+    /// Index of the output link; 0 for unreachable routes.
     pub(crate) link: u32,
     /// The preferred source address. The kernel deletes the route with it.
     pub(crate) source: Option<Ipv4Addr>,
@@ -58,7 +58,7 @@ pub(crate) struct Route {
     pub(crate) protocol: u8,
 }
 
-/// The fixed part of a link message.
+/// Encodes the `ifinfomsg` header of a link message.
 fn link_header(index: u32, flags: i32) -> [u8; 16] {
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -67,7 +67,7 @@ fn link_header(index: u32, flags: i32) -> [u8; 16] {
     header
 }
 
-/// A pair of links: `name` here, `peer` in another namespace.
+/// Creates a veth pair: `name` in the current namespace, `peer` in `netns`.
 pub(crate) fn add_pair(
     batch: &mut Batch,
     (name, mac): (&str, Mac),
@@ -91,7 +91,7 @@ pub(crate) fn add_pair(
     });
 }
 
-/// A link of a kind that needs no settings.
+/// Creates a link of a kind that needs no parameters, such as `dummy`.
 pub(crate) fn add_plain(batch: &mut Batch, name: &str, kind: &str) {
     batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
         a.text(libc::IFLA_IFNAME, name);
@@ -104,12 +104,12 @@ pub(crate) fn bring_up(batch: &mut Batch, index: u32) {
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, libc::IFF_UP), |_| {});
 }
 
-/// Notes whose link it is.
+/// Sets the alias of a link, which records the pod UID.
 pub(crate) fn set_alias(batch: &mut Batch, index: u32, alias: &str) {
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| a.put(libc::IFLA_IFALIAS, alias.as_bytes()));
 }
 
-/// Keeps IPv6 from talking on a link that only carries IPv4: no address, no solicitations.
+/// Disables IPv6 address generation on an IPv4-only link, so that it has no address and sends no solicitations.
 pub(crate) fn silence_ipv6(batch: &mut Batch, index: u32) {
     const ADDRESS_GENERATION: u16 = 8; // IFLA_INET6_ADDR_GEN_MODE
     const NONE: u8 = 1;
@@ -132,7 +132,7 @@ pub(crate) fn delete_link(batch: &mut Batch, index: u32) {
     batch.push(libc::RTM_DELLINK, ACK, &link_header(index, 0), |_| {});
 }
 
-/// Gives a link a single address.
+/// Adds a /32 address to a link.
 pub(crate) fn add_address(batch: &mut Batch, index: u32, address: Ipv4Addr, scope: u8) {
     let mut header = [libc::AF_INET as u8, 32, 0, scope, 0, 0, 0, 0];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -142,7 +142,7 @@ pub(crate) fn add_address(batch: &mut Batch, index: u32, address: Ipv4Addr, scop
     });
 }
 
-/// A neighbour that never needs to be asked for its hardware address.
+/// Adds a permanent neighbour entry, so that no ARP request is needed.
 pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: Ipv4Addr, mac: Mac) {
     const DESTINATION: u16 = 1; // NDA_DST
     const HARDWARE_ADDRESS: u16 = 2; // NDA_LLADDR
@@ -156,13 +156,13 @@ pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: Ipv4Addr, ma
     });
 }
 
-/// Where a route leads.
+/// Next hop of a route.
 pub(crate) enum Via {
-    /// To whatever is on a link, talking to it from an address of ours if one is given.
+    /// Directly on a link, with an optional preferred source address.
     Link(u32, Option<Ipv4Addr>),
-    /// Through a router on a link.
+    /// Through a gateway on a link.
     Router(u32, Ipv4Addr),
-    /// Nowhere: senders are told so.
+    /// Unreachable: senders get an ICMP error.
     Nowhere,
 }
 
@@ -198,13 +198,13 @@ pub(crate) fn add_route(batch: &mut Batch, (to, prefix): Range, via: &Via) {
     });
 }
 
-/// Removes a route of ours that leads nowhere.
+/// Removes one of corten's unreachable routes.
 pub(crate) fn delete_route(batch: &mut Batch, (to, prefix): Range) {
     let header = route_header(prefix, libc::RT_SCOPE_NOWHERE, libc::RTN_UNREACHABLE);
     batch.push(libc::RTM_DELROUTE, ACK, &header, |a| a.put(libc::RTA_DST, &to.octets()));
 }
 
-/// The link of a name, if there is one.
+/// Looks up a link by name.
 pub(crate) fn find_link(socket: &Socket, name: &str) -> io::Result<Option<Link>> {
     let mut batch = Batch::default();
     batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
@@ -235,7 +235,7 @@ pub(crate) fn read_link(message: &Message) -> Link {
     }
 }
 
-/// The hardware address of the other end of a pair; `None` if its namespace is gone.
+/// Returns the MAC address of the veth peer; `None` if its namespace is gone.
 pub(crate) fn peer_mac(socket: &Socket, link: &Link) -> Option<Mac> {
     let ((namespace, index), mut batch) = (link.peer?, Batch::default());
     batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(index, 0), |a| {

@@ -29,7 +29,7 @@ fn with_firewalls<F: Future<Output = ()>>(test: impl FnOnce(Namespace) -> F + Se
     machine.run(move || test(outside));
 }
 
-/// The firewall's verdict on pods, regardless of what Corten could do about it.
+/// Returns the problems of a firewall that blocks pods, whether or not Corten could repair them.
 fn blocking() -> Vec<Problem> {
     diagnose(config().cluster_range, false)
 }

@@ -1,4 +1,4 @@
-//! Pods' links against the kernel.
+//! Tests of pod veth pairs against the real kernel.
 
 mod common;
 
@@ -43,7 +43,7 @@ fn the_next_process_finds_what_the_last_one_left() {
 
         let second = Network::open(config()).await.expect("open again");
         let again = second.attach(&a.uid, a.namespace.path()).await.expect("attach again");
-        assert_eq!(again, [a.address], "without a range, since the kernel knows it");
+        assert_eq!(again, [a.address], "the address is recovered without a pod CIDR");
         let to_b = (b.address, 80);
         a.namespace.run(move || ask_tcp(to_b)).expect("pod to pod");
         second.set_pod_range(POD_RANGE).await.expect("range");
@@ -52,7 +52,7 @@ fn the_next_process_finds_what_the_last_one_left() {
 
         let kept = b.uid.clone();
         second.retain(move |uid| uid == kept).await.expect("retain");
-        second.detach("uid-a").await.expect("detach what is gone");
+        second.detach("uid-a").await.expect("detach is idempotent");
         assert_eq!(link_names().await.len(), 4, "lo, the uplink, the DNS link and one pod");
         ask_tcp(to_b).expect("the pod that stays is untouched");
         let d = Pod::attach(&second, "uid-d").await;
@@ -64,7 +64,7 @@ fn the_next_process_finds_what_the_last_one_left() {
         moved.namespace.run(|| serve_tcp("moved", 80));
         assert_eq!(ask_tcp(to_b).expect("node to pod"), format!("moved {NODE}"));
 
-        // Addresses that no pod has are refused at once.
+        // Connections to unallocated pod IPs fail immediately.
         assert_eq!(ask_tcp((c.address, 80)).expect_err("no pod").kind(), std::io::ErrorKind::HostUnreachable);
     });
 }
@@ -75,15 +75,15 @@ fn a_link_that_is_being_made_is_its_pods() {
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
         network.set_pod_range(POD_RANGE).await.expect("range");
-        // Half of what `attach` does: the pod has its address, and the link its name, but nobody has signed it yet.
+        // Half of `attach`: the pod has an address and the link has its name, but the alias is not set yet.
         network.attach("a", Path::new("/nonexistent")).await.expect_err("it has no namespace");
         let half = LinkVeth::new("cortenme3dadsj4", "far");
         routing().link().add(half.build()).execute().await.expect("a pair of links");
         let is_there = async || link_names().await.iter().any(|name| name == "cortenme3dadsj4");
         network.retain(|pod| pod == "a").await.expect("retain");
-        assert!(is_there().await, "the pod is to be kept");
+        assert!(is_there().await, "the link of a retained pod stays");
         network.retain(|pod| pod != "a").await.expect("retain");
-        assert!(!is_there().await, "it is not");
+        assert!(!is_there().await, "the link of any other pod is removed");
     });
 }
 
@@ -91,7 +91,7 @@ fn a_link_that_is_being_made_is_its_pods() {
 fn purge_leaves_nothing() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
-        purge().await.expect("purge where nothing is");
+        purge().await.expect("purge of an empty namespace");
         let before = common::traces().await;
         let network = Network::open(config()).await.expect("open");
         network.set_pod_range(POD_RANGE).await.expect("range");

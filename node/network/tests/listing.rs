@@ -1,4 +1,4 @@
-//! Administrators' tools can read the service rules.
+//! Tests that `nft` can list the service rules.
 
 mod common;
 
@@ -14,7 +14,7 @@ use corten_network::Network;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-/// What `nft` says in the namespace of the thread; none where it is not installed.
+/// Runs `nft` in the thread's namespace and returns its output; `None` if it is not installed.
 fn nft(arguments: &[&str]) -> Option<String> {
     let output = match Command::new("nft").args(arguments).output() {
         Ok(output) => output,
@@ -25,7 +25,7 @@ fn nft(arguments: &[&str]) -> Option<String> {
         Err(error) => panic!("nft: {error}"),
     };
     let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    // As JSON, old versions cannot write statements that change a map, which they warn of.
+    // Old versions warn that they cannot print map update statements as JSON.
     let only_warns = errors.lines().all(|line| line.starts_with("warning: "));
     assert!(output.status.success() && only_warns, "{arguments:?}: {}\n{errors}\n{text}", output.status);
     Some(text.into_owned())
@@ -45,7 +45,8 @@ fn nft_lists_what_is_there() {
         let running = Arc::clone(&network);
         let informers = Informers::new(client, cancel.child_token());
         tokio::spawn(async move { running.run(&informers, cancel).await.expect("run") });
-        // One of each kind: plain and sticky, from inside and outside, with endpoints here, elsewhere and nowhere.
+        // One Service of each kind: with and without affinity, with each traffic policy, and with local, remote or no
+        // endpoints.
         for (n, affinity) in [(0, "None"), (1, "ClientIP")] {
             for (m, policy) in [(0, "Cluster"), (1, "Local")] {
                 for (k, endpoints) in [(0, &["10.42.0.2", "10.42.0.3"][..]), (1, &[])] {
@@ -119,9 +120,9 @@ fn sticking_leaves_the_packets_mark_alone() {
         api.apply(slice("web", "TCP", 8081, &[(&NODE.to_string(), true)]));
         serve_tcp("web", 8081);
         for to in [([10, 43, 0, 20].into(), 80), (NODE, 30080)] {
-            until("the service answers", || ask_tcp(to).is_ok()).await; // finds nothing that it sticks to
+            until("the service responds", || ask_tcp(to).is_ok()).await; // no affinity entry yet
             for _ in 0..3 {
-                ask_tcp(to).expect("an answer"); // sticks
+                ask_tcp(to).expect("a response"); // uses the affinity entry
             }
         }
         let counted = nft(&["list", "table", "ip", "probe"]).expect("a listing");

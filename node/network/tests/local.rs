@@ -31,7 +31,7 @@ fn ports_answer_on_localhost_and_secondary_addresses() {
         let cluster = Cluster::with_web(config(), &outside).await;
         sh(&format!("ip address add {SECONDARY}/24 dev uplink"));
         cluster.network.expose("b", &[host_port(None, Protocol::Tcp), host_port(None, Protocol::Udp)]).expect("open");
-        until("the host port answers", || ask_tcp((LOCALHOST, 7000)).is_ok()).await;
+        until("the host port responds", || ask_tcp((LOCALHOST, 7000)).is_ok()).await;
         assert_eq!(first_word(ask_udp(&udp(), (LOCALHOST, 7000))), "b");
         for (port, pod) in [(80, "a"), (30080, "a"), (7000, "b")] {
             for address in [LOCALHOST, Ipv4Addr::new(127, 0, 1, 1), SECONDARY] {
@@ -64,7 +64,7 @@ fn loopback_stays_private_to_the_host() {
         let cluster = Cluster::start().await;
         serve_tcp_on("host", (LOCALHOST, 9000));
         cluster.network.expose("a", &[host_port(Some(LOCALHOST), Protocol::Tcp)]).expect("open");
-        until("the host port answers", || ask_tcp((LOCALHOST, 7000)).is_ok()).await;
+        until("the host port responds", || ask_tcp((LOCALHOST, 7000)).is_ok()).await;
         let enabled = || sh("cd /proc/sys/net/ipv4/conf; grep -l 1 */route_localnet || true");
         assert_eq!(enabled(), "cortenme3dadsj4/route_localnet\n");
         let mut attempts = Vec::new();

@@ -1,4 +1,4 @@
-//! The cluster's DNS, asked over the network.
+//! Tests of the cluster DNS over the network.
 
 mod common;
 
@@ -36,7 +36,7 @@ fn exchange(query: &[u8]) -> Vec<u8> {
     socket.connect((DNS, 53)).expect("connect");
     socket.send(query).expect("send");
     let mut buffer = [0; 4096];
-    let len = socket.recv(&mut buffer).expect("an answer");
+    let len = socket.recv(&mut buffer).expect("a response");
     buffer[..len].to_vec()
 }
 
@@ -46,13 +46,13 @@ fn ask_tcp(name: &str, kind: RecordType) -> Message {
     stream.write_all(&(question.len() as u16).to_be_bytes()).expect("send");
     stream.write_all(&question).expect("send");
     let mut len = [0; 2];
-    stream.read_exact(&mut len).expect("an answer");
+    stream.read_exact(&mut len).expect("a response");
     let mut answer = vec![0; usize::from(u16::from_be_bytes(len))];
-    stream.read_exact(&mut answer).expect("an answer");
+    stream.read_exact(&mut answer).expect("a response");
     Message::from_vec(&answer).expect("a message")
 }
 
-/// The addresses in an answer, in order.
+/// Returns the addresses in a response, sorted.
 fn addresses(message: &Message) -> Vec<Ipv4Addr> {
     let mut all: Vec<_> = message
         .answers
@@ -322,7 +322,7 @@ fn pods_and_the_node_ask_for_names() {
             ResponseCode::ServFail,
             "no upstream"
         );
-        // Own addresses would be asked in circles; the other one has no route.
+        // Forwarding to the cluster DNS address would loop, and the other server has no route.
         std::fs::write(resolv_conf.path(), "nameserver 10.43.0.10\nnameserver 203.0.113.1\n").expect("write");
         assert_eq!(from_pod("example.com.", RecordType::A).metadata.response_code, ResponseCode::ServFail, "no route");
         std::fs::write(resolv_conf.path(), format!("nameserver 203.0.113.1\nnameserver {OUTSIDE}\n")).expect("write");
@@ -335,7 +335,7 @@ fn pods_and_the_node_ask_for_names() {
         api.apply(slice("db", "TCP", 80, &[("10.42.0.5", false), ("10.42.0.6", true)]));
         until("names follow endpoints", || addresses(&ask("db.demo.svc.cluster.local.", RecordType::A)) == db[1..])
             .await;
-        // What does not fit into a packet is cut off, and whole over TCP.
+        // A large response is truncated over UDP and complete over TCP.
         let many: Vec<String> = (2..62).map(|n| format!("10.42.0.{n}")).collect();
         let many: Vec<_> = many.iter().map(|address| (address.as_str(), true)).collect();
         api.apply(slice("db", "TCP", 80, &many));
@@ -344,6 +344,6 @@ fn pods_and_the_node_ask_for_names() {
         assert!(ask(db, RecordType::A).metadata.truncation);
         let start = Instant::now();
         (0..500).for_each(|_| drop(ask(WEB, RecordType::A)));
-        println!("500 questions, one after the other: {:?}", start.elapsed());
+        println!("500 sequential queries: {:?}", start.elapsed());
     });
 }

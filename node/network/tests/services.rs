@@ -1,4 +1,4 @@
-//! Service rules against the kernel.
+//! Tests of the service rules against the real kernel.
 
 mod common;
 
@@ -21,20 +21,20 @@ fn connections_spread_evenly_over_what_is_ready() {
         let cluster = Cluster::start().await;
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({})));
         cluster.endpoints("web", "TCP", &[(0, true), (1, true), (2, true)]);
-        until("the service answers", || ask_tcp(WEB).is_ok()).await;
+        until("the service responds", || ask_tcp(WEB).is_ok()).await;
         let answers = cluster.ask_often(0, WEB, 1500);
         println!("{answers:?}");
-        // The mean is 500 and the deviation 18: five of them are chance once in a million.
+        // The mean is 500 and the standard deviation 18. Five deviations occur by chance once in a million runs.
         assert!(answers.len() == 3 && answers.values().all(|n| (410..590).contains(n)), "{answers:?}");
         assert_eq!(count(WEB, 100).len(), 3, "from the node itself, too");
         let seen = cluster.pods[0].namespace.run(|| (0..100).filter_map(|_| ask_tcp(WEB).ok()).collect::<Vec<_>>());
         let client = cluster.pods[0].address.to_string();
-        let b_saw = seen.iter().find(|answer| answer.starts_with('b')).expect("an answer of b");
+        let b_saw = seen.iter().find(|answer| answer.starts_with('b')).expect("a response from b");
         assert_eq!(*b_saw, format!("b {client}"), "pods see each other's true address");
 
         cluster.endpoints("web", "TCP", &[(0, false), (1, true), (2, false)]);
         let only_b = |to| (0..30).all(|_| first_word(ask_tcp(to)) == "b");
-        let took = until("only b answers", || only_b(WEB)).await;
+        let took = until("only b responds", || only_b(WEB)).await;
         println!("endpoints changed within {took:?}");
         // A pod that reaches itself through its own service.
         assert_eq!(cluster.ask_often(1, WEB, 20)["b"], 20);
@@ -63,7 +63,7 @@ fn a_rolling_update_loses_no_connection() {
         let cluster = Cluster::start().await;
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({})));
         cluster.endpoints("web", "TCP", &[(1, true), (2, true)]);
-        until("the service answers", || ask_tcp(WEB).is_ok()).await;
+        until("the service responds", || ask_tcp(WEB).is_ok()).await;
         let load = std::thread::spawn(|| count(WEB, 3000));
         for round in 0..200_usize {
             let sets: [&[(usize, bool)]; 4] =
@@ -145,7 +145,7 @@ fn node_ports_and_external_addresses_answer() {
         is_ready.recv().expect("the cluster");
         let answer = ask_outside((NODE, 30080)).expect("a node port");
         assert!(answer.ends_with(&NODE.to_string()), "masqueraded: {answer}");
-        assert_eq!(ask_outside((NODE, 30081)).expect("a local node port"), format!("c {OUTSIDE}"), "keeps the client");
+        assert_eq!(ask_outside((NODE, 30081)).expect("a local node port"), format!("c {OUTSIDE}"), "preserves the client address");
         assert_eq!(ask_outside((NODE, 30082)).expect_err("no endpoint here").kind(), ErrorKind::TimedOut);
         finish.send(()).expect("the cluster waits");
     });
@@ -194,13 +194,13 @@ fn load_balancers_let_in_whom_they_should_and_leave_the_node_its_own() {
             });
         });
         is_ready.recv().expect("the cluster");
-        assert_eq!(ask_outside(80).expect("an answer"), format!("a {OUTSIDE}"), "it sees who asks");
-        let health = |port| machine.outside.run(move || ask_http((NODE, port))).expect("an answer");
+        assert_eq!(ask_outside(80).expect("a response"), format!("a {OUTSIDE}"), "the client address is preserved");
+        let health = |port| machine.outside.run(move || ask_http((NODE, port))).expect("a response");
         assert!(health(31000).starts_with("HTTP/1.1 200 OK"), "it has an endpoint here");
         assert!(health(31001).starts_with("HTTP/1.1 503 Service Unavailable"), "it has none");
         assert_eq!(first_word(ask_outside(81)), "a");
         assert_eq!(ask_outside(82).expect_err("outside of the range").kind(), ErrorKind::TimedOut);
-        assert_eq!(first_word(ask_outside(83)), "node", "what listens on the node stays in reach");
+        assert_eq!(first_word(ask_outside(83)), "node", "a host listener stays reachable");
         assert_eq!(first_word(ask_outside(84)), "node", "also where the service has no endpoint");
         assert_eq!(ask_outside(85).expect_err("not sent here").kind(), ErrorKind::ConnectionRefused);
         finish.send(()).expect("the cluster waits");
@@ -214,7 +214,7 @@ fn clients_stick_to_their_endpoint_while_it_is_there() {
         let cluster = Cluster::start().await;
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({ "sessionAffinity": "ClientIP" })));
         cluster.endpoints("web", "TCP", &[(2, true)]);
-        until("the service answers", || ask_tcp(WEB).is_ok()).await;
+        until("the service responds", || ask_tcp(WEB).is_ok()).await;
         cluster.endpoints("web", "TCP", &[(0, true), (1, true)]);
         until("the change shows", || ["a", "b"].contains(&&*first_word(ask_tcp(WEB)))).await;
         let first = count(WEB, 50);
@@ -224,7 +224,7 @@ fn clients_stick_to_their_endpoint_while_it_is_there() {
         assert_eq!(first, count(WEB, 50), "a new endpoint changes nothing");
         let (gone, others) = if first.contains_key("a") { (0, [1, 2]) } else { (1, [0, 2]) };
         cluster.endpoints("web", "TCP", &[(gone, false), (others[0], true), (others[1], true)]);
-        until("another answers", || first_word(ask_tcp(WEB)) != *first.keys().next().expect("one")).await;
+        until("another endpoint responds", || first_word(ask_tcp(WEB)) != *first.keys().next().expect("one")).await;
         assert_eq!(count(WEB, 50).len(), 1, "sticks to the next one");
     });
 }
@@ -237,7 +237,7 @@ fn udp_clients_move_on_when_their_endpoint_goes() {
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({ "ports": [{ "port": 80, "protocol": "UDP" }] })));
         cluster.endpoints("web", "UDP", &[(0, true)]);
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
-        until("the service answers", || ask_udp(&UdpSocket::bind("0.0.0.0:0").expect("bind"), WEB).is_ok()).await;
+        until("the service responds", || ask_udp(&UdpSocket::bind("0.0.0.0:0").expect("bind"), WEB).is_ok()).await;
         assert_eq!(first_word(ask_udp(&socket, WEB)), "a");
         cluster.endpoints("web", "UDP", &[(0, false), (1, true)]);
         until("the same socket reaches another", || first_word(ask_udp(&socket, WEB)) == "b").await;
@@ -251,15 +251,15 @@ fn rules_stay_while_no_process_runs() {
         let mut cluster = Cluster::start().await;
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({})));
         cluster.endpoints("web", "TCP", &[(0, true)]);
-        until("the service answers", || ask_tcp(WEB).is_ok()).await;
+        until("the service responds", || ask_tcp(WEB).is_ok()).await;
         cluster.stop().await;
         assert_eq!(first_word(ask_tcp(WEB)), "a");
-        // Another process takes over: it finds the table, and replaces what changed meanwhile.
+        // A new process takes over the table and applies the changes that it missed.
         cluster.endpoints("web", "TCP", &[(1, true)]);
         let load = std::thread::spawn(|| count(WEB, 500));
         cluster.network = Network::open(config()).await.expect("open");
         cluster.run();
-        until("b answers", || first_word(ask_tcp(WEB)) == "b").await;
+        until("b responds", || first_word(ask_tcp(WEB)) == "b").await;
         load.join().expect("no connection failed");
     });
 }
@@ -271,7 +271,7 @@ fn no_connection_is_refused_while_processes_take_over() {
         let mut cluster = Cluster::start().await;
         cluster.api.apply(service("web", "10.43.0.20", 80, json!({})));
         cluster.endpoints("web", "TCP", &[(0, true)]);
-        until("the service answers", || ask_tcp(WEB).is_ok()).await;
+        until("the service responds", || ask_tcp(WEB).is_ok()).await;
         let over = CancellationToken::new();
         let going_on = over.clone().drop_guard();
         let load = std::thread::spawn(move || {
@@ -336,7 +336,7 @@ fn ports_of_the_node_lead_to_pods() {
                 let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
                 runtime.block_on(async move {
                     let cluster = Cluster::start().await;
-                    // One port, on different addresses and by different protocols.
+                    // The same port number with different addresses and protocols.
                     let port = |address, protocol| HostPort { address, protocol, port: 54323, target: 8080 };
                     let network = &cluster.network;
                     network.expose("a", &[port(Some(Ipv4Addr::LOCALHOST), Protocol::Tcp)]).expect("open");
@@ -349,12 +349,12 @@ fn ports_of_the_node_lead_to_pods() {
                         assert_eq!(pod.namespace.run(move || first_word(ask_tcp(to))), "b");
                     }
                     assert_eq!(first_word(ask_udp(&UdpSocket::bind("0.0.0.0:0").expect("bind"), to)), "c");
-                    // As clients with an address of the node's do.
+                    // A client that binds to the node address and connects to localhost.
                     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
                     socket.bind((NODE, 0).into()).expect("bound");
                     let mut stream = socket.connect((Ipv4Addr::LOCALHOST, 54323).into()).await.expect("a reaches");
                     let mut text = String::new();
-                    tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut text).await.expect("an answer");
+                    tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut text).await.expect("a response");
                     assert!(text.starts_with("a "), "{text}");
                     ready.send(()).expect("the test waits");
                     let _ = finished.await;
@@ -365,7 +365,7 @@ fn ports_of_the_node_lead_to_pods() {
         });
         is_ready.recv().expect("the cluster");
         let answer = machine.outside.run(|| ask_tcp((NODE, 54323))).expect("from outside");
-        assert_eq!(answer, format!("b {OUTSIDE}"), "it sees who asks");
+        assert_eq!(answer, format!("b {OUTSIDE}"), "the client address is preserved");
         finish.send(()).expect("the cluster waits");
     });
 }

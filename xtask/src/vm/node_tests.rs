@@ -28,11 +28,11 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
         qemu.arg("-virtfs").arg(format!("local,path={folder},mount_tag={tag},security_model=none,readonly={sealed}"));
     }
     run(&mut qemu)?;
-    ensure!(exchange.join("passed").exists(), "the tests have not passed in the virtual machine: see above");
+    ensure!(exchange.join("passed").exists(), "the tests failed in the virtual machine: see above");
     Ok(())
 }
 
-/// Builds the tests, and puts what runs them where the machine has `/mnt`.
+/// Builds the tests and writes their runner to the exchange directory, which the guest mounts at `/mnt`.
 fn lay_out(exchange: &Path, filters: &[&str]) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.

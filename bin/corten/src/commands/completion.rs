@@ -6,7 +6,7 @@ use clap::CommandFactory;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// The shell that will load the script
+    /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 

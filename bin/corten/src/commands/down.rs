@@ -51,8 +51,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Has the node agent stop the pods, since it knows their hooks, signals and order. If the cluster process is gone, hung
-/// or of the first release, a new one is started for that purpose.
+/// Asks the node agent to stop the pods, since it knows their hooks, signals and order. If the cluster process is gone,
+/// hung or from the first release, a new one is started for that purpose.
 fn stop_pods(found: &Found, deadline: Option<Instant>) -> anyhow::Result<()> {
     let settings = &found.settings;
     if let Some(running) = &found.running {

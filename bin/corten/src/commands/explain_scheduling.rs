@@ -11,19 +11,19 @@ use crate::{control, instance};
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// The pod
+    /// Name of the pod
     pod: String,
-    /// The pod's namespace
+    /// Namespace of the pod
     #[arg(short, long, default_value = "default")]
     namespace: String,
     #[command(flatten)]
     places: Places,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// A decision as the scheduler tells it.
+/// A scheduling decision, as served by the scheduler.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Decision {
@@ -54,13 +54,13 @@ struct Verdict {
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (_, run_dir) = arguments.places.absolute()?;
     if instance::find(&run_dir)?.is_none() {
-        bail!("no cluster runs with --run-dir {}: start it with `corten up`", run_dir.display());
+        bail!("no cluster is running with --run-dir {}: start it with `corten up`", run_dir.display());
     }
     let Arguments { namespace, pod, .. } = arguments;
     for name in [namespace, pod] {
         let is_name = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.');
         if name.is_empty() || !is_name(name) {
-            bail!("{name:?} is not a name");
+            bail!("{name:?} is not a valid name");
         }
     }
     let path = format!("/corten/v1/scheduling/namespaces/{namespace}/pods/{pod}");
@@ -68,16 +68,16 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let document = match control::query(&run_dir, async |client| Ok(client.request::<Value>(request).await))? {
         Ok(document) => document,
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            eprintln!("Nothing is known of pod {namespace}/{pod}.");
-            eprintln!("It is not there, was placed long ago or before the last start, or has another scheduler.");
+            eprintln!("No scheduling decision is recorded for pod {namespace}/{pod}.");
+            eprintln!("It does not exist, was scheduled long ago or before the last restart, or uses another scheduler.");
             return Ok(ExitCode::FAILURE);
         }
-        Err(error) => return Err(error).context("cannot ask the cluster"),
+        Err(error) => return Err(error).context("cannot query the cluster"),
     };
     match arguments.output {
         Output::Json => say!("{}", serde_json::to_string_pretty(&document)?),
         Output::Text => {
-            let decision: Decision = serde_json::from_value(document).context("cannot understand the answer")?;
+            let decision: Decision = serde_json::from_value(document).context("cannot decode the response")?;
             say!("{}", text(&format!("{namespace}/{pod}"), &decision));
         }
     }
@@ -107,7 +107,7 @@ fn text(pod: &str, decision: &Decision) -> String {
         let score = own.score.map_or("-".to_owned(), |score| score.to_string());
         let why = match &own.rejected_by {
             Some(plugin) => format!("{plugin}: {}", own.reasons.join(", ")),
-            None if own.scores.is_empty() => "the only one that would do".to_owned(),
+            None if own.scores.is_empty() => "the only feasible node".to_owned(),
             None => {
                 let scores = own.scores.iter().map(|(plugin, score)| format!("{plugin} {score}"));
                 scores.collect::<Vec<_>>().join(", ")

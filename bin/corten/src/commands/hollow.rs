@@ -18,40 +18,40 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{descriptors, logging};
 
-/// Most nodes of one process: their addresses are of a range of this size.
+/// Maximum number of nodes per process, limited by the size of their address range.
 const MOST_NODES: i64 = 100_000;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MOST_NODES))]
     nodes: u32,
-    /// How to reach the cluster [default: KUBECONFIG, ~/.kube/config, or the pod's own cluster]
+    /// Path to the kubeconfig [default: KUBECONFIG, ~/.kube/config, or the in-cluster configuration]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// What the nodes' names begin with
-    #[arg(long, value_name = "TEXT", default_value = "hollow-")]
+    /// Prefix of the node names
+    #[arg(long, value_name = "PREFIX", default_value = "hollow-")]
     prefix: String,
-    /// Processors of each node
+    /// Number of CPUs per node
     #[arg(long, value_name = "N", default_value_t = 4)]
     cpus: u16,
-    /// Memory of each node
+    /// Memory per node
     #[arg(long, value_name = "QUANTITY", default_value = "8Gi", value_parser = bytes)]
     memory: i64,
-    /// Most pods of each node
+    /// Maximum number of pods per node
     #[arg(long, value_name = "N", default_value_t = 110)]
     pods: u32,
-    /// Where the nodes keep files; nothing in there is needed later
+    /// Directory for the nodes' temporary files
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir().join("corten-hollow"))]
     data_dir: PathBuf,
-    /// What to log, such as debug or info,corten_agent=debug
+    /// Log filter, such as debug or info,corten_agent=debug
     #[arg(long, value_name = "FILTER", default_value = "warn")]
     log: String,
 }
 
 fn bytes(text: &str) -> Result<i64, String> {
     let quantity = Quantity::of(&Text(text.to_owned())).map_err(|error| error.to_string())?;
-    Some(quantity.units()).filter(|bytes| *bytes > 0).ok_or_else(|| "it must be more than nothing".to_owned())
+    Some(quantity.units()).filter(|bytes| *bytes > 0).ok_or_else(|| "it must be greater than zero".to_owned())
 }
 
 pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
@@ -72,7 +72,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         }
         None => kube::Config::infer().await.map_err(anyhow::Error::from),
     };
-    let config = config.context("there is no cluster to join: name its kubeconfig by --kubeconfig")?;
+    let config = config.context("cannot load a kubeconfig: specify one with --kubeconfig")?;
     let folder = arguments.data_dir.join(std::process::id().to_string());
     let Arguments { nodes, prefix, cpus, memory, pods, .. } = arguments;
     let plan = Plan { nodes, prefix, cpus: cpus.into(), memory, pods, folder: folder.clone() };
@@ -90,7 +90,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         () = &mut stopped => {}
         fleet = Fleet::start(plan, || connect(&config)) => {
             let _fleet = fleet?;
-            say!("{nodes} hollow nodes are Ready. They go on until this is stopped; then remove them:");
+            say!("{nodes} hollow nodes are Ready. They run until this command is stopped; then delete them with:");
             say!("    kubectl delete nodes -l {}", corten_hollow::LABEL);
             stopped.await;
         }
@@ -99,7 +99,8 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client with a connection of its own. Nodes keep watches open: with HTTP/1.1 each would take a connection.
+/// Creates a client with a dedicated HTTP/2 connection. With HTTP/1.1, each of a node's watches would need a
+/// connection.
 fn connect(config: &kube::Config) -> anyhow::Result<kube::Client> {
     let mut tls = config.rustls_client_config().context("cannot use the kubeconfig's keys")?;
     tls.alpn_protocols = vec![b"h2".to_vec()];

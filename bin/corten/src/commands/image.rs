@@ -44,7 +44,7 @@ pub(super) enum Image {
         #[command(flatten)]
         store: DataDir,
     },
-    /// List the images of this machine
+    /// List the images on this machine
     Ls {
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
@@ -200,7 +200,7 @@ fn list(images: &[corten_image::Image], output: Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An image whose tags have moved on to newer ones has no tag, as in `crictl images`.
+/// Returns the names to list. An image whose tags were reassigned is shown as `<none>`, as in `crictl images`.
 fn names(image: &corten_image::Image) -> Vec<String> {
     if !image.tags.is_empty() {
         return image.tags.clone();
@@ -209,7 +209,7 @@ fn names(image: &corten_image::Image) -> Vec<String> {
     vec![format!("{repository}:<none>")]
 }
 
-/// Bytes for people.
+/// Formats a byte count in binary units.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let (mut tenths, mut unit) = (bytes.saturating_mul(10) / 1024, 0);

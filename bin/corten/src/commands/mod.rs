@@ -24,7 +24,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::options::file;
 use crate::settings::{DATA_DIR, RUN_DIR, Settings};
 
-/// Kubernetes, whole, in one binary.
+/// A complete Kubernetes distribution in one binary.
 #[derive(Parser)]
 #[command(name = "corten", version, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -36,32 +36,32 @@ pub(crate) struct Cli {
 enum Command {
     /// Start a cluster on this machine: API server, controllers, scheduler and node
     Up(up::Arguments),
-    /// Show whether the cluster runs, its node and its pods
+    /// Show the status of the cluster, its node and its pods
     Status(status::Arguments),
-    /// Check whether this machine can run pods, and say how to fix it; takes the options of `up`
+    /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
     Doctor(doctor::Arguments),
-    /// Run the cluster as a systemd service; takes the options of `up` and adds them to the configuration file
+    /// Run the cluster as a systemd service; accepts the options of `up` and adds them to the configuration file
     Install(install::Arguments),
-    /// Stop the cluster and remove its systemd service; the data stays
+    /// Stop the cluster and remove its systemd service; data is preserved
     Uninstall,
-    /// Stop the pods gracefully, then the cluster; the data stays
+    /// Stop the pods gracefully, then the cluster; data is preserved
     Down(down::Arguments),
-    /// End this node's pods in order and stop: for a machine that is about to go off
+    /// Perform a graceful node shutdown: terminate pods in priority order, then exit
     Shutdown(shutdown::Arguments),
-    /// Stop the cluster and remove every trace of it
+    /// Stop the cluster and delete all of its data
     Reset(reset::Arguments),
-    /// Show why a pod was given its node, or why it has none
+    /// Show why a pod was scheduled to its node, or why it is unschedulable
     ExplainScheduling(explain_scheduling::Arguments),
-    /// Run nodes without containers, to see how a cluster bears many of them
+    /// Run hollow nodes (simulated, without containers) for scale testing
     Hollow(hollow::Arguments),
-    /// Work with the images of this machine
+    /// Manage container images on this machine
     #[command(subcommand)]
     Image(image::Image),
-    /// Run containers of OCI bundles, as runc does: for containerd, podman and docker
+    /// Run OCI bundles; a runc-compatible runtime for containerd, Podman and Docker
     Oci(Box<oci::Arguments>),
     /// Print a shell completion script
     Completion(completion::Arguments),
-    /// Show the version
+    /// Print version information
     Version(version::Arguments),
 }
 
@@ -119,7 +119,7 @@ struct Places {
 }
 
 impl Places {
-    /// The data directory and the run directory.
+    /// Returns the absolute paths of the data directory and the run directory.
     fn absolute(&self) -> anyhow::Result<(PathBuf, PathBuf)> {
         let data_dir = self.data.path()?;
         let run_dir = match &self.run_dir {
@@ -130,12 +130,12 @@ impl Places {
     }
 }
 
-/// How a command prints what it found.
+/// Output format.
 #[derive(Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }

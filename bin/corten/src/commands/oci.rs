@@ -1,6 +1,7 @@
-//! `corten oci`, and the whole program when it is called `corten-runc`: the command line that runc has.
+//! `corten oci`: a runc-compatible command line. It is the whole program when invoked as `corten-runc`.
 //!
-//! Callers know it from runc, so that words, output and exit codes are runc's. What is done is in `corten_runtime::oci`.
+//! Options, output and exit codes match runc's, because callers depend on them. The implementation is in
+//! `corten_runtime::oci`.
 
 mod foreground;
 mod log;
@@ -15,30 +16,30 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use corten_runtime::oci::{Bundles, Order, Ties, features, signal};
 
-/// The name by which the program is nothing but this command.
+/// Program name that selects this command directly.
 const NAME: &str = "corten-runc";
-/// Some callers want these three lines.
+/// Version output in runc's three-line format, which some callers parse.
 const VERSION: &str = concat!("version ", env!("CARGO_PKG_VERSION"), "\ncommit: unknown\nspec: 1.2.1");
-/// Exit code of `exec` if the command did not run: others may be the command's own.
+/// Exit code of `exec` if the command could not be started. Other codes may come from the command itself.
 const NOT_RUN: u8 = 255;
 
-/// Runs containers of OCI bundles, as runc does.
+/// A runc-compatible OCI container runtime.
 #[derive(clap::Parser)]
 #[command(name = NAME, version = VERSION, max_term_width = 100)]
 pub(crate) struct Arguments {
-    /// Folder of the containers' records
+    /// Directory for container state
     #[arg(long, value_name = "DIR", default_value = "/run/corten-runc")]
     root: PathBuf,
-    /// File for warnings, and for failures as well as standard error
+    /// Log file; errors are also written to standard error
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// How they are written there
+    /// Log format
     #[arg(long, value_enum, default_value_t)]
     log_format: log::Format,
-    /// Have systemd make cgroups: linux.cgroupsPath is slice:prefix:name
+    /// Use the systemd cgroup driver; linux.cgroupsPath must be slice:prefix:name
     #[arg(long)]
     systemd_cgroup: bool,
-    /// Log more than warnings
+    /// Enable debug logging
     #[arg(long)]
     debug: bool,
     #[command(subcommand)]
@@ -47,32 +48,32 @@ pub(crate) struct Arguments {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Make a container, which waits to be started
+    /// Create a container without starting it
     Create(Create),
-    /// Start a container that was made
+    /// Start a created container
     Start { id: String },
-    /// Make a container, start it, and wait for its end
+    /// Create and start a container, and wait for it to exit
     Run {
         #[command(flatten)]
         create: Create,
-        /// Do not wait
+        /// Detach from the container's process
         #[arg(short, long)]
         detach: bool,
     },
-    /// Show how a container is
+    /// Show the state of a container
     State { id: String },
     /// Send a signal to a container
     Kill {
-        /// To all of its processes
+        /// Send the signal to all processes in the container
         #[arg(short, long)]
         all: bool,
         id: String,
         #[arg(default_value = "SIGTERM")]
         signal: String,
     },
-    /// Remove a container that has ended
+    /// Delete a stopped container
     Delete {
-        /// End it before
+        /// Kill the container first if it is running
         #[arg(short, long)]
         force: bool,
         id: String,
@@ -84,7 +85,7 @@ enum Command {
         #[arg(short, long, value_enum, default_value_t)]
         format: show::Format,
         id: String,
-        /// Options of ps
+        /// Options to pass to ps
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
@@ -92,26 +93,26 @@ enum Command {
     List {
         #[arg(short, long, value_enum, default_value_t)]
         format: show::Format,
-        /// Only their ids
+        /// Show only container IDs
         #[arg(short, long)]
         quiet: bool,
     },
-    /// Hold up a container
+    /// Suspend all processes in a container
     Pause { id: String },
-    /// Let it go on
+    /// Resume a paused container
     Resume { id: String },
-    /// Change the limits of a container
+    /// Update the resource limits of a container
     Update {
         /// `linux.resources` as JSON; `-` for standard input
         #[arg(short, long, value_name = "FILE")]
         resources: PathBuf,
         id: String,
     },
-    /// Show what this runtime can do
+    /// Show the features that this runtime supports
     Features,
-    /// Show what a container uses
+    /// Show the resource usage of a container
     Events {
-        /// Once, which is all that there is
+        /// Print the statistics once and exit (required: streaming is not supported)
         #[arg(long)]
         stats: bool,
         id: String,
@@ -120,54 +121,54 @@ enum Command {
 
 #[derive(clap::Args)]
 struct Create {
-    /// Folder of config.json
+    /// Path to the bundle directory, which contains config.json
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     bundle: PathBuf,
     #[command(flatten)]
     caller: Caller,
-    /// Cover the machine's root instead of leaving it, which one in memory does not allow
+    /// Do not use pivot_root; needed when the host's root file system is a ramdisk
     #[arg(long)]
     no_pivot: bool,
     id: String,
 }
 
-/// How a process is tied to whoever asks for it.
+/// Options that connect a container process to its caller.
 #[derive(clap::Args)]
 struct Caller {
-    /// File that gets the process's id
+    /// File to write the process ID to
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
-    /// Socket that gets the process's terminal
+    /// Unix socket that receives the master end of the process's pseudoterminal
     #[arg(long, value_name = "PATH")]
     console_socket: Option<PathBuf>,
-    /// Descriptors beyond the standard ones that the process keeps
+    /// Number of additional file descriptors to pass to the process, after stdio
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..1024))]
     preserve_fds: u32,
-    /// Leave it the keys of this session
+    /// Inherit the caller's session keyring instead of creating a new one
     #[arg(long)]
     no_new_keyring: bool,
 }
 
 #[derive(clap::Args)]
 struct Exec {
-    /// File that says all about the command, as `process` of config.json
+    /// File with the process specification, in the format of `process` in config.json
     #[arg(short, long, value_name = "FILE")]
     process: Option<PathBuf>,
     #[command(flatten)]
     caller: Caller,
-    /// Do not wait for its end
+    /// Detach from the process
     #[arg(short, long)]
     detach: bool,
-    /// Give it a terminal
+    /// Allocate a pseudoterminal
     #[arg(short, long)]
     tty: bool,
     /// Working directory
     #[arg(long, value_name = "DIR")]
     cwd: Option<PathBuf>,
-    /// Another variable
+    /// Set an environment variable
     #[arg(short, long, value_name = "NAME=VALUE")]
     env: Vec<String>,
-    /// Whom it runs as
+    /// User and group to run as
     #[arg(short, long, value_name = "UID[:GID]")]
     user: Option<String>,
     id: String,
@@ -176,7 +177,7 @@ struct Exec {
     command: Vec<String>,
 }
 
-/// Whether this process was started by the name that means this command.
+/// Whether the program was invoked as `corten-runc`.
 pub(crate) fn is_called(name: Option<&OsStr>) -> bool {
     name.and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == NAME)
 }
@@ -227,7 +228,7 @@ fn obey(bundles: &Bundles, command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Features => say!("{}", serde_json::to_string_pretty(&features())?),
         Command::Events { stats, id } => {
-            ensure!(stats, "events that go on are not supported: say --stats");
+            ensure!(stats, "streaming events is not supported: use --stats");
             let usage = bundles.usage(&id).map_err(anyhow::Error::msg)?;
             say!("{}", show::usage(&id, &usage));
         }
@@ -235,7 +236,7 @@ fn obey(bundles: &Bundles, command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a container; its first process.
+/// Creates a container and returns the PID of its init process.
 fn create(bundles: &Bundles, arguments: Create) -> anyhow::Result<i32> {
     let Create { bundle, caller, no_pivot, id } = arguments;
     let pid_file = caller.pid_file.clone();
@@ -256,7 +257,7 @@ impl Caller {
     }
 }
 
-/// Writes a process's id, all at once: somebody may wait for it.
+/// Writes the pid file atomically, since the caller may be polling for it.
 fn write_pid(file: Option<&Path>, pid: i32) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
     let mut temporary = file.as_os_str().to_owned();
@@ -289,7 +290,7 @@ fn exec(bundles: &Bundles, arguments: Exec) -> anyhow::Result<ExitCode> {
     let order = match process {
         Some(file) => Order::Whole(read(&file)?),
         None => {
-            ensure!(!args.is_empty(), "there is neither a command nor --process");
+            ensure!(!args.is_empty(), "either a command or --process is required");
             Order::Like { args, env, cwd, user: user.as_deref().map(numbers).transpose()?, tty }
         }
     };
@@ -301,10 +302,10 @@ fn exec(bundles: &Bundles, arguments: Exec) -> anyhow::Result<ExitCode> {
     if detach { begin().map(|_| ExitCode::SUCCESS) } else { foreground::stay(begin) }
 }
 
-/// `UID` or `UID:GID`.
+/// Parses `UID` or `UID:GID`.
 fn numbers(user: &str) -> anyhow::Result<(u32, Option<u32>)> {
     let (uid, gid) = user.split_once(':').map_or((user, None), |(uid, gid)| (uid, Some(gid)));
-    let number = |text: &str| text.parse().with_context(|| format!("--user {user:?} is no UID[:GID]"));
+    let number = |text: &str| text.parse().with_context(|| format!("--user {user:?} is not of the form UID[:GID]"));
     Ok((number(uid)?, gid.map(number).transpose()?))
 }
 

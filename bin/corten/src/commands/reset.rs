@@ -12,7 +12,7 @@ use crate::remove;
 pub(super) struct Arguments {
     #[command(flatten)]
     places: Places,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -21,7 +21,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (data_dir, run_dir) = arguments.places.absolute()?;
     if !arguments.yes
         && !confirmed(&format!(
-            "This ends all containers and removes the cluster, its images and all its data in {} for good. Go on? [y/N] ",
+            "This stops all containers and permanently deletes the cluster, its images and all its data in {}. Continue? [y/N] ",
             data_dir.display()
         ))?
     {
@@ -48,7 +48,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says that links and rules may be left in another network namespace.
+/// Prints a notice that links and rules may remain in another network namespace.
 pub(super) fn say_unreachable() {
     say!(
         "Its network links and rules, if any are left, are in another network namespace: \
@@ -58,8 +58,8 @@ pub(super) fn say_unreachable() {
 
 fn confirmed(question: &str) -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
-    write!(out, "{question}").and_then(|()| out.flush()).context("cannot ask")?;
+    write!(out, "{question}").and_then(|()| out.flush()).context("cannot write the prompt")?;
     let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).context("cannot read the answer")?;
+    std::io::stdin().lock().read_line(&mut answer).context("cannot read standard input")?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -22,8 +22,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     let pods = Settings::load(&data_dir)?.map_or(Ok(0), |settings| remove::orphans(&settings))?;
     if pods > 0 {
-        let why = if running.is_some() { "after its time" } else { "though their cluster's process is gone" };
-        bail!("{} {why}: `corten down` ends what is left", remove::still_running(pods));
+        let why = if running.is_some() { "after the grace period" } else { "though their cluster's process is gone" };
+        bail!("{} {why}: `corten down` stops the remaining pods", remove::still_running(pods));
     }
     say!("{}", if running.is_some() { "all pods have ended" } else { "no cluster was running" });
     Ok(ExitCode::SUCCESS)

@@ -14,14 +14,14 @@ use crate::host::{self, Problem};
 use crate::settings::Settings;
 use crate::{control, instance, remove};
 
-/// How a process is told that something does not run, by custom of init scripts.
+/// LSB init script exit code for "not running".
 const NOT_RUNNING: u8 = 3;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     places: Places,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
@@ -48,7 +48,7 @@ struct Status {
     problems: Vec<Problem>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 fn is_zero(count: &usize) -> bool {
     *count == 0
 }
@@ -57,7 +57,7 @@ fn is_zero(count: &usize) -> bool {
 struct NodeStatus {
     name: String,
     ready: bool,
-    /// Why it is not ready.
+    /// Reason that the node is not Ready.
     #[serde(skip_serializing_if = "String::is_empty")]
     message: String,
 }
@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             status.kubeconfig = Some(settings.kubeconfig.display().to_string());
         }
         control::query(&run_dir, async |client| ask(client, &mut status).await)
-            .with_context(|| format!("process {} runs, but its API cannot be asked", running.pid))?;
+            .with_context(|| format!("process {} is running, but the API request failed", running.pid))?;
     } else {
         let settings = Settings::load(&data_dir)?.filter(|own| own.run_dir == run_dir);
         let settings = settings.unwrap_or_else(|| Settings::assumed(&data_dir, &run_dir));
@@ -113,7 +113,7 @@ fn print(status: &Status) {
         match status.orphaned_pods {
             0 => say!("No cluster runs here. `corten up` starts one."),
             pods => say!(
-                "The cluster's process is gone, but {}. `corten up` goes on with them, `corten down` ends them.",
+                "The cluster's process is gone, but {}. `corten up` adopts them, `corten down` stops them.",
                 remove::still_running(pods)
             ),
         }

@@ -26,7 +26,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             } else {
                 tracing::error!("{error:#}");
             }
-            // Nobody reads this once the cluster has been ready.
+            // Once the cluster has reported ready, standard output is `/dev/null`.
             let _ = Report::Failed(format!("{error:#}")).send();
             Ok(ExitCode::FAILURE)
         }

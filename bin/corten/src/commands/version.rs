@@ -8,7 +8,7 @@ use super::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }

@@ -20,9 +20,9 @@ pub(crate) use process::{Executable, Mode, Resume};
 pub(crate) use signals::Request;
 use signals::Signals;
 
-/// The node is Ready long before this, or never.
+/// A healthy node is Ready long before this.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Each thread has its own memory pools, and their tasks are short.
+/// Kept low, because each thread has its own memory pools and tasks are short.
 const MAX_WORKERS: usize = 4;
 
 /// Why the cluster stopped.
@@ -35,7 +35,8 @@ enum Exit {
 pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<()> {
     let executable = Executable::current()?;
     let settings = configuration.settings()?;
-    // These settings have passed before. A later edit, of registries.yaml for example, must not stop a running cluster.
+    // Resumed settings were already validated. A later edit, of registries.yaml for example, must not stop a running
+    // cluster.
     if mode.resume.is_none() {
         preflight::check(&settings)?;
     }
@@ -67,9 +68,9 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
     settings.save()?;
     mounts::share(&settings.agent_dir())?;
     if mode.background && mode.resume != Some(Resume::Serve) {
-        rustix::process::setsid().context("cannot leave the terminal")?;
+        rustix::process::setsid().context("cannot start a new session")?;
     }
-    std::env::set_current_dir("/").context("cannot leave the current directory")?;
+    std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     logging::start(&configuration.options.log, mode.background.then(|| logging::file(&settings.run_dir)))?;
     descriptors::raise_limit();
     // Registry clients use the process's default provider. Installing it fails only the second time.
@@ -112,7 +113,7 @@ async fn serve(
         Some(Resume::StopPods) => Ok(Exit::Requested(Request::StopPods)),
         _ => tokio::select! {
             request = signals.next() => Ok(Exit::Requested(request)),
-            () = failed.cancelled() => Err(anyhow!("a part of the cluster ended unexpectedly: the log says which")),
+            () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
             Err(error) = report_ready(settings, &cluster, mode) => Err(error),
             changed = address::changed(settings), if follow_address => changed.map(|()| Exit::AddressChanged),
         },
@@ -158,7 +159,7 @@ async fn report_ready(settings: &Settings, cluster: &Cluster, mode: Mode) -> any
     Ok(())
 }
 
-/// A better error than "port in use" when this very cluster is running.
+/// Returns a more specific error than "port in use" if this cluster is already running.
 fn already_running(settings: &Settings) -> Option<anyhow::Error> {
     let running = instance::find(&settings.run_dir).ok()??;
     let run_dir = settings.run_dir.display();

@@ -13,7 +13,7 @@ const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 // Hidden flags of `corten up` that corten passes to itself.
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Mode {
-    /// This is the detached process: it logs to a file and reports on standard output
+    /// Run as the detached process: log to a file and report on standard output
     #[arg(long, hide = true)]
     pub(crate) background: bool,
     /// Use exactly the options of the previous start

@@ -1,4 +1,4 @@
-//! The host checks: pure functions from facts to problems.
+//! The host checks: pure functions from host information to problems.
 
 use rustix::thread::CapabilitySet;
 

@@ -1,4 +1,4 @@
-//! Reads the facts that the host checks evaluate. Writes nothing.
+//! Collects the host information that the checks evaluate. Read-only.
 
 use std::fs;
 use std::net::Ipv4Addr;

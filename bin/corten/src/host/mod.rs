@@ -1,6 +1,7 @@
 //! Problems of the host that keep pods from working, each with its remedy.
 //!
-//! `facts` reads the host, `checks` evaluates the facts, and `monitor` publishes the result while the cluster runs.
+//! `info` reads the host, `checks` evaluates that information, and `monitor` publishes the result while the cluster
+//! runs.
 
 mod checks;
 mod facts;

@@ -45,20 +45,20 @@ pub(crate) struct Options {
     /// Name of this machine's node [default: the hostname at the first start]
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
-    /// Address of this node [default: the source address of the default route; changes are followed]
+    /// IP address of this node [default: the source address of the default route, tracked as it changes]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) node_ip: Option<Ipv4Addr>,
     /// Additional DNS names and IP addresses for the API server's certificate
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = subject_alt_name)]
     tls_san: Vec<String>,
-    /// Pod address range; fixed at the first start [default: 10.42.0.0/16]
-    #[arg(long, value_name = "RANGE", value_parser = ranges::cidr)]
+    /// CIDR for pod IPs; fixed at the first start [default: 10.42.0.0/16]
+    #[arg(long, value_name = "CIDR", value_parser = ranges::cidr)]
     cluster_cidr: Option<Ipv4Net>,
-    /// Prefix length of each node's share of the pod range
+    /// Prefix length of each node's pod CIDR
     #[arg(long, value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE, value_parser = clap::value_parser!(u8).range(16..=28))]
     node_cidr_mask_size: u8,
-    /// Service address range; fixed at the first start [default: 10.43.0.0/16]
-    #[arg(long, value_name = "RANGE", value_parser = ranges::cidr)]
+    /// CIDR for service cluster IPs; fixed at the first start [default: 10.43.0.0/16]
+    #[arg(long, value_name = "CIDR", value_parser = ranges::cidr)]
     service_cidr: Option<Ipv4Net>,
     /// Parent cgroup of all pods; under systemd, a scope of that name
     #[arg(long, value_name = "PATH", default_value = CGROUP_ROOT)]
@@ -69,7 +69,7 @@ pub(crate) struct Options {
     /// Port of the kubelet API
     #[arg(long, value_name = "PORT", default_value_t = 10250, value_parser = clap::value_parser!(u16).range(1..))]
     node_port: u16,
-    /// Where to write the administrator's kubeconfig
+    /// Path to write the admin kubeconfig to
     #[arg(long, value_name = "FILE", default_value = KUBECONFIG)]
     kubeconfig: PathBuf,
     /// Unsafe sysctls that pods may set, such as kernel.msg*,net.core.somaxconn
@@ -78,19 +78,20 @@ pub(crate) struct Options {
     /// Controllers to disable, such as service (the built-in load balancer)
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = corten_controllers::controller)]
     disable_controllers: Vec<String>,
-    /// Profiles of the scheduler, in a KubeSchedulerConfiguration
+    /// KubeSchedulerConfiguration file with scheduler profiles
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
     /// Directory of static pod manifests [default: manifests in the data directory]
     #[arg(long, value_name = "DIR")]
     pod_manifest_path: Option<PathBuf>,
-    /// Grace periods of `corten shutdown`, by minimum pod priority
+    /// Grace periods for `corten shutdown`, by minimum pod priority
     #[arg(long, value_name = "PRIORITY=SECONDS", value_delimiter = ',', default_value = "0=20,2000000000=10")]
     shutdown_grace_period_by_pod_priority: Vec<ShutdownGrace>,
-    /// Let another container runtime run the containers, such as unix:///run/containerd/containerd.sock
+    /// Endpoint of an external CRI runtime to use instead of the built-in one, such as
+    /// unix:///run/containerd/containerd.sock
     #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::socket)]
     container_runtime_endpoint: Option<PathBuf>,
-    /// That runtime's image service, if it has a separate socket
+    /// Endpoint of the external CRI image service [default: same as --container-runtime-endpoint]
     #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::socket)]
     image_service_endpoint: Option<PathBuf>,
     /// Serve the CRI API on this socket, for crictl and similar tools

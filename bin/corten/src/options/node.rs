@@ -1,5 +1,5 @@
-//! What pods may have of this machine, by the names and in the syntax of a kubelet's options. A list may have empty parts,
-//! and an empty one switches off.
+//! Node resource options, with the kubelet's names and syntax. Empty list items are ignored, so an empty list disables
+//! a default.
 
 use std::time::Duration;
 
@@ -10,73 +10,77 @@ use corten_agent::settings::{
 use corten_api::quantity::Quantity;
 use corten_runtime::LogLimits;
 
-/// Addresses of a node's range that are no pod's.
+/// Addresses in a node's pod CIDR that pods cannot use: network, gateway and broadcast.
 const NOT_FOR_PODS: u32 = 3;
 
 #[derive(clap::Args)]
-#[command(next_help_heading = "Resources of the node")]
+#[command(next_help_heading = "Node resources")]
 pub(super) struct NodeArguments {
-    /// Most pods at a time [default: 110, or as many as the node has addresses for]
+    /// Maximum number of pods on the node [default: 110, limited by the size of the node's pod CIDR]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_pods: Option<u32>,
-    /// Most processes and threads of each pod; -1 for as many as the node has
+    /// Maximum number of processes and threads per pod; -1 for the node's limit
     #[arg(long, value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     pod_max_pids: i64,
-    /// What is kept for Kubernetes' own processes, such as cpu=200m,memory=500Mi
-    #[arg(long, value_name = "AMOUNTS", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
+    /// Resources reserved for Kubernetes components, such as cpu=200m,memory=500Mi
+    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
     kube_reserved: Vec<Option<(String, Quantity)>>,
-    /// What is kept for the rest of the machine
-    #[arg(long, value_name = "AMOUNTS", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
+    /// Resources reserved for the operating system, in the format of --kube-reserved
+    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
     system_reserved: Vec<Option<(String, Quantity)>>,
-    /// Processors that no container has for itself, such as 0-1; they count instead of other reserved ones
+    /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides the cpu value of --kube-reserved
+    /// and --system-reserved
     #[arg(long, value_name = "CPUS", default_value = "", hide_default_value = true)]
     reserved_cpus: CpuSet,
-    /// With static, containers of Guaranteed pods have the whole processors that they ask for to themselves
+    /// CPU manager policy; static gives exclusive CPUs to containers of Guaranteed pods with integer CPU requests
     #[arg(long, value_enum, value_name = "POLICY", default_value_t)]
     cpu_manager_policy: Policy,
-    /// How far between its request and its limit of memory a container is slowed down, such as 0.9 [default: not at all]
+    /// Throttle a container at this fraction of the range from its memory request to its limit (memory.high), such as
+    /// 0.9 [default: no throttling]
     #[arg(long, value_name = "FACTOR", value_parser = factor)]
     memory_throttling_factor: Option<f64>,
-    /// With TieredReservation, pods keep the memory that they request when others want more
+    /// Memory reservation policy; TieredReservation protects the memory that pods request from reclaim
     #[arg(long, value_enum, value_name = "POLICY", default_value_t, ignore_case = true)]
     memory_reservation_policy: Reservation,
-    /// Less than this evicts pods at once [default: memory.available<100Mi,nodefs.available<10%, 2Gi at most,
-    /// nodefs.inodesFree<5%,pid.available<5%]
+    /// Thresholds that trigger immediate pod eviction [default: memory.available<100Mi, nodefs.available<10% (capped at
+    /// 2Gi), nodefs.inodesFree<5%, pid.available<5%]
     #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::threshold)]
     eviction_hard: Option<Vec<Option<Threshold>>>,
-    /// Less than this evicts pods when it lasts
+    /// Thresholds that trigger pod eviction after a grace period, such as memory.available<1Gi
     #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::threshold)]
     eviction_soft: Vec<Option<Threshold>>,
-    /// For how long, such as memory.available=1m30s
+    /// Time that each soft threshold must be met before eviction, such as memory.available=1m30s
     #[arg(long, value_name = "DURATIONS", value_delimiter = ',', value_parser = settings::part(settings::grace))]
     eviction_soft_grace_period: Vec<Option<(Signal, Duration)>>,
-    /// Most seconds that a pod has to end when it is evicted for a soft threshold; -1 for what it says itself
+    /// Maximum termination grace period in seconds for soft evictions; -1 uses the pod's own value
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
     eviction_max_pod_grace_period: i32,
-    /// How much is to be free beyond a threshold afterwards, such as nodefs.available=500Mi
+    /// Minimum amount to reclaim beyond a threshold during eviction, such as nodefs.available=500Mi
     #[arg(long, value_name = "AMOUNTS", value_delimiter = ',', value_parser = settings::part(settings::reclaim))]
     eviction_minimum_reclaim: Vec<Option<(Signal, Amount)>>,
-    /// How long the node says that something is short after it was
+    /// Time before a pressure condition is cleared
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = settings::duration)]
     eviction_pressure_transition_period: Duration,
-    /// Percent of the disk in use from which on unused images go [default: 85, and 5Gi free are enough]
+    /// Disk usage percentage at which image garbage collection starts [default: 85; with neither threshold set, only if
+    /// less than 5Gi is free]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
     image_gc_high_threshold: Option<u8>,
-    /// Percent of the disk in use down to which they go [default: 80, and 8Gi free are enough]
+    /// Disk usage percentage at which image garbage collection stops [default: 80; with neither threshold set, also
+    /// once 8Gi is free]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..100))]
     image_gc_low_threshold: Option<u8>,
-    /// How long an image stays at least
+    /// Minimum age of an unused image before it is garbage collected
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = settings::duration)]
     minimum_image_ttl_duration: Duration,
-    /// Size at which a container's log goes on in a new file
+    /// Maximum size of a container log file before it is rotated
     #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = log_size)]
     container_log_max_size: u64,
-    /// Files that are kept of each container's log
+    /// Maximum number of log files per container
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..))]
     container_log_max_files: u32,
 }
 
-/// As people write it.
+/// Values of `--cpu-manager-policy`.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 enum Policy {
     #[default]
@@ -84,7 +88,7 @@ enum Policy {
     Static,
 }
 
-/// As a kubelet's configuration has it.
+/// Values of `--memory-reservation-policy`, spelled as in the kubelet configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Reservation {
     #[default]
@@ -100,7 +104,7 @@ fn factor(text: &str) -> Result<f64, String> {
 }
 
 fn log_size(text: &str) -> Result<u64, String> {
-    // Less than a line would make a file of each.
+    // With a smaller limit, every long line would start a new file.
     const LEAST: u64 = 64 << 10;
     let size: Quantity = text.parse().map_err(|error: corten_api::quantity::ParseQuantityError| error.to_string())?;
     let size = u64::try_from(size.units()).ok().filter(|size| *size >= LEAST);
@@ -108,7 +112,7 @@ fn log_size(text: &str) -> Result<u64, String> {
 }
 
 impl NodeArguments {
-    /// `mask_size` is that of the node's range of pods' addresses.
+    /// Builds the node settings. `mask_size` is the prefix length of the node's pod CIDR.
     pub(super) fn settings(&self, mask_size: u8) -> anyhow::Result<NodeSettings> {
         let room = (1_u32 << (32 - mask_size)) - NOT_FOR_PODS;
         if let Some(wanted) = self.max_pods.filter(|wanted| *wanted > room) {
@@ -175,7 +179,7 @@ mod tests {
     #[test]
     fn without_options_all_is_as_it_was() {
         assert_eq!(settings(""), Ok(NodeSettings::default()));
-        let cli = Cli::try_parse_from(["corten"]).expect("nothing is needed");
+        let cli = Cli::try_parse_from(["corten"]).expect("no option is required");
         assert_eq!(cli.node.logs(), LogLimits::default());
     }
 

@@ -1,4 +1,4 @@
-//! Images by `corten-image`.
+//! Adapts `corten-image` to the `Images` port.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use corten_image::{Error, ImageRef, ImageStore, Origin, PullOptions};
 use crate::registries;
 use crate::settings::Settings;
 
-/// The port.
+/// Implements the `Images` port.
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
-    /// Has containers that the node's agent does not know of when it clears away images.
+    /// Runtime of the CRI socket's pods, whose images the agent's garbage collection must not remove.
     pub(crate) made: Option<Arc<dyn ports::Runtime>>,
     pub(crate) settings: Arc<Settings>,
 }
@@ -54,13 +54,13 @@ fn is_collectable(image: &corten_image::Image, pulled_by_agent: &BTreeSet<String
     }
 }
 
-/// The images that containers run or have as volumes, after the ids of these containers.
+/// Returns a (container ID, image) pair for each image that a container runs or mounts as a volume.
 fn used(pods: &[PodState]) -> impl Iterator<Item = (&str, &str)> {
     let containers = pods.iter().flat_map(|pod| &pod.containers);
     containers.flat_map(|own| own.images().map(move |image| (own.id.as_str(), image)))
 }
 
-/// Runs what reads files where it may block.
+/// Runs blocking file I/O on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> corten_image::Result<T> + Send + 'static,
 ) -> Result<T, PortError> {
@@ -116,7 +116,7 @@ impl ports::Images for Images {
     async fn sweep(&self) -> Result<(), PortError> {
         if let Some(made) = &self.made {
             let (pods, listed) = (made.list().await?, self.list().await?);
-            // No image has this id: it is in use if a container has an image that is not listed.
+            // No image has the empty ID, so this matches only if a container uses an image that is not listed.
             if corten_cri::in_use("", &listed, used(&pods)).is_some() {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! The machine beside another container runtime, by `corten-runtime`.
+//! Pod cgroups and host statistics for an external container runtime, provided by `corten-runtime`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::runtime::{failed, machine_usage, pod_usage, resources};
 
-/// The port.
+/// Implements `corten_cri::Machine`.
 pub(super) struct Machine(pub(super) PodGroups);
 
 #[async_trait]

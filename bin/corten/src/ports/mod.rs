@@ -1,4 +1,4 @@
-//! The node agent's ports, each connected to the crate that does the work. Translation only.
+//! Adapters from the node agent's port traits to the crates that implement them. Type conversion only.
 
 mod images;
 mod machine;
@@ -21,20 +21,20 @@ use runtime::Runtime;
 
 pub(crate) use network::Network;
 
-/// What runs the node's containers.
+/// The node's container runtime and image service.
 pub(crate) struct Containers {
     pub(crate) runtime: Arc<dyn ports::Runtime>,
     /// The built-in runtime engine; `None` with an external runtime.
     pub(crate) engine: Option<Arc<Engine>>,
-    /// Has the pods that are made through the CRI socket, if any can be.
+    /// Runtime for pods created through the CRI socket, if that is supported.
     pub(crate) made: Option<Arc<dyn ports::Runtime>>,
     pub(crate) images: Arc<dyn ports::Images>,
     pub(crate) versions: Versions,
-    /// On the file system that fills with images.
+    /// A directory on the image file system.
     pub(crate) image_folder: PathBuf,
 }
 
-/// Our own runtime, or the one that the settings name.
+/// Opens the built-in runtime, or the external one in the settings.
 pub(crate) async fn containers(settings: Arc<Settings>) -> anyhow::Result<Containers> {
     if let Some(own) = settings.foreign_runtime.clone() {
         return foreign(&settings, own).await;
@@ -58,14 +58,14 @@ pub(crate) async fn containers(settings: Arc<Settings>) -> anyhow::Result<Contai
     })
 }
 
-/// The runtime of pods that are made through the CRI socket.
+/// Opens the runtime for pods created through the CRI socket.
 async fn made(settings: &Settings, images: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
     let engine = Engine::open(settings.made_engine()).await?;
     engine.adopt().await?;
     Ok(Arc::new(Runtime::new(engine, images.clone())))
 }
 
-/// What all pods may have together.
+/// Returns the combined resource limits of all pods.
 fn limits(settings: &Settings) -> corten_runtime::Resources {
     runtime::resources(settings.node.limits(&corten_agent::Machine::look(&settings.agent_dir())))
 }
@@ -86,7 +86,7 @@ async fn foreign(settings: &Settings, own: ForeignRuntime) -> anyhow::Result<Con
     let machine = Machine(groups);
     let corten_cri::Opened { runtime, images, version, image_folder } =
         corten_cri::open(config, Arc::new(machine)).await?;
-    tracing::info!(version, socket = %own.socket.display(), "containers are run by another runtime");
+    tracing::info!(version, socket = %own.socket.display(), "using an external container runtime");
     let versions = Versions { runtime: version, ..Versions::default() };
     Ok(Containers { runtime, engine: None, made: None, images, versions, image_folder })
 }

@@ -1,4 +1,4 @@
-//! Pod networking by `corten-network`.
+//! Adapts `corten-network` to the `Network` port.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,28 +9,28 @@ use async_trait::async_trait;
 use corten_agent::ports::{self, HostPort, PortError};
 use corten_network::Protocol;
 
-/// Stands before the id of a pod that was made through the CRI socket, so that whoever keeps the links of some pods leaves
-/// those of the others alone.
+/// Prefix for the IDs of pods created through the CRI socket, so that `retain` for one group of pods leaves the other
+/// group's links alone.
 const MADE: &str = "cri-";
 
-/// The port.
+/// Implements the `Network` port.
 pub(crate) struct Network {
     network: Arc<corten_network::Network>,
     prefix: &'static str,
 }
 
 impl Network {
-    /// For the pods of the node's agent.
+    /// Creates the adapter for the node agent's pods.
     pub(crate) fn of_agent(network: Arc<corten_network::Network>) -> Self {
         Self { network, prefix: "" }
     }
 
-    /// For the pods that are made through the CRI socket.
+    /// Creates the adapter for pods created through the CRI socket.
     pub(crate) fn of_made(network: Arc<corten_network::Network>) -> Self {
         Self { network, prefix: MADE }
     }
 
-    /// The pod's name at the network.
+    /// Returns the pod's key in the network.
     fn name(&self, pod_uid: &str) -> String {
         format!("{}{pod_uid}", self.prefix)
     }
@@ -44,10 +44,10 @@ fn host_port(port: &HostPort) -> Result<corten_network::HostPort, PortError> {
     let refused = |why: &str| PortError { reason: "NetworkError", message: format!("host port {}: {why}", port.port) };
     let protocol = Protocol::parse(Some(&port.protocol)).ok_or_else(|| refused("unknown protocol"))?;
     if protocol == Protocol::Sctp && !Path::new("/proc/sys/net/sctp").exists() {
-        return Err(refused("this machine's kernel does not speak SCTP"));
+        return Err(refused("this machine's kernel does not support SCTP"));
     }
     let address = match port.address {
-        Some(IpAddr::V6(_)) => return Err(refused("only IPv4 addresses are supported yet")),
+        Some(IpAddr::V6(_)) => return Err(refused("only IPv4 addresses are supported")),
         Some(IpAddr::V4(address)) => Some(address),
         None => None,
     };

@@ -1,4 +1,4 @@
-//! Containers by `corten-runtime`, their layers by `corten-image`.
+//! Adapts `corten-runtime` to the `Runtime` port, with image layers from `corten-image`.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::images::blocking;
 
-/// Reasons that the runtime gives, and that statuses and events show.
+/// Error reasons of the runtime that appear in statuses and events.
 const REASONS: [&str; 13] = [
     "ConnectError",
     "ContainerNotFound",
@@ -35,11 +35,11 @@ const REASONS: [&str; 13] = [
     "StartError",
 ];
 
-/// The port.
+/// Implements the `Runtime` port.
 pub(crate) struct Runtime {
     engine: Arc<Engine>,
     images: ImageStore,
-    /// Layers of images that were started before, by image id.
+    /// Cache of layer paths, by image ID.
     layers: Mutex<HashMap<String, Vec<PathBuf>>>,
 }
 

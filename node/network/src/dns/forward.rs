@@ -17,14 +17,14 @@ use super::server::{read_frame, write_frame};
 use crate::lock;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server has before the next one is asked too. Two dead servers fit into a client's five seconds.
+/// Time before the next server is queried in parallel. Two dead servers fit into a client's five-second timeout.
 const HEAD_START: Duration = Duration::from_millis(1500);
-/// The same for a server that missed it within the last [`SLOW_PERIOD`].
+/// Head start of a server that exceeded [`HEAD_START`] within the last [`SLOW_PERIOD`].
 const SLOW_HEAD_START: Duration = Duration::from_millis(100);
 const SLOW_PERIOD: Duration = Duration::from_secs(30);
 /// As in the C library.
 const MAX_SERVERS: usize = 3;
-/// Also ends forwarding loops.
+/// Limit of concurrent forwarded queries. It also breaks forwarding loops.
 const MAX_IN_FLIGHT: usize = 512;
 const MAX_FILE: u64 = 64 << 10;
 

@@ -14,7 +14,7 @@ use super::records::{Answer, Data, Type, Zone};
 use crate::directory::{Directory, Entry};
 use crate::lock;
 
-/// How long an answer may be kept, in seconds.
+/// TTL of all records, in seconds.
 const TTL: u32 = 5;
 /// The largest response over UDP.
 const MAX_PAYLOAD: u16 = 1232;
@@ -65,7 +65,7 @@ impl Handler {
         fit(reply, limit)
     }
 
-    /// Fills in the records for a name of the cluster.
+    /// Fills in the records for a name in the cluster's zones.
     async fn answer(&self, reply: &mut Message, zone: &str, question: &Query, over_tcp: bool) -> ResponseCode {
         let answer = self.look_up(&plain(question.name()), type_of(question.query_type()));
         reply.metadata.authoritative = true;
@@ -87,7 +87,7 @@ impl Handler {
         self.zone.answer(&lock(&self.directory), name, kind)
     }
 
-    /// Adds the records of an alias's target, since stub resolvers do not ask again.
+    /// Adds the records of a CNAME's target, since stub resolvers do not follow CNAMEs themselves.
     async fn follow(&self, reply: &mut Message, alias: &str, kind: RecordType, over_tcp: bool) -> Option<()> {
         let name = absolute(alias)?;
         if self.zone.of(alias).is_some() {
@@ -134,7 +134,7 @@ fn empty_response(request: &Message) -> Message {
     response
 }
 
-/// Clients take the first address: rotate, so that they spread. The question's number is random enough.
+/// Rotates A records to spread the load, since clients use the first address. The query ID is random enough.
 fn shuffle(answers: &mut [Record], random: u16) {
     if !answers.is_empty() && answers.iter().all(|record| record.record_type() == RecordType::A) {
         answers.rotate_left(usize::from(random) % answers.len());
@@ -154,7 +154,7 @@ fn type_of(kind: RecordType) -> Type {
     }
 }
 
-/// In lower case, without the final dot.
+/// Returns the name in lower case, without the trailing dot.
 fn plain(name: &Name) -> String {
     let mut text = name.to_ascii().to_ascii_lowercase();
     if text.ends_with('.') {

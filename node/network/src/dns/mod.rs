@@ -1,7 +1,7 @@
-//! The cluster's DNS: names of services and pods from memory, all others from the node's own name servers.
+//! Cluster DNS: serves Service and pod records from memory, and forwards other queries to the node's name servers.
 //!
-//! A separate process answers, so that lookups continue while the daemon is down. `supervisor` is the daemon's side,
-//! `process` the server's, and `protocol` connects them.
+//! The server is a separate process, so that lookups continue while the daemon is down. `supervisor` is the daemon's
+//! side, `process` the server's, and `protocol` connects them.
 //!
 //! Spec: <https://github.com/kubernetes/dns/blob/master/docs/specification.md>
 

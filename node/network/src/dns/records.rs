@@ -1,6 +1,6 @@
-//! What the cluster's names mean. Pure: a directory and a question give an answer.
+//! DNS records of the cluster. Pure: answers a question from the service cache.
 //!
-//! A name that exists without the type asked for has an empty answer; only one that does not exist is an error.
+//! A name without records of the requested type gets an empty answer (NODATA); only a nonexistent name gets NXDOMAIN.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +9,7 @@ use corten_client::Key;
 use crate::Range;
 use crate::directory::{Directory, Endpoint, Port, Protocol, Service};
 
-/// What a question asks for; types that the cluster never has are one.
+/// Query type. Types that the cluster never serves map to `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Type {
     A,
@@ -22,7 +22,7 @@ pub(crate) enum Type {
     Other,
 }
 
-/// A record's content.
+/// Record data (RDATA).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Data {
     A(Ipv4Addr),
@@ -34,14 +34,14 @@ pub(crate) enum Data {
     Ns(String),
 }
 
-/// An answer. Names are in lower case, without the final dot.
+/// The result of a lookup. Names are in lower case, without the trailing dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// Whether the name exists.
     pub(crate) exists: bool,
     /// The records of the name.
     pub(crate) records: Vec<Data>,
-    /// Records of other names that help.
+    /// Records for the additional section.
     pub(crate) additional: Vec<(String, Data)>,
 }
 
@@ -50,7 +50,7 @@ impl Answer {
         Self::default()
     }
 
-    /// A name that exists, with the records of it that are of the type.
+    /// Returns the answer for an existing name, keeping only the records of type `kind`.
     fn of(kind: Type, records: Vec<Data>) -> Self {
         let records = records.into_iter().filter(|record| record.is(kind)).collect();
         Self { exists: true, records, additional: Vec::new() }
@@ -63,7 +63,7 @@ impl Data {
             Self::A(_) => kind == Type::A,
             Self::Srv { .. } => kind == Type::Srv,
             Self::Ptr(_) => kind == Type::Ptr,
-            // Stands for all types of its name.
+            // A CNAME matches every query type.
             Self::Cname(_) => true,
             Self::Txt(_) => kind == Type::Txt,
             Self::Soa => kind == Type::Soa,
@@ -72,18 +72,18 @@ impl Data {
     }
 }
 
-/// The part of the name space that the cluster answers for.
+/// The names for which the cluster is authoritative.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Zone {
     /// Such as `cluster.local`.
     pub(crate) domain: String,
     pub(crate) dns_address: Ipv4Addr,
-    /// Ranges whose addresses have no names but the cluster's.
+    /// Service and pod CIDRs, for which reverse lookups are answered locally.
     pub(crate) ranges: [Range; 2],
 }
 
 impl Zone {
-    /// The zone that a name is in, or none if others answer for it.
+    /// Returns the zone that contains `name`, or `None` if the query must be forwarded.
     pub(crate) fn of<'a>(&'a self, name: &str) -> Option<&'a str> {
         if name == self.domain || name.strip_suffix(&*self.domain).is_some_and(|rest| rest.ends_with('.')) {
             return Some(&self.domain);
@@ -92,7 +92,7 @@ impl Zone {
         self.ranges.iter().any(|range| crate::in_range(*range, address)).then_some("in-addr.arpa")
     }
 
-    /// The answer to a question about a name of the zone, in lower case and without the final dot.
+    /// Answers a question about a name in the zone. `name` is in lower case, without the trailing dot.
     pub(crate) fn answer(&self, directory: &Directory, name: &str, kind: Type) -> Answer {
         if let Some(address) = reverse_address(name) {
             return self.reverse(directory, address, kind);
@@ -114,7 +114,7 @@ impl Zone {
         }
     }
 
-    /// The name of the server.
+    /// Returns the name server's name, for NS and SOA records.
     pub(crate) fn server_name(&self) -> String {
         format!("ns.dns.{}", self.domain)
     }
@@ -161,7 +161,7 @@ impl Zone {
     }
 }
 
-/// A service that a question is about.
+/// Builds the records of one Service.
 struct Named<'a> {
     zone: &'a Zone,
     directory: &'a Directory,
@@ -178,7 +178,7 @@ impl Named<'_> {
         endpoint.ready || self.service.publish_not_ready
     }
 
-    /// Addresses of the endpoints that have a name; without any the name does not exist.
+    /// Returns the A records of the published endpoints that pass `filter`; NXDOMAIN if there are none.
     fn endpoints(&self, wanted: impl Fn(&Endpoint) -> bool, kind: Type) -> Answer {
         let endpoints = self.directory.slices(self.key).flat_map(|slice| &slice.endpoints);
         let chosen = endpoints.filter(|endpoint| self.visible(endpoint) && wanted(endpoint));
@@ -188,13 +188,13 @@ impl Named<'_> {
         if addresses.is_empty() { Answer::missing() } else { Answer::of(kind, addresses) }
     }
 
-    /// `_tcp.name`: exists if there is a port below.
+    /// Answers `_tcp.SERVICE`, which exists if the Service has a port with that protocol.
     fn protocol(&self, protocol: &str, kind: Type) -> Answer {
         let found = self.ports().into_iter().any(|(_, port)| is_protocol(protocol, port.protocol));
         if found { Answer::of(kind, Vec::new()) } else { Answer::missing() }
     }
 
-    /// `_http._tcp.name`.
+    /// Answers the SRV name `_http._tcp.SERVICE`.
     fn port(&self, name: &str, protocol: &str, kind: Type) -> Answer {
         let is_port = |port: &Port| name.strip_prefix('_') == Some(&*port.name) && is_protocol(protocol, port.protocol);
         let found: Vec<_> =
@@ -216,7 +216,7 @@ impl Named<'_> {
         answer
     }
 
-    /// The ports that the name offers: the service's, or those of its endpoints.
+    /// Returns the Service's ports or, if it is headless, those of its published endpoints.
     fn ports(&self) -> Vec<(Option<&Endpoint>, &Port)> {
         if !self.service.is_headless() {
             return self.service.ports.iter().map(|port| (None, port)).collect();
@@ -233,12 +233,12 @@ fn is_protocol(label: &str, protocol: Protocol) -> bool {
     label.strip_prefix('_') == Some(protocol.name())
 }
 
-/// An endpoint's own label below its service: its host name, or its address.
+/// Returns an endpoint's DNS label: its hostname, or its IP with dashes.
 fn host_name(endpoint: &Endpoint) -> String {
     endpoint.hostname.clone().unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
 }
 
-/// The address that a name such as `10.0.43.10.in-addr.arpa` is about.
+/// Parses the address from a reverse name such as `10.0.43.10.in-addr.arpa`.
 fn reverse_address(name: &str) -> Option<Ipv4Addr> {
     let address: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
     let [a, b, c, d] = address.octets();

@@ -1,4 +1,4 @@
-//! Names in, answers out.
+//! Tests of the cluster's DNS records.
 
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};

@@ -49,7 +49,7 @@ pub struct DnsProcess {
     pub move_to_cgroup: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
 }
 
-/// Ends the DNS server process behind a control socket, if there is one, and removes its files.
+/// Kills the DNS server process behind a control socket, if there is one, and removes its files.
 pub async fn stop_dns(control_socket: &Path) -> io::Result<()> {
     if let Some(mut server) = Control::connect(control_socket).await {
         server.kill().await;
@@ -72,7 +72,7 @@ impl<'a> Supervisor<'a> {
         Self { state, directory, sockets: listen(state).await }
     }
 
-    /// Keeps a server running. It goes on when this future is dropped. The directory must be complete.
+    /// Keeps a server running. The server outlives this future. The service cache must be synced.
     pub(crate) async fn run(mut self) -> Infallible {
         loop {
             let next_start = Instant::now() + MIN_RESTART_INTERVAL;

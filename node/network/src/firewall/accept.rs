@@ -43,8 +43,8 @@ impl Accept {
         rules.map(|accept| (if accept.goes_first() { 0 } else { blocked_at }, accept)).collect()
     }
 
-    /// The rules for an input chain that does not start with the rule for Services on the node: that one, then those of
-    /// ours that the chain has.
+    /// Returns the rules for an input chain that does not start with the rule for Services on the node: that rule,
+    /// followed by corten's existing rules in the chain.
     pub(super) fn plan_services(chain: &Chain) -> Option<Vec<(usize, &'static Self)>> {
         let first = ALL.iter().find(|accept| accept.goes_first() && Some(accept.hook) == chain.hook)?;
         let present = chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::of(rule)?)));

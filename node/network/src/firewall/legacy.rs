@@ -1,4 +1,5 @@
-//! The filter table of iptables-legacy: read from the kernel, changed through the program, which holds the xtables lock.
+//! The filter table of iptables-legacy. It is read from the kernel and changed through `iptables-legacy-restore`, which
+//! holds the xtables lock.
 //!
 //! Layouts are those of linux/netfilter_ipv4/ip_tables.h.
 

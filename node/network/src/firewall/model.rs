@@ -1,4 +1,4 @@
-//! A simplified firewall table, and the fate of typical pod packets in it. Pure.
+//! A simplified model of a firewall table, and the verdicts for typical pod packets. Pure.
 //!
 //! A condition that is not modelled, such as a port, never matches. A rule that denies particular traffic is therefore
 //! left in force; only a default deny (a chain's policy or a catch-all rule) counts as blocking pods. The connectivity
@@ -201,7 +201,7 @@ impl Packet {
         })
     }
 
-    /// Whether a deny rule names the pods in order to cut them off from the outside, which is the administrator's call.
+    /// Whether a deny rule names the pods to isolate them from external hosts. That is the administrator's decision.
     fn is_isolated_by(&self, rule: &Rule) -> bool {
         let names_pods = |(condition, _): &(Condition, bool)| match condition {
             Condition::PodLink(_) => true,

@@ -19,7 +19,7 @@ pub(super) fn find(name: &str) -> io::Result<PathBuf> {
     found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{name} is not installed")))
 }
 
-/// Runs a program to its end and returns its output.
+/// Runs a program to completion and returns its output.
 pub(super) fn run(program: &Path, arguments: &[&str], input: &str) -> io::Result<String> {
     // Files, unlike pipes, never block either side.
     let file = || memfd_create("firewall", MemfdFlags::CLOEXEC).map(std::fs::File::from);

@@ -1,15 +1,15 @@
-//! Messages and attributes, written and read.
+//! Encoding and decoding of netlink messages and attributes.
 
-/// Set on attributes that hold attributes.
+/// `NLA_F_NESTED`.
 const NESTED: u16 = 1 << 15;
 
-/// Messages that are sent by one call.
+/// A batch of messages that is sent in one system call.
 #[derive(Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     /// Number of messages; the sequence number of each is its index.
     len: u32,
-    /// Where the last message begins.
+    /// Offset of the last message.
     last: usize,
     /// Sequence number of the message that `acknowledge_last` marked.
     pub(super) acknowledged: u32,
@@ -20,7 +20,7 @@ impl Batch {
     pub(crate) fn push(&mut self, kind: u16, flags: i32, header: &[u8], fill: impl FnOnce(&mut Attributes<'_>)) {
         let start = self.bytes.len();
         self.last = start;
-        self.bytes.extend_from_slice(&[0; 4]); // the length, known below
+        self.bytes.extend_from_slice(&[0; 4]); // the length, filled in below
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
         self.bytes.extend_from_slice(&(flags as u16).to_ne_bytes());
         self.bytes.extend_from_slice(&self.len.to_ne_bytes());
@@ -33,7 +33,7 @@ impl Batch {
         self.len += 1;
     }
 
-    /// Makes the last message ask for an acknowledgement.
+    /// Requests an acknowledgement for the last message.
     pub(crate) fn acknowledge_last(&mut self) {
         self.acknowledged = self.len.saturating_sub(1);
         if let Some(flags) = self.bytes.get_mut(self.last + 6..self.last + 8) {
@@ -42,22 +42,22 @@ impl Batch {
         }
     }
 
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub(crate) fn len(&self) -> u32 {
         self.len
     }
 
-    /// What is sent.
+    /// Returns the encoded messages.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Writes attributes at the end of a message.
+/// Appends attributes to a message.
 pub(crate) struct Attributes<'a>(&'a mut Vec<u8>);
 
 impl Attributes<'_> {
-    /// An attribute of bytes.
+    /// Appends a binary attribute.
     pub(crate) fn put(&mut self, kind: u16, value: &[u8]) {
         self.0.extend_from_slice(&(value.len() as u16 + 4).to_ne_bytes());
         self.0.extend_from_slice(&kind.to_ne_bytes());
@@ -65,29 +65,29 @@ impl Attributes<'_> {
         pad(self.0);
     }
 
-    /// A number in the machine's byte order, as routing wants it.
+    /// Appends a `u32` in host byte order, as rtnetlink expects.
     pub(crate) fn number(&mut self, kind: u16, value: u32) {
         self.put(kind, &value.to_ne_bytes());
     }
 
-    /// A number in network byte order, as the packet filter wants it.
+    /// Appends a `u32` in network byte order, as netfilter expects.
     pub(crate) fn number_be(&mut self, kind: u16, value: u32) {
         self.put(kind, &value.to_be_bytes());
     }
 
-    /// Text, with the zero byte that ends it.
+    /// Appends a NUL-terminated string.
     pub(crate) fn text(&mut self, kind: u16, value: &str) {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
         self.put(kind, &bytes);
     }
 
-    /// An attribute that holds attributes.
+    /// Appends a nested attribute.
     pub(crate) fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Attributes<'_>)) {
         self.nest_after(kind, &[], fill);
     }
 
-    /// An attribute that holds a fixed header and then attributes.
+    /// Appends a nested attribute whose payload starts with a fixed header.
     pub(crate) fn nest_after(&mut self, kind: u16, header: &[u8], fill: impl FnOnce(&mut Attributes<'_>)) {
         let start = self.0.len();
         self.0.extend_from_slice(&[0; 2]);
@@ -104,7 +104,7 @@ fn pad(bytes: &mut Vec<u8>) {
     bytes.resize(bytes.len().next_multiple_of(4), 0);
 }
 
-/// A message that was received.
+/// A received message.
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) kind: u16,
@@ -112,7 +112,7 @@ pub(crate) struct Message {
     pub(crate) body: Vec<u8>,
 }
 
-/// The messages of one datagram. A last one that was cut off is kept, as far as it goes.
+/// Splits a datagram into messages. A truncated last message is kept.
 pub(crate) fn messages(mut bytes: &[u8]) -> Vec<Message> {
     let mut messages = Vec::new();
     while bytes.len() >= 16 {
@@ -127,7 +127,7 @@ pub(crate) fn messages(mut bytes: &[u8]) -> Vec<Message> {
     messages
 }
 
-/// The attributes in some bytes: number and value.
+/// Iterates over the attributes in a buffer, as type and value.
 pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         if bytes.len() < 4 {
@@ -141,22 +141,22 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
     })
 }
 
-/// One attribute.
+/// Returns the value of the first attribute of type `kind`.
 pub(crate) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-/// The number at an offset; 0 beyond the end.
+/// Reads a `u32` in host byte order; 0 if out of bounds.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     bytes.get(offset..offset + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_ne_bytes)
 }
 
-/// The 16-bit number at an offset; 0 beyond the end.
+/// Reads a `u16` in host byte order; 0 if out of bounds.
 pub(crate) fn u16_at(bytes: &[u8], offset: usize) -> u16 {
     bytes.get(offset..offset + 2).and_then(|two| two.try_into().ok()).map_or(0, u16::from_ne_bytes)
 }
 
-/// The text before the first zero byte.
+/// Decodes a NUL-terminated string.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
 }

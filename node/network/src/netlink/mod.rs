@@ -1,6 +1,6 @@
-//! Netlink, as little of it as this crate speaks: one encoder and one socket for routing, rules and connections.
+//! A minimal netlink client: one encoder and one socket type for rtnetlink, nftables and conntrack.
 //!
-//! A socket belongs to the network namespace in which its thread was when it opened it, for good.
+//! A socket stays bound to the network namespace that its thread was in when it was opened.
 
 mod events;
 mod message;

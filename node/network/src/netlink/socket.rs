@@ -1,4 +1,4 @@
-//! A socket to the kernel. Calls block, for microseconds: the kernel does the work inside of the send.
+//! Netlink sockets. Calls block, but only for microseconds: the kernel handles a request during the send.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,21 +19,21 @@ const DUMP: i32 = libc::NLM_F_REQUEST | libc::NLM_F_DUMP;
 pub(crate) struct Socket(OwnedFd);
 
 impl Socket {
-    /// For links, addresses, routes and neighbours.
+    /// Opens an rtnetlink socket, for links, addresses, routes and neighbours.
     pub(crate) fn route() -> io::Result<Self> {
-        Self::open(None) // routing is the family's first protocol
+        Self::open(None) // NETLINK_ROUTE is protocol 0
     }
 
-    /// For rules and tracked connections.
+    /// Opens a netfilter socket, for nftables and conntrack.
     pub(crate) fn netfilter() -> io::Result<Self> {
         let socket = Self::open(Some(NETFILTER))?;
-        // One transaction is one send, whatever its size. Without the privilege the default has to do.
+        // A transaction must fit in one send. Without the privilege to force the buffer sizes, the defaults apply.
         let _ = set_socket_send_buffer_size_force(&socket.0, 64 << 20);
         let _ = set_socket_recv_buffer_size_force(&socket.0, 8 << 20);
         Ok(socket)
     }
 
-    /// For listing sockets.
+    /// Opens a sock_diag socket, for listing sockets.
     pub(crate) fn diagnostics() -> io::Result<Self> {
         Self::open(Some(SOCK_DIAG))
     }
@@ -45,16 +45,16 @@ impl Socket {
 
     fn open(protocol: Option<Protocol>) -> io::Result<Self> {
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
-        // The kernel always answers; this turns a mistake of ours into an error instead of a standstill.
+        // The kernel always responds. The timeout turns a bug in this crate into an error instead of a hang.
         set_socket_timeout(&fd, Timeout::Recv, Some(Duration::from_secs(10)))?;
         rustix::net::bind(&fd, &SocketAddrNetlink::new(0, 0))?;
         Ok(Self(fd))
     }
 
-    /// Sends messages that all ask for an acknowledgement; returns what became of each.
+    /// Sends messages that all request an acknowledgement, and returns the result of each.
     pub(crate) fn call(&self, batch: &Batch) -> io::Result<Vec<Result<(), Errno>>> {
         if batch.len() == 0 {
-            return Ok(Vec::new()); // the kernel takes no empty datagrams
+            return Ok(Vec::new()); // the kernel rejects empty datagrams
         }
         self.send(batch)?;
         let mut results = vec![Ok(()); batch.len() as usize];
@@ -70,7 +70,7 @@ impl Socket {
         Ok(results)
     }
 
-    /// Sends a transaction, of which only one message asks for an acknowledgement.
+    /// Sends a transaction in which only one message requests an acknowledgement.
     pub(crate) fn commit(&self, batch: &Batch) -> io::Result<()> {
         self.send(batch)?;
         let last = batch.acknowledged;
@@ -87,14 +87,14 @@ impl Socket {
         }
     }
 
-    /// Sends a request whose answer is a list.
+    /// Sends a dump request and collects the responses.
     pub(crate) fn list(&self, kind: u16, header: &[u8]) -> io::Result<Vec<Message>> {
         let mut all = Vec::new();
         self.for_each(kind, header, |message| all.push(message))?;
         Ok(all)
     }
 
-    /// The same for a list that is too long to keep.
+    /// Sends a dump request and passes each response to `visit`, for dumps too large to collect.
     pub(crate) fn for_each(&self, kind: u16, header: &[u8], mut visit: impl FnMut(Message)) -> io::Result<()> {
         let mut batch = Batch::default();
         batch.push(kind, DUMP, header, |_| {});
@@ -110,7 +110,7 @@ impl Socket {
         }
     }
 
-    /// Sends a request whose answer is one message.
+    /// Sends a request that has a single response.
     pub(crate) fn get(&self, batch: &Batch) -> io::Result<Message> {
         self.send(batch)?;
         let message = self.receive()?.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -141,7 +141,7 @@ impl Socket {
     }
 }
 
-/// What an acknowledgement says.
+/// Decodes the result from an acknowledgement.
 fn outcome(message: &Message) -> Result<(), Errno> {
     match u32_at(&message.body, 0) as i32 {
         0 => Ok(()),
@@ -149,7 +149,7 @@ fn outcome(message: &Message) -> Result<(), Errno> {
     }
 }
 
-/// The first failure but those that `harmless` lists.
+/// Returns the first error that is not in `ignored`.
 pub(crate) fn finish(results: Vec<Result<(), Errno>>, harmless: &[Errno]) -> io::Result<()> {
     results
         .into_iter()

@@ -1,14 +1,14 @@
-//! Expressions of the packet filter: what a rule does to a packet, step by step, with registers of four bytes.
+//! nftables expressions, the steps of a rule. They operate on 32-bit registers.
 //!
-//! Numbers are those of linux/netfilter/nf_tables.h. Several steps in a row form one rule; a lookup that finds nothing
-//! and a comparison that fails end the rule, and the next one goes on.
+//! Numbers are those of linux/netfilter/nf_tables.h. A rule is a sequence of expressions. A failed lookup or comparison
+//! ends the rule, and evaluation continues with the next one.
 
 use std::net::Ipv4Addr;
 
 use crate::Range;
 use crate::netlink::Attributes;
 
-/// The first register; the others follow.
+/// The first 32-bit register (`NFT_REG32_00`); the others are consecutive.
 pub(crate) const REGISTER: u32 = 8;
 
 /// The status bit of a connection whose destination was translated.
@@ -20,17 +20,17 @@ const LIST_ELEMENT: u16 = 1;
 const VALUE: u16 = 1; // NFTA_DATA_VALUE
 const VERDICT: u16 = 2; // NFTA_DATA_VERDICT
 
-/// How a packet's way through a chain ends.
+/// The verdict of a rule.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Verdict {
     Accept,
     Drop,
     Return,
-    /// Into another chain, and back.
+    /// Evaluates another chain, then returns.
     Jump(&'static str),
 }
 
-/// What to do to a packet.
+/// Packet metadata keys (`NFT_META_*`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Meta {
     Mark = 3,
@@ -74,7 +74,7 @@ impl Rule<'_, '_> {
         self.payload(2, 2, 2, to);
     }
 
-    /// Loads something about the packet.
+    /// Loads packet metadata.
     pub(crate) fn meta(&mut self, key: Meta, to: u32) {
         self.expression("meta", |a| {
             a.number_be(1, to);
@@ -95,21 +95,21 @@ impl Rule<'_, '_> {
         self.expression("numgen", |a| {
             a.number_be(1, to);
             a.number_be(2, modulus);
-            a.number_be(3, 1); // random, not in turn: turns of services that are called alternately would interlock
+            a.number_be(3, 1); // random, not round-robin: services that are called alternately would always get the same slot
             a.number_be(4, 0);
         });
     }
 
-    /// Loads what kind of address the source (or the destination) is to this node.
+    /// Loads the FIB address type (such as local) of the source or destination.
     fn address_kind(&mut self, flag: u32, to: u32) {
         self.expression("fib", |a| {
             a.number_be(1, to);
-            a.number_be(2, 3); // the kind of address
+            a.number_be(2, 3); // NFT_FIB_RESULT_ADDRTYPE
             a.number_be(3, flag);
         });
     }
 
-    /// Ends the rule unless a property of the connection has one of these bits.
+    /// Ends the rule unless a conntrack field has one of these bits.
     fn connection_has(&mut self, key: i32, bits: u32) {
         self.expression("ct", |a| {
             a.number_be(1, REGISTER);
@@ -140,12 +140,12 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Clears the bits of a register that are not in `bits`, a number in the machine's byte order.
+    /// Clears the bits of a register that are not in `bits`, which is in host byte order.
     pub(crate) fn mask(&mut self, register: u32, bits: u32) {
         self.bits(register, bits.to_ne_bytes(), [0; 4]);
     }
 
-    /// Ends the rule unless what a register holds is in a set.
+    /// Ends the rule unless the key that starts at register `from` is in a set.
     pub(crate) fn in_set(&mut self, set: &str, from: u32) {
         self.expression("lookup", |a| {
             a.text(1, set);
@@ -153,7 +153,7 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Ends the rule if what registers hold is in a set.
+    /// Ends the rule if the key that starts at register `from` is in a set.
     pub(crate) fn not_in_set(&mut self, set: &str, from: u32) {
         self.expression("lookup", |a| {
             a.text(1, set);
@@ -162,17 +162,17 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Ends the rule unless a program of this node listens for the packet. Works where packets arrive, and means nothing
-    /// where they are sent: there each has its sender's socket.
+    /// Ends the rule unless a local socket is listening for the packet. Only meaningful for incoming packets: an
+    /// outgoing packet always has its sender's socket.
     pub(crate) fn somebody_listens(&mut self) {
         self.expression("socket", |a| {
-            a.number_be(1, 0); // whether it is a transparent proxy's; without a socket the rule ends here
+            a.number_be(1, 0); // NFT_SOCKET_TRANSPARENT; without a socket the rule ends here
             a.number_be(2, REGISTER);
         });
         self.compare(REGISTER, true, &[0]);
     }
 
-    /// Loads what a map says; ends the rule if that is nothing.
+    /// Loads a value from a map. Ends the rule if the key is missing.
     pub(crate) fn look_up(&mut self, map: &str, from: u32, to: u32) {
         self.expression("lookup", |a| {
             a.text(1, map);
@@ -181,12 +181,12 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Notes in a map what a register holds, for some seconds; begins anew if it is there already.
+    /// Adds a map element with a timeout, or refreshes the timeout if the element exists.
     pub(crate) fn remember(&mut self, map: &str, from: u32, value: u32, seconds: u32) {
         self.change_map(1, map, from, value, Some(seconds));
     }
 
-    /// Deletes an element from a map, if it is there.
+    /// Deletes an element from a map, if it exists.
     pub(crate) fn forget(&mut self, map: &str, from: u32, value: u32) {
         self.change_map(2, map, from, value, None);
     }
@@ -203,7 +203,7 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Redirects the connection to the address and port in two registers.
+    /// Applies DNAT to the address and port in two registers.
     pub(crate) fn redirect(&mut self, address: u32, port: u32) {
         self.expression("nat", |a| {
             a.number_be(1, 1);
@@ -213,12 +213,12 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Gives the connection this node's address.
+    /// Masquerades the connection: SNAT to this node's address.
     pub(crate) fn masquerade(&mut self) {
         self.expression("masq", |_| {});
     }
 
-    /// Tells the sender that no one listens.
+    /// Rejects the packet.
     fn reject(&mut self, how: u32, code: u8) {
         self.expression("reject", |a| {
             a.number_be(1, how);
@@ -226,19 +226,19 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Answers with a reset, which only TCP knows.
+    /// Rejects a TCP packet with a reset. Ends the rule for other protocols.
     pub(crate) fn reset(&mut self) {
         self.meta(Meta::Protocol, REGISTER);
         self.compare(REGISTER, true, &[libc::IPPROTO_TCP as u8]);
         self.reject(1, 0);
     }
 
-    /// Answers that the port is unreachable.
+    /// Rejects the packet with ICMP port unreachable.
     pub(crate) fn refuse(&mut self) {
         self.reject(0, 3);
     }
 
-    /// Ends the way through the chain.
+    /// Issues a verdict.
     pub(crate) fn verdict(&mut self, verdict: Verdict) {
         let (code, chain) = match verdict {
             Verdict::Accept => (1, None),
@@ -289,7 +289,7 @@ impl Rule<'_, '_> {
         self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 
-    /// Ends the rule unless the connection was redirected.
+    /// Ends the rule unless DNAT was applied to the connection.
     pub(crate) fn was_redirected(&mut self) {
         self.connection_has(libc::NFT_CT_STATUS, STATUS_DNAT);
     }
@@ -299,7 +299,7 @@ impl Rule<'_, '_> {
         self.connection_has(libc::NFT_CT_STATE, states);
     }
 
-    /// Ends the rule unless the input (or output) interface is one of ours.
+    /// Ends the rule unless the input (or output) interface has corten's name prefix.
     pub(crate) fn is_pod_link(&mut self, name: Meta) {
         self.meta(name, REGISTER);
         self.compare(REGISTER, true, crate::links::PREFIX.as_bytes());
@@ -326,7 +326,7 @@ impl Rule<'_, '_> {
         self.compare(REGISTER, true, &bit.to_ne_bytes());
     }
 
-    /// Sets or clears a bit of the mark, by way of a register.
+    /// Sets or clears a bit of the packet mark, using `register` as scratch space.
     pub(crate) fn change_mark(&mut self, bit: u32, set: bool, register: u32) {
         self.meta(Meta::Mark, register);
         let flip = if set { bit } else { 0 };

@@ -1,4 +1,4 @@
-//! Two temporary network namespaces that are connected like pods, and the connections that are tried with them. Blocks.
+//! Two temporary network namespaces that are connected like pods, and the test connections between them. Blocks.
 
 use std::fs::File;
 use std::io;
@@ -12,11 +12,11 @@ use crate::links::{self, inside};
 use crate::netlink::Socket;
 use crate::{Config, dns, host, routing, sys};
 
-/// They match the firewall rules for pod links, but are not taken for the links of real pods.
+/// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.
 const LINKS: [&str; 2] = ["corten-probe0", "corten-probe1"];
 /// Timeout of each attempt of one connection.
 const ATTEMPTS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(900)];
-/// Any port will do; a fixed one keeps the reports the same.
+/// Any port works; a fixed one keeps the reports stable.
 const PORT: u16 = 8080;
 
 pub(super) enum Failure {

@@ -1,4 +1,4 @@
-//! Deletes stale UDP entries from connection tracking.
+//! Deletes stale UDP conntrack entries.
 //!
 //! NAT is decided on a flow's first packet. A UDP client with a fixed source port refreshes its entry indefinitely, so it
 //! would keep an endpoint that is gone, or no endpoint at all if it started before the rule existed.
@@ -52,7 +52,7 @@ impl Redirects {
     }
 }
 
-/// Deletes the entries that the new rules would not have made. `old` is `None` if the earlier rules are unknown.
+/// Deletes the entries that the new rules would not have created. `old` is `None` if the earlier rules are unknown.
 pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, ranges: &Ranges) -> io::Result<()> {
     let (old, new) = (old.map(Redirects::of), Redirects::of(new));
     if old.as_ref() == Some(&new) {
@@ -120,7 +120,7 @@ fn read_tuple(tuple: &[u8]) -> Option<Tuple> {
     })
 }
 
-/// A tuple as it was received, with its parts marked as nested again.
+/// Copies a received tuple, restoring the nested flag on its attributes.
 fn copy_nested(to: &mut crate::netlink::Attributes<'_>, tuple: &[u8]) {
     for (kind, value) in crate::netlink::attributes(tuple) {
         match kind {

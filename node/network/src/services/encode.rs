@@ -1,5 +1,4 @@
-//! The table, its chains, sets and rules, as messages to the packet filter. What is sent together takes effect at once
-//! and as a whole, or not at all.
+//! Encodes the nftables table, with its chains, sets and rules, as netlink messages. Each transaction is atomic.
 
 use std::net::Ipv4Addr;
 
@@ -11,26 +10,26 @@ use crate::nftables::{
     self, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE,
 };
 
-/// A table of the packet filter.
+/// An nftables table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Table {
     pub(super) name: &'static str,
-    /// Is added to the priorities of its chains: the greater, the later they see a packet.
+    /// Added to the priorities of its chains. Chains with a higher value see a packet later.
     lateness: i32,
 }
 
-/// The table of all rules.
+/// The main table.
 pub(crate) const TABLE: Table = Table { name: "corten", lateness: 0 };
-/// Has the same rules while that one is replaced, for packets that slip through it.
+/// Temporary copy of the main table, for packets that miss it while it is being replaced.
 pub(crate) const STAND_IN: Table = Table { name: "corten-stand-in", lateness: 1 };
 /// Never committed.
 pub(crate) const DRY_RUN: Table = Table { name: "corten-dry-run", lateness: 2 };
 
-/// Which client sticks to which endpoint.
+/// Name of the session affinity map, from client to endpoint tag.
 const STICKY: &str = "sticky";
-/// The bit of a packet's mark that asks for this node's address as its source; the same that kube-proxy uses.
+/// Packet mark bit that requests masquerading; the same as kube-proxy's.
 const MASQUERADE: u32 = 0x4000;
-/// Elements of one message, whose length is a number of 16 bits.
+/// Maximum set elements per message, because an attribute's length has 16 bits.
 const ELEMENTS: usize = 400;
 
 const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
@@ -38,16 +37,16 @@ const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
 const CREATE: i32 = libc::NLM_F_CREATE;
 const APPEND: i32 = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
 
-// Types of keys and values, by the numbers under which `nft list ruleset` knows them.
+// Data types of keys and values, as numbered by `nft`.
 const ADDRESS: u32 = 7;
 const PROTOCOL: u32 = 12;
 const PORT: u32 = 13;
 const NUMBER: u32 = 19;
 
-/// A set whose elements are ranges, of keys with several parts.
+/// Flags of a set of concatenated intervals (`NFT_SET_INTERVAL | NFT_SET_CONCAT`).
 const RANGES: u32 = 0x4 | 0x80;
 
-/// Chains that are entered by rules. Those in the first part are written anew when the sets change.
+/// Chain names. The first five chains are rewritten when the list of maps changes.
 const SERVICES: &str = "services";
 const EXTERNAL: &str = "external";
 const EXTERNAL_LOCAL: &str = "external-local";
@@ -56,13 +55,13 @@ const NODE_PORTS_LOCAL: &str = "node-ports-local";
 const REFUSE: &str = "refuse";
 const LOOPBACK_GUARD: &str = "loopback-guard";
 
-/// What rules need to know of the cluster.
+/// The cluster addresses and kernel features that the rules depend on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranges {
     pub(crate) cluster: Range,
     pub(crate) services: Range,
     pub(crate) dns_address: Ipv4Addr,
-    /// Whether the kernel tells for what programs of this node listen.
+    /// Whether the kernel supports the socket expression (`nft_socket`), which detects host listeners.
     pub(crate) knows_listeners: bool,
 }
 
@@ -73,29 +72,29 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
-    /// An empty one.
+    /// Starts an empty transaction.
     pub(crate) fn new(table: Table) -> Self {
         Self { table, batch: nftables::begin() }
     }
 
-    /// The messages, to be committed.
+    /// Returns the batch that commits the transaction.
     pub(crate) fn finish(self) -> Batch {
         nftables::end(self.batch)
     }
 
-    /// The messages, to be validated and rolled back.
+    /// Returns a batch that the kernel validates and rolls back.
     pub(crate) fn dry_run(mut self) -> Batch {
         self.batch.acknowledge_last();
         self.batch
     }
 
-    /// Deletes the table with all that is in it, whether it exists or not.
+    /// Deletes the table and its contents, if it exists.
     pub(crate) fn delete_table(&mut self) {
-        self.push(NEW_TABLE, CREATE, |_| {}); // deleting what does not exist would fail
+        self.push(NEW_TABLE, CREATE, |_| {}); // deleting a missing table would fail
         self.push(DELETE_TABLE, 0, |_| {});
     }
 
-    /// Creates the table, which must not exist, its chains, and the sets and rules that do not depend on services.
+    /// Creates the table, which must not exist, with its chains and the sets and rules that do not depend on Services.
     pub(crate) fn create_frame(&mut self, ranges: &Ranges) {
         self.push(NEW_TABLE, CREATE | libc::NLM_F_EXCL, |_| {});
         for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, REFUSE] {
@@ -121,7 +120,7 @@ impl Transaction {
             self.rule(chain, |rule| rule.verdict(Verdict::Jump(SERVICES)));
         }
         if ranges.knows_listeners {
-            // What a service without endpoints refuses is not what the node itself answers at the same port.
+            // A Service without endpoints must not reject traffic for a host listener on the same port.
             self.rule("input", |rule| {
                 frontend(rule, false);
                 rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
@@ -158,7 +157,7 @@ impl Transaction {
         });
     }
 
-    /// Applies changes of services.
+    /// Applies changes to the sets, and rewrites the dispatch rules if needed.
     pub(crate) fn apply(&mut self, changes: &Changes, new: &Tables, ranges: &Ranges) {
         changes.new_sets.iter().for_each(|id| self.set(*id));
         changes.removed.iter().for_each(|(id, elements)| self.elements(DELETE_ELEMENT, *id, elements));
@@ -174,7 +173,7 @@ impl Transaction {
         }
     }
 
-    /// The way to an endpoint: cluster IPs, then external IPs, then node ports.
+    /// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
     fn service_rules(&mut self, sets: &[SetId], ranges: &Ranges) {
         self.dispatch(SERVICES, sets, Front::Internal, false);
         self.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
@@ -187,7 +186,7 @@ impl Transaction {
         });
         self.guard_rules(ranges);
         for (chain, local, any_address) in [(EXTERNAL, EXTERNAL_LOCAL, false), (NODE_PORTS, NODE_PORTS_LOCAL, true)] {
-            // Pods and the node itself count as inside, from where all endpoints are to be had.
+            // Traffic from pods and from the node itself counts as internal, and may reach any endpoint.
             self.rule(chain, |rule| {
                 rule.source_in(ranges.cluster, false);
                 rule.source_is_elsewhere();
@@ -203,10 +202,10 @@ impl Transaction {
         }
     }
 
-    /// Who may not go on to an external address.
+    /// Writes the rules that exempt host listeners and enforce `loadBalancerSourceRanges`.
     fn guard_rules(&mut self, ranges: &Ranges) {
         if ranges.knows_listeners {
-            // An address of the node has the node's own services, too, such as the way in for who administers it.
+            // Host listeners on a node address, such as sshd, take precedence over Services.
             self.rule(EXTERNAL, |rule| {
                 rule.source_is_elsewhere();
                 rule.destination_is_here();
@@ -225,17 +224,17 @@ impl Transaction {
         }
     }
 
-    /// The rules that look into the sets of one front. Registers: client's address, service's address, protocol,
-    /// port, then slot or tag of an endpoint, then the endpoint: parts that follow each other form the keys.
+    /// Writes the map lookup rules for one traffic class. The registers hold, in order: client address, service
+    /// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
     fn dispatch(&mut self, chain: &str, sets: &[SetId], wanted: Front, any_address: bool) {
         let mark = |rule: &mut Rule<'_, '_>| {
             if wanted == Front::External {
                 rule.change_mark(MASQUERADE, true, REGISTER + 8);
             }
         };
-        // A looked up tag takes the way through the packet's mark, which is put back at once: `nft` (1.0.6), even
-        // `nft list tables`, aborts on a rule that uses what a map says as a part of a key or writes it to a map,
-        // because it does not know how long that is. Nothing between the two steps can end the rule.
+        // The looked-up tag is passed through the packet mark, which is restored immediately. `nft` 1.0.6, even `nft
+        // list tables`, aborts on a rule that uses a map result in a key or writes it to a map, because it does not
+        // know the result's length. No expression between the two steps can end the rule.
         let tag = |rule: &mut Rule<'_, '_>, map: &str, from: u32| {
             rule.look_up(map, from, REGISTER + 4);
             rule.meta(Meta::Mark, REGISTER + 8);
@@ -243,7 +242,7 @@ impl Transaction {
             rule.meta(Meta::Mark, REGISTER + 4);
             rule.set_mark(REGISTER + 8);
         };
-        // Whoever sticks to an endpoint that is still there goes on to it.
+        // A client with affinity to an endpoint that still exists is sent there.
         for id in sets {
             if let SetId::Sticky { front, affinity } = *id
                 && front == wanted
@@ -270,7 +269,7 @@ impl Transaction {
                     if let Some(affinity) = affinity {
                         tag(rule, &id.to_string(), REGISTER + 1);
                         rule.look_up(&SetId::Sticky { front, affinity }.to_string(), REGISTER + 1, REGISTER + 5);
-                        rule.forget(STICKY, REGISTER, REGISTER + 4); // what is there leads to an endpoint that is gone
+                        rule.forget(STICKY, REGISTER, REGISTER + 4); // any existing entry refers to a removed endpoint
                         rule.remember(STICKY, REGISTER, REGISTER + 4, affinity);
                     } else {
                         rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
@@ -289,7 +288,7 @@ impl Transaction {
             rule.change_mark(MASQUERADE, false, REGISTER);
             rule.masquerade();
         });
-        // A pod that reaches itself through a service would not know its own address as a partner.
+        // Hairpin: a pod that reaches itself through a Service would drop packets with its own source address.
         self.rule("postrouting", |rule| {
             rule.was_redirected();
             rule.source_address(REGISTER);
@@ -297,7 +296,7 @@ impl Transaction {
             rule.in_set(&SetId::Hairpin.to_string(), REGISTER);
             rule.masquerade();
         });
-        // No one outside of the cluster knows the way to a pod.
+        // Hosts outside the cluster have no route to pod IPs.
         self.rule("postrouting", |rule| {
             rule.source_in(ranges.cluster, true);
             rule.destination_in(ranges.cluster, false);
@@ -306,7 +305,7 @@ impl Transaction {
         });
     }
 
-    /// What should have been redirected and was not has no endpoint: better a quick no than a long silence.
+    /// Rejects Service traffic that was not redirected. It has no endpoint, and should fail fast instead of timing out.
     fn refuse_rules(&mut self, ranges: &Ranges) {
         self.rule(REFUSE, |rule| {
             rule.was_redirected();
@@ -341,7 +340,7 @@ impl Transaction {
         }
     }
 
-    /// Adds a message. Whatever its kind, the first attribute names the table.
+    /// Adds a message. The first attribute of every message type is the table name.
     fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
         nftables::push(&mut self.batch, (nftables::IP, self.table.name), kind, flags, fill);
     }
@@ -354,7 +353,7 @@ impl Transaction {
                     a.number_be(1, hook);
                     a.number_be(2, priority as u32);
                 });
-                a.number_be(5, 1); // accept what no rule decides
+                a.number_be(5, 1); // policy accept
                 a.text(7, kind);
             }
         });
@@ -380,18 +379,19 @@ impl Transaction {
         self.any_set(&id.to_string(), flags, key, value);
     }
 
-    /// Written by rules: client's address, service's address, protocol and port → tag of an endpoint; elements expire.
+    /// Creates the session affinity map: client address, service address, protocol and port → endpoint tag. Rules add
+    /// its elements, which expire.
     fn sticky_map(&mut self) {
         const WITH_TIMEOUTS_AND_WRITTEN_BY_RULES: u32 = 0x10 | 0x20;
         self.any_set(STICKY, WITH_TIMEOUTS_AND_WRITTEN_BY_RULES, &[ADDRESS, ADDRESS, PROTOCOL, PORT], &[NUMBER]);
     }
 
-    /// A map if there are values.
+    /// Creates a set, or a map if `value` is not empty.
     fn any_set(&mut self, name: &str, flags: u32, key: &[u32], value: &[u32]) {
         const IS_MAP: u32 = 8;
         let joined = |types: &[u32]| types.iter().fold(0, |all, one| all << 6 | one);
         let flags = if value.is_empty() { flags } else { flags | IS_MAP };
-        // The identifier joins what one transaction creates; names are enough for that, but it must be there.
+        // The kernel requires a set ID for references within a transaction, although the rules use names.
         let identifier = self.batch.len();
         self.push(NEW_SET, CREATE, |a| {
             a.text(2, name);
@@ -403,7 +403,7 @@ impl Transaction {
                 a.number_be(7, value.len() as u32 * 4);
             }
             if flags & RANGES != 0 {
-                // Ranges of joined keys need to know the length of each part.
+                // Concatenated intervals need the length of each field.
                 a.nest(9, |a| a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, length(*part))))));
             }
             a.number_be(10, identifier);
@@ -438,7 +438,7 @@ impl Transaction {
     }
 }
 
-/// Everything anew, in one transaction.
+/// Returns a transaction that replaces the whole table.
 pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &Ranges) -> Batch {
     let mut transaction = Transaction::new(table);
     transaction.delete_table();
@@ -447,11 +447,11 @@ pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &Ranges) -> Bat
     transaction.finish()
 }
 
-/// Loads where a client knocks into the second register and those that follow.
+/// Loads the destination address, protocol and port, starting at the second register.
 fn frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
     rule.destination_address(REGISTER + 1);
     if any_address {
-        rule.mask(REGISTER + 1, 0); // a constant would do as well, but `nft` could not name its type
+        rule.mask(REGISTER + 1, 0); // a constant would also work, but `nft` could not infer its type
     }
     rule.meta(Meta::Protocol, REGISTER + 2);
     rule.destination_port(REGISTER + 3);
@@ -482,7 +482,7 @@ fn last((network, length): Range) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(network) | u32::MAX.checked_shr(length.into()).unwrap_or(0))
 }
 
-/// How many bytes a part of a key has; it takes four in any case.
+/// Returns the length of a key field in bytes, before padding to four.
 fn length(part: u32) -> u32 {
     match part {
         PROTOCOL => 1,
@@ -491,7 +491,7 @@ fn length(part: u32) -> u32 {
     }
 }
 
-/// Each part of a key takes four bytes.
+/// Appends a frontend to a key. Each field is padded to four bytes.
 fn put_frontend(bytes: &mut Vec<u8>, frontend: &Frontend) {
     let [high, low] = frontend.port.to_be_bytes();
     bytes.extend(frontend.address.octets());
@@ -507,7 +507,7 @@ fn target_bytes(target: &Target) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    /// Their kernels would refuse the whole table.
+    /// Kernels without `nft_socket` would reject the whole table.
     #[test]
     fn kernels_that_know_no_sockets_are_not_asked_for_them() {
         for knows_listeners in [true, false] {

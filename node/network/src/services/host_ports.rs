@@ -1,6 +1,7 @@
-//! Ports of the node that lead to pods: `hostPort`.
+//! Pod `hostPort` mappings.
 //!
-//! They are node ports with one endpoint each, so they live in the same maps. Whoever comes from outside keeps its address.
+//! They behave like node ports with one endpoint each, so they share the same maps. The source address of external
+//! clients is preserved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -9,23 +10,23 @@ use super::plan::add_slots;
 use super::tables::{Element, Front, Frontend, SetId, Tables, Target};
 use crate::directory::Protocol;
 
-/// A port of the node that leads to a pod.
+/// A host port that is forwarded to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// The node's address on which it is open; `None` for all.
+    /// Host IP to bind to; `None` for all addresses.
     pub address: Option<Ipv4Addr>,
-    /// What it speaks.
+    /// Transport protocol.
     pub protocol: Protocol,
-    /// On the node.
+    /// Port on the node.
     pub port: u16,
-    /// In the pod.
+    /// Port in the pod.
     pub target: u16,
 }
 
-/// By pod UID: the pod's address, and its ports.
+/// Each pod's IP and host ports, by pod UID.
 pub(crate) type HostPorts = BTreeMap<String, (Ipv4Addr, Vec<HostPort>)>;
 
-/// Adds them to what services need. A service that has a port keeps it.
+/// Adds the host ports to the tables. A Service that uses the same port takes precedence.
 pub(crate) fn add(tables: &mut Tables, pods: &HostPorts) {
     for (address, ports) in pods.values() {
         for port in ports {

@@ -44,7 +44,7 @@ impl Listeners {
     }
 }
 
-/// The sockets that accept IPv4 traffic on one of these ports. None on a kernel without sock_diag.
+/// Returns the sockets that accept IPv4 traffic on one of these ports. Empty on a kernel without sock_diag.
 fn on(ports: &Ports) -> BTreeSet<Frontend> {
     let mut found = BTreeSet::new();
     for (protocol, states) in [(Protocol::Tcp, LISTENING), (Protocol::Udp, UNCONNECTED)] {

@@ -1,7 +1,7 @@
-//! Service rules: redirects connections to services to their endpoints.
+//! Service rules: nftables DNAT from Services to their endpoints.
 //!
-//! The packet filter holds flat maps, one per number of endpoints: address, protocol, port and a random slot lead to
-//! an endpoint. A change of services becomes a few elements added and deleted, in one transaction.
+//! The table holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
+//! Service change adds and deletes a few map elements in one transaction.
 
 mod conntrack;
 mod encode;
@@ -25,7 +25,7 @@ use crate::directory::Directory;
 use crate::netlink::{Batch, Message, Socket};
 use crate::{Config, Problem, Range, nftables};
 
-/// Keeps the packet filter's table true to a directory.
+/// Keeps the nftables table in sync with the service cache.
 pub(crate) struct Services {
     node: Node,
     node_ip: IpAddr,
@@ -38,7 +38,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Nothing is done before the first update: the rules of an earlier process stay until they can be replaced.
+    /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
         let node = Node { name: config.node_name.clone(), dns_address: config.dns_address };
         Ok(Self {
@@ -101,8 +101,8 @@ impl Services {
         self.programmed.as_ref().map(local::loopback_targets).unwrap_or_default()
     }
 
-    /// A packet that is on its way while a table is replaced may find neither the old rules nor the new ones, and would be
-    /// refused: it finds those of the stand-in.
+    /// Replaces the whole table. A packet in flight during the replacement may see neither the old nor the new rules
+    /// and would be rejected, so a temporary stand-in table with the same rules covers the gap.
     fn replace(&mut self, tables: &Tables) -> io::Result<()> {
         commit_all(&self.socket, &mut self.ranges, |ranges| encode::replace_all(STAND_IN, tables, ranges))?;
         self.socket.commit(&encode::replace_all(TABLE, tables, &self.ranges))?;
@@ -116,7 +116,7 @@ pub(crate) fn is_about_our_tables(message: &Message) -> bool {
     family == nftables::IP && [TABLE.name, STAND_IN.name].contains(&name.as_str())
 }
 
-/// Has the kernel validate a table with one service, without committing it.
+/// Checks kernel support by validating a table with one service, without committing it.
 pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
     let ranges = Ranges { cluster, services: cluster, dns_address: cluster.0, knows_listeners: false };
     let port = crate::HostPort { address: None, protocol: crate::Protocol::Tcp, port: 1, target: 1 };
@@ -159,7 +159,7 @@ fn change(socket: &Socket, old: &Tables, new: &Tables, ranges: &Ranges) -> io::R
     socket.commit(&transaction.finish())
 }
 
-/// Creates the table where there is none, so that pods reach the outside before the first service is known.
+/// Creates the table if it is missing, so that pods have masquerading before the first Service is synced.
 pub(crate) fn open(config: &Config) -> io::Result<()> {
     let frame = |ranges: &Ranges| {
         let mut transaction = encode::Transaction::new(TABLE);
@@ -172,12 +172,12 @@ pub(crate) fn open(config: &Config) -> io::Result<()> {
     }
 }
 
-/// Commits a whole table; without what the kernel lacks, as that of WSL 2 does.
+/// Commits a whole table. Retries without the socket expression if the kernel lacks `nft_socket`, as WSL 2's does.
 fn commit_all(socket: &Socket, ranges: &mut Ranges, table: impl Fn(&Ranges) -> Batch) -> io::Result<()> {
     let commit = |ranges: &Ranges| socket.commit(&table(ranges));
     match commit(ranges) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && ranges.knows_listeners => {
-            tracing::warn!(%error, "the kernel seems to lack nft_socket: services may hide what listens on this node");
+            tracing::warn!(%error, "the kernel seems to lack nft_socket: Services may shadow listeners on this node");
             ranges.knows_listeners = false;
             commit(ranges)
         }
@@ -185,7 +185,7 @@ fn commit_all(socket: &Socket, ranges: &mut Ranges, table: impl Fn(&Ranges) -> B
     }
 }
 
-/// Removes the table, and a stand-in whose process was killed.
+/// Removes the table, and any stand-in table left by a killed process.
 pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::netfilter()?;
     delete(&socket, STAND_IN)?;

@@ -1,4 +1,4 @@
-//! From services and endpoints to the contents of the packet filter's tables. Pure.
+//! Computes the contents of the nftables sets and maps from Services and endpoints. Pure.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/networking/virtual-ips/>
 
@@ -11,15 +11,15 @@ use super::tables::{Element, Front, Frontend, SetId, Tables, Target};
 use crate::Range;
 use crate::directory::{Directory, Endpoint, Port, Protocol, Service};
 
-/// What the plan needs to know of the node.
+/// The node properties that the plan depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    /// Served by the DNS server, whatever endpoints its service has.
+    /// Always routed to the built-in DNS server, regardless of its Service's endpoints.
     pub(crate) dns_address: Ipv4Addr,
 }
 
-/// What all tables have to hold.
+/// Returns the desired contents of all sets and maps.
 pub(crate) fn plan(directory: &Directory, node: &Node) -> Tables {
     let mut tables = Tables::default();
     for (key, service) in directory.services() {
@@ -48,7 +48,7 @@ fn plan_port(tables: &mut Tables, targets: &Targets, service: &Service, port: &P
         tables.add(SetId::Hairpin, Element::Pair(target.address), None);
     }
     let internal = if service.internal_local { &targets.local } else { &targets.cluster };
-    // Without a target there is nothing to add: what is sent to the service range and not redirected is refused.
+    // Without endpoints nothing is added: traffic to the service CIDR that is not redirected is rejected.
     let cluster_ip = service.cluster_ip.map(|address| frontend(address, port.port));
     cluster_ip.iter().for_each(|frontend| add_slots(tables, Front::Internal, *frontend, internal, affinity));
 
@@ -72,10 +72,10 @@ fn plan_port(tables: &mut Tables, targets: &Targets, service: &Service, port: &P
     }
 }
 
-/// Keeps all others from a frontend.
+/// Restricts a frontend to the given source ranges.
 fn guard(tables: &mut Tables, frontend: Frontend, clients: &[Range]) {
     let guarded = tables.0.entry(SetId::Guarded).or_default();
-    // The kernel refuses ranges that overlap, as those of two services that claim one frontend may.
+    // The kernel rejects overlapping intervals, which two Services with the same frontend could produce.
     if guarded.insert(Element::Frontend(frontend), None).is_none() {
         clients.iter().for_each(|range| tables.add(SetId::Allowed, Element::Clients(*range, frontend), None));
     }
@@ -98,11 +98,11 @@ pub(super) fn add_slots(
     }
 }
 
-/// Where the connections to one port of a service may go.
+/// The usable endpoints of one Service port.
 struct Targets {
-    /// On all nodes, or on those that this one should prefer.
+    /// Endpoints on all nodes, filtered by topology hints.
     cluster: BTreeSet<Target>,
-    /// On this node.
+    /// Endpoints on this node.
     local: BTreeSet<Target>,
 }
 
@@ -122,11 +122,11 @@ impl Targets {
     }
 }
 
-/// Hints of an endpoint: whom it should serve before others.
+/// Accessor for one kind of topology hint of an endpoint.
 type Hints = fn(&Endpoint) -> &[String];
 
-/// By which hints to choose, and what they have to name: this node or else its zone. Hints of a kind count only if all
-/// endpoints that are ready have them, and one of them is meant for us.
+/// Returns the kind of topology hint to filter by and the name to match: this node, or else its zone. A kind applies
+/// only if all ready endpoints have it and at least one matches.
 fn near<'a>(endpoints: &[(&Endpoint, u16)], node: &'a str, zone: &'a str) -> Option<(Hints, &'a str)> {
     let kinds: [(Hints, &str); 2] =
         [(|endpoint| endpoint.for_nodes.as_slice(), node), (|endpoint| endpoint.for_zones.as_slice(), zone)];
@@ -140,7 +140,7 @@ fn meant(hints: &[String], place: &str) -> bool {
     hints.iter().any(|hint| hint == place)
 }
 
-/// The endpoints that are ready, or, if none is, those that still answer while they end.
+/// Returns the ready endpoints that pass `include` or, if there are none, those that are terminating but still serving.
 fn usable(endpoints: &[(&Endpoint, u16)], of: impl Fn(&Endpoint) -> bool) -> BTreeSet<Target> {
     let choose = |which: fn(&Endpoint) -> bool| -> BTreeSet<Target> {
         let chosen = endpoints.iter().filter(|(endpoint, _)| of(endpoint) && which(endpoint));

@@ -1,4 +1,4 @@
-//! Services and slices in, tables out.
+//! Tests of the set contents computed from Services and EndpointSlices.
 
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ fn port(port: u16) -> Value {
     json!([{ "name": "http", "port": port, "protocol": "TCP", "nodePort": 30080 }])
 }
 
-/// Endpoints as "address node state".
+/// Builds an EndpointSlice. Each endpoint is written as "address node state".
 fn slice(name: &str, endpoints: &[&str]) -> Value {
     let endpoints: Vec<Value> = endpoints
         .iter()
@@ -183,7 +183,7 @@ fn hints_choose_who_serves_this_node() {
     let node =
         json!({ "kind": "Node", "metadata": { "name": "here", "labels": { "topology.kubernetes.io/zone": "z" } } });
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
-    // For each of three endpoints, the zone and the node that it is meant for.
+    // The zone hint and the node hint of each of three endpoints.
     let rows = [
         ("z/here z/there y/far", "1"),
         ("z/here z/- y/far", "1 2"),      // one has no node
@@ -199,7 +199,7 @@ fn hints_choose_who_serves_this_node() {
             let (zone, node) = hints.split_once('/').expect("a zone and a node");
             endpoint["hints"] = json!({ "forZones": place(zone), "forNodes": place(node) });
         }
-        // An endpoint that is not ready has no hints, and has no say.
+        // An endpoint that is not ready has no hints, and is ignored.
         endpoints.push(json!({ "addresses": ["10.42.0.4"], "conditions": { "ready": false } }));
         let here = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
         let tables = plan(&directory_of(&[node.clone(), service.clone(), slice]), &here);
@@ -255,7 +255,7 @@ fn clients_that_stick_have_maps_of_their_own() {
     );
 }
 
-/// Tags are 32 bits for 48: where two endpoints have the same, the map must not have two elements with one key.
+/// A tag reduces 48 bits to 32. If two endpoints collide, the map must not get duplicate keys.
 #[test]
 fn endpoints_with_the_same_tag_share_their_clients() {
     let spec =
@@ -293,7 +293,7 @@ fn some_services_have_no_rules() {
     check(&[foreign, ready], expect![[""]]);
 }
 
-/// The tables of one service with these endpoints.
+/// Returns the tables of one Service with these endpoints.
 fn of_endpoints(endpoints: &[&str]) -> Tables {
     let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
@@ -324,13 +324,13 @@ fn a_way_that_stays_for_a_moment_is_guarded_as_it_was() {
     guarded.add(SetId::Allowed, Element::Clients(range, frontend), None);
     let gone = Tables::default();
     assert_eq!(guarded.between(&gone), guarded);
-    // Ranges must not overlap: those of now are the only ones where there are any.
+    // Intervals must not overlap, so new source ranges replace the old ones.
     let mut wider = guarded.clone();
     wider.0.insert(SetId::Allowed, [(Element::Clients((range.0, 16), frontend), None)].into());
     assert_eq!(guarded.between(&wider), wider);
 }
 
-/// What a change of endpoints costs.
+/// An endpoint change touches only a few elements.
 #[test]
 fn a_change_is_a_few_elements() {
     let before = of_endpoints(&["10.42.0.7 here ready", "10.42.0.8 here ready"]);

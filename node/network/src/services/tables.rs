@@ -1,4 +1,4 @@
-//! What the packet filter's maps and sets hold, and what has to change in them.
+//! The contents of the nftables sets and maps, and the differences between two states.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,54 +7,56 @@ use std::net::Ipv4Addr;
 use crate::Range;
 use crate::directory::Protocol;
 
-/// A map or set of the packet filter.
+/// Identifies an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum SetId {
-    /// Slots of all services that have the same number of endpoints (and stickiness), so that slots are even.
+    /// Endpoint slots of all Services with the same endpoint count and affinity, so that a random slot is uniformly
+    /// distributed.
     Slots {
-        /// Which traffic it redirects.
+        /// Traffic class that it applies to.
         front: Front,
         /// Number of endpoints.
         count: u32,
-        /// Seconds for which a client sticks to its endpoint.
+        /// Session affinity timeout in seconds.
         affinity: Option<u32>,
     },
-    /// Endpoints to which clients may still stick, by their tags.
+    /// Endpoints that are valid session affinity targets, by tag.
     Sticky {
-        /// Which traffic it redirects.
+        /// Traffic class that it applies to.
         front: Front,
-        /// Seconds for which a client sticks to its endpoint.
+        /// Session affinity timeout in seconds.
         affinity: u32,
     },
-    /// Pairs of a pod's address and itself: a pod that reaches itself through a service.
+    /// (pod IP, pod IP) pairs, which match a pod that reaches itself through a Service.
     Hairpin,
-    /// Frontends outside of the service range that have no endpoint.
+    /// Frontends outside the service CIDR that have no endpoints.
     Refused,
-    /// Frontends for traffic from outside that has to go to an endpoint of this node, of which there is none.
+    /// Frontends with `externalTrafficPolicy: Local` and no local endpoints.
     Dropped,
-    /// Frontends that do not serve everybody.
+    /// Frontends restricted by `loadBalancerSourceRanges`.
     Guarded,
-    /// Whom they serve.
+    /// The allowed source ranges of the guarded frontends.
     Allowed,
     /// Local addresses on which a frontend for any address does not apply.
     Excluded,
 }
 
-/// Which traffic a map redirects.
+/// The class of traffic that a map applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Front {
-    /// To cluster IPs.
+    /// Traffic to cluster IPs.
     Internal,
-    /// To node ports and external IPs; leaves with this node's address, so that the answer comes back here.
+    /// Traffic to node ports and external IPs. It is masqueraded, so that replies return through this node.
     External,
-    /// The same from outside of the cluster, to endpoints of this node; keeps the client's address.
+    /// Traffic from outside the cluster with `externalTrafficPolicy: Local`. It goes to local endpoints and keeps its
+    /// source address.
     ExternalLocal,
 }
 
-/// Where clients knock.
+/// The address, protocol and port that clients connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Frontend {
-    /// The address; all zeroes stand for any address of this node.
+    /// The address; 0.0.0.0 means any address of this node.
     pub(crate) address: Ipv4Addr,
     pub(crate) protocol: Protocol,
     pub(crate) port: u16,
@@ -67,7 +69,7 @@ impl Frontend {
     }
 }
 
-/// Where an endpoint listens.
+/// The address and port of an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Target {
     pub(crate) address: Ipv4Addr,
@@ -75,8 +77,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// What the packet filter remembers of the endpoint to which a client sticks. Should two endpoints of one service
-    /// have the same, the clients of the second go on to the first: that moves them once, and they stick there.
+    /// Returns the 32-bit tag that identifies this endpoint in the session affinity map. If two endpoints of a Service
+    /// collide, the clients of the second move to the first once and then stay there.
     pub(crate) fn tag(self) -> u32 {
         u32::from(self.address) ^ u32::from(self.port) << 16
     }
@@ -90,7 +92,7 @@ pub(crate) enum Element {
     Sticky(Frontend, u32),
     Pair(Ipv4Addr),
     Frontend(Frontend),
-    /// All clients of a range.
+    /// A source range that may reach a frontend.
     Clients(Range, Frontend),
 }
 
@@ -106,10 +108,10 @@ impl Element {
     }
 }
 
-/// The elements of a set; those of a map lead to a target.
+/// The elements of a set. Those of a map have a target as their value.
 pub(crate) type Elements = BTreeMap<Element, Option<Target>>;
 
-/// An element that comes or goes.
+/// An element to add or remove.
 pub(crate) type Change = (Element, Option<Target>);
 
 /// All sets that depend on services.
@@ -117,12 +119,12 @@ pub(crate) type Change = (Element, Option<Target>);
 pub(crate) struct Tables(pub(crate) BTreeMap<SetId, Elements>);
 
 impl Tables {
-    /// Adds an element. Whoever was first keeps a place that two services claim.
+    /// Adds an element. If two Services claim the same key, the first one wins.
     pub(crate) fn add(&mut self, set: SetId, element: Element, target: Option<Target>) {
         self.0.entry(set).or_default().entry(element).or_insert(target);
     }
 
-    /// Whether it is settled what becomes of connections to a frontend from outside of the cluster.
+    /// Whether external traffic to this frontend is already redirected, rejected or dropped.
     pub(crate) fn has(&self, frontend: Frontend) -> bool {
         self.0.iter().any(|(id, elements)| match id {
             SetId::Slots { front: Front::External, .. } => elements.contains_key(&Element::Slot(frontend, 0)),
@@ -131,13 +133,13 @@ impl Tables {
         })
     }
 
-    /// The sets that rules look into by number of endpoints or stickiness.
+    /// Returns the maps that have dispatch rules: those per endpoint count or affinity timeout.
     pub(crate) fn dispatched(&self) -> Vec<SetId> {
         self.0.keys().copied().filter(|id| matches!(id, SetId::Slots { .. } | SetId::Sticky { .. })).collect()
     }
 
-    /// The new state with the ways to endpoints that there were. A packet sees the rules as they were when it came, but
-    /// each set as it is when it is asked: with one step from state to state it could find its service in neither.
+    /// Returns the intermediate state of an update: `new` plus the old endpoint maps. A packet sees the rules from when
+    /// it arrived, but each set as of the lookup, so after a single-step update it could find its Service in neither.
     pub(crate) fn between(&self, new: &Self) -> Self {
         let mut both = new.clone();
         let is_guarded = |frontend: &Frontend| {
@@ -146,7 +148,7 @@ impl Tables {
         for (id, elements) in &self.0 {
             for (element, target) in elements {
                 let stays = match (id, element) {
-                    // A way that stays is guarded as it was.
+                    // A retained frontend keeps its source ranges.
                     (SetId::Guarded, Element::Frontend(frontend)) | (SetId::Allowed, Element::Clients(_, frontend)) => {
                         !is_guarded(frontend)
                     }
@@ -160,7 +162,7 @@ impl Tables {
         both
     }
 
-    /// What leads from one state to another.
+    /// Returns the changes that turn this state into `new`.
     pub(crate) fn changes_to(&self, new: &Self) -> Changes {
         let mut changes = Changes { rules: self.dispatched() != new.dispatched(), ..Changes::default() };
         let none = Elements::new();
@@ -195,24 +197,24 @@ impl Tables {
     }
 }
 
-/// Whether a set comes and goes; the others are part of the table's frame.
+/// Whether a set is created and deleted on demand. The others are part of the table's skeleton.
 fn is_dynamic(id: SetId) -> bool {
     matches!(id, SetId::Slots { .. } | SetId::Sticky { .. })
 }
 
-/// One transaction's worth of change, in the order in which it has to be sent.
+/// The changes of one transaction, in the order in which they must be sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) new_sets: Vec<SetId>,
     pub(crate) removed: Vec<(SetId, Vec<Change>)>,
     pub(crate) added: Vec<(SetId, Vec<Change>)>,
-    /// Whether the rules that look into the sets have to be written anew.
+    /// Whether the dispatch rules must be rewritten.
     pub(crate) rules: bool,
     pub(crate) gone_sets: Vec<SetId>,
 }
 
 impl Changes {
-    /// Nothing to do.
+    /// Whether there are no changes.
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

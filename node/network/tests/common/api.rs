@@ -1,4 +1,4 @@
-//! An API of services, endpoint slices and nodes, just enough for list and watch.
+//! A fake API server with list and watch for Services, EndpointSlices and Nodes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,14 +12,14 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
-/// The objects, and who is told of changes. Clones share them.
+/// The fake API server. Clones share their objects and watchers.
 #[derive(Clone)]
 pub(crate) struct FakeApi(Arc<Mutex<State>>);
 
 struct State {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
-    /// All changes so far: a watch begins where its list ended.
+    /// All events so far, so that a watch can start at the resource version of its list.
     log: Vec<(u64, String, Value)>,
     changes: broadcast::Sender<(String, Value)>,
 }
@@ -96,7 +96,7 @@ impl FakeApi {
     }
 }
 
-/// The changes of one kind as lines of JSON.
+/// Streams the watch events of one kind as JSON lines.
 fn changes_of(
     missed: Vec<(String, Value)>,
     changes: broadcast::Receiver<(String, Value)>,
@@ -112,7 +112,7 @@ fn changes_of(
     SyncStream(Mutex::new(Box::pin(lines)))
 }
 
-/// A stream that several threads may hold, which response bodies have to be.
+/// Makes a stream `Sync`, as response bodies require.
 struct SyncStream<S>(Mutex<std::pin::Pin<Box<S>>>);
 
 impl<S: futures::Stream> futures::Stream for SyncStream<S> {
@@ -134,7 +134,7 @@ fn key_of(object: &Value) -> String {
     format!("{}/{}", text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
 }
 
-/// A service of namespace `demo`; `spec` overrides what is usual.
+/// Builds a Service in namespace `demo`. Fields of `spec` override the defaults.
 pub(crate) fn service(name: &str, address: &str, port: u16, spec: Value) -> Value {
     let mut all = json!({ "clusterIP": address, "ports": [{ "port": port, "protocol": "TCP" }] });
     if let (Value::Object(all), Value::Object(spec)) = (&mut all, spec) {
@@ -143,7 +143,7 @@ pub(crate) fn service(name: &str, address: &str, port: u16, spec: Value) -> Valu
     json!({ "kind": "Service", "apiVersion": "v1", "metadata": { "name": name, "namespace": "demo" }, "spec": all })
 }
 
-/// The slice of a service: TCP endpoints on node `node`, ready unless said otherwise.
+/// Builds a Service's EndpointSlice from (address, ready) pairs, all on node `node`.
 pub(crate) fn slice(service: &str, protocol: &str, port: u16, endpoints: &[(&str, bool)]) -> Value {
     let endpoints: Vec<Value> = endpoints
         .iter()

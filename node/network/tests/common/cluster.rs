@@ -17,7 +17,7 @@ use super::{DNS, NODE, Namespace, OUTSIDE, POD_RANGE, Pod, config};
 pub(crate) const API: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 1), 443);
 pub(crate) const WEB: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 20), 80);
 
-/// A network that runs against an API, and three pods that serve under their names.
+/// A network that runs against a fake API, with three pods whose servers respond with the pod name.
 pub(crate) struct Cluster {
     pub(crate) network: Arc<Network>,
     pub(crate) api: FakeApi,
@@ -93,14 +93,14 @@ impl Cluster {
         super::until("`run` has returned", || Arc::strong_count(&self.network) == 1).await;
     }
 
-    /// The endpoints of a service are the pods that are listed, ready or not.
+    /// Sets a Service's endpoints from (pod index, ready) pairs.
     pub(crate) fn endpoints(&self, service: &str, protocol: &str, ready: &[(usize, bool)]) {
         let addresses: Vec<String> = self.pods.iter().map(|pod| pod.address.to_string()).collect();
         let list: Vec<_> = ready.iter().map(|(pod, ready)| (addresses[*pod].as_str(), *ready)).collect();
         self.api.apply(slice(service, protocol, 8080, &list));
     }
 
-    /// How often each server answered, asked from a pod.
+    /// Sends `times` requests from a pod and counts the responses per server.
     pub(crate) fn ask_often(&self, from: usize, to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
         self.pods[from].namespace.run(move || count(to, times))
     }
@@ -109,7 +109,7 @@ impl Cluster {
 pub(crate) fn count(to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
     let mut answers = BTreeMap::new();
     for _ in 0..times {
-        let answer = ask_tcp(to).expect("an answer");
+        let answer = ask_tcp(to).expect("a response");
         *answers.entry(answer.split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
     }
     answers
@@ -119,7 +119,7 @@ pub(crate) fn first_word(answer: std::io::Result<String>) -> String {
     answer.map(|text| text.split(' ').next().unwrap_or_default().to_owned()).unwrap_or_else(|error| error.to_string())
 }
 
-/// A service behind a load balancer that sends to the node's address.
+/// Builds a LoadBalancer Service whose ingress IP is the node's address.
 pub(crate) fn balanced(name: &str, port: u8, spec: Value, mode: &str) -> Value {
     let mut service = service(name, &format!("10.43.0.{port}"), port.into(), spec);
     service["spec"]["type"] = json!("LoadBalancer");

@@ -1,4 +1,4 @@
-//! A node in a network namespace of its own, with an uplink to an "outside" that is another namespace and nothing else.
+//! Test fixture: a node in its own network namespace, with an uplink to a second, isolated "outside" namespace.
 
 #![expect(dead_code, reason = "not every test needs everything")]
 
@@ -23,14 +23,14 @@ pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 1);
 pub(crate) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 2);
 pub(crate) const DNS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 
-/// A node's namespace and what is outside of it.
+/// The node's namespace and the outside namespace.
 pub(crate) struct Machine {
     pub(crate) node: Namespace,
     pub(crate) outside: Namespace,
 }
 
 impl Machine {
-    /// None, and a word about it, where the test may not make namespaces.
+    /// Creates both namespaces. Prints a notice and returns `None` if the test lacks the privilege.
     pub(crate) fn new() -> Option<Self> {
         let (node, outside) = (Namespace::new()?, Namespace::new()?);
         node.run(|| std::fs::create_dir(namespace::directory()).expect("a new directory"));
@@ -50,7 +50,7 @@ impl Machine {
         Some(Self { node, outside })
     }
 
-    /// Runs a test in the node's namespace, with a runtime of its own, whose threads are born there.
+    /// Runs a test in the node's namespace, on a new runtime whose threads inherit that namespace.
     pub(crate) fn run<F: Future<Output = ()>>(&self, test: impl FnOnce() -> F + Send + 'static) {
         self.node.run(move || block_on(test()));
     }
@@ -74,7 +74,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     runtime.block_on(future)
 }
 
-/// Speaks to the kernel by other code than that under test.
+/// Opens an rtnetlink connection that is independent of the code under test.
 pub(crate) fn routing() -> Handle {
     let (connection, handle, _) = rtnetlink::new_connection().expect("netlink");
     tokio::spawn(connection);
@@ -125,7 +125,7 @@ pub(crate) fn config() -> Config {
 
 pub(crate) const POD_RANGE: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 42, 0, 0), 24);
 
-/// A pod: a namespace that is connected.
+/// A test pod: a network namespace attached to the network.
 pub(crate) struct Pod {
     pub(crate) namespace: Namespace,
     pub(crate) uid: String,
@@ -141,7 +141,7 @@ impl Pod {
     }
 }
 
-/// Waits until something is true; says how long that took.
+/// Polls until `check` passes, and returns the elapsed time.
 pub(crate) async fn until(what: &str, mut check: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
     while !check() {
@@ -151,7 +151,7 @@ pub(crate) async fn until(what: &str, mut check: impl FnMut() -> bool) -> Durati
     start.elapsed()
 }
 
-/// Everything that a node's network may have left behind, as text: links, addresses, routes, tables of the packet filter.
+/// Dumps the links, addresses, routes and nftables tables as text, to detect leftovers.
 pub(crate) async fn traces() -> String {
     let handle = routing();
     let addresses: Vec<_> = handle.address().get().execute().try_collect().await.expect("addresses");
@@ -165,7 +165,7 @@ pub(crate) async fn traces() -> String {
     [link_names().await, addresses, routes, tables].concat().join("\n")
 }
 
-/// The packet filter's tables.
+/// Lists the names of the nftables tables.
 fn tables() -> Vec<String> {
     use rustix::net::{
         AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, sendto, socket_with,

@@ -1,11 +1,11 @@
-//! Network namespaces made for one test. Each belongs to a thread and ends with it.
+//! Per-test network namespaces. Each belongs to a thread and is destroyed when the thread exits.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A network namespace, and the thread that lives in it.
+/// A network namespace and the thread that runs in it.
 #[derive(Clone)]
 pub(crate) struct Namespace {
     jobs: mpsc::Sender<Job>,
@@ -13,7 +13,7 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    /// A new one; none where the test lacks the privilege.
+    /// Creates a namespace; `None` if the test lacks the privilege.
     #[expect(unsafe_code, reason = "unshare is unsafe because of flags that are not used here")]
     pub(crate) fn new() -> Option<Self> {
         let (jobs, work) = mpsc::channel::<Job>();
@@ -29,20 +29,20 @@ impl Namespace {
         match is_ready.recv().ok()? {
             Ok(path) => Some(Self { jobs, path }),
             Err(error) => {
-                // Under `cargo xtask test` a machine that cannot make namespaces leaves this test out.
-                assert!(std::env::var_os("CORTEN_MUST_RUN").is_none(), "cannot make a namespace: {error}");
+                // `cargo xtask test` excludes this test on a machine that cannot create namespaces.
+                assert!(std::env::var_os("CORTEN_MUST_RUN").is_none(), "cannot create a namespace: {error}");
                 println!("skipped: needs root ({error})");
                 None
             }
         }
     }
 
-    /// The file that stands for it.
+    /// Returns the namespace's path in `/proc`.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Runs something in it. A panic there is one here.
+    /// Runs `work` in the namespace, propagating a panic to the caller.
     pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, result) = mpsc::channel();
         let job = move || {

@@ -32,7 +32,7 @@ impl Drop for Daemon {
     }
 }
 
-/// Gives the calling thread, and the threads that it starts, mounts of their own.
+/// Moves the calling thread, and the threads that it starts, to a private mount namespace.
 #[expect(unsafe_code, reason = "unshare is unsafe because of flags that are not used here")]
 pub(crate) fn unshare_mounts() {
     use rustix::mount::{MountPropagationFlags, mount_change};

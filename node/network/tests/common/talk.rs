@@ -1,4 +1,5 @@
-//! Servers that say their name and whom they see, and clients that listen. Blocking, for threads of a namespace.
+//! Test servers that respond with their name and the client's address, and matching clients. All are blocking, for use
+//! on a namespace's thread.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -6,12 +7,12 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Answers every TCP connection to `port` with "name client's-address", for as long as the test runs.
+/// Responds to every TCP connection on `port` with "NAME CLIENT_IP" until the test ends.
 pub(crate) fn serve_tcp(name: &str, port: u16) {
     serve_tcp_on(name, (Ipv4Addr::UNSPECIFIED, port));
 }
 
-/// The same on one address.
+/// Like [`serve_tcp`], on one address.
 pub(crate) fn serve_tcp_on(name: &str, address: (Ipv4Addr, u16)) {
     let listener = TcpListener::bind(address).expect("bind");
     let name = name.to_owned();
@@ -24,7 +25,7 @@ pub(crate) fn serve_tcp_on(name: &str, address: (Ipv4Addr, u16)) {
     });
 }
 
-/// The same for every UDP packet.
+/// Like [`serve_tcp`], for UDP packets.
 pub(crate) fn serve_udp(name: &str, port: u16) {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).expect("bind");
     let name = name.to_owned();
@@ -36,7 +37,7 @@ pub(crate) fn serve_udp(name: &str, port: u16) {
     });
 }
 
-/// What a TCP server says.
+/// Connects to a TCP server and returns its response.
 pub(crate) fn ask_tcp(to: (Ipv4Addr, u16)) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -45,7 +46,7 @@ pub(crate) fn ask_tcp(to: (Ipv4Addr, u16)) -> io::Result<String> {
     Ok(text)
 }
 
-/// What an HTTP server says to a GET of `/`, with its headers.
+/// Sends `GET /` and returns the response, including headers.
 pub(crate) fn ask_http(to: (Ipv4Addr, u16)) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -55,7 +56,7 @@ pub(crate) fn ask_http(to: (Ipv4Addr, u16)) -> io::Result<String> {
     Ok(text)
 }
 
-/// What a UDP server says to a socket that may have been used before.
+/// Sends a packet from `socket`, which may be reused, and returns the response.
 pub(crate) fn ask_udp(socket: &UdpSocket, to: (Ipv4Addr, u16)) -> io::Result<String> {
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.connect(to)?;

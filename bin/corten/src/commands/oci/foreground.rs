@@ -1,4 +1,4 @@
-//! Staying with a process of a container until its end, as if it were this one.
+//! Foreground mode: waits for a container process, forwarding signals and its exit code.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use anyhow::Context;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What somebody says to this process and means the other.
+/// Signals that are forwarded to the container process.
 const PASSED_ON: [SignalKind; 6] = [
     SignalKind::hangup(),
     SignalKind::interrupt(),
@@ -16,24 +16,24 @@ const PASSED_ON: [SignalKind; 6] = [
     SignalKind::user_defined2(),
 ];
 
-/// Waits for the end of the process that `begin` starts; its exit code.
+/// Waits for the process that `launch` starts, and returns its exit code.
 pub(super) fn stay(begin: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
-    // Processes of containers have no parent, and become this one's children.
-    set_child_subreaper(Some(getpid())).context("cannot adopt processes")?;
+    // Container processes are orphaned at creation; as a subreaper, this process becomes their parent.
+    set_child_subreaper(Some(getpid())).context("cannot become a subreaper")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(follow(begin))
 }
 
 async fn follow(begin: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
     let mut ends = signal(SignalKind::child())?;
-    // From now on they do not end this process, which would leave the other alone.
+    // Install the handlers first, so that a signal cannot kill this process and orphan the container.
     let streams = PASSED_ON.map(|kind| (kind, signal(kind)));
-    let pid = Pid::from_raw(begin()?).context("there is no process")?;
+    let pid = Pid::from_raw(begin()?).context("invalid process ID")?;
     for (kind, stream) in streams {
         let (mut stream, kind) = (stream?, Signal::from_named_raw(kind.as_raw_value()));
         tokio::spawn(async move {
             while let (Some(()), Some(kind)) = (stream.recv().await, kind) {
-                // It may have ended.
+                // The process may have exited.
                 let _ = kill_process(pid, kind);
             }
         });

@@ -1,4 +1,4 @@
-//! The log of this command: lines as runc writes them, since callers read them.
+//! Logging in runc's formats, which callers parse.
 
 use std::fmt;
 use std::fs::OpenOptions;
@@ -20,7 +20,7 @@ pub(super) enum Format {
     Json,
 }
 
-/// Writes what is logged from now on into a file, or to standard error.
+/// Starts logging to `file`, or to standard error.
 pub(super) fn start(file: Option<&Path>, format: Format, debug: bool) -> anyhow::Result<()> {
     let writer = match file {
         None => BoxMakeWriter::new(std::io::stderr),

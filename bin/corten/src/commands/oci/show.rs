@@ -1,4 +1,4 @@
-//! What this command shows: containers, their processes, and what they use.
+//! Output of the `list`, `ps` and `events` commands.
 
 use anyhow::{Context, ensure};
 use corten_runtime::Usage;
@@ -36,7 +36,7 @@ fn word(status: Status) -> &'static str {
     }
 }
 
-/// Their ids, or what `ps` says of them.
+/// Prints the PIDs as JSON, or the matching lines of `ps`.
 pub(super) fn processes(all: &[i32], format: Format, options: &[String]) -> anyhow::Result<()> {
     if format == Format::Json {
         say!("{}", serde_json::to_string(all)?);
@@ -49,14 +49,14 @@ pub(super) fn processes(all: &[i32], format: Format, options: &[String]) -> anyh
     let text = String::from_utf8_lossy(&output.stdout);
     let mut lines = text.lines();
     let title = lines.next().unwrap_or_default();
-    let column = title.split_whitespace().position(|name| name == "PID").context("ps shows no column PID")?;
+    let column = title.split_whitespace().position(|name| name == "PID").context("the output of ps has no PID column")?;
     say!("{title}");
     let pid = |line: &str| line.split_whitespace().nth(column).and_then(|text| text.parse::<i32>().ok());
     lines.filter(|line| pid(line).is_some_and(|pid| all.contains(&pid))).for_each(|line| say!("{line}"));
     Ok(())
 }
 
-/// What a container uses, in runc's words.
+/// Returns a container's resource usage in runc's stats format.
 pub(super) fn usage(id: &str, usage: &Usage) -> Value {
     json!({"type": "stats", "id": id, "data": {
         "cpu": {
