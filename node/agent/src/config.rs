@@ -1,4 +1,4 @@
-//! What an agent is told when it is made.
+//! Agent configuration.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
 use crate::shutdown::Grace;
 use crate::static_pods::Manifests;
 
-/// Everything an agent needs: who it is, where it keeps its files, and its ports to the machine.
+/// The agent's identity, directories, settings and port implementations.
 pub struct Config {
     /// Name of the node object.
     pub node_name: String,
@@ -25,21 +25,21 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Directory of container logs, such as `/var/log/pods`; `None` keeps them in the data directory.
     pub pod_logs_dir: Option<PathBuf>,
-    /// Holds what does not outlive a reboot.
+    /// Directory for state that does not survive a reboot.
     pub run_dir: PathBuf,
-    /// Speaks as `system:node:<node_name>`.
+    /// API client, authenticated as `system:node:<node_name>`.
     pub client: kube::Client,
-    /// All services, which nodes of one process share.
+    /// Service informer, shared by all nodes in the process.
     pub services: Informer<Service>,
-    /// What the machine is: [`Machine::look`], or made up.
+    /// Machine info: from [`Machine::detect`], or simulated.
     pub machine: Machine,
-    /// Time of day.
+    /// Wall clock.
     pub clock: Clock,
-    /// Container ids and jitter.
+    /// Randomness for container IDs and jitter.
     pub random: Random,
-    /// Containers.
+    /// Container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Images.
+    /// Image service.
     pub images: Arc<dyn Images>,
     /// Pod networking.
     pub network: Arc<dyn Network>,
@@ -49,23 +49,23 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// Such as `cluster.local`.
     pub cluster_domain: String,
-    /// Where the resolver configuration of pods that resolve as their node does is read from, such as `/etc/resolv.conf`.
+    /// Resolver configuration for pods that use the node's DNS settings, such as `/etc/resolv.conf`.
     pub resolv_conf: PathBuf,
-    /// What the node says it runs.
+    /// Versions reported in the node status.
     pub versions: Versions,
-    /// What pods may have of the machine.
+    /// Resource reservations, limits and eviction settings.
     pub node: NodeSettings,
     /// Port of the node's HTTPS server; 10250.
     pub port: u16,
-    /// Settings of the kernel that pods may bring beside the safe ones, each checked by [`crate::sysctl_pattern`].
+    /// Allowed unsafe sysctls, each validated by [`crate::sysctl_pattern`].
     pub unsafe_sysctls: Vec<String>,
     /// Labels of the node beyond the well-known ones.
     pub labels: BTreeMap<String, String>,
-    /// Pods that this node runs by itself; `None` for a node that has none.
+    /// Source of static pods; `None` if the node has none.
     pub manifests: Option<Manifests>,
-    /// Whether plugins may make themselves known to this node, in folders of its data folder.
+    /// Whether plugins may register through sockets under the data directory.
     pub plugins: bool,
-    /// How long pods may take to end when the machine is about to go off; see [`Agent::shut_down`](crate::Agent::shut_down).
+    /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).
     pub shutdown: Vec<Grace>,
 }
 
@@ -85,7 +85,7 @@ impl Default for Versions {
 }
 
 impl Config {
-    /// As a kubelet shows its configuration at `/configz`: what is the same here.
+    /// Returns the applicable settings as a `KubeletConfiguration`, for `/configz`.
     pub(crate) fn as_document(&self) -> Value {
         let amounts = |own: &Reserved| -> BTreeMap<String, String> {
             own.iter().map(|(name, amount)| (name.clone(), amount.to_string())).collect()
@@ -121,12 +121,12 @@ impl Config {
         })
     }
 
-    /// Folder of a pod's volumes and generated files.
+    /// Returns the directory of a pod's volumes and generated files.
     pub(crate) fn pod_dir(&self, uid: &str) -> PathBuf {
         self.data_dir.join("pods").join(uid)
     }
 
-    /// Folder of the logs of a pod; each container has a folder in it.
+    /// Returns a pod's log directory, which has one subdirectory per container.
     pub(crate) fn pod_log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         log_root(&self.data_dir).join(format!("{namespace}_{name}_{uid}"))
     }

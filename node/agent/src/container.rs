@@ -1,4 +1,4 @@
-//! From a pod's spec and an image to what the runtime is told.
+//! Builds the runtime's sandbox and container specs from a pod spec and an image.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -21,10 +21,10 @@ use crate::security::{Security, is_privileged};
 use crate::sources::PodSources;
 use crate::volumes::PodVolumes;
 
-/// How long the server of a volume may take to answer before a start is put off.
+/// How long to wait for a volume's backing server before the container start is postponed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a pod needs before its containers.
+/// Builds the sandbox spec of a pod.
 pub(crate) fn pod_spec(pod: &Pod, node: &NodeFacts) -> Result<PodSpec, PortError> {
     let name =
         files::host_name(pod, node).map_err(|message| PortError { reason: "CreatePodSandboxConfigError", message })?;
@@ -50,13 +50,13 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeFacts) -> Result<PodSpec, PortError
     })
 }
 
-/// One start of a container.
+/// Inputs for starting a container.
 pub(crate) struct Start<'a> {
     /// The pod.
     pub(crate) pod: &'a Arc<Pod>,
     /// The container, one of the pod's.
     pub(crate) container: &'a Container,
-    /// Its image and those that it mounts, which are on the node.
+    /// Its image and the images of its image volumes, already pulled.
     pub(crate) images: &'a Fetched,
     /// The ConfigMaps and Secrets that the pod refers to.
     pub(crate) sources: &'a PodSources,
@@ -64,17 +64,17 @@ pub(crate) struct Start<'a> {
     pub(crate) volumes: &'a Arc<PodVolumes>,
     /// Folder of the pod's logs.
     pub(crate) log_dir: &'a Path,
-    /// 64 hex digits that no other container has.
+    /// Unique container ID: 64 hex digits.
     pub(crate) id: String,
     /// Restart count.
     pub(crate) attempt: u32,
-    /// Id of the container whose processes it sees, if not its own alone.
+    /// ID of the container whose PID namespace it joins, if any.
     pub(crate) target: Option<String>,
-    /// What it needs to use its devices.
+    /// Environment, mounts and device nodes of its allocated devices.
     pub(crate) equipment: Equipment,
 }
 
-/// What the runtime needs to start a container. Makes the folder of its log and all that it mounts.
+/// Builds the runtime spec of a container. Creates its log directory and its mount sources.
 pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, PortError> {
     let Start { pod, container, images, sources, volumes, log_dir, id, attempt, target, equipment } = start;
     let image = &images.image;
@@ -100,7 +100,7 @@ pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, Po
                 .recursive(true)
                 .mode(0o755)
                 .create(&log_dir)
-                .map_err(|error| config_error(format!("cannot make {}: {error}", log_dir.display())))?;
+                .map_err(|error| config_error(format!("cannot create {}: {error}", log_dir.display())))?;
             Ok((volumes.mounts(&container, &variables, &images, attempt)?, volumes.devices(&container)?))
         });
         made.await?
@@ -143,11 +143,11 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, PortError> {
     match corten_base::blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(config_error(format!("the work on the volumes broke off: {error}"))),
+        Err(error) => Err(config_error(format!("volume setup task failed: {error}"))),
     }
 }
 
-/// The program and its arguments, with the variables that they name.
+/// Returns the command line with `$(VAR)` references expanded.
 fn arguments(container: &Container, image: &Image, variables: &[(String, String)]) -> Result<Vec<String>, PortError> {
     let value = |name: &str| variables.iter().find(|(own, _)| own == name).map(|(_, value)| value.clone());
     let expanded =

@@ -1,4 +1,4 @@
-//! What pods may know of their node.
+//! Node properties that affect pods.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,52 +7,52 @@ use std::path::PathBuf;
 use crate::config::Config;
 use crate::memory_qos::MemoryQos;
 
-/// The node, as far as the preparation of containers depends on it.
+/// The node properties needed to prepare containers.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeFacts {
-    /// Host name of the machine: that of pods in its network namespace.
+    /// Host name of the machine, also used by host-network pods.
     pub(crate) hostname: String,
-    /// Addresses of the node: those of pods in its network namespace.
+    /// Node addresses, also used by host-network pods.
     pub(crate) ips: Vec<IpAddr>,
-    /// What pods may use, which stands in for limits that are not set.
+    /// Node allocatable resources; the default for unset limits.
     pub(crate) allocatable: Allocatable,
-    /// Memory of the machine, bytes.
+    /// Memory capacity in bytes.
     pub(crate) memory_capacity: i64,
-    /// What the kernel does about memory before limits are reached.
+    /// Memory QoS settings.
     pub(crate) memory_qos: MemoryQos,
-    /// Most processes and threads of each pod.
+    /// PID limit per pod.
     pub(crate) pod_max_pids: Option<i64>,
-    /// Name servers of the cluster.
+    /// Cluster DNS servers.
     pub(crate) cluster_dns: Vec<IpAddr>,
     /// Such as `cluster.local`.
     pub(crate) cluster_domain: String,
-    /// The node's own resolver configuration.
+    /// Path of the node's resolver configuration.
     pub(crate) resolv_conf: PathBuf,
-    /// Where the seccomp profiles are that pods may name.
+    /// Directory of `Localhost` seccomp profiles.
     pub(crate) seccomp_dir: PathBuf,
-    /// Whether the kernel holds programs to profiles of AppArmor.
+    /// Whether AppArmor is enabled in the kernel.
     pub(crate) app_armor: bool,
-    /// Settings of the kernel that pods may bring beside the safe ones: names, or beginnings with `*`.
+    /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub(crate) unsafe_sysctls: Vec<String>,
 }
 
-/// What all pods of a node may use together.
+/// Node allocatable: the resources available to all pods together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allocatable {
-    /// How many there may be.
+    /// Maximum number of pods.
     pub(crate) pods: i64,
-    /// Thousandths of a CPU.
+    /// Millicores.
     pub(crate) cpu_millis: i64,
     /// Bytes.
     pub(crate) memory_bytes: i64,
     /// Bytes.
     pub(crate) ephemeral_bytes: i64,
-    /// Bytes in huge pages, by their size such as `2Mi`.
+    /// Bytes of huge pages by page size, such as `2Mi`.
     pub(crate) huge_pages: BTreeMap<String, i64>,
 }
 
 impl NodeFacts {
-    /// The facts that the configuration tells, joined with what was measured.
+    /// Combines the configuration with the measured capacity.
     pub(crate) fn new(config: &Config, allocatable: Allocatable, memory_capacity: i64) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Self {

@@ -1,4 +1,4 @@
-//! `/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf` and the file of the last words of a container.
+//! Generated pod files: `/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf` and the termination log.
 //!
 //! Source: pkg/kubelet/kubelet_pods.go and pkg/kubelet/network/dns of Kubernetes v1.36.
 
@@ -12,27 +12,27 @@ use corten_api::api::core::v1::{HostAlias, Pod, PodDNSConfig};
 
 use crate::facts::NodeFacts;
 
-/// Longest host name that Linux takes is 64; a DNS label has at most 63 letters.
+/// Linux allows host names of 64 characters; a DNS label has at most 63.
 const LABEL_MAX: usize = 63;
 const FQDN_MAX: usize = 64;
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
-/// A longer one ends programs of some C libraries as soon as they look up a name.
+/// A longer search domain crashes some C libraries on the first lookup.
 const SEARCH_MAX: usize = 253;
 const SEARCH_LETTERS_MAX: usize = 2048;
 
-/// What a pod is called.
+/// A pod's host name and domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostName {
-    /// What `hostname` says inside.
+    /// The host name inside the pod.
     pub(crate) hostname: String,
-    /// First label of the full name.
+    /// First label of the FQDN.
     short: String,
-    /// The rest of the full name; empty without a subdomain.
+    /// The rest of the FQDN; empty without a subdomain.
     domain: String,
 }
 
-/// The names of a pod.
+/// Returns the host name and domain of a pod.
 pub(crate) fn host_name(pod: &Pod, node: &NodeFacts) -> Result<HostName, String> {
     let spec = pod.spec.clone().unwrap_or_default();
     if let Some(name) = spec.hostname_override.filter(|name| !name.is_empty()) {
@@ -61,7 +61,7 @@ pub(crate) fn host_name(pod: &Pod, node: &NodeFacts) -> Result<HostName, String>
     Ok(HostName { hostname, short, domain })
 }
 
-/// Names of pods may be longer than host names; what a cut leaves at the end must be a letter or digit.
+/// Truncates a pod name to a valid host name, which must end in a letter or digit.
 fn truncated(name: &str) -> String {
     name.get(..LABEL_MAX).unwrap_or(name).trim_end_matches(['-', '.']).to_owned()
 }
@@ -109,7 +109,7 @@ impl Resolver {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("nameserver") => resolver.nameservers.extend(words.next().map(str::to_owned)),
-                // The last of these lines counts. The root domain is dropped: it makes lookups fail with musl.
+                // The last such line wins. The root domain is dropped: it makes lookups fail with musl.
                 Some(keyword @ ("search" | "domain")) => {
                     let names = words.take(if keyword == "domain" { 1 } else { usize::MAX });
                     let names = names.map(|name| name.trim_end_matches('.')).filter(|name| !name.is_empty());
@@ -154,7 +154,7 @@ impl Resolver {
         }
     }
 
-    /// Leaves out what resolvers do not read. Says so, if there is any.
+    /// Drops entries beyond the resolver limits and returns warnings about them.
     fn limit(&mut self) -> Vec<String> {
         distinct(&mut self.nameservers);
         distinct(&mut self.searches);
@@ -201,7 +201,7 @@ fn distinct(list: &mut Vec<String>) {
     list.retain(|item| seen.insert(item.clone()));
 }
 
-/// `/etc/resolv.conf` of a pod, and what people should know of it; `own` is the node's.
+/// Returns a pod's `/etc/resolv.conf` and any warnings. `host` is the content of the node's file.
 fn resolv_conf(pod: &Pod, node: &NodeFacts, own: &str) -> (String, Vec<String>) {
     let spec = pod.spec.clone().unwrap_or_default();
     let own = Resolver::parse(own);
@@ -242,7 +242,7 @@ impl PodFiles {
     /// Mounted on `/etc/resolv.conf`.
     pub(crate) const RESOLV_CONF: &str = "resolv.conf";
 
-    /// Writes what has changed. Returns what is to be said of the pod's DNS.
+    /// Writes the files that changed. Returns DNS configuration warnings.
     pub(crate) fn write(dir: &Path, pod: &Pod, ips: &[IpAddr], node: &NodeFacts) -> Result<Vec<String>, String> {
         let name = host_name(pod, node)?;
         let host_network = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
@@ -262,7 +262,7 @@ impl PodFiles {
     }
 }
 
-/// Running containers have the file mounted, so it stays the same file.
+/// Keeps the inode, because running containers have the file bind-mounted.
 fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
@@ -272,12 +272,12 @@ fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-/// Where a container leaves its last words, which its status shows when it has ended.
+/// Returns the path of a container's termination message file.
 pub(crate) fn termination_log(pod_dir: &Path, container: &str, attempt: u32) -> PathBuf {
     pod_dir.join("containers").join(container).join(format!("{attempt}.termination-log"))
 }
 
-/// Makes an empty file for the last words of a container, which any user may write to.
+/// Creates an empty, world-writable termination message file.
 pub(crate) fn make_termination_log(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(parent)?;

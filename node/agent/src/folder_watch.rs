@@ -1,4 +1,4 @@
-//! News of a folder from the kernel.
+//! Directory change notifications through inotify.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,7 +9,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::serve::fds::register;
 
-/// What counts as a change.
+/// Events that count as a change.
 const CHANGES: WatchFlags = WatchFlags::CREATE
     .union(WatchFlags::CLOSE_WRITE)
     .union(WatchFlags::MOVE)
@@ -17,31 +17,31 @@ const CHANGES: WatchFlags = WatchFlags::CREATE
     .union(WatchFlags::DELETE_SELF)
     .union(WatchFlags::MOVE_SELF);
 
-/// Waits for the next change.
+/// A one-shot inotify watch.
 pub(crate) struct Watch(AsyncFd<OwnedFd>);
 
 impl Watch {
-    /// Notices from now on what happens to the files of a folder, or that the folder appears.
+    /// Watches a directory for changes to its files, or for its creation if it does not exist.
     pub(crate) fn on(folder: &Path) -> io::Result<Self> {
         let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         loop {
             let place = folder.ancestors().find(|place| place.is_dir()).unwrap_or(folder);
             inotify::add_watch(&watch, place, CHANGES)?;
-            // It may have appeared just now.
+            // Retry if the directory was created in the meantime.
             if place == folder || !folder.is_dir() {
                 return Ok(Self(register(watch)?));
             }
         }
     }
 
-    /// Notices what happens to the files of another folder, too.
+    /// Adds another directory to the watch.
     pub(crate) fn also_on(&self, folder: &Path) -> io::Result<()> {
         inotify::add_watch(self.0.get_ref(), folder, CHANGES)?;
         Ok(())
     }
 
     pub(crate) async fn changed(&self) {
-        // An error stands for a change as well: whoever waits looks and watches anew.
+        // An error also counts as a change: the caller rescans and creates a new watch.
         let _ = self.0.readable().await;
     }
 }

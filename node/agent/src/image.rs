@@ -1,19 +1,19 @@
-//! What an image and whoever runs it say together: pure.
+//! Merges image configuration with container overrides. Pure.
 
 use std::path::PathBuf;
 
 use crate::pods::signals;
 use crate::ports::{Image, PortError};
 
-/// Where programs are looked for if neither image nor pod says it.
+/// `PATH` if neither the image nor the pod sets it.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const SIGTERM: i32 = 15;
 
 impl Image {
-    /// The program and its arguments. A command replaces both of the image's, arguments only the image's arguments.
+    /// Returns the command line. `command` overrides the image's entrypoint and cmd; `args` overrides only its cmd.
     ///
     /// # Errors
-    /// If nobody names a program.
+    /// If neither the container nor the image specifies a command.
     pub fn command(&self, command: Vec<String>, args: Vec<String>) -> Result<Vec<String>, PortError> {
         let all = match (command.is_empty(), args.is_empty()) {
             (false, _) => [command, args].concat(),
@@ -26,7 +26,8 @@ impl Image {
         Ok(all)
     }
 
-    /// All variables, as `NAME=value`: what every container has, then the image's, then `own`; the last of a name counts.
+    /// Returns the environment as `NAME=value`: the defaults, then the image's variables, then `overrides`. The last
+    /// value of a name wins.
     #[must_use]
     pub fn environment(&self, own: &[(String, String)], hostname: &str, tty: bool) -> Vec<String> {
         let mut list: Vec<(&str, &str)> = vec![("PATH", DEFAULT_PATH), ("HOSTNAME", hostname)];
@@ -44,13 +45,13 @@ impl Image {
         list.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// The folder to start in: `own`, unless it is empty.
+    /// Returns the working directory: `requested`, or the image's if that is empty.
     #[must_use]
     pub fn folder(&self, own: &str) -> PathBuf {
         PathBuf::from("/").join(if own.is_empty() { self.working_dir.as_str() } else { own })
     }
 
-    /// The signal that asks its containers to end, by number.
+    /// Returns the number of the stop signal.
     #[must_use]
     pub fn signal(&self) -> i32 {
         signals::number(&self.stop_signal).unwrap_or(SIGTERM)

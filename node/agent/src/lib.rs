@@ -1,10 +1,11 @@
-//! The node agent: what a kubelet does.
+//! The node agent, Corten's kubelet.
 //!
-//! It registers its node, keeps the node's lease, watches the pods bound to it and runs one worker per pod. A worker
-//! is a thin shell around a pure decision (`pods::plan`): spec and observed state in, actions out.
+//! It registers its node, renews the node lease, watches the pods bound to the node and runs one worker per pod. A
+//! worker is a thin shell around a pure planner (`pods::plan`): spec and observed state in, actions out.
 //!
-//! Architecture invariant: the agent never touches the kernel's container, image or network facilities; it asks the
-//! [`ports`] that `bin/corten` and the tests fill in. Nothing here imports the runtime, image or network crates.
+//! Architecture invariant: the agent never uses the kernel's container, image or network facilities directly; it calls
+//! the traits in [`ports`], which `bin/corten` and the tests implement. Nothing here imports the runtime, image or
+//! network crates.
 
 mod config;
 mod container;
@@ -84,7 +85,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// An agent that does nothing until [`Agent::run`].
+    /// Creates an idle agent; start it with [`Agent::run`].
     #[must_use]
     pub fn new(config: Config) -> Arc<Self> {
         let lookup = Lookup::new(Arc::clone(&config.runtime));
@@ -100,7 +101,7 @@ impl Agent {
         })
     }
 
-    /// Runs the node until `cancel` fires. Containers keep running after that: a later agent on the same folders
+    /// Runs the node until `cancel` fires. Containers keep running afterwards: a later agent on the same directories
     /// adopts them.
     pub fn run(&self, cancel: CancellationToken) -> BoxFuture<'_, ()> {
         async move {
@@ -126,7 +127,7 @@ impl Agent {
             };
             let (facts, recorded) = (Arc::clone(&node), Arc::clone(&recorder));
             let volumes = Volumes::new(&config.data_dir, facts, Arc::clone(&sources), recorded, clock, random);
-            // One for each type of plugin.
+            // One handler per plugin type.
             let registry =
                 Registry::new(&config.data_dir, vec![Arc::clone(volumes.csi()) as _, Arc::clone(&devices) as _]);
             let csi = Arc::clone(volumes.csi());
@@ -182,8 +183,8 @@ impl Agent {
         .boxed()
     }
 
-    /// Ends this node's pods in the order of their priorities, since the machine is about to go off. No new one is let in
-    /// from now on. Returns when all have ended and the API server knows, or their time is over.
+    /// Graceful node shutdown: terminates the node's pods in priority order and admits no new ones. Returns when all
+    /// pods have terminated and their status is written, or their grace period has expired.
     pub async fn shut_down(&self) {
         self.ending.run(&self.config.shutdown, &self.lookup).await;
     }
@@ -201,8 +202,8 @@ impl Agent {
         let _ = ready.wait_for(|ready| *ready).await;
     }
 
-    /// Serves the node's HTTPS API until `cancel` fires. `tls` asks for client certificates and verifies those it gets;
-    /// who has none shows a token.
+    /// Serves the kubelet HTTPS API until `cancel` fires. `tls` requests client certificates and verifies those
+    /// presented; clients without one use a bearer token.
     pub fn serve(
         &self,
         listener: TcpListener,
@@ -212,8 +213,8 @@ impl Agent {
         async move { serve::serve(listener, tls, self.node(), cancel).await }.boxed()
     }
 
-    /// Serves exec, attach and port-forward without TLS until `cancel` fires, to whoever has a path that `redeem` knows: it
-    /// gives the pods and the path of [`Agent::serve`] for which that stands.
+    /// Serves exec, attach and port-forward without TLS until `cancel` fires. `redeem` authorizes a request by
+    /// resolving its path to the pods and the equivalent [`Agent::serve`] path.
     pub fn serve_redeemed(
         &self,
         listener: TcpListener,
@@ -227,7 +228,7 @@ impl Agent {
         serve::Node::new(Arc::clone(&self.config), self.lookup(), Arc::clone(&self.stats))
     }
 
-    /// The pods of this node as they are now.
+    /// Returns a live view of this node's pods.
     #[must_use]
     pub fn lookup(&self) -> Lookup {
         self.lookup.clone()

@@ -1,13 +1,13 @@
-//! The files of one container's log: `0.log` is written to; what was full went aside as `0.log.1`, `0.log.2` and so on.
+//! Rotated log files of one container: `0.log` is current; rotated ones are `0.log.1`, `0.log.2` and so on.
 //!
-//! Files are told apart by their inodes, since their names change under those who read them.
+//! Files are identified by inode, because rotation renames them while they are being read.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// All files of a log, the oldest first.
+/// Returns all files of a log, oldest first.
 pub(crate) fn all(log: &Path) -> Vec<PathBuf> {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name()) else { return Vec::new() };
     let prefix = format!("{}.", name.to_string_lossy());
@@ -26,14 +26,14 @@ pub(crate) fn remove(log: &Path) {
     }
 }
 
-/// What comes after a file that has been read to its end.
+/// What to read after reaching the end of a file.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Nothing yet: the log goes on in this file.
+    /// The file is still the current one.
     Same,
-    /// The file was put aside; this one follows.
+    /// The file was rotated; this is its successor.
     Other(File),
-    /// The file was put aside, and the next one is about to be made.
+    /// The file was rotated, but its successor does not exist yet.
     Soon,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn next(log: &Path, current: &File) -> io::Result<Next> {
         return Ok(Next::Same);
     }
     let files = all(log);
-    // One that is gone was older than all that are left.
+    // A deleted file was older than all remaining ones.
     let after = files.iter().position(|path| is_own(path)).map_or(0, |at| at + 1);
     match files.get(after).map(File::open) {
         Some(Ok(file)) => Ok(Next::Other(file)),
@@ -78,7 +78,7 @@ mod tests {
                     fs::rename(&log, at("0.log.11")).expect("renamed");
                     assert!(matches!(next(&log, &file), Ok(Next::Soon)));
                     fs::write(&log, "d").expect("written");
-                    // The oldest goes while nobody reads it.
+                    // The oldest file is deleted after it was read.
                     fs::remove_file(at("0.log.9")).expect("removed");
                 }
                 _ => break,

@@ -1,4 +1,4 @@
-//! The pods of this node as others may see them: what logs, exec, attach and port-forward start from.
+//! Read-only view of this node's pods, used by logs, exec, attach and port-forward.
 //!
 //! Workers publish, the HTTPS server reads. A view is an immutable snapshot.
 
@@ -22,7 +22,7 @@ pub struct Lookup {
     pods: Arc<RwLock<HashMap<Key, Arc<PodView>>>>,
     changed: watch::Sender<u64>,
     probes: Arc<Counts>,
-    /// By the UIDs of pods.
+    /// Keyed by pod UID.
     volumes: Arc<Mutex<HashMap<String, Weak<PodVolumes>>>>,
 }
 
@@ -32,7 +32,7 @@ type Key = (String, String);
 /// A pod and its containers at one moment.
 #[derive(Clone, Debug)]
 pub struct PodView {
-    /// Pod UID: names the pod at the runtime.
+    /// Pod UID; identifies the pod to the runtime.
     pub uid: String,
     /// The pod as last seen at the API server.
     pub pod: Arc<Pod>,
@@ -51,7 +51,7 @@ pub enum ContainerKind {
     Sidecar,
     /// One of `spec.containers`.
     Main,
-    /// Added to a running pod, to look into it: `kubectl debug`.
+    /// Debug container added to a running pod (`kubectl debug`).
     Ephemeral,
 }
 
@@ -78,7 +78,7 @@ pub struct ContainerView {
     pub stdin_once: bool,
     /// Holds `<attempt>.log`; the previous attempt's log is `<attempt - 1>.log` if it is still there.
     pub log_dir: PathBuf,
-    /// Why it does not run, as `status.containerStatuses[].state.waiting` says: `ContainerCreating`, `CrashLoopBackOff`.
+    /// Waiting reason, as in `status.containerStatuses[].state.waiting`: `ContainerCreating`, `CrashLoopBackOff`.
     pub waiting: Option<String>,
 }
 
@@ -106,13 +106,13 @@ impl PodView {
 }
 
 impl Lookup {
-    /// No pods yet.
+    /// Creates an empty lookup.
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         let (changed, volumes) = (watch::Sender::new(0), Arc::default());
         Self { runtime, pods: Arc::default(), changed, probes: Arc::default(), volumes }
     }
 
-    /// A single pod that no agent has, as it is now: by this the node's server reaches into it.
+    /// Creates a lookup with a snapshot of one pod that no agent manages, so that the node's server can reach it.
     #[must_use]
     pub fn of(runtime: Arc<dyn Runtime>, namespace: &str, name: &str, view: PodView) -> Self {
         let own = Self::new(runtime);
@@ -139,13 +139,13 @@ impl Lookup {
         self.changed.subscribe()
     }
 
-    /// Where the containers run.
+    /// Returns the container runtime.
     #[must_use]
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.runtime
     }
 
-    /// How the probes of these pods came out.
+    /// Returns the probe result counters.
     pub(crate) fn probes(&self) -> &Arc<Counts> {
         &self.probes
     }
@@ -155,7 +155,7 @@ impl Lookup {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner).get(uid)?.upgrade()
     }
 
-    /// Notes the volumes of a pod.
+    /// Registers the volumes of a pod.
     pub(crate) fn note_volumes(&self, uid: &str, volumes: &Arc<PodVolumes>) {
         let mut known = self.volumes.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, volumes| volumes.strong_count() > 0);
@@ -170,7 +170,7 @@ impl Lookup {
         self.changed.send_modify(|version| *version += 1);
     }
 
-    /// Forgets a pod, unless the name has passed to another pod since.
+    /// Removes a pod, unless another pod has since reused the name.
     pub(crate) fn forget(&self, namespace: &str, name: &str, uid: &str) {
         let key = (namespace.to_owned(), name.to_owned());
         let mut pods = self.pods.write().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
-//! What the kernel does about a pod's memory before its limit is reached: pure. It takes cgroups of version 2.
+//! Memory QoS: computes `memory.high`, `memory.min` and `memory.low`. Pure. Requires cgroup v2.
 //!
-//! Source: KEP-2570 as of Kubernetes v1.37, which does nothing either unless it is told to.
+//! Source: KEP-2570 as of Kubernetes v1.37, where it is also off by default.
 
 use corten_api::api::core::v1::{Container, Pod};
 
@@ -8,25 +8,25 @@ use crate::node::machine::Machine;
 use crate::ports::Resources;
 use crate::resources::{amounts_of, qos, requested};
 
-/// Sizes of memory are whole pages.
+/// Memory sizes are rounded down to whole pages.
 const PAGE: i64 = 4096;
 
-/// What the kernel is asked to do.
+/// Memory QoS settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct MemoryQos {
-    /// How far between its request and its limit a container is slowed down, from 0 to 1; `None` slows nobody down.
+    /// Throttling factor from 0 to 1: where `memory.high` lies between request and limit. `None` disables throttling.
     pub throttling: Option<f64>,
-    /// Whether pods keep the memory that they request when others want more.
+    /// Whether requested memory is protected from reclaim.
     pub reserve: bool,
 }
 
 impl MemoryQos {
-    /// What of it a machine can do. Container runtimes refuse a container for which they are asked what only version 2 has.
+    /// Returns the settings that the machine supports. On cgroup v1, runtimes reject containers with v2-only settings.
     pub(crate) fn on(self, machine: &Machine) -> Self {
         if machine.unified_cgroups { self } else { Self::default() }
     }
 
-    /// Adds to the limits of a container. Without a limit of its own, it has what all pods have: `allocatable` bytes.
+    /// Adds memory QoS to a container's resources. A missing memory limit defaults to `allocatable` bytes.
     pub(crate) fn treat(self, limits: Resources, pod: &Pod, container: &Container, allocatable: i64) -> Resources {
         let (request, limit) = amounts_of(container, "memory");
         let (request, limit) = (request.units(), limit.units());
@@ -34,13 +34,13 @@ impl MemoryQos {
             let most = if limit == 0 { allocatable } else { limit };
             let above = (most - request).max(0) as f64 * factor;
             let high = (request + above as i64) / PAGE * PAGE;
-            // Said of those that nothing slows down, too: before they were resized, something may have.
+            // Also set for unthrottled containers, to clear a value from before a resize.
             if high > request { high } else { -1 }
         });
         Resources { memory_high: high, ..self.keep(limits, pod, request) }
     }
 
-    /// Adds to the limits of a whole pod.
+    /// Adds memory QoS to a pod's resources.
     pub(crate) fn treat_pod(self, limits: Resources, pod: &Pod) -> Resources {
         self.keep(limits, pod, requested(pod, "memory").units())
     }
@@ -64,7 +64,7 @@ mod tests {
 
     const MIB: i64 = 1 << 20;
 
-    /// What a container gets, and its pod: high, min, low, in MiB; -1 for no limit.
+    /// Returns high, min and low in MiB, for the container and for its pod; -1 means no limit.
     fn treated(qos: MemoryQos, requests: Value, limits: Value) -> [[Option<i64>; 3]; 2] {
         let container = json!({"name": "a", "resources": {"requests": requests, "limits": limits}});
         let pod = testing::pod(json!({"spec": {"containers": [container]}}));
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(high(json!({"memory": "100Mi"}), json!({"memory": "200Mi"})), Some(190));
         assert_eq!(high(json!({"memory": "100Mi"}), json!({})), Some(910));
         assert_eq!(high(json!({}), json!({})), Some(900));
-        assert_eq!(high(json!({"memory": "100Mi"}), json!({"memory": "100Mi"})), Some(-1), "whatever was before");
+        assert_eq!(high(json!({"memory": "100Mi"}), json!({"memory": "100Mi"})), Some(-1), "clears an earlier value");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! What the agent needs of the machine: containers, images, pod networking.
+//! The agent's interfaces to the host: container runtime, images and pod networking.
 //!
-//! The agent declares these traits; `bin/corten` connects them to the runtime, image and network crates, and
-//! tests connect them to fakes. They follow CRI in meaning, not in form.
+//! The agent declares these traits; `bin/corten` implements them with the runtime, image and network crates, and tests
+//! implement them with fakes. They follow the semantics of CRI, but not its API shape.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use corten_base::Timestamp;
 use tokio::sync::mpsc;
 
-/// A failure of a port: what failed and why, for people; `reason` is what a pod's status shows.
+/// An error from a port: a human-readable message and the `reason` shown in the pod status.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct PortError {
@@ -23,19 +23,19 @@ pub struct PortError {
     pub message: String,
 }
 
-/// What a RuntimeClass may call a runtime without variants.
+/// RuntimeClass handler names accepted by a runtime that has no other handlers.
 pub(crate) const HANDLERS: [&str; 2] = ["corten", "runc"];
 
-/// What a pod needs before its containers.
+/// A pod sandbox to create.
 #[derive(Clone, Debug)]
 pub struct PodSpec {
-    /// Pod UID: the identity of everything below.
+    /// Pod UID; identifies the pod in all other calls.
     pub uid: String,
     /// Pod namespace.
     pub namespace: String,
     /// Pod name.
     pub name: String,
-    /// Host name inside.
+    /// Host name inside the pod.
     pub hostname: String,
     /// Uses the node's network namespace.
     pub host_network: bool,
@@ -45,23 +45,23 @@ pub struct PodSpec {
     pub host_ipc: bool,
     /// One PID namespace for all containers.
     pub share_pid: bool,
-    /// Settings of the kernel in its namespaces: paths below `/proc/sys`, and values.
+    /// Namespaced sysctls: paths under `/proc/sys` and their values.
     pub sysctls: Vec<(String, String)>,
-    /// Its users are its own, and nobody on the machine.
+    /// Runs in a user namespace.
     pub own_users: bool,
     /// One of its containers is privileged.
     pub privileged: bool,
-    /// The variant of the runtime that its RuntimeClass asks for; empty for the usual one.
+    /// Runtime handler of its RuntimeClass; empty for the default.
     pub handler: String,
     /// Pod-level cgroup limits.
     pub resources: Resources,
-    /// QoS class, which places the pod's cgroup: `Guaranteed`, `Burstable`, `BestEffort`.
+    /// QoS class, which determines the parent cgroup: `Guaranteed`, `Burstable`, `BestEffort`.
     pub qos: &'static str,
-    /// How long its containers may take to end when the whole node is taken down.
+    /// Grace period of its containers when the whole node is stopped.
     pub grace: Duration,
 }
 
-/// cgroup limits; `None` sets none, and less than 0 takes one away that was set before.
+/// cgroup limits. `None` sets no limit; a negative value removes an existing one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// Relative weight, 2 to 262144.
@@ -70,17 +70,17 @@ pub struct Resources {
     pub cpu_quota: Option<i64>,
     /// Bytes.
     pub memory_limit: Option<i64>,
-    /// Bytes of memory above which the kernel slows it down to take some back. This and what follows needs cgroups of version 2.
+    /// `memory.high`: throttling threshold in bytes. This and the next two fields require cgroup v2.
     pub memory_high: Option<i64>,
-    /// Bytes of memory that the kernel never takes from it.
+    /// `memory.min`: bytes that are never reclaimed.
     pub memory_min: Option<i64>,
-    /// Bytes of memory that the kernel takes from it only before it would kill.
+    /// `memory.low`: bytes that are reclaimed only to avoid an OOM kill.
     pub memory_low: Option<i64>,
-    /// Processes.
+    /// Maximum number of processes.
     pub pids_limit: Option<i64>,
-    /// Processors that it may run on, such as `0-3,7`.
+    /// Allowed CPUs, such as `0-3,7`.
     pub cpuset: Option<String>,
-    /// Bytes in huge pages, by their size as the kernel writes it, such as `2MB`; a size that is not named has no limit.
+    /// Huge page limits in bytes, by page size in the kernel's notation (`2MB`). Sizes not listed are unlimited.
     pub huge_pages: Vec<(String, u64)>,
 }
 
@@ -93,56 +93,56 @@ pub struct Mount {
     pub target: PathBuf,
     /// Read-only.
     pub read_only: bool,
-    /// If it is read-only, so is all that is mounted below it.
+    /// Makes a read-only mount recursively read-only.
     pub recursive: bool,
-    /// Unless the runtime cannot do that.
+    /// Falls back to non-recursive if the runtime does not support `recursive`.
     pub if_possible: bool,
-    /// What becomes of later mounts below it.
+    /// Mount propagation.
     pub propagation: Propagation,
-    /// The files of an image instead.
+    /// Mounts the content of an image instead of `source`.
     pub image: Option<ImageFiles>,
 }
 
-/// A device of the machine that a container may use.
+/// A host device exposed to a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// Its node on the machine.
+    /// Device node on the host.
     pub source: PathBuf,
-    /// Where the container finds it.
+    /// Path in the container.
     pub target: PathBuf,
-    /// What the container may do with it: any of `r` (read), `w` (write) and `m` (make more nodes of it).
+    /// cgroup permissions: any of `r` (read), `w` (write) and `m` (mknod).
     pub access: String,
 }
 
-/// Files of an image.
+/// The source of an image volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageFiles {
     /// The image's id.
     pub id: String,
-    /// Path in the image; empty for all of it.
+    /// Subpath in the image; empty for its root.
     pub path: PathBuf,
 }
 
-/// Who sees what is mounted below a mount later.
+/// Mount propagation mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Propagation {
-    /// Whoever mounted it.
+    /// No propagation.
     #[default]
     None,
-    /// The container sees what the host mounts.
+    /// Host mounts propagate to the container.
     HostToContainer,
-    /// So does the host what the container mounts.
+    /// Mounts propagate in both directions.
     Bidirectional,
 }
 
-/// What system calls a container may make.
+/// The seccomp profile of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seccomp {
-    /// All.
+    /// No filter.
     Unconfined,
-    /// Those that ordinary programs need.
+    /// The runtime's default profile.
     Default,
-    /// What this file says: the seccomp section of the OCI runtime specification, as JSON.
+    /// A profile file: the seccomp section of the OCI runtime specification, as JSON.
     File(PathBuf),
 }
 
@@ -180,7 +180,7 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Paths that the image declares as `VOLUME`s.
     pub image_volumes: Vec<String>,
-    /// Devices beyond those that every container has.
+    /// Devices in addition to the default ones.
     pub devices: Vec<Device>,
     /// User and groups.
     pub user: User,
@@ -188,17 +188,17 @@ pub struct ContainerSpec {
     pub cap_add: Vec<String>,
     /// Capabilities to drop.
     pub cap_drop: Vec<String>,
-    /// Everything of the host, no confinement.
+    /// Privileged: full host access, no confinement.
     pub privileged: bool,
     /// Root file system is read-only.
     pub read_only_root: bool,
     /// `PR_SET_NO_NEW_PRIVS`.
     pub no_new_privileges: bool,
-    /// What system calls it may make.
+    /// Seccomp profile.
     pub seccomp: Seccomp,
     /// AppArmor confinement.
     pub app_armor: AppArmor,
-    /// Nothing of /proc and /sys is hidden or protected.
+    /// No masked or read-only paths in /proc and /sys.
     pub unmasked: bool,
     /// Container-level cgroup limits.
     pub resources: Resources,
@@ -210,9 +210,9 @@ pub struct ContainerSpec {
     pub stdin: bool,
     /// Close stdin after the first attach session ends.
     pub stdin_once: bool,
-    /// The signal that stops it when the runtime is shut down without an agent.
+    /// Stop signal, used when the runtime is shut down without an agent.
     pub stop_signal: i32,
-    /// Best effort.
+    /// OOM score adjustment, applied on a best-effort basis.
     pub oom_score_adj: i32,
     /// Id of the container of the same pod whose PID namespace it joins; `None` for its own, or the pod's.
     pub target: Option<String>,
@@ -223,17 +223,17 @@ pub struct ContainerSpec {
 pub struct User {
     /// `user[:group]` from the image config, names or numbers.
     pub name: String,
-    /// Overrides of the pod's security context.
+    /// UID override from the security context.
     pub uid: Option<u32>,
     /// Primary group.
     pub gid: Option<u32>,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// Those of the image's /etc/group are not added.
+    /// Does not add groups from the image's /etc/group.
     pub strict: bool,
 }
 
-/// Whom a container runs as, in numbers.
+/// The resolved numeric user and groups of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// User.
@@ -251,7 +251,7 @@ pub struct Exit {
     pub code: i32,
     /// Signal that killed it, or 0.
     pub signal: i32,
-    /// The kernel killed it for memory.
+    /// Killed by the OOM killer.
     pub oom_killed: bool,
     /// When it ended.
     pub at: Timestamp,
@@ -268,11 +268,11 @@ pub struct ContainerState {
     pub attempt: u32,
     /// Image id it was started from.
     pub image: String,
-    /// Ids of the images that it has as volumes, as far as the runtime tells.
+    /// IDs of the images of its image volumes, if the runtime reports them.
     pub mounted: Vec<String>,
     /// Process id on the host, while it runs.
     pub pid: Option<i32>,
-    /// Whom its first process began as, if that is known.
+    /// Initial user of its first process, if known.
     pub user: Option<Identity>,
     /// When it started.
     pub started_at: Timestamp,
@@ -281,7 +281,7 @@ pub struct ContainerState {
 }
 
 impl ContainerState {
-    /// Ids of the images that must stay as long as it does.
+    /// Returns the IDs of the images in use by this container.
     pub fn images(&self) -> impl Iterator<Item = &str> {
         self.mounted.iter().chain([&self.image]).map(String::as_str)
     }
@@ -300,11 +300,11 @@ pub struct PodState {
     pub netns: Option<PathBuf>,
     /// Its containers, running and ended.
     pub containers: Vec<ContainerState>,
-    /// The supervising process is gone; the pod can only be removed.
+    /// The pod's shim has exited; the pod can only be removed.
     pub broken: bool,
 }
 
-/// Something that happened to a container.
+/// A container or pod lifecycle event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuntimeEvent {
     /// A container ended.
@@ -313,10 +313,10 @@ pub enum RuntimeEvent {
         pod_uid: String,
         /// Container.
         id: String,
-        /// How.
+        /// Exit status.
         exit: Exit,
     },
-    /// The pod's supervising process is gone.
+    /// The pod's shim has exited.
     PodLost {
         /// Pod.
         pod_uid: String,
@@ -332,63 +332,64 @@ pub struct ExecSpec {
     pub tty: bool,
     /// Connect stdin.
     pub stdin: bool,
-    /// Somebody reads along. Otherwise its output may come when it has ended.
+    /// Output is streamed. Otherwise it may be delivered only after the command exits.
     pub live: bool,
 }
 
 /// The streams of a running command or an attached container. With a terminal, `stdin` and `stdout` are
 /// two handles of it and `stderr` is `None`.
 pub struct Session {
-    /// To write to.
+    /// Writable end of stdin.
     pub stdin: Option<OwnedFd>,
-    /// To read from.
+    /// Readable end of stdout.
     pub stdout: Option<OwnedFd>,
-    /// To read from.
+    /// Readable end of stderr.
     pub stderr: Option<OwnedFd>,
-    /// Takes (columns, rows).
+    /// Terminal size updates as (columns, rows).
     pub resize: mpsc::Sender<(u16, u16)>,
-    /// Gives the exit code when the process has ended; for attach, when the container has.
+    /// Receives the exit code of the process; for attach, that of the container.
     pub exit: tokio::sync::oneshot::Receiver<i32>,
 }
 
-/// What a cgroup and all below it use, or the whole machine. What the kernel does not tell is 0.
+/// Resource usage of a cgroup and its descendants, or of the whole machine. Values that the kernel does not report are
+/// 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time, nanoseconds.
     pub cpu_nanos: u64,
-    /// Of that, in programs.
+    /// User CPU time, nanoseconds.
     pub user_nanos: u64,
-    /// Of that, in the kernel.
+    /// System CPU time, nanoseconds.
     pub system_nanos: u64,
-    /// Periods in which a CPU limit counted.
+    /// CFS enforcement periods.
     pub periods: u64,
-    /// Of those, how many ended early for it.
+    /// Periods in which it was throttled.
     pub throttled_periods: u64,
-    /// Time lost to it, nanoseconds.
+    /// Throttled time, nanoseconds.
     pub throttled_nanos: u64,
     /// Memory in use, with all caches, bytes.
     pub memory: u64,
-    /// Memory that cannot be had back at once: without files that nobody has read lately.
+    /// Working set: memory in use minus inactive file pages.
     pub working_set: u64,
-    /// Memory that belongs to no file.
+    /// Anonymous memory.
     pub rss: u64,
-    /// Memory that holds files.
+    /// Page cache.
     pub cache: u64,
-    /// Of that, what is mapped.
+    /// Mapped part of the page cache.
     pub mapped: u64,
     /// Swap space, bytes.
     pub swap: u64,
     /// Page faults.
     pub faults: u64,
-    /// Of those, how many had to wait for a disk.
+    /// Major page faults.
     pub major_faults: u64,
     /// Processes and threads.
     pub processes: u64,
-    /// Processes that were killed for want of memory.
+    /// Processes killed by the OOM killer.
     pub oom_kills: u64,
 }
 
-/// What a network interface has carried.
+/// Traffic counters of a network interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
     /// Such as `eth0`.
@@ -399,50 +400,50 @@ pub struct Interface {
     pub sent: [u64; 4],
 }
 
-/// What a pod uses.
+/// Resource usage of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodUsage {
-    /// Its cgroup, below each hierarchy's mount.
+    /// cgroup path, relative to each hierarchy's mount point.
     pub cgroup: PathBuf,
-    /// All of it, its shim included.
+    /// Total usage, including the shim.
     pub whole: Usage,
     /// Its containers, by id.
     pub containers: BTreeMap<String, Usage>,
-    /// Its interfaces without loopback; none in the node's network.
+    /// Non-loopback interfaces; empty with host network.
     pub network: Vec<Interface>,
 }
 
-/// What a machine has, and what of it is in use.
+/// Capacity and usage of the machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineUsage {
-    /// Everything that runs.
+    /// Total usage.
     pub whole: Usage,
-    /// Processors.
+    /// Number of CPUs.
     pub processors: u64,
     /// Bytes of memory.
     pub memory: u64,
     /// Bytes of swap space.
     pub swap: u64,
-    /// Most processes and threads.
+    /// Maximum number of processes and threads.
     pub processes: u64,
-    /// Unix time of its start, seconds.
+    /// Boot time, in Unix seconds.
     pub booted_at: i64,
     /// Interfaces without loopback.
     pub network: Vec<Interface>,
-    /// Where containers and volumes are.
+    /// File system of containers and volumes (nodefs).
     pub disk: FileSystem,
-    /// Where images are, if not there.
+    /// File system of images (imagefs), if separate.
     pub images: Option<FileSystem>,
-    /// Bytes of memory that all pods together may still take, if they have a limit.
+    /// Bytes of memory still available to all pods together, if they have a limit.
     pub left_for_pods: Option<u64>,
 }
 
-/// A file system.
+/// Capacity and free space of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileSystem {
-    /// Bytes, without those that are kept for root.
+    /// Size in bytes, excluding blocks reserved for root.
     pub size: u64,
-    /// Bytes that programs may still take.
+    /// Available bytes.
     pub available: u64,
     /// Inodes.
     pub inodes: u64,
@@ -450,12 +451,12 @@ pub struct FileSystem {
     pub free_inodes: u64,
 }
 
-/// Runs containers. Everything it starts outlives this process.
+/// The container runtime. Everything it starts outlives this process.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
-    /// Makes the pod's namespaces, cgroup and supervising process. Idempotent by UID.
+    /// Creates the pod sandbox: namespaces, cgroup and shim. Idempotent by UID.
     async fn create_pod(&self, spec: PodSpec) -> Result<PodState, PortError>;
-    /// Kills what still runs and removes everything of the pod. Idempotent.
+    /// Kills remaining containers and removes the sandbox. Idempotent.
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError>;
     /// Creates and starts a container.
     async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState, PortError>;
@@ -465,7 +466,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError>;
     /// Kills every process of a container.
     async fn kill(&self, pod_uid: &str, id: &str) -> Result<(), PortError>;
-    /// Removes an ended container (its root file system, not its log).
+    /// Removes an exited container (its root file system, not its log).
     async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<(), PortError>;
     /// All pods, including those started by an earlier process.
     async fn list(&self) -> Result<Vec<PodState>, PortError>;
@@ -473,36 +474,36 @@ pub trait Runtime: Send + Sync + 'static {
     fn events(&self) -> mpsc::UnboundedReceiver<RuntimeEvent>;
     /// Runs a command in a container.
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError>;
-    /// Connects to a container's own streams.
+    /// Attaches to a container's stdio.
     async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session, PortError>;
     /// Connects to a TCP port on the pod's loopback interface.
     async fn connect(&self, pod_uid: &str, port: u16) -> Result<tokio::net::TcpStream, PortError>;
     /// Starts a fresh log file after rotation.
     async fn reopen_log(&self, pod_uid: &str, id: &str) -> Result<(), PortError>;
-    /// What a pod uses.
+    /// Returns the resource usage of a pod.
     async fn usage(&self, pod_uid: &str) -> Result<PodUsage, PortError>;
-    /// What the machine has, and what of it is in use.
+    /// Returns the capacity and usage of the machine.
     async fn machine(&self) -> Result<MachineUsage, PortError>;
-    /// Whether it may have a variant of this name. What it has not after all, it refuses when a pod is made.
+    /// Whether the runtime may support this handler. An unsupported handler can still fail at pod creation.
     fn has_handler(&self, name: &str) -> bool {
         HANDLERS.contains(&name)
     }
-    /// Why no pods can be run, if that is so: for people, and for the node's conditions.
+    /// Health check. The error says why pods cannot run and is shown in the node conditions.
     async fn check(&self) -> Result<(), PortError> {
         Ok(())
     }
-    /// Where a container keeps what it writes outside its volumes.
+    /// Returns the directory of a container's writable layer.
     fn writable_layer(&self, id: &str) -> PathBuf;
 }
 
-/// What an image says about running it.
+/// An image and its run configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     /// Digest of its config, `sha256:...`.
     pub id: String,
-    /// Names it is known by; none if all have moved on to newer images.
+    /// Tags; empty if all have moved to newer images.
     pub tags: Vec<String>,
-    /// Names with digests.
+    /// Repository digests.
     pub digests: Vec<String>,
     /// Bytes on disk.
     pub size: u64,
@@ -516,7 +517,7 @@ pub struct Image {
     pub working_dir: String,
     /// `user[:group]`.
     pub user: String,
-    /// Signal that asks it to stop, such as `SIGQUIT`; empty for SIGTERM.
+    /// Stop signal, such as `SIGQUIT`; empty for SIGTERM.
     pub stop_signal: String,
     /// Paths declared with `VOLUME`, sorted. Empty with an external runtime, which creates these volumes itself.
     pub volumes: Vec<String>,
@@ -524,34 +525,33 @@ pub struct Image {
     pub pinned: bool,
 }
 
-/// Keeps images.
+/// The image service.
 #[async_trait]
 pub trait Images: Send + Sync + 'static {
-    /// The image a reference names, if it is here.
+    /// Returns the image for a reference, if it is present.
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError>;
-    /// Fetches an image, with a user name and a password if its registry wants any. Error reasons: `ErrImagePull`,
-    /// `InvalidImageName`.
+    /// Pulls an image, with an optional user name and password. Error reasons: `ErrImagePull`, `InvalidImageName`.
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError>;
-    /// All images here.
+    /// Lists the images on this node.
     async fn list(&self) -> Result<Vec<Image>, PortError>;
     /// Removes an image under all its names. Idempotent.
     async fn remove(&self, id: &str) -> Result<(), PortError>;
-    /// Frees what belongs to no image, such as parts of one whose pull failed. Other runtimes do that by themselves.
+    /// Removes data that belongs to no image, such as layers of a failed pull. External runtimes do this themselves.
     async fn sweep(&self) -> Result<(), PortError> {
         Ok(())
     }
 }
 
-/// A port of the node that leads to a pod.
+/// A host port mapped to a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    /// The node's address on which it is open; `None` for all.
+    /// Host IP; `None` for all addresses.
     pub address: Option<IpAddr>,
-    /// On the node.
+    /// Host port.
     pub port: u16,
-    /// In the pod.
+    /// Container port.
     pub target: u16,
 }
 
@@ -560,12 +560,12 @@ pub struct HostPort {
 pub trait Network: Send + Sync + 'static {
     /// Gives a pod's network namespace an address and a link. Idempotent by UID: after a restart it returns what is there.
     async fn attach(&self, pod_uid: &str, netns: &std::path::Path) -> Result<Vec<IpAddr>, PortError>;
-    /// Opens exactly these ports of the node to an attached pod; they close when it is detached.
+    /// Sets the host ports of an attached pod, replacing earlier ones. Detaching the pod closes them.
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError>;
-    /// Takes them away. Idempotent.
+    /// Removes the pod's address, link and host ports. Idempotent.
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError>;
-    /// Removes what belongs to none of these pods.
+    /// Removes the network state of all pods except these.
     async fn retain(&self, pod_uids: &[String]) -> Result<(), PortError>;
-    /// Tells the range this node's pods get their addresses from, once it is known.
+    /// Sets the node's pod CIDR, once it is known.
     async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError>;
 }

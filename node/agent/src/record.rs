@@ -1,4 +1,4 @@
-//! What an agent has decided and its successor must know: a JSON file in the data folder.
+//! Checkpoints: JSON files in the data directory with state that must survive an agent restart.
 
 use std::fs;
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A file that is written whole or not at all.
+/// An atomically written JSON file.
 #[derive(Debug)]
 pub(crate) struct Record(PathBuf);
 
@@ -16,12 +16,12 @@ impl Record {
         Self(data_dir.join(name))
     }
 
-    /// What was kept last; nothing if there is none. What is damaged counts as lost, and is told.
+    /// Loads the value. Returns the default if the file is missing; a corrupt or unreadable file is also logged.
     pub(crate) fn load<T: Default + DeserializeOwned>(&self) -> T {
         let path = self.0.display();
         match fs::read(&self.0) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::error!(%error, "{path} is damaged: what it said is lost");
+                tracing::error!(%error, "{path} is corrupt; discarding its state");
                 T::default()
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => T::default(),
@@ -49,13 +49,13 @@ impl Record {
             self.0.parent().map_or(Ok(()), fs::create_dir_all)?;
             let mut file = fs::File::create(&temporary)?;
             file.write_all(&bytes)?;
-            // Or a power cut could leave the new name with nothing in it.
+            // Without fsync, a power loss could leave an empty file after the rename.
             file.sync_all()?;
             fs::rename(&temporary, &self.0)
         };
         let written: std::io::Result<()> = write();
         if let Err(error) = written {
-            tracing::error!(%error, "cannot write {}: the next agent will not know of it", self.0.display());
+            tracing::error!(%error, "cannot write {}; this state will be lost on restart", self.0.display());
         }
     }
 }

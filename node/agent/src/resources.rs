@@ -1,4 +1,4 @@
-//! From requests and limits to cgroup settings, service class and readiness to be killed.
+//! Derives cgroup settings, QoS class and OOM score from requests and limits.
 //!
 //! Source: pkg/kubelet/cm/helpers_linux.go and pkg/kubelet/qos of Kubernetes v1.36.
 
@@ -11,20 +11,20 @@ use corten_api::quantity::Quantity;
 use crate::facts::NodeFacts;
 use crate::ports::Resources;
 
-/// What resources of huge pages are called, before the size of the pages.
+/// Prefix of huge page resource names; the page size follows.
 pub(crate) const HUGE_PAGES: &str = "hugepages-";
 const SHARES_PER_CPU: i64 = 1024;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
-/// Microseconds per period of 100 ms and thousandth of a CPU.
+/// Microseconds of quota per millicore, with a period of 100 ms.
 const QUOTA_PER_MILLI: i64 = 100;
 const MIN_QUOTA: i64 = 1000;
-/// Pods with at least this priority keep the node itself going.
+/// Minimum priority of node-critical pods.
 const NODE_CRITICAL: i32 = 2_000_001_000;
 const GUARANTEED_SCORE: i32 = -997;
 const BEST_EFFORT_SCORE: i32 = 1000;
 
-/// The service class of a pod: `Guaranteed`, `Burstable` or `BestEffort`.
+/// Returns the QoS class of a pod: `Guaranteed`, `Burstable` or `BestEffort`.
 pub(crate) fn qos(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
     let mut sums = (BTreeMap::new(), BTreeMap::new());
@@ -62,25 +62,25 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     }
 }
 
-/// Limits of the cgroup of a container that starts: those that never change, too.
+/// Returns the cgroup settings of a new container, including the immutable ones.
 pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeFacts) -> Resources {
     let limits = parts(container.resources.as_ref()).1;
     let huge_pages = huge_pages(node, |name| amount(limits, name));
     Resources { huge_pages, ..treated_container(pod, container, node) }
 }
 
-/// Limits of a container's cgroup, and how the kernel is to treat its memory below them.
+/// Returns a container's cgroup limits with memory QoS applied.
 pub(crate) fn treated_container(pod: &Pod, container: &Container, node: &NodeFacts) -> Resources {
     node.memory_qos.treat(self::container(container), pod, container, node.allocatable.memory_bytes)
 }
 
-/// Limits of the cgroup of a pod that starts: those that never change, too.
+/// Returns the cgroup settings of a new pod, including the immutable ones.
 pub(crate) fn new_pod(pod: &Pod, node: &NodeFacts) -> Resources {
     let huge_pages = huge_pages(node, |name| requested(pod, name));
     Resources { pids_limit: node.pod_max_pids, huge_pages, ..node.memory_qos.treat_pod(self::pod(pod), pod) }
 }
 
-/// Limits of huge pages, of each size that the node has any of: who asks for none gets none.
+/// Returns a limit for each huge page size that the node has; sizes not requested are limited to 0.
 fn huge_pages(node: &NodeFacts, asked: impl Fn(&str) -> Quantity) -> Vec<(String, u64)> {
     let sizes = node.allocatable.huge_pages.iter().filter(|(_, bytes)| **bytes > 0).map(|(size, _)| size);
     let limit = |size: &String| {
@@ -116,7 +116,7 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
             return Some(own + overhead(spec, name));
         }
         let of = |container: &Container| amount(parts(container.resources.as_ref()).1, name);
-        // One container without a limit may use what it likes, and so may its pod.
+        // If any container has no limit, neither has the pod.
         let all_limited = all_containers(spec).all(|container| !of(container).is_zero());
         all_limited.then(|| total(spec, of) + overhead(spec, name))
     };
@@ -128,7 +128,7 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
     }
 }
 
-/// What a pod asks for, with its overhead.
+/// Returns a pod's request for a resource, including overhead.
 pub(crate) fn requested(pod: &Pod, name: &str) -> Quantity {
     let Some(spec) = &pod.spec else { return Quantity::ZERO };
     let own =
@@ -137,7 +137,7 @@ pub(crate) fn requested(pod: &Pod, name: &str) -> Quantity {
     own.filter(|own| !own.is_zero()).unwrap_or_else(|| total(spec, of)) + overhead(spec, name)
 }
 
-/// How willingly the kernel kills a container when memory runs out: the less it requested, the sooner.
+/// Returns a container's `oom_score_adj`: the smaller its memory request, the higher the score.
 pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> i32 {
     let critical = pod.spec.as_ref().and_then(|spec| spec.priority).is_some_and(|priority| priority >= NODE_CRITICAL);
     match qos(pod) {
@@ -147,13 +147,13 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i
         _ => {
             let request = i128::from(amount(parts(container.resources.as_ref()).0, "memory").units());
             let share = 1000 * request / i128::from(memory_capacity.max(1));
-            // Never as safe as a guaranteed pod, never as doomed as one that promised nothing.
+            // Stay between the scores of Guaranteed and BestEffort pods.
             i32::try_from(1000 - share).unwrap_or(0).clamp(BEST_EFFORT_SCORE + GUARANTEED_SCORE, BEST_EFFORT_SCORE - 1)
         }
     }
 }
 
-/// The sum of what runs at one time, or what the hungriest init container takes, whichever is more.
+/// Returns the larger of the sum over concurrently running containers and the peak during initialization.
 fn total(spec: &PodSpec, of: impl Fn(&Container) -> Quantity) -> Quantity {
     let mut sidecars = Quantity::ZERO;
     let mut most = Quantity::ZERO;
@@ -184,13 +184,13 @@ fn parts(resources: Option<&ResourceRequirements>) -> (Option<&Amounts>, Option<
     resources.map_or((None, None), |resources| (resources.requests.as_ref(), resources.limits.as_ref()))
 }
 
-/// What a container requests and may have at most of a resource; nothing if it does not say.
+/// Returns a container's request and limit for a resource; zero if unset.
 pub(crate) fn amounts_of(container: &Container, name: &str) -> (Quantity, Quantity) {
     let (requests, limits) = parts(container.resources.as_ref());
     (amount(requests, name), amount(limits, name))
 }
 
-/// An amount; nothing if it is not there. The API server has checked that it can be read.
+/// Returns a quantity, or zero if absent. The API server has validated its syntax.
 pub(crate) fn amount(amounts: Option<&Amounts>, name: &str) -> Quantity {
     amounts.and_then(|amounts| amounts.get(name)).and_then(|text| Quantity::of(text).ok()).unwrap_or(Quantity::ZERO)
 }
@@ -199,7 +199,7 @@ fn overhead(spec: &PodSpec, name: &str) -> Quantity {
     amount(spec.overhead.as_ref(), name)
 }
 
-/// The weight of so much CPU.
+/// Converts millicores to CPU shares.
 pub(crate) fn shares(millis: i64) -> u64 {
     (millis.saturating_mul(SHARES_PER_CPU) / 1000).clamp(MIN_SHARES, MAX_SHARES).unsigned_abs()
 }

@@ -1,4 +1,4 @@
-//! Who a container is and what it may do, by its security context and its pod's: pure.
+//! Resolves a container's effective security settings from the pod and container security contexts. Pure.
 
 use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext};
 
@@ -6,12 +6,12 @@ use crate::env::config_error;
 use crate::facts::NodeFacts;
 use crate::ports::{AppArmor, Image, PortError, Seccomp, User};
 
-/// Whether a container may do all that the machine's root may.
+/// Whether a container is privileged.
 pub(crate) fn is_privileged(container: &Container) -> bool {
     container.security_context.as_ref().is_some_and(|own| own.privileged == Some(true))
 }
 
-/// Who a container is and what it may do.
+/// The effective security settings of a container.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Security {
     pub(crate) user: User,
@@ -26,7 +26,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// As pod, container and image say together.
+    /// Merges the settings of pod, container and image.
     pub(crate) fn of(pod: &Pod, container: &Container, image: &Image, node: &NodeFacts) -> Result<Self, PortError> {
         let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
         let own = container.security_context.clone().unwrap_or_default();
@@ -67,13 +67,13 @@ fn user(of_pod: &PodSecurityContext, own: &SecurityContext, image: &Image) -> Re
     for group in of_pod.supplemental_groups.iter().flatten().copied().chain(of_pod.fs_group) {
         groups.extend(number("supplementalGroups", Some(group))?);
     }
-    // The image's user and group belong together: another user has its own group.
+    // The image's group applies only with the image's user, so `runAsUser` overrides both.
     let name = if uid.is_some() { String::new() } else { image.user.clone() };
     let strict = of_pod.supplemental_groups_policy.as_deref() == Some("Strict");
     Ok(User { name, uid, gid, groups, strict })
 }
 
-/// Whether the promise of `runAsNonRoot` is kept.
+/// Enforces `runAsNonRoot`.
 fn check_not_root(
     pod: &Pod,
     container: &Container,
@@ -105,7 +105,7 @@ fn check_not_root(
     }
 }
 
-/// The default profile applies unless the pod says otherwise, which is stricter than upstream.
+/// The default profile applies unless the pod specifies another, which is stricter than upstream.
 fn seccomp(
     of_pod: &PodSecurityContext,
     own: &SecurityContext,
@@ -119,11 +119,11 @@ fn seccomp(
         ("RuntimeDefault", _) => Ok(Seccomp::Default),
         ("Unconfined", _) => Ok(Seccomp::Unconfined),
         ("Localhost", Some(path)) => Ok(Seccomp::File(node.seccomp_dir.join(path))),
-        (kind, _) => Err(config_error(format!("a seccomp profile of type {kind:?} says too little"))),
+        (kind, _) => Err(config_error(format!("seccomp profile of type {kind:?} is unsupported or lacks localhostProfile"))),
     }
 }
 
-/// How AppArmor profiles were named before there were fields: this, and the container.
+/// Prefix of the legacy AppArmor annotation; the container name follows.
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// A container's AppArmor confinement: from its own field, else the pod's, else its annotation.

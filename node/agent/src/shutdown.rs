@@ -1,4 +1,4 @@
-//! The orderly end of a node whose machine is about to go off: pods end by priority, the least important first.
+//! Graceful node shutdown: terminates pods by priority, lowest first.
 //!
 //! Behaviour: pkg/kubelet/nodeshutdown of Kubernetes v1.36 (KEP-2000 and KEP-2712).
 
@@ -12,37 +12,37 @@ use tokio::time::timeout;
 use crate::lookup::{Lookup, PodView};
 use crate::pods::{grace_of, is_over};
 
-/// So long the API server may take to hear of the last ends.
+/// How long to wait for the final pod statuses to reach the API server.
 const TELLING: Duration = Duration::from_secs(5);
 
-/// How long the pods of a priority may take to end, those of higher ones up to the next entry included.
+/// Shutdown grace period for the pods from this priority up to that of the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grace {
-    /// The lowest priority.
+    /// Minimum priority.
     pub priority: i32,
-    /// For all of them together.
+    /// Time for the whole group.
     pub time: Duration,
 }
 
-/// UIDs of the pods that are to end, and how long each may take.
+/// Grace periods of the pods to terminate, by UID.
 pub(crate) type Told = BTreeMap<String, Duration>;
 
-/// How far the end of the node is. Clones share it.
+/// State of a node shutdown. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Ending(watch::Sender<Option<Told>>);
 
 impl Ending {
-    /// From then on no pod is let in.
+    /// Whether the shutdown has begun; no pods are admitted after that.
     pub(crate) fn has_begun(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    /// `None` until it has begun.
+    /// Subscribes to the pods to terminate; `None` until the shutdown begins.
     pub(crate) fn changes(&self) -> watch::Receiver<Option<Told>> {
         self.0.subscribe()
     }
 
-    /// Ends all pods; returns when nothing runs any more, or their time is over.
+    /// Terminates all pods. Returns when none is running or their grace periods have expired.
     pub(crate) async fn run(&self, graces: &[Grace], lookup: &Lookup) {
         self.0.send_modify(|told| *told = Some(Told::new()));
         let mut graces = graces.to_vec();
@@ -53,7 +53,7 @@ impl Ending {
             if pods.is_empty() {
                 continue;
             }
-            tracing::info!(pods = pods.len(), priority = grace.priority, time = ?grace.time, "ending pods");
+            tracing::info!(pods = pods.len(), priority = grace.priority, time = ?grace.time, "terminating pods for node shutdown");
             let told: Told = pods.iter().map(|view| (view.uid.clone(), grace.time.min(own_grace(&view.pod)))).collect();
             self.0.send_modify(|all| all.get_or_insert_default().extend(told.clone()));
             let runs = |view: &PodView| told.contains_key(&view.uid) && view.containers.iter().any(|own| own.running);
@@ -67,13 +67,14 @@ fn own_grace(pod: &Pod) -> Duration {
     pod.spec.as_ref().map_or(Duration::ZERO, grace_of)
 }
 
-/// Which of the entries, which are sorted, is that of a pod: the last that it reaches, or the first.
+/// Returns the index of a pod's priority group: the last entry at or below its priority, else the first. `graces` is
+/// sorted.
 fn place(graces: &[Grace], pod: &Pod) -> usize {
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
     graces.partition_point(|grace| grace.priority <= priority).saturating_sub(1)
 }
 
-/// Waits until this holds for no pod, or for so long.
+/// Waits until no pod matches the predicate, or the time limit expires.
 async fn none(lookup: &Lookup, patience: Duration, holds: impl Fn(&PodView) -> bool) {
     let mut changes = lookup.changes();
     let holds = || lookup.pods().iter().any(|view| holds(view));
@@ -95,6 +96,6 @@ mod tests {
         };
         let priorities = [Some(-5), None, Some(0), Some(999), Some(1000), Some(2_000_001_000)];
         assert_eq!(priorities.map(|priority| place(&graces, priority)), [0, 0, 0, 0, 1, 2]);
-        assert_eq!(place(&[grace(10)], Some(5)), 0, "none is forgotten");
+        assert_eq!(place(&[grace(10)], Some(5)), 0, "lower priorities fall into the first group");
     }
 }

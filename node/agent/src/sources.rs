@@ -1,7 +1,7 @@
-//! The ConfigMaps, Secrets, claims and Services that the pods of this node use.
+//! Watch-based cache of the ConfigMaps, Secrets, PersistentVolumeClaims and Services used by this node's pods.
 //!
-//! An object is read when a pod first refers to it, then kept fresh by one watch for as long as any pod does. A watch
-//! is asked for without an end and without bookmarks, so that an object that does not change costs nothing.
+//! An object is fetched when a pod first references it, then kept up to date by one watch for as long as any pod does.
+//! Watches have no timeout and no bookmarks, so an unchanged object costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -23,9 +23,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::pods::model::containers;
 
-/// Longest wait for the first look at an object.
+/// Timeout for the initial fetch of an object.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Shortest life of a watch that is opened again at once when it ends.
+/// A watch that lasted this long is restarted without backoff.
 const HEALTHY: Duration = Duration::from_secs(10);
 
 /// All objects that pods of this node use.
@@ -35,15 +35,15 @@ pub(crate) struct Sources {
     secrets: Cache<Secret>,
     claims: Cache<PersistentVolumeClaim>,
     services: Informer<Service>,
-    /// This node alone.
+    /// Informer for this node only.
     nodes: Informer<Node>,
     node: String,
-    /// Tells when something has happened that the volumes of a pod may have waited for, by its UID, or those of all.
+    /// Signals progress that a pod's volumes may be waiting for. Carries the pod UID, or `None` for all pods.
     news: broadcast::Sender<Option<String>>,
 }
 
 impl Sources {
-    /// Nothing is read before a pod refers to it, but the node of this name.
+    /// Watches the named node. Other objects are fetched only when a pod references them.
     pub(crate) fn new(informers: &Informers, services: Informer<Service>, node: &str) -> Arc<Self> {
         Arc::new(Self {
             client: informers.client().clone(),
@@ -57,18 +57,18 @@ impl Sources {
         })
     }
 
-    /// Wakes the worker of the pod with this UID, or those of all pods whose volumes others may have to bring.
+    /// Wakes the worker of the pod with this UID or, with `None`, of every pod with externally provided volumes.
     pub(crate) fn tell_of_volumes(&self, uid: Option<&str>) {
-        // Nobody may wait.
+        // There may be no receivers.
         let _ = self.news.send(uid.map(str::to_owned));
     }
 
-    /// The client behind the objects.
+    /// Returns the API client.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
-    /// All services, once they are known if somebody `waits` for that.
+    /// Lists all Services; if `wait_for_sync`, waits for the informer to sync first.
     pub(crate) async fn services(&self, waits: bool) -> Vec<Arc<Service>> {
         if waits {
             self.services.synced().await;
@@ -76,7 +76,7 @@ impl Sources {
         self.services.list()
     }
 
-    /// Follows everything that a pod refers to until the answer is dropped.
+    /// Watches every object that a pod references until the result is dropped.
     pub(crate) fn follow(&self, pod: &Pod) -> PodSources {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let names = References::of(pod);
@@ -100,7 +100,7 @@ impl Sources {
         PodSources { config_maps, secrets, claims, news }
     }
 
-    /// A volume as it is now, asked for once; `None` if there is none of that name.
+    /// Fetches a PersistentVolume, uncached; `None` if it does not exist.
     pub(crate) async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, String> {
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         api.get_opt(name).await.map_err(|error| chain(&error))
@@ -111,12 +111,12 @@ impl Sources {
         &self.node
     }
 
-    /// The cache that holds this node.
+    /// Returns the informer for this node.
     pub(crate) fn nodes(&self) -> &Informer<Node> {
         &self.nodes
     }
 
-    /// This node as it is now, asked for once.
+    /// Fetches this Node, uncached.
     pub(crate) async fn own_node(&self) -> Result<Node, String> {
         let api: Api<Node> = Api::all(self.client.clone());
         let found = api.get_opt(&self.node).await.map_err(|error| chain(&error))?;
@@ -130,14 +130,14 @@ impl Sources {
         (self.node.clone(), node.and_then(|node| node.metadata.labels.clone()).unwrap_or_default())
     }
 
-    /// The handler of a RuntimeClass, asked for once; `None` if there is none of that name.
+    /// Fetches the handler of a RuntimeClass, uncached; `None` if it does not exist.
     pub(crate) async fn runtime_handler(&self, class: &str) -> Result<Option<String>, String> {
         let api: Api<RuntimeClass> = Api::all(self.client.clone());
         let found = api.get_opt(class).await.map_err(|error| chain(&error))?;
         Ok(found.map(|class| class.handler))
     }
 
-    /// A Secret as it is now, asked for once, such as for credentials; `None` if there is none of that name.
+    /// Fetches a Secret, such as a pull secret, uncached; `None` if it does not exist.
     pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Arc<Secret>>, String> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         let found = api.get_opt(name).await.map_err(|error| chain(&error))?;
@@ -145,18 +145,18 @@ impl Sources {
     }
 }
 
-/// What one pod uses; the objects are followed until this is dropped.
+/// The objects that one pod references. They are watched until this is dropped.
 #[derive(Clone)]
 pub(crate) struct PodSources {
     config_maps: BTreeMap<String, Arc<Followed<ConfigMap>>>,
     secrets: BTreeMap<String, Arc<Followed<Secret>>>,
     claims: BTreeMap<String, Arc<Followed<PersistentVolumeClaim>>>,
-    /// With its UID, if others have to bring some of its volumes.
+    /// Pod UID and volume event channel, if the pod has externally provided volumes.
     news: Option<(String, broadcast::Sender<Option<String>>)>,
 }
 
 impl PodSources {
-    /// A claim of the pod's as it is now; `None` if there is none of that name.
+    /// Returns one of the pod's claims; `None` if it does not exist.
     pub(crate) async fn claim(&self, name: &str) -> Result<Option<Arc<PersistentVolumeClaim>>, String> {
         match self.claims.get(name) {
             Some(followed) => followed.current("persistentvolumeclaim").await,
@@ -164,7 +164,7 @@ impl PodSources {
         }
     }
 
-    /// The objects as they are now, once all have been looked at.
+    /// Returns the current ConfigMaps and Secrets, after their initial fetch.
     pub(crate) async fn objects(&self) -> Result<Objects, String> {
         let mut objects = Objects::default();
         for (name, followed) in &self.config_maps {
@@ -180,7 +180,7 @@ impl PodSources {
         Ok(objects)
     }
 
-    /// Notices changes from now on.
+    /// Subscribes to changes.
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             config_maps: self.config_maps.values().map(|followed| followed.state.subscribe()).collect(),
@@ -221,12 +221,12 @@ async fn any_changed<T>(receivers: &mut [watch::Receiver<T>]) {
     }
     let changes = receivers.iter_mut().map(|receiver| Box::pin(receiver.changed()));
     if futures::future::select_all(changes).await.0.is_err() {
-        // The objects are not followed any more: whoever waits here is about to be stopped.
+        // The objects are no longer watched, so the caller is about to be cancelled.
         std::future::pending::<()>().await;
     }
 }
 
-/// Returns when there is news of a pod's volumes, or when some was missed.
+/// Returns on a volume event for this pod, or when events were missed.
 async fn told(news: &mut Option<(String, broadcast::Receiver<Option<String>>)>) {
     let Some((own, news)) = news else { return std::future::pending().await };
     loop {
@@ -238,7 +238,7 @@ async fn told(news: &mut Option<(String, broadcast::Receiver<Option<String>>)>) 
     }
 }
 
-/// ConfigMaps and Secrets by name, as far as they exist.
+/// The ConfigMaps and Secrets that exist, by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Objects {
     config_maps: BTreeMap<String, Arc<ConfigMap>>,
@@ -246,12 +246,12 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// A ConfigMap, or the words for its absence.
+    /// Returns a ConfigMap, or a "not found" message.
     pub(crate) fn config_map(&self, name: &str) -> Result<&ConfigMap, String> {
         self.config_maps.get(name).map(Arc::as_ref).ok_or_else(|| format!("configmap {name:?} not found"))
     }
 
-    /// A Secret, or the words for its absence.
+    /// Returns a Secret, or a "not found" message.
     pub(crate) fn secret(&self, name: &str) -> Result<&Secret, String> {
         self.secrets.get(name).map(Arc::as_ref).ok_or_else(|| format!("secret {name:?} not found"))
     }
@@ -271,7 +271,7 @@ impl Objects {
     }
 }
 
-/// The names of what a pod refers to.
+/// Names of the objects that a pod references.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct References {
     config_maps: BTreeSet<String>,
@@ -311,7 +311,7 @@ impl References {
     }
 }
 
-/// The claim that a volume of a pod stands for: one that it names, or one that is made for it.
+/// Returns the claim name of a volume: the referenced claim, or the generated name for an ephemeral volume.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(source) = &volume.persistent_volume_claim {
         return Some(source.claim_name.clone());
@@ -320,22 +320,22 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     volume.ephemeral.as_ref().map(|_| format!("{pod}-{}", volume.name))
 }
 
-/// A kind whose objects can be followed.
+/// A kind whose objects can be watched.
 trait Kind: corten_client::Kind + Resource<Scope = NamespaceResourceScope> {}
 
 impl<K: corten_client::Kind + Resource<Scope = NamespaceResourceScope>> Kind for K {}
 
-/// What is known of an object: nothing yet, that there is none, or the object.
+/// Cached state of an object: `None` before the initial fetch, `Some(None)` if it does not exist.
 type State<K> = Option<Option<Arc<K>>>;
 
-/// An object that is kept fresh as long as anybody holds this.
+/// A cached object, watched until this is dropped.
 struct Followed<K> {
     state: watch::Sender<State<K>>,
     _watch: DropGuard,
 }
 
 impl<K> Followed<K> {
-    /// The object, once it has been looked at.
+    /// Returns the object, waiting for its initial fetch.
     async fn current(&self, kind: &str) -> Result<Option<Arc<K>>, String> {
         let mut state = self.state.subscribe();
         let found = tokio::time::timeout(PATIENCE, state.wait_for(Option::is_some)).await;
@@ -346,7 +346,7 @@ impl<K> Followed<K> {
     }
 }
 
-/// Objects of a kind by namespace and name; those that nobody holds are forgotten.
+/// Objects of one kind by namespace and name. Entries are weak, so unreferenced objects are dropped.
 type Known<K> = HashMap<(String, String), Weak<Followed<K>>>;
 
 struct Cache<K>(Mutex<Known<K>>);
@@ -364,7 +364,7 @@ impl<K: Kind> Cache<K> {
         if let Some(followed) = known.get(&key).and_then(Weak::upgrade) {
             return followed;
         }
-        // The map only grows here, so this is where the forgotten ones are swept out, at no cost on average.
+        // The map only grows here, so pruning dead entries before it reallocates has constant amortized cost.
         if known.len() == known.capacity() {
             known.retain(|_, followed| followed.strong_count() > 0);
         }
@@ -377,14 +377,14 @@ impl<K: Kind> Cache<K> {
     }
 }
 
-/// Keeps `state` what the API says, for ever.
+/// Keeps `state` in sync with the API server. Never returns.
 async fn follow<K: Kind>(client: Client, namespace: String, name: String, state: watch::Sender<State<K>>) {
     let mut backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(30));
     loop {
         let start = tokio::time::Instant::now();
         if let Err(error) = follow_once(&client, &namespace, &name, &state).await {
             let kind = K::kind(&());
-            tracing::debug!(%kind, namespace, name, error = chain(&error), "a watch broke; starting it again");
+            tracing::debug!(%kind, namespace, name, error = chain(&error), "watch failed; restarting");
         }
         if start.elapsed() > HEALTHY {
             backoff.reset();
@@ -400,7 +400,7 @@ async fn follow_once<K: Kind>(
     name: &str,
     state: &watch::Sender<State<K>>,
 ) -> Result<(), kube::Error> {
-    // The watch comes first: what changes after the look at the object is then sure to be told.
+    // Start the watch before the GET, so that no later change is missed.
     let mut events = corten_client::changes::<K>(client, namespace, name).await?;
     let object = Api::<K>::namespaced(client.clone(), namespace).get_opt(name).await?;
     set(state, object);
@@ -415,7 +415,7 @@ async fn follow_once<K: Kind>(
     Ok(())
 }
 
-/// Notes an object, and tells of it only if it differs from what is known.
+/// Stores an object and notifies subscribers only if it changed.
 fn set<K: Kind>(state: &watch::Sender<State<K>>, object: Option<K>) {
     state.send_if_modified(|known| {
         let identity = |object: &K| (object.meta().uid.clone(), object.meta().resource_version.clone());
@@ -447,7 +447,7 @@ mod tests {
                 {"name": "X", "valueFrom": {"secretKeyRef": {"name": "later", "key": "k"}}}]}],
                 "volumes": [{"name": "v", "configMap": {"name": "cfg"}}]},
         }));
-        assert!(sources.secret("demo", "later").await.expect("an answer").is_none());
+        assert!(sources.secret("demo", "later").await.expect("a response").is_none());
         let used = sources.follow(&pod);
         let other = sources.follow(&pod);
         let objects = used.objects().await.expect("objects");

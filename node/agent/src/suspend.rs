@@ -17,7 +17,7 @@ const STAGES: [i32; 2] = [1_999_999_999, i32::MAX];
 /// Time beyond the longest grace period for killed containers to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tells pod workers to stop their containers. Clones share the state.
+/// Signals pod workers to stop their containers. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct Suspension(watch::Sender<Option<i32>>);
 

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: pods from JSON, a node, an API server in a few lines.
+//! Shared test helpers: pods from JSON, a node and a minimal fake API server.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -49,7 +49,7 @@ pub(crate) fn node() -> NodeFacts {
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Answers get, list, watch, and requests for tokens, for objects that a test puts in by hand.
+/// Fake API server: serves get, list, watch and token requests for objects that a test inserts.
 #[derive(Clone, Default)]
 pub(crate) struct FakeApi(Arc<Mutex<State>>);
 
@@ -101,17 +101,17 @@ impl FakeApi {
         }
     }
 
-    /// Life of the tokens that are given out from now on, whatever is asked.
+    /// Sets the lifetime of tokens issued from now on, overriding the requested one.
     pub(crate) fn token_seconds(&self, seconds: i64) {
         self.state().token_seconds = Some(seconds);
     }
 
-    /// Tokens given out so far.
+    /// Number of tokens issued so far.
     pub(crate) fn tokens(&self) -> u64 {
         self.state().tokens
     }
 
-    /// Bodies that were posted so far, without requests for tokens.
+    /// Bodies posted so far, excluding token requests.
     pub(crate) fn posted(&self) -> Vec<Value> {
         self.state().posted.clone()
     }

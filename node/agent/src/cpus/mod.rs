@@ -1,7 +1,7 @@
-//! Processors of containers' own.
+//! CPU manager: exclusive CPUs for containers.
 //!
-//! Who has which is kept in `cpus.json`. When somebody gets or returns some, all containers that share the rest are moved.
-//! An agent that gives nobody his own knows by that file that an earlier one did.
+//! Assignments are checkpointed in `cpus.json`. When CPUs are assigned or released, all containers in the shared pool
+//! are updated. Under the `none` policy, the file indicates that an earlier agent used the static policy.
 
 mod pool;
 mod set;
@@ -26,12 +26,12 @@ use crate::settings::{CpuPolicy, NodeSettings};
 use pool::{Claim, Pool, exclusive};
 pub use set::CpuSet;
 
-/// What could not be moved is moved again after this time, as upstream.
+/// Retry interval for failed cpuset updates, as upstream.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// The processors of a node.
+/// The CPU manager of a node.
 pub(crate) struct Cpus {
-    /// `None` where all containers run on all processors.
+    /// `None` under the `none` policy, where all containers run on all CPUs.
     pool: Option<Mutex<Pool>>,
     all: CpuSet,
     record: Record,
@@ -39,13 +39,13 @@ pub(crate) struct Cpus {
 }
 
 impl Cpus {
-    /// With what an earlier agent has given out.
+    /// Creates the manager and restores assignments from the checkpoint.
     pub(crate) fn new(settings: &NodeSettings, processors: &[Processor], data_dir: &Path) -> Self {
         let record = Record::new(data_dir, "cpus.json");
         let pool = match &settings.cpu_policy {
             CpuPolicy::None => None,
             CpuPolicy::Static => {
-                // A part of a processor is one that others cannot have whole.
+                // Round up: a partly reserved CPU cannot be exclusive.
                 let count = settings.reserved("cpu").millis().unsigned_abs().div_ceil(1000);
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
                 let claims: Vec<Claim> = record.load();
@@ -60,7 +60,7 @@ impl Cpus {
         self.pool.as_ref().map(|pool| pool.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Gives a pod the processors of its own, unless it has them. `is_over` says of a pod that it needs none any more.
+    /// Assigns a pod's exclusive CPUs. Idempotent. `is_finished` reports whether another pod no longer needs its CPUs.
     pub(crate) fn allocate(&self, pod: &Pod, is_over: impl Fn(&str) -> bool) -> Result<(), Lack> {
         let Some(mut pool) = self.pool() else { return Ok(()) };
         let before = pool.claims.len();
@@ -84,7 +84,7 @@ impl Cpus {
         }
     }
 
-    /// Takes back the processors of all pods but these.
+    /// Releases the CPUs of all pods for which `keeps` is false.
     pub(crate) fn retain(&self, keeps: impl Fn(&str) -> bool) {
         let Some(mut pool) = self.pool() else { return };
         let before = pool.claims.len();
@@ -92,24 +92,24 @@ impl Cpus {
         self.keep(&pool, before);
     }
 
-    /// The processors that a container is to run on; `None` for all.
+    /// Returns a container's cpuset; `None` means all CPUs.
     fn of(&self, uid: &str, container: &str) -> Option<String> {
         self.pool().map(|pool| pool.of(uid, container).to_string())
     }
 
-    /// The processors that a container has for itself.
+    /// Returns a container's exclusive CPUs.
     pub(crate) fn own(&self, uid: &str, container: &str) -> CpuSet {
         let pool = self.pool().filter(|pool| pool.has_own(uid, Some(container)));
         pool.map(|pool| pool.of(uid, container)).unwrap_or_default()
     }
 
-    /// Those that containers may have for themselves, whoever has them now.
+    /// Returns the CPUs eligible for exclusive use, including those already assigned.
     pub(crate) fn allocatable(&self) -> CpuSet {
         self.pool().map(|pool| pool.allocatable()).unwrap_or_default()
     }
 
-    /// Completes the limits of a container; without its name, those of the pod. Who has processors for himself has no
-    /// quota: it would only hold him up there.
+    /// Sets the cpuset in a container's limits, or adjusts the pod's if `container` is `None`. Exclusive CPUs disable
+    /// the CFS quota, which would only cause throttling.
     pub(crate) fn fit(&self, limits: &mut Resources, uid: &str, container: Option<&str>) {
         limits.cpuset = container.and_then(|name| self.of(uid, name));
         if self.pool().is_some_and(|pool| pool.has_own(uid, container)) {
@@ -117,13 +117,13 @@ impl Cpus {
         }
     }
 
-    /// Whether a container of the pod has processors of its own, whose number cannot change.
+    /// Whether a container of the pod has exclusive CPUs, whose number cannot be resized.
     pub(crate) fn are_fixed(&self, pod: &Pod) -> bool {
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
         self.pool.is_some() && containers.into_iter().any(|container| exclusive(pod, container) > 0)
     }
 
-    /// Moves running containers to where they are to run, until it is dropped.
+    /// Reconciles the cpusets of running containers until dropped.
     pub(crate) async fn run(&self, lookup: &Lookup) {
         if self.pool.is_none() {
             while self.record.exists() && !self.release(lookup).await {
@@ -145,7 +145,8 @@ impl Cpus {
         }
     }
 
-    /// Whether all could be moved; `moved` has where each container is, by id.
+    /// Updates cpusets and returns whether all updates succeeded. `applied` holds each container's current cpuset, by
+    /// ID.
     async fn place(&self, lookup: &Lookup, moved: &mut HashMap<String, String>) -> bool {
         let (mut is_done, mut running) = (true, HashMap::new());
         for view in lookup.pods() {
@@ -163,17 +164,18 @@ impl Cpus {
         is_done
     }
 
-    /// Lets all that an earlier agent left run everywhere again; whether that is done.
+    /// Undoes an earlier agent's static policy, so that all containers run on all CPUs. Returns whether that is
+    /// complete.
     async fn release(&self, lookup: &Lookup) -> bool {
         let Ok(pods) = lookup.runtime().list().await else { return false };
         let (all, views, mut is_done) = (self.all.to_string(), lookup.pods(), true);
         for pod in pods {
-            // Its worker has not begun yet, or it is about to go.
+            // Its worker has not started yet, or the pod is about to be removed.
             let Some(view) = views.iter().find(|view| view.uid == pod.uid) else {
                 is_done = false;
                 continue;
             };
-            // Those with processors of their own had no quota.
+            // Pods with exclusive CPUs had no quota.
             let whole = Resources { cpu_quota: resources::pod(&view.pod).cpu_quota, ..Resources::default() };
             is_done &= change(lookup, &pod.uid, None, whole).await;
             for own in pod.containers.iter().filter(|own| own.exit.is_none()) {
@@ -190,23 +192,23 @@ impl Cpus {
     }
 }
 
-/// Changes the limits of a running container, or of a pod; whether it could.
+/// Updates the limits of a running container or of a pod. Returns whether it succeeded.
 async fn change(lookup: &Lookup, uid: &str, container: Option<&str>, limits: Resources) -> bool {
     let cpus = limits.cpuset.clone();
     let result = lookup.runtime().update(uid, container, limits).await;
     if let Err(error) = &result {
-        tracing::warn!(pod = uid, container, cpus, %error, "cannot change which processors a pod may use");
+        tracing::warn!(pod = uid, container, cpus, %error, "cannot update cpuset");
     }
     result.is_ok()
 }
 
-/// Whether there is a rest for all who share it, as the static policy needs.
+/// Validates that the static policy has reserved CPUs, so that the shared pool is never empty.
 pub(crate) fn check(settings: &NodeSettings) -> Result<(), String> {
     let has_rest = settings.reserved("cpu") > Quantity::ZERO || !settings.reserved_cpus.0.is_empty();
     if settings.cpu_policy == CpuPolicy::Static && !has_rest {
         return Err(
-            "the static policy needs processors that nobody has for himself: say which by --reserved-cpus, or how \
-                    many by cpu in --kube-reserved or --system-reserved"
+            "the static CPU manager policy requires reserved CPUs: set --reserved-cpus, or reserve \
+                    cpu in --kube-reserved or --system-reserved"
                 .to_owned(),
         );
     }

@@ -1,7 +1,7 @@
-//! Which processors belong to which container: pure.
+//! Assignment of CPUs to containers. Pure.
 //!
-//! A container of a Guaranteed pod that asks for whole processors gets some of its own. All others share the rest, of which
-//! some are reserved, so that there is always a rest.
+//! A container of a Guaranteed pod with an integer CPU request gets exclusive CPUs. All others use the shared pool,
+//! which includes the reserved CPUs and so is never empty.
 //!
 //! Behaviour: the static policy of pkg/kubelet/cm/cpumanager of Kubernetes v1.36.
 
@@ -17,7 +17,7 @@ use crate::node::machine::Processor;
 use crate::pods::model::containers;
 use crate::resources::{amount, qos};
 
-/// Processors of a container's own.
+/// The exclusive CPUs of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Claim {
@@ -27,16 +27,16 @@ pub(super) struct Claim {
     cpus: CpuSet,
 }
 
-/// The processors of a machine and who has them.
+/// The CPUs of a machine and their assignments.
 #[derive(Debug)]
 pub(super) struct Pool {
     processors: Vec<Processor>,
-    /// They are nobody's own.
+    /// Never assigned exclusively.
     reserved: BTreeSet<u32>,
     pub(super) claims: Vec<Claim>,
 }
 
-/// There are not enough.
+/// Not enough free CPUs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
     pub(super) requested: usize,
@@ -44,8 +44,8 @@ pub(super) struct Shortage {
 }
 
 impl Pool {
-    /// `reserved` names those that nobody may have for himself, or `count` says how many. A pod that has claimed one that
-    /// is gone or reserved by now loses all its claims, and can ask for others.
+    /// Reserves the CPUs in `reserved` or, if it names none, `count` CPUs. A pod with an assigned CPU that is now
+    /// missing or reserved loses all its assignments and can be allocated again.
     pub(super) fn new(processors: Vec<Processor>, reserved: &CpuSet, count: usize, mut claims: Vec<Claim>) -> Self {
         let all: BTreeSet<u32> = processors.iter().map(|own| own.id).collect();
         let named: BTreeSet<u32> = reserved.0.intersection(&all).copied().collect();
@@ -62,30 +62,30 @@ impl Pool {
         self.processors.iter().map(|own| own.id).collect()
     }
 
-    /// Those that are not reserved.
+    /// Returns the CPUs that are not reserved.
     pub(super) fn allocatable(&self) -> CpuSet {
         CpuSet(self.all().difference(&self.reserved).copied().collect())
     }
 
-    /// Those that containers without their own run on.
+    /// Returns the shared pool.
     pub(super) fn shared(&self) -> CpuSet {
         let mut all = self.all();
         all.retain(|id| !self.claims.iter().any(|claim| claim.cpus.0.contains(id)));
         CpuSet(all)
     }
 
-    /// Where a container runs.
+    /// Returns a container's cpuset.
     pub(super) fn of(&self, pod: &str, container: &str) -> CpuSet {
         let own = self.claims.iter().find(|claim| claim.pod == pod && claim.container == container);
         own.map_or_else(|| self.shared(), |claim| claim.cpus.clone())
     }
 
-    /// Whether a container has processors for itself; without its name, whether any of the pod has.
+    /// Whether a container has exclusive CPUs; if `container` is `None`, whether any container of the pod has.
     pub(super) fn has_own(&self, pod: &str, container: Option<&str>) -> bool {
         self.claims.iter().any(|claim| claim.pod == pod && container.is_none_or(|name| claim.container == name))
     }
 
-    /// Gives the containers of a pod their own processors, all of them or none. Asked again, it changes nothing.
+    /// Assigns exclusive CPUs to a pod's containers, all or nothing. Idempotent.
     pub(super) fn allocate(&mut self, pod: &Pod) -> Result<(), Shortage> {
         let uid = pod.uid().unwrap_or_default();
         if self.has_own(&uid, None) {
@@ -99,7 +99,7 @@ impl Pool {
             if count == 0 {
                 continue;
             }
-            // An init container has ended when the others start.
+            // An init container's CPUs are reusable: it exits before the next container starts.
             let available: BTreeSet<u32> = free.union(&reusable).copied().collect();
             let shortage = Shortage { requested: count, available: available.len() };
             let cpus = take(&self.processors, &available, count).ok_or(shortage)?;
@@ -115,7 +115,7 @@ impl Pool {
     }
 }
 
-/// How many processors a container has for itself. In a pod that asks for some as a whole, none has any.
+/// Returns the number of exclusive CPUs a container is entitled to; 0 if the pod has pod-level resources.
 pub(super) fn exclusive(pod: &Pod, container: &Container) -> usize {
     let of_pod = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     if of_pod.is_some_and(|own| own.requests.is_some() || own.limits.is_some()) {
@@ -126,7 +126,7 @@ pub(super) fn exclusive(pod: &Pod, container: &Container) -> usize {
     if !cpu.is_whole() || qos(pod) != "Guaranteed" { 0 } else { usize::try_from(cpu.units()).unwrap_or(0) }
 }
 
-/// So many of the available processors, near each other: whole sockets, then whole cores, then what is left over of others.
+/// Picks `count` available CPUs by topology: whole sockets, then whole cores, then single threads.
 fn take(processors: &[Processor], available: &BTreeSet<u32>, count: usize) -> Option<BTreeSet<u32>> {
     let mut taken = BTreeSet::new();
     if available.len() < count {
@@ -141,7 +141,7 @@ fn take(processors: &[Processor], available: &BTreeSet<u32>, count: usize) -> Op
         }
         let is_free = |own: &&Processor| available.contains(&own.id);
         let mut whole: Vec<_> = groups.into_values().filter(|group| group.iter().all(is_free)).collect();
-        // Cores of a socket that is in use already come first, so that others stay whole.
+        // Prefer cores of partly used sockets, to keep other sockets whole.
         let free_beside = |group: &Vec<&Processor>| {
             let beside = |own: &&Processor| own.socket == group[0].socket && available.contains(&own.id);
             processors.iter().filter(beside).count()
@@ -153,7 +153,7 @@ fn take(processors: &[Processor], available: &BTreeSet<u32>, count: usize) -> Op
             }
         }
     }
-    // Of cores that are broken up already, if there are such.
+    // Take the remainder from partly used cores first.
     let siblings = |id: &u32| {
         let own = processors.iter().find(|own| own.id == *id);
         let beside = |other: &&Processor| own.is_some_and(|own| of_core(own) == of_core(other));
@@ -193,7 +193,7 @@ mod tests {
             // A core of the first socket is in use: the second stays whole.
             ("1-3,5-7", 2, "1,5"),
             ("1-3,5-7", 4, "2-3,6-7"),
-            // 4 is alone already.
+            // The sibling of CPU 4 is already taken.
             ("1-7", 1, "4"),
             ("1-7", 3, "1,4-5"),
             ("0,1", 2, "0-1"),
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(pool.reserved, BTreeSet::from([0]));
         let of = |pool: &Pool, pod: &str, name: &str| pool.of(pod, name).to_string();
         let one = pod("1", json!([container("init", "3")]), json!([container("a", "2"), container("b", "500m")]));
-        pool.allocate(&one).expect("there is room");
+        pool.allocate(&one).expect("enough CPUs");
         pool.allocate(&one).expect("it has them");
         assert_eq!([of(&pool, "1", "init"), of(&pool, "1", "a"), of(&pool, "1", "b")], ["1,4-5", "1,5", "0,2-3,6-7"]);
         let mut burstable = container("a", "2");

@@ -1,4 +1,4 @@
-//! Sets of processors, as the kernel writes them: `0-3,7`.
+//! CPU sets in the kernel's list format: `0-3,7`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,19 +6,19 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Processors by number.
+/// A set of CPU IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CpuSet(pub(crate) BTreeSet<u32>);
 
-/// More than any kernel has: what is beyond is a mistake, and would take all memory.
+/// More CPUs than any kernel supports. A larger range is a mistake and would exhaust memory.
 const MOST: u32 = 1 << 16;
 
 impl FromStr for CpuSet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |part: &str| format!("{part:?} is neither a processor nor a range of them, such as 0-3,7");
+        let wrong = |part: &str| format!("{part:?} is not a CPU number or range; expected a list such as 0-3,7");
         let number = |own: &str, part: &str| {
             own.trim().parse::<u32>().ok().filter(|number| *number < MOST).ok_or_else(|| wrong(part))
         };

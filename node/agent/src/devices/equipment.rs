@@ -1,4 +1,4 @@
-//! What a container needs to use its devices, as their plugin says.
+//! Container run options from a device plugin's Allocate response.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports::{Device, Mount};
 
-/// Checked, and free of what this runtime does not know.
+/// Validated environment variables, mounts and device nodes. Unsupported fields are dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Equipment {
-    /// Variables of its environment. The pod's own go first.
+    /// Environment variables. The pod's own take precedence.
     pub(crate) env: BTreeMap<String, String>,
     mounts: Vec<Bind>,
     devices: Vec<Node>,
@@ -35,15 +35,15 @@ struct Node {
 }
 
 impl Equipment {
-    /// Of what a plugin answers; else what is wrong with it.
+    /// Validates and converts an Allocate response.
     pub(super) fn of(answer: ContainerAllocateResponse) -> Result<Self, String> {
         if let Some(device) = answer.cdi_devices.first() {
             let name = &device.name;
-            return Err(format!("it names the CDI device {name:?}: set the plugin up to name device nodes instead"));
+            return Err(format!("CDI device {name:?} is not supported: configure the plugin to return device nodes instead"));
         }
         for (name, value) in &answer.envs {
             if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
-                return Err(format!("{name:?} cannot be a variable of the environment"));
+                return Err(format!("invalid environment variable {name:?}"));
             }
         }
         let mount = |own: corten_grpc::device_plugin::Mount| {
@@ -54,10 +54,10 @@ impl Equipment {
             let (source, target) = (path(own.host_path)?, path(own.container_path)?);
             if target.strip_prefix("/dev").is_ok_and(|name| name.as_os_str().is_empty()) || !target.starts_with("/dev")
             {
-                return Err(format!("{} is no place for a device: it must be below /dev", target.display()));
+                return Err(format!("invalid device path {}: must be below /dev", target.display()));
             }
             if own.permissions.is_empty() || !own.permissions.chars().all(|letter| "rwm".contains(letter)) {
-                return Err(format!("{:?} are no permissions of a device, such as rw", own.permissions));
+                return Err(format!("invalid device permissions {:?}: expected a combination of r, w and m", own.permissions));
             }
             Ok(Node { source, target, access: own.permissions })
         };
@@ -68,14 +68,14 @@ impl Equipment {
         })
     }
 
-    /// With that of another resource.
+    /// Merges in the options of another resource.
     pub(super) fn join(&mut self, other: Self) {
         self.env.extend(other.env);
         self.mounts.extend(other.mounts);
         self.devices.extend(other.devices);
     }
 
-    /// The container's mounts with those that its devices need, outer ones first. What the pod mounts itself stays.
+    /// Adds the device mounts to a container's mounts, parents first. The pod's own mounts take precedence.
     pub(crate) fn with_mounts(&self, mut own: Vec<Mount>) -> Vec<Mount> {
         for Bind { source, target, read_only } in &self.mounts {
             if !own.iter().any(|mount| mount.target == *target) {
@@ -97,12 +97,12 @@ impl Equipment {
     }
 }
 
-/// An absolute path without detours.
+/// Validates that a path is absolute and has no `..` components.
 fn path(text: String) -> Result<PathBuf, String> {
     let is_plain = |part: Component<'_>| matches!(part, Component::RootDir | Component::Normal(_));
     let path = Path::new(&text);
     if !path.is_absolute() || !path.components().all(is_plain) || text.contains('\0') {
-        return Err(format!("{text:?} is no absolute path"));
+        return Err(format!("{text:?} is not a clean absolute path"));
     }
     Ok(path.to_owned())
 }
@@ -131,14 +131,14 @@ mod tests {
         for (answer, wanted) in [
             (device("/dev/x0", "/etc/x", "rw"), "below /dev"),
             (device("/dev/x0", "/dev", "rw"), "below /dev"),
-            (device("/dev/x0", "/dev/../etc/passwd", "rw"), "no absolute path"),
-            (device("x0", "/dev/x", "rw"), "no absolute path"),
-            (device("/dev/x0", "/dev/x", "rwx"), "no permissions"),
-            (device("/dev/x0", "/dev/x", ""), "no permissions"),
+            (device("/dev/x0", "/dev/../etc/passwd", "rw"), "not a clean absolute path"),
+            (device("x0", "/dev/x", "rw"), "not a clean absolute path"),
+            (device("/dev/x0", "/dev/x", "rwx"), "invalid device permissions"),
+            (device("/dev/x0", "/dev/x", ""), "invalid device permissions"),
             (env("A=B"), "variable"),
             (ContainerAllocateResponse { cdi_devices: cdi, ..Default::default() }, "CDI"),
         ] {
-            let said = Equipment::of(answer).expect_err("it is wrong");
+            let said = Equipment::of(answer).expect_err("invalid response");
             assert!(said.contains(wanted), "{said}");
         }
     }

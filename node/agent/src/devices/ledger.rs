@@ -1,4 +1,4 @@
-//! Which devices there are, and who has them: pure.
+//! Device inventory and allocations. Pure.
 //!
 //! Behaviour: pkg/kubelet/cm/devicemanager/manager.go of Kubernetes v1.36.
 
@@ -13,7 +13,7 @@ use crate::lookup::ContainerKind;
 use crate::pods::model::containers;
 use crate::resources::amount;
 
-/// The devices of a container, of one resource.
+/// The devices of one resource allocated to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Claim {
@@ -22,17 +22,17 @@ pub(super) struct Claim {
     pub(super) container: String,
     pub(super) resource: String,
     pub(super) devices: BTreeSet<String>,
-    /// What the container needs to use them, once the plugin has said it.
+    /// Run options, once the plugin has responded to Allocate.
     pub(super) equipment: Option<Equipment>,
 }
 
-/// What a plugin wants to be asked.
+/// The optional calls that a plugin supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Wishes {
-    /// Which devices to give.
+    /// GetPreferredAllocation is available.
     pub(super) prefers: bool,
-    /// To do something before each start of a container that has some.
+    /// PreStartContainer is required before each container start.
     pub(super) prepares: bool,
 }
 
@@ -40,17 +40,17 @@ pub(super) struct Wishes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Resource {
-    /// Kept, so that nothing starts unprepared while the plugin is away.
+    /// Checkpointed, so that no container skips PreStartContainer while the plugin is down.
     wishes: Wishes,
-    /// Whether each is well, by id.
+    /// Health by device ID.
     #[serde(skip)]
     devices: BTreeMap<String, bool>,
-    /// Whether its plugin has spoken since this agent has started.
+    /// Whether the plugin has listed its devices since this agent started.
     #[serde(skip)]
     is_heard: bool,
 }
 
-/// What the next agent has to know.
+/// The checkpointed state of the device manager.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Ledger {
@@ -58,12 +58,12 @@ pub(super) struct Ledger {
     claims: Vec<Claim>,
 }
 
-/// What is to be done next so that a pod has all its devices.
+/// The next step in allocating a pod's devices.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Devices are to be chosen for a container: then `claim` them.
+    /// Choose devices for a container, then `reserve` them.
     Choose(Choice),
-    /// Devices are chosen: their plugin is to say what the container needs.
+    /// Call the plugin's Allocate for the chosen devices.
     Ask(Claim),
 }
 
@@ -72,28 +72,28 @@ pub(super) struct Choice {
     pub(super) container: String,
     pub(super) resource: String,
     pub(super) count: usize,
-    /// Devices that the pod has already, from init containers that have ended by then.
+    /// Devices reusable from the pod's earlier init containers.
     pub(super) own: BTreeSet<String>,
-    /// All that may be taken.
+    /// All eligible devices.
     pub(super) available: BTreeSet<String>,
 }
 
-/// Why a pod cannot have its devices.
+/// Why a pod's devices cannot be allocated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
     pub(super) resource: String,
     pub(super) requested: usize,
     pub(super) available: usize,
-    /// UIDs of the pods that have some.
+    /// UIDs of the other pods that hold devices of this resource.
     pub(super) holders: BTreeSet<String>,
-    /// Nobody has heard of the plugin yet.
+    /// The plugin has not listed its devices yet.
     pub(super) is_expected: bool,
-    /// The pod had them: they are not there any more.
+    /// The pod's previously allocated devices no longer exist.
     pub(super) is_loss: bool,
 }
 
 impl Ledger {
-    /// Notes what a plugin wants; whether that is news.
+    /// Stores a plugin's options. Returns whether anything changed.
     pub(super) fn meet(&mut self, resource: &str, wishes: Wishes) -> bool {
         let is_new = !self.resources.contains_key(resource);
         let own = self.resources.entry(resource.to_owned()).or_default();
@@ -104,26 +104,26 @@ impl Ledger {
         self.resources.get(resource).map(|own| own.wishes).unwrap_or_default()
     }
 
-    /// All devices of a resource as they are now: ids, and whether each is well.
+    /// Replaces the devices of a resource: health by device ID.
     pub(super) fn list(&mut self, resource: &str, devices: BTreeMap<String, bool>) {
         let own = self.resources.entry(resource.to_owned()).or_default();
         (own.devices, own.is_heard) = (devices, true);
     }
 
-    /// The plugin is gone: nobody knows whether its devices still work.
+    /// Marks all devices of a resource unhealthy, after its plugin has disconnected.
     pub(super) fn lost(&mut self, resource: &str) {
         for is_well in self.resources.get_mut(resource).into_iter().flat_map(|own| own.devices.values_mut()) {
             *is_well = false;
         }
     }
 
-    /// How many devices there are, and how many of them are well, by resource.
+    /// Returns the total and healthy device counts, by resource.
     pub(super) fn amounts(&self) -> BTreeMap<String, (usize, usize)> {
         let count = |own: &Resource| (own.devices.len(), own.devices.values().filter(|is_well| **is_well).count());
         self.resources.iter().map(|(name, own)| (name.clone(), count(own))).collect()
     }
 
-    /// All devices that are well: names of resources, and ids.
+    /// Returns the resource name and ID of every healthy device.
     pub(super) fn healthy(&self) -> impl Iterator<Item = (&str, &str)> {
         self.resources.iter().flat_map(|(name, own)| {
             let well = own.devices.iter().filter(|(_, is_well)| **is_well);
@@ -131,8 +131,8 @@ impl Ledger {
         })
     }
 
-    /// What is missing until the pod has all its devices; `None` if nothing is. If nothing of the pod `runs`, as after a
-    /// boot, those that it has must still be there.
+    /// Returns the next allocation step for a pod; `None` if it has all its devices. Unless the pod `is_running` (it is
+    /// not after a reboot), its allocated devices must still exist.
     pub(super) fn next(&self, pod: &Pod, runs: bool) -> Result<Option<Step>, Shortage> {
         let uid = pod.uid().unwrap_or_default();
         let mut own: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -177,7 +177,7 @@ impl Ledger {
                     return Ok(Some(Step::Ask(claim.clone())));
                 }
                 match kind {
-                    // It has ended when the others start.
+                    // An init container exits before the next container starts.
                     ContainerKind::Init => own.extend(claim.devices.iter().cloned()),
                     _ => own.retain(|id| !claim.devices.contains(id)),
                 }
@@ -194,8 +194,8 @@ impl Ledger {
         self.claims.iter().any(|claim| claim.resource == resource && claim.devices.contains(id))
     }
 
-    /// Gives a container its devices: the pod's own first, then those that the plugin prefers. Whatever others have taken
-    /// meanwhile is not given twice: then `next` says so.
+    /// Reserves devices for a container: reusable ones first, then those the plugin prefers. Reserves nothing if other
+    /// pods have meanwhile taken too many; `next_step` then reports the shortage.
     pub(super) fn claim(&mut self, pod: &str, choice: &Choice, preferred: &[String]) {
         let is_free = |id: &&String| choice.own.contains(*id) || !self.is_taken(&choice.resource, id);
         let order = choice.own.iter().chain(preferred).chain(&choice.available);
@@ -211,24 +211,24 @@ impl Ledger {
         }
     }
 
-    /// Notes what a plugin has said of a claim.
+    /// Stores the run options of an allocation.
     pub(super) fn equip(&mut self, claim: &Claim, equipment: Equipment) {
         if let Some(own) = self.claims.iter_mut().find(|own| *own == claim) {
             own.equipment = Some(equipment);
         }
     }
 
-    /// Takes back what a plugin does not give.
+    /// Removes an allocation that the plugin rejected.
     pub(super) fn cancel(&mut self, claim: &Claim) {
         self.claims.retain(|own| own != claim);
     }
 
-    /// The claims of a container.
+    /// Returns the allocations of a container.
     pub(super) fn of(&self, pod: &str, container: &str) -> Vec<Claim> {
         self.claims.iter().filter(|own| own.pod == pod && own.container == container).cloned().collect()
     }
 
-    /// Takes back what pods have that are not to keep it; whether they had anything.
+    /// Removes the allocations of pods for which `keeps` is false. Returns whether there were any.
     pub(super) fn retain(&mut self, keeps: impl Fn(&str) -> bool) -> bool {
         let before = self.claims.len();
         self.claims.retain(|claim| keeps(&claim.pod));
@@ -259,7 +259,7 @@ mod tests {
         testing::pod(json!({"metadata": {"uid": uid}, "spec": {"initContainers": init, "containers": main}}))
     }
 
-    /// Does what a node does with a pod of which nothing runs; the devices of each container, or why there are none.
+    /// Allocates for a pod that is not running. Returns each container's devices, or the shortage.
     fn allocate(ledger: &mut Ledger, pod: &Pod, preferred: &[&str]) -> Result<String, Shortage> {
         let preferred: Vec<String> = preferred.iter().map(|id| (*id).to_owned()).collect();
         let uid = pod.uid().unwrap_or_default();
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(ledger.amounts()[WIDGET], (4, 3));
         let one = pod("1", json!([]), json!([container("x", 1), container("y", 1)]));
         assert_eq!(allocate(&mut ledger, &one, &["d", "b"]).as_deref(), Ok("x=d y=a"));
-        assert_eq!(allocate(&mut ledger, &one, &[]).as_deref(), Ok("x=d y=a"), "asked again, nothing changes");
+        assert_eq!(allocate(&mut ledger, &one, &[]).as_deref(), Ok("x=d y=a"), "allocation is idempotent");
         let two = pod("2", json!([]), json!([container("x", 2)]));
         let shortage = allocate(&mut ledger, &two, &[]).expect_err("one is left");
         assert_eq!((shortage.requested, shortage.available, shortage.is_expected), (2, 1, false));
@@ -315,8 +315,8 @@ mod tests {
         let mut after: Ledger = serde_json::from_str(&text).expect("the same");
         assert_eq!(after.amounts()[WIDGET], (0, 0));
         assert_eq!(after.wishes(WIDGET), wishes);
-        assert_eq!(after.next(&one, true), Ok(None), "what runs has it");
-        assert!(allocate(&mut after, &one, &[]).is_err_and(|shortage| shortage.is_expected), "is it still there?");
+        assert_eq!(after.next(&one, true), Ok(None), "a running pod keeps its devices");
+        assert!(allocate(&mut after, &one, &[]).is_err_and(|shortage| shortage.is_expected), "waits for the device list");
         let two = pod("2", json!([]), json!([container("x", 1)]));
         assert!(allocate(&mut after, &two, &[]).is_err_and(|shortage| shortage.is_expected));
         after.list(WIDGET, BTreeMap::from([("a".to_owned(), true), ("b".to_owned(), true)]));
@@ -334,7 +334,7 @@ mod tests {
     fn a_file_of_another_version_is_understood() {
         let text = r#"{"resources": {"example.com/widget": {}}, "claims": [{"pod": "1", "container": "x", "more": 1,
             "resource": "example.com/widget", "devices": ["a"], "equipment": {"devices": [{"source": "/dev/a"}]}}]}"#;
-        let ledger: Ledger = serde_json::from_str(text).expect("a ledger");
+        let ledger: Ledger = serde_json::from_str(text).expect("a checkpoint");
         assert_eq!(ledger.of("1", "x").len(), 1);
     }
 }

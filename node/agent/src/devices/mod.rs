@@ -1,13 +1,13 @@
-//! Devices of vendors: their plugins tell of them over gRPC, and say what a container needs to use one.
+//! Device manager: device plugins advertise devices over gRPC and specify what a container needs to use them.
 //!
 //! ```text
-//! plugin ── Register ──▶ device-plugins/kubelet.sock        ┌─▶ the node's capacity
-//!    ▲                                                      │
-//!    └── ListAndWatch, Allocate … ── Devices ── Ledger ─────┴─▶ a pod's containers
+//! plugin ── Register ──▶ device-plugins/kubelet.sock                ┌─▶ node capacity
+//!    ▲                                                              │
+//!    └── ListAndWatch, Allocate … ── DeviceManager ── DeviceState ──┴─▶ a pod's containers
 //! ```
-//! Some have a socket in `plugins_registry` instead, as plugins of other kinds do.
-//! Who has which device is kept in `devices.json`, so that a restart of this agent or of a plugin changes nothing. Monitors
-//! ask for it at a socket of their own.
+//! Plugins may instead register through a socket in `plugins_registry`, like other plugin types. Allocations are
+//! checkpointed in `devices.json`, so they survive a restart of the agent or a plugin. The PodResources API serves them
+//! on a separate socket.
 //!
 //! Behaviour: pkg/kubelet/cm/devicemanager of Kubernetes v1.36.
 
@@ -42,37 +42,37 @@ use ledger::{Ledger, Shortage, Step, Wishes};
 pub(crate) use monitors::Monitors;
 use plugin::Plugin;
 
-/// The socket that plugins register at, by upstream's name.
+/// The plugin registration socket, named as upstream.
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
-/// After a start, plugins have so long to come back before pods are refused for lack of them.
+/// How long after startup plugins may take to re-register before pods that need them are rejected.
 const RETURN: Duration = Duration::from_secs(60);
 
-/// By resource: how many there are, and how many of them may be given out.
+/// Capacity and allocatable device count, by resource.
 pub(crate) type Amounts = BTreeMap<String, (usize, usize)>;
 
-/// Why a pod does not have what it asks for.
+/// Why devices or exclusive CPUs cannot be allocated to a pod.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Lack {
-    /// It is about to be free, or about to be there.
+    /// They are about to be released or registered; retry.
     Passing,
-    /// There are no devices for it now.
+    /// Devices are unavailable.
     Devices(String),
-    /// Devices that it had are not on this node any more.
+    /// Previously allocated devices no longer exist on this node.
     Loss(String),
-    /// Others have the processors.
+    /// Not enough free CPUs.
     Processors(String),
 }
 
-/// The devices of a node.
+/// The device manager of a node.
 pub(crate) struct Devices {
-    /// For those who may outlive it.
+    /// For tasks and connections that may outlive the manager.
     own: Weak<Self>,
-    /// Holds the sockets; `None` for a node without plugins.
+    /// Socket directory; `None` if plugins are disabled.
     folder: Option<PathBuf>,
     record: Record,
     ledger: Mutex<Ledger>,
-    /// By resource, with the task that follows each.
+    /// Plugins by resource, each with its ListAndWatch task.
     plugins: Mutex<BTreeMap<String, (Plugin, AbortOnDropHandle<()>)>>,
     amounts: watch::Sender<Amounts>,
     clock: Clock,
@@ -80,8 +80,7 @@ pub(crate) struct Devices {
 }
 
 impl Devices {
-    /// With what an earlier agent has given out.
-    /// `plugins` says whether there may be any.
+    /// Creates the manager and restores allocations from the checkpoint. `plugins` enables device plugins.
     pub(crate) fn new(plugins: bool, data_dir: &Path, clock: Clock) -> Arc<Self> {
         let folder = plugins.then(|| data_dir.join(DEVICE_PLUGINS));
         let record = Record::new(data_dir, "devices.json");
@@ -102,17 +101,17 @@ impl Devices {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the node has to tell of.
+    /// Subscribes to the device counts for the node status.
     pub(crate) fn amounts(&self) -> watch::Receiver<Amounts> {
         self.amounts.subscribe()
     }
 
-    /// Changes what is known of devices, and tells who wants to know.
+    /// Updates the device state and notifies subscribers if the counts changed.
     fn change(&self, change: impl FnOnce(&mut Ledger)) {
         let mut ledger = self.ledger();
         change(&mut ledger);
         let amounts = ledger.amounts();
-        // Before anybody else changes it: what is told last holds.
+        // Publish under the lock, so that updates cannot be reordered.
         self.amounts.send_if_modified(|old| std::mem::replace(old, amounts.clone()) != amounts);
     }
 
@@ -123,11 +122,11 @@ impl Devices {
         }
     }
 
-    /// Lets plugins register until it is dropped.
+    /// Serves plugin registration until dropped.
     pub(crate) async fn run(&self) {
         let Some(folder) = &self.folder else { return std::future::pending().await };
         if let Err(error) = self.serve(folder).await {
-            tracing::error!(folder = %folder.display(), error, "device plugins cannot register");
+            tracing::error!(folder = %folder.display(), error, "cannot serve device plugin registration");
         }
         std::future::pending::<()>().await;
     }
@@ -135,7 +134,7 @@ impl Devices {
     async fn serve(&self, folder: &Path) -> Result<(), String> {
         let failed = |error: std::io::Error| error.to_string();
         fs::create_dir_all(folder).map_err(failed)?;
-        // Plugins see by this that they have to register again.
+        // Removing their sockets makes plugins register again.
         for entry in fs::read_dir(folder).map_err(failed)?.flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
                 let _ = fs::remove_file(entry.path());
@@ -146,15 +145,15 @@ impl Devices {
         Server::builder().add_service(service).serve_with_incoming(incoming).await.map_err(|error| chain(&error))
     }
 
-    /// Takes a plugin on, or says why not. The newest counts: it is the same one after a restart, or its successor.
+    /// Validates and registers a plugin. The newest registration for a resource wins: it is a restart or a replacement.
     fn take_on(&self, resource: &str, versions: &[String], channel: Channel) -> Result<(), String> {
         if !versions.iter().any(|version| version == VERSION) {
-            return Err(format!("none of the versions {versions:?} is supported, but {VERSION} is"));
+            return Err(format!("unsupported device plugin API versions {versions:?}; expected {VERSION}"));
         }
         if !is_extended(resource) {
-            return Err(format!("{resource:?} is no name of an extended resource, such as example.com/gpu"));
+            return Err(format!("{resource:?} is not a valid extended resource name, such as example.com/gpu"));
         }
-        tracing::info!(resource, "a device plugin registers");
+        tracing::info!(resource, "registering device plugin");
         let plugin = Plugin::new(channel);
         let follow = plugin::follow(Weak::clone(&self.own), resource.to_owned(), plugin.clone());
         let task = AbortOnDropHandle::new(tokio::spawn(follow));
@@ -168,8 +167,8 @@ impl Devices {
         plugins.get(resource).map(|(plugin, _)| plugin.clone())
     }
 
-    /// Gives a pod its devices, unless it has them. `runs` says whether anything of it does, `is_over` whether another pod
-    /// needs none any more.
+    /// Allocates a pod's devices. Idempotent. `is_running` is whether any of its containers runs; `is_finished` reports
+    /// whether another pod no longer needs its devices.
     pub(crate) async fn allocate(&self, pod: &Pod, runs: bool, is_over: impl Fn(&str) -> bool) -> Result<(), Lack> {
         let uid = pod.uid().unwrap_or_default();
         loop {
@@ -187,14 +186,14 @@ impl Devices {
                 Ok(Some(Step::Ask(claim))) => {
                     let asked = match self.plugin(&claim.resource) {
                         Some(plugin) => plugin.allocate(&claim.devices).await,
-                        None => Err("its plugin is gone".to_owned()),
+                        None => Err("plugin is not registered".to_owned()),
                     };
                     let mut ledger = self.ledger();
                     match asked {
                         Ok(equipment) => ledger.equip(&claim, equipment),
                         Err(why) => {
                             ledger.cancel(&claim);
-                            let why = format!("the plugin of {} does not give its devices: {why}", claim.resource);
+                            let why = format!("device plugin for {} failed to allocate devices: {why}", claim.resource);
                             return Err(Lack::Devices(why));
                         }
                     }
@@ -217,7 +216,7 @@ impl Devices {
         if *is_loss && !is_expected { Lack::Loss(why) } else { Lack::Devices(why) }
     }
 
-    /// What a container that is about to start needs to use its devices.
+    /// Returns the run options for a container's devices, calling PreStartContainer where the plugin requires it.
     pub(crate) async fn equipment(&self, uid: &str, container: &str) -> Result<Equipment, String> {
         let claims = self.ledger().of(uid, container);
         let mut all = Equipment::default();
@@ -225,7 +224,7 @@ impl Devices {
             let resource = &claim.resource;
             let prepares = self.ledger().wishes(resource).prepares;
             if prepares {
-                let plugin = self.plugin(resource).ok_or_else(|| format!("the plugin of {resource} is not there"))?;
+                let plugin = self.plugin(resource).ok_or_else(|| format!("device plugin for {resource} is not registered"))?;
                 plugin.prepare(&claim.devices).await.map_err(|why| format!("{resource}: {why}"))?;
             }
             all.join(claim.equipment.unwrap_or_default());
@@ -233,7 +232,7 @@ impl Devices {
         Ok(all)
     }
 
-    /// Takes back the devices of all pods but these.
+    /// Releases the devices of all pods for which `keeps` is false.
     pub(crate) fn retain(&self, keeps: impl Fn(&str) -> bool) {
         let mut ledger = self.ledger();
         if ledger.retain(keeps) {
@@ -248,23 +247,23 @@ impl Handler for Devices {
         "DevicePlugin"
     }
 
-    /// Such a plugin has the name of its resource.
+    /// A device plugin's name is its resource name.
     async fn register(&self, plugin: &plugins::Plugin) -> Result<(), String> {
         self.take_on(&plugin.name, &plugin.versions, plugin.connect())
     }
 
-    /// Its lists have ended with it, and say so.
+    /// Nothing to do: the end of its ListAndWatch stream marks its devices unhealthy.
     async fn deregister(&self, _: &plugins::Plugin) {}
 }
 
-/// The service that plugins register at.
+/// The gRPC registration service.
 struct Front {
     /// Connections may outlive the agent.
     devices: Weak<Devices>,
     folder: PathBuf,
 }
 
-/// Whether a name can be that of a vendor's resource, such as `example.com/gpu`.
+/// Whether a name is a valid extended resource name, such as `example.com/gpu`.
 fn is_extended(name: &str) -> bool {
     let native = !name.contains('/') || name.contains("kubernetes.io/") || name.starts_with("requests.");
     !native && corten_api::label::key_problems(&format!("requests.{name}")).is_empty()
@@ -273,10 +272,10 @@ fn is_extended(name: &str) -> bool {
 #[async_trait]
 impl Registration for Front {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
-        // What it says of its options here counts for nothing, as upstream: it is asked.
+        // Options in the request are ignored, as upstream; they come from GetDevicePluginOptions.
         let RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
         if endpoint.is_empty() || endpoint.contains(['/', '\0']) || [".", "..", SOCKET].contains(&&*endpoint) {
-            return Err(Status::invalid_argument(format!("{endpoint:?} is no name of a socket in this folder")));
+            return Err(Status::invalid_argument(format!("{endpoint:?} is not a valid socket name in the device plugin directory")));
         }
         let Some(devices) = self.devices.upgrade() else { return Err(Status::unavailable("the node has stopped")) };
         let channel = plugins::connect(&self.folder, Path::new(&endpoint));

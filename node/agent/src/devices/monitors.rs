@@ -1,4 +1,4 @@
-//! Tells monitors which container has which devices and processors: PodResources v1, on a socket of its own.
+//! PodResources v1 API: reports each container's devices and exclusive CPUs to monitoring agents, on its own socket.
 //!
 //! Behaviour: pkg/kubelet/apis/podresources of Kubernetes v1.36.
 
@@ -24,7 +24,7 @@ use crate::plugins::POD_RESOURCES;
 use crate::pods::is_over;
 use crate::pods::model::containers;
 
-/// What monitors are told from.
+/// The PodResources gRPC service.
 pub(crate) struct Monitors {
     /// Connections may outlive the agent.
     pub(crate) devices: Weak<Devices>,
@@ -33,7 +33,7 @@ pub(crate) struct Monitors {
 }
 
 impl Monitors {
-    /// Answers until it is dropped.
+    /// Serves until dropped.
     pub(crate) async fn run(self, data_dir: &Path) {
         let folder = data_dir.join(POD_RESOURCES);
         let listening = fs::create_dir_all(&folder).and_then(|()| corten_grpc::listen(&folder.join(SOCKET)));
@@ -45,7 +45,7 @@ impl Monitors {
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = served {
-            tracing::error!(folder = %folder.display(), error, "monitors cannot ask who has which devices");
+            tracing::error!(folder = %folder.display(), error, "cannot serve the PodResources API");
         }
     }
 
@@ -62,11 +62,11 @@ fn numbers(cpus: CpuSet) -> Vec<i64> {
     cpus.0.into_iter().map(i64::from).collect()
 }
 
-/// What the containers of a pod have, but for those that come and go.
+/// Returns the resources of a pod's regular and sidecar containers.
 pub(super) fn of_pod(pod: &Pod, devices: &Devices, cpus: &Cpus) -> PodResources {
     let uid = pod.uid().unwrap_or_default();
     let lasting = pod.spec.iter().flat_map(containers).filter(|(kind, _)| {
-        // Upstream leaves out the others, too.
+        // Upstream also omits init and ephemeral containers.
         matches!(kind, ContainerKind::Sidecar | ContainerKind::Main)
     });
     let of_container = |name: &str| {

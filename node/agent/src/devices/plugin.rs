@@ -1,4 +1,4 @@
-//! A device plugin, as its node speaks to it. It may be slow, silent or gone at any time.
+//! Client for a device plugin, which may be slow, unresponsive or disconnected at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -16,12 +16,12 @@ use super::Devices;
 use super::equipment::Equipment;
 use super::ledger::{Choice, Ledger, Wishes};
 
-/// How long a plugin may take to answer, as upstream for what comes before a start.
+/// Timeout of plugin calls; the same as upstream's for PreStartContainer.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// One that has registered may open its socket later, but not much later.
+/// How long a plugin may take to open its socket after registering.
 const OPENING: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_millis(100);
-/// Devices of a plugin that is gone for longer are forgotten, as upstream.
+/// The devices of a plugin that stays disconnected this long are removed, as upstream.
 const FORGOTTEN: Duration = Duration::from_secs(300);
 const HEALTHY: &str = "Healthy";
 
@@ -33,7 +33,7 @@ impl Plugin {
         Self(DevicePluginClient::new(channel))
     }
 
-    /// The devices that it would rather give.
+    /// Calls GetPreferredAllocation. Returns no devices on failure.
     pub(super) async fn preferred(&self, choice: &Choice) -> Vec<String> {
         let request = ContainerPreferredAllocationRequest {
             available_device_ids: choice.available.iter().cloned().collect(),
@@ -44,13 +44,13 @@ impl Plugin {
         match answer(self.0.clone().get_preferred_allocation(request)).await {
             Ok(answer) => answer.container_responses.into_iter().flat_map(|own| own.device_ids).collect(),
             Err(error) => {
-                tracing::warn!(resource = choice.resource, error, "a device plugin does not say what it prefers");
+                tracing::warn!(resource = choice.resource, error, "device plugin GetPreferredAllocation failed");
                 Vec::new()
             }
         }
     }
 
-    /// What a container needs to use these devices.
+    /// Calls Allocate and returns the run options for these devices.
     pub(super) async fn allocate(&self, devices: &BTreeSet<String>) -> Result<Equipment, String> {
         let devices_ids = devices.iter().cloned().collect();
         let request = AllocateRequest { container_requests: vec![ContainerAllocateRequest { devices_ids }] };
@@ -58,11 +58,11 @@ impl Plugin {
         let mut answers = answer.container_responses.into_iter();
         match (answers.next(), answers.next()) {
             (Some(answer), None) => Equipment::of(answer),
-            _ => Err("it was asked for one container and did not answer for one".to_owned()),
+            _ => Err("expected exactly one container in the Allocate response".to_owned()),
         }
     }
 
-    /// Lets it do what it has to before each start of a container.
+    /// Calls PreStartContainer.
     pub(super) async fn prepare(&self, devices: &BTreeSet<String>) -> Result<(), String> {
         let request = PreStartContainerRequest { devices_ids: devices.iter().cloned().collect() };
         answer(self.0.clone().pre_start_container(request)).await.map(drop)
@@ -73,11 +73,11 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
     match tokio::time::timeout(PATIENCE, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(format!("{:?}: {}", status.code(), status.message())),
-        Err(_) => Err(format!("it does not answer within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("no response within {} s", PATIENCE.as_secs())),
     }
 }
 
-/// Keeps the node's knowledge of a plugin's devices up to date, as long as there is no newer one.
+/// Keeps the device state in sync with a plugin's ListAndWatch stream, until a newer registration replaces it.
 pub(super) async fn follow(devices: Weak<Devices>, resource: String, plugin: Plugin) {
     let Plugin(mut client) = plugin;
     let change = |change: &dyn Fn(&mut Ledger)| {
@@ -99,7 +99,7 @@ pub(super) async fn follow(devices: Weak<Devices>, resource: String, plugin: Plu
         if let Some(devices) = devices.upgrade() {
             devices.meet(&resource, wishes);
         }
-        // Many servers answer only when they have a first list, and some look for their devices until then.
+        // No timeout: many plugins respond only with their first list, after device discovery.
         if let Ok(lists) = client.list_and_watch(Empty {}).await {
             let mut lists = lists.into_inner();
             while let Ok(Some(list)) = lists.message().await {
@@ -109,7 +109,7 @@ pub(super) async fn follow(devices: Weak<Devices>, resource: String, plugin: Plu
             }
         }
     }
-    tracing::warn!(resource, "a device plugin is gone");
+    tracing::warn!(resource, "device plugin disconnected");
     change(&|ledger| ledger.lost(&resource));
     tokio::time::sleep(FORGOTTEN).await;
     change(&|ledger| ledger.list(&resource, BTreeMap::new()));

@@ -1,4 +1,4 @@
-//! The devices of a node with a plugin that answers.
+//! Device manager tests against a fake plugin.
 
 use corten_grpc::device_plugin::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use corten_grpc::device_plugin::{
@@ -26,7 +26,7 @@ fn resources_of_vendors_have_their_names() {
     }
 }
 
-/// Has two widgets, and wants to prepare them.
+/// A plugin with two widgets that requires PreStartContainer.
 struct Vendor;
 
 #[async_trait]
@@ -83,7 +83,7 @@ impl Introduction for Vendor {
     }
 }
 
-/// Starts a plugin, which takes new calls until this is dropped.
+/// Starts a plugin, which accepts connections until the handle is dropped.
 fn plugin(data_dir: &Path) -> AbortOnDropHandle<()> {
     let folder = data_dir.join("plugins_registry");
     fs::create_dir_all(&folder).expect("a folder");
@@ -94,7 +94,7 @@ fn plugin(data_dir: &Path) -> AbortOnDropHandle<()> {
     }))
 }
 
-/// Starts a node, which looks for plugins until the second is dropped.
+/// Starts a device manager, which watches for plugins until the handle is dropped.
 fn node(data_dir: &Path) -> (Arc<Devices>, AbortOnDropHandle<()>) {
     let devices = Devices::new(true, data_dir, Clock::system());
     let registry = Registry::new(data_dir, vec![Arc::clone(&devices) as _]);
@@ -120,12 +120,12 @@ async fn devices_have_one_user_who_keeps_them_over_restarts() {
     know_of_two(&devices).await;
     assert_eq!(devices.allocate(&one, false, |_| false).await, Ok(()));
     assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(Lack::Devices(_))));
-    assert_eq!(devices.allocate(&two, false, |uid| uid == "1").await, Err(Lack::Passing), "one is about to go");
+    assert_eq!(devices.allocate(&two, false, |uid| uid == "1").await, Err(Lack::Passing), "the holder is terminating");
     assert_eq!(devices.equipment("1", "c").await, Ok(Equipment::default()));
 
     drop((serving, looking, devices));
     let (devices, _looking) = node(dir.path());
-    assert_eq!(devices.allocate(&one, true, |_| false).await, Ok(()), "what runs needs no plugin");
+    assert_eq!(devices.allocate(&one, true, |_| false).await, Ok(()), "a running pod needs no plugin");
     assert_eq!(devices.allocate(&one, false, |_| false).await, Err(Lack::Passing), "after a boot it does");
     assert!(devices.equipment("1", "c").await.is_err(), "nothing starts unprepared");
 

@@ -1,6 +1,6 @@
-//! `$(NAME)` in values, commands, arguments and sub-paths.
+//! `$(NAME)` expansion in values, commands, arguments and subpaths.
 
-/// Replaces each `$(NAME)` by what `value` says; one that it does not know stays as it is. `$$` is a dollar sign.
+/// Replaces each `$(NAME)` with the result of `value`; unknown names are left unchanged. `$$` escapes a dollar sign.
 pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! What a pod may know of itself: the downward API.
+//! The downward API.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use corten_api::quantity::Quantity;
 use crate::facts::{Allocatable, NodeFacts};
 use crate::resources::amount;
 
-/// A field of the pod as text. `ips` are the pod's own addresses.
+/// Returns a pod field as text. `ips` are the pod's addresses.
 pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeFacts) -> Result<String, String> {
     let spec = pod.spec.as_ref();
     let first = |ips: &[IpAddr]| ips.first().map(ToString::to_string).unwrap_or_default();
@@ -29,7 +29,7 @@ pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeFacts) -> 
     })
 }
 
-/// A field of the pod's metadata: all that a volume may show.
+/// Returns a metadata field; downward API volumes support only these.
 pub(crate) fn metadata(path: &str, pod: &Pod) -> Result<String, String> {
     let meta = &pod.metadata;
     let key = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
@@ -55,7 +55,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// In double quotes, with the escapes of Go's `%q`, which is what readers of these files parse.
+/// Quotes a string like Go's `%q`, the format that readers of these files parse.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for letter in text.chars() {
@@ -80,7 +80,7 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// A request or limit as a whole number of divisors, rounded up. A limit that is not set is what the node has.
+/// Returns a request or limit divided by the divisor, rounded up. An unset limit defaults to node allocatable.
 pub(crate) fn resource(
     selector: &ResourceFieldSelector,
     pod: &Pod,

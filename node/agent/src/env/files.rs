@@ -1,17 +1,17 @@
-//! Variables from files that an earlier container left in a volume: `fileKeyRef` (KEP-3721).
+//! Environment variables from files that an earlier container wrote to a volume: `fileKeyRef` (KEP-3721).
 
 use std::collections::BTreeMap;
 
-/// What files say, by volume and path, as far as they are there.
+/// Contents of the files that exist, by volume and path.
 pub(crate) type Files = BTreeMap<(String, String), String>;
 
 const BLANK: [char; 2] = [' ', '\t'];
 
-/// The value of a key; `None` if the file does not have it.
+/// Returns the value of a key; `None` if the file does not define it.
 ///
-/// The syntax is a small part of a shell's: `KEY='value'`, where the value is taken as it is and may have many lines;
-/// `KEY= ` is empty; `#` begins a comment at the start of a line and, set apart, after a value. All that stands before
-/// the key must keep to it.
+/// The syntax is a small subset of the shell's: `KEY='value'`, where the value is literal and may span lines; `KEY= `
+/// is empty; `#` starts a comment at the beginning of a line or, after whitespace, following a value. Every line before
+/// the key must be valid.
 pub(super) fn value(text: &str, key: &str) -> Result<Option<String>, String> {
     let mut rest = text;
     while !rest.is_empty() {

@@ -1,6 +1,6 @@
-//! The environment of a container.
+//! Container environment variables.
 //!
-//! Source: makeEnvironmentVariables of Kubernetes v1.36. Pure: what the variables are made from is given.
+//! Source: makeEnvironmentVariables of Kubernetes v1.36. Pure: the caller supplies all inputs.
 
 mod expand;
 pub(crate) mod fields;
@@ -21,7 +21,7 @@ use crate::facts::NodeFacts;
 use crate::ports::PortError;
 use crate::sources::Objects;
 
-/// What variables are made from.
+/// Inputs for resolving environment variables.
 pub(crate) struct Given<'a> {
     /// The pod.
     pub(crate) pod: &'a Pod,
@@ -29,7 +29,7 @@ pub(crate) struct Given<'a> {
     pub(crate) ips: &'a [IpAddr],
     /// Its node.
     pub(crate) node: &'a NodeFacts,
-    /// The ConfigMaps and Secrets that it refers to, as far as they exist.
+    /// The referenced ConfigMaps and Secrets that exist.
     pub(crate) objects: &'a Objects,
     /// All services.
     pub(crate) services: &'a [Arc<Service>],
@@ -37,7 +37,7 @@ pub(crate) struct Given<'a> {
     pub(crate) files: &'a Files,
 }
 
-/// The variables of a container, without those of its image.
+/// Resolves a container's environment variables, excluding those of its image.
 pub(crate) fn environment(container: &Container, given: &Given<'_>) -> Result<Vec<(String, String)>, PortError> {
     let namespace = given.pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = given.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
@@ -50,7 +50,7 @@ pub(crate) fn environment(container: &Container, given: &Given<'_>) -> Result<Ve
             (Some(value), _) => expand(value, |name| variables.get(name).or_else(|| services.get(name)).cloned()),
             (None, Some(from)) => match referenced(from, container, given).map_err(config_error)? {
                 Some(value) => value,
-                // Optional, and not there.
+                // Optional and missing.
                 None => continue,
             },
             (None, None) => String::new(),
@@ -65,12 +65,12 @@ pub(crate) fn environment(container: &Container, given: &Given<'_>) -> Result<Ve
     Ok(variables.into_list())
 }
 
-/// A spec that cannot be turned into a container.
+/// Creates a `CreateContainerConfigError`.
 pub(crate) fn config_error(message: impl Into<String>) -> PortError {
     PortError { reason: "CreateContainerConfigError", message: message.into() }
 }
 
-/// Whole ConfigMaps and Secrets.
+/// Adds the variables from `envFrom`.
 fn sets(container: &Container, given: &Given<'_>, variables: &mut Variables) -> Result<(), PortError> {
     for set in container.env_from.iter().flatten() {
         let prefix = set.prefix.as_deref().unwrap_or_default();
@@ -91,7 +91,7 @@ fn sets(container: &Container, given: &Given<'_>, variables: &mut Variables) -> 
         };
         for (key, value) in found {
             let name = format!("{prefix}{key}");
-            // What exec(2) could not tell apart is left out, as upstream does.
+            // Skip names that are invalid for exec(2), as upstream does.
             if !name.contains('=') && name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
                 variables.set(name, value);
             }
@@ -104,7 +104,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The value that a variable refers to; `None` if it is optional and not there.
+/// Resolves `valueFrom`; `None` if the source is optional and missing.
 fn referenced(from: &EnvVarSource, container: &Container, given: &Given<'_>) -> Result<Option<String>, String> {
     let namespace = given.pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(selector) = &from.field_ref {
@@ -136,7 +136,7 @@ fn referenced(from: &EnvVarSource, container: &Container, given: &Given<'_>) -> 
         };
         (value, selector.optional)
     } else {
-        return Err("a variable has a source of an unknown kind".to_owned());
+        return Err("environment variable has an unsupported valueFrom source".to_owned());
     };
     match found {
         (Ok(value), _) => Ok(Some(value)),
@@ -145,7 +145,7 @@ fn referenced(from: &EnvVarSource, container: &Container, given: &Given<'_>) -> 
     }
 }
 
-/// Variables in the order in which they were first set.
+/// Variables in insertion order.
 mod indexed {
     use std::collections::HashMap;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::Service;
 
-/// The service of the API itself, which pods of all namespaces see.
+/// The API server's Service, visible to pods in all namespaces.
 const MASTER: (&str, &str) = ("default", "kubernetes");
 
-/// The variables of the services that a pod of `namespace` sees; with `links` all of its namespace.
+/// Returns the service variables for a pod in `namespace`. With `links`, includes all Services of that namespace.
 pub(crate) fn variables(services: &[Arc<Service>], namespace: &str, links: bool) -> BTreeMap<String, String> {
     let mut seen: BTreeMap<&str, &Service> = BTreeMap::new();
     for service in services {

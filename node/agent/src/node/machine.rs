@@ -1,4 +1,4 @@
-//! What the machine is: read once, when the agent starts.
+//! Machine info, read once at agent startup.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,18 +8,18 @@ use corten_api::quantity::Quantity;
 
 use crate::cpus::CpuSet;
 
-/// Facts about the machine that a node publishes.
+/// Hardware and OS information that the node publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// Logical processors that this process may use.
     pub cpus: i64,
-    /// The same, one by one; empty if nobody knows.
+    /// The same CPUs with their topology; empty if unknown.
     pub processors: Vec<Processor>,
     /// Bytes of memory.
     pub memory: i64,
-    /// Of that, what is in huge pages, by their size such as `2Mi`.
+    /// Bytes of memory in huge pages, by page size such as `2Mi`.
     pub huge_pages: BTreeMap<String, i64>,
-    /// Most processes and threads; 0 if nobody knows.
+    /// Maximum number of processes and threads; 0 if unknown.
     pub processes: i64,
     /// Bytes of the file system that holds the agent's data.
     pub storage: i64,
@@ -31,9 +31,9 @@ pub struct Machine {
     pub boot_id: String,
     /// Such as `6.18.0`.
     pub kernel: String,
-    /// Whether the kernel holds programs to profiles of AppArmor.
+    /// Whether AppArmor is enabled in the kernel.
     pub app_armor: bool,
-    /// Whether all cgroups are of version 2.
+    /// Whether the host uses the unified cgroup v2 hierarchy.
     pub unified_cgroups: bool,
     /// Such as `Debian GNU/Linux 12 (bookworm)`.
     pub os_image: String,
@@ -42,29 +42,29 @@ pub struct Machine {
 /// A logical processor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Processor {
-    /// Its number.
+    /// CPU ID.
     pub id: u32,
-    /// The physical core that it is a thread of, by its number in the socket.
+    /// ID of its physical core within the socket.
     pub core: u32,
     /// The socket.
     pub socket: u32,
 }
 
-/// Those that this process may use.
+/// Returns the CPUs that this process may use.
 fn processors(status: &str) -> Vec<Processor> {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
     let allowed: CpuSet = allowed.and_then(|list| list.parse().ok()).unwrap_or_default();
     let look = |id: u32| {
         let read = |file: &str| fs::read_to_string(format!("/sys/devices/system/cpu/cpu{id}/topology/{file}")).ok();
         let number = |file: &str| read(file).and_then(|text| text.trim().parse().ok());
-        // Where the kernel does not tell, each is a core.
+        // Without topology information, each CPU counts as a core.
         Processor { id, core: number("core_id").unwrap_or(id), socket: number("physical_package_id").unwrap_or(0) }
     };
     allowed.0.into_iter().map(look).collect()
 }
 
 impl Machine {
-    /// Looks at the machine. What cannot be found out stays empty.
+    /// Inspects the machine. Values that cannot be read stay empty.
     pub fn look(data_dir: &Path) -> Self {
         let line = |path: &str| fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
         let machine_id = line("/etc/machine-id");
@@ -91,7 +91,7 @@ impl Machine {
     }
 }
 
-/// Bytes of the file system on which a folder is, or will be.
+/// Returns the size in bytes of the file system that holds a directory, which need not exist yet.
 fn size_of_disk(folder: &Path) -> i64 {
     let stat = folder.ancestors().find_map(|place| rustix::fs::statvfs(place).ok());
     stat.map_or(0, |stat| i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX))
@@ -104,7 +104,7 @@ fn total_memory(meminfo: &str) -> i64 {
     kib.map_or(0, |kib: i64| kib * 1024)
 }
 
-/// What is in huge pages, by the sizes that the machine knows: `hugepages-2048kB/nr_hugepages` and such.
+/// Returns the bytes in huge pages by page size, from `hugepages-2048kB/nr_hugepages` and the like.
 fn huge_pages(folder: &Path) -> BTreeMap<String, i64> {
     let of = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;

@@ -1,4 +1,4 @@
-//! The node itself: registers it, renews its lease, tells how it is.
+//! Node registration, lease renewal and status reporting.
 
 pub(crate) mod machine;
 pub(crate) mod object;
@@ -27,35 +27,35 @@ use machine::Machine;
 /// Lease duration and renewal, as upstream's defaults.
 const LEASE_SECONDS: i32 = 40;
 const RENEWAL: Duration = Duration::from_secs(10);
-/// A status that does not change is still told this often, as upstream's default.
+/// An unchanged status is still reported this often, as upstream's default.
 const REPORT: Duration = Duration::from_secs(300);
-/// Between the renewal of the lease and the status of a node that was given up: the control plane may be behind, and
-/// the two must not contradict each other in a busy loop.
+/// Delay between renewing the lease and reporting the status of a node marked Unknown. The control plane may lag, and
+/// the two must not overwrite each other in a busy loop.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// How often a runtime is asked whether it has recovered.
+/// How often an unhealthy runtime is checked for recovery.
 const RECOVERY: Duration = Duration::from_secs(1);
-/// How long what the node says of itself may stay overwritten: two agents of one name must not correct each other in a
-/// busy loop.
+/// Delay before restoring status fields that another writer overwrote, so that two agents with the same node name do
+/// not correct each other in a busy loop.
 const TOLERANCE: Duration = Duration::from_secs(1);
 const LEASES: &str = "kube-node-lease";
 
-/// What this agent needs to know of its node's object.
+/// The parts of the Node object that the agent reacts to.
 #[derive(Clone, Debug, PartialEq)]
 struct View {
-    /// The range of pod addresses; `Err` if it cannot be used.
+    /// The pod CIDR; `Err` if it is invalid.
     range: Result<Option<(std::net::Ipv4Addr, u8)>, String>,
-    /// It is not there: somebody deleted it.
+    /// The Node was deleted.
     missing: bool,
-    /// The control plane has not heard of this node for a while and says so in its conditions.
+    /// The control plane missed the node's heartbeats and set its conditions to Unknown.
     doubted: bool,
-    /// What others have written into its capacity and it does not give out yet.
+    /// Extended resources whose allocatable amount does not match their capacity yet.
     extended: BTreeMap<String, Option<Quantity>>,
-    /// Others have written over what only this agent can know.
+    /// Another writer overwrote fields that the agent owns.
     overwritten: bool,
 }
 
 impl View {
-    /// `fixed` is what the agent says of the node as long as it runs.
+    /// `fixed` holds the status fields that are constant while the agent runs.
     fn of(node: &Node, fixed: &NodeStatus, devices: &Amounts) -> Self {
         let text = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()).filter(|text| !text.is_empty());
         let range = text.map(|text| parse_range(&text)).transpose();
@@ -67,14 +67,14 @@ impl View {
     }
 }
 
-/// What a node's status tells of, and when it changes.
+/// Changing inputs of the node status.
 pub(crate) struct Changes {
-    /// What the machine runs out of.
+    /// Resource pressure conditions.
     pub(crate) pressure: watch::Receiver<Pressure>,
     pub(crate) devices: watch::Receiver<Amounts>,
 }
 
-/// Keeps one node registered, alive and described.
+/// Registers a node and maintains its lease and status.
 pub(crate) struct Keeper {
     config: Arc<Config>,
     machine: Machine,
@@ -82,9 +82,9 @@ pub(crate) struct Keeper {
     /// This node, from the API server.
     nodes: Informer<Node>,
     changes: Changes,
-    /// The API server answers again.
+    /// Notified when the API server is reachable again.
     returned: Notify,
-    /// Whether the machine is about to go off.
+    /// Graceful node shutdown state.
     ending: Ending,
 }
 
@@ -110,7 +110,7 @@ impl Keeper {
         Api::all(self.config.client.clone())
     }
 
-    /// Creates the node, or brings the labels and annotations of the one that is there up to date.
+    /// Creates the Node, or updates the labels and annotations of an existing one.
     async fn register(&self) {
         let object = object::object(&self.config, &self.machine);
         retry("register the node", || async {
@@ -126,18 +126,18 @@ impl Keeper {
         .await;
     }
 
-    /// Renews the lease by which the control plane knows that this node is alive.
+    /// Renews the node lease (the heartbeat) periodically.
     async fn keep_lease(&self) {
         loop {
             if self.renew_lease().await > 0 {
-                // Others may have given this node up; it takes a while for the watches to tell.
+                // The node may have been marked Unknown meanwhile, and the watches take a while to report that.
                 self.returned.notify_one();
             }
             tokio::time::sleep(RENEWAL).await;
         }
     }
 
-    /// Renews the lease; answers how often that failed before.
+    /// Renews the lease, retrying until it succeeds. Returns the number of failed attempts.
     async fn renew_lease(&self) -> u32 {
         let api: Api<Lease> = Api::namespaced(self.config.client.clone(), LEASES);
         let name = &self.config.node_name;
@@ -145,11 +145,11 @@ impl Keeper {
             let spec = LeaseSpec {
                 holder_identity: Some(name.clone()),
                 lease_duration_seconds: Some(LEASE_SECONDS),
-                // Now, not when the first try failed.
+                // Use the time of this attempt, not of the first.
                 renew_time: Some(MicroTime(self.config.clock.now())),
                 ..LeaseSpec::default()
             };
-            // A node that was deleted and came back is another one, and the lease goes with its owner.
+            // A recreated Node has a new UID, and the lease is garbage-collected with its owner.
             let owners = self.nodes.get("", name).map(|node| vec![owner(&node)]);
             let mut change = json!({"spec": spec});
             if let Some(owners) = &owners {
@@ -171,7 +171,7 @@ impl Keeper {
         .await
     }
 
-    /// Tells the node's status when it changes, and every few minutes.
+    /// Reports the node status when it changes, and every few minutes.
     async fn keep_status(&self, ready: &watch::Sender<bool>) {
         // An empty cache has no pod range. Reporting that would make a restarted node NotReady and close its load balancers.
         self.nodes.synced().await;
@@ -188,7 +188,7 @@ impl Keeper {
             let problem = match view.range.clone() {
                 Ok(Some(range)) => self.config.network.set_pod_range(range).await.err().map(|error| error.message),
                 Ok(None) => {
-                    Some("container runtime network not ready: the node has no range of pod addresses yet".to_owned())
+                    Some("container runtime network not ready: the node has no pod CIDR yet".to_owned())
                 }
                 Err(why) => Some(why),
             };
@@ -197,7 +197,8 @@ impl Keeper {
             let problem = trouble.or(problem);
             let problem = if self.ending.has_begun() { Some("node is shutting down".to_owned()) } else { problem };
             if view.doubted {
-                // Who doubts goes by the lease: a status alone would be doubted again.
+                // The node lifecycle controller checks the lease: without a renewal it would mark the node Unknown
+                // again.
                 self.renew_lease().await;
                 tokio::time::sleep(PATIENCE).await;
             }
@@ -211,7 +212,7 @@ impl Keeper {
             let news = async {
                 while views.changed().await.is_ok() {
                     let next = views.borrow_and_update().clone();
-                    // What the report itself has changed is no reason for another one.
+                    // Ignore changes caused by the report itself.
                     let extended = !next.extended.is_empty() && next.extended != view.extended;
                     if next.range != view.range || next.missing || next.doubted || extended {
                         return;
@@ -237,8 +238,7 @@ impl Keeper {
         }
     }
 
-    /// Returns when the containers' runtime is well and was not, or the other way round. Only another one than our own has
-    /// to be asked.
+    /// Returns when the runtime's health changes. Only an external runtime needs this polling.
     async fn runtime_changed(&self, runs: bool) {
         let pause = if runs { RENEWAL } else { RECOVERY };
         loop {
@@ -252,9 +252,9 @@ impl Keeper {
     async fn report(&self, problem: Option<&str>) {
         let change = self.status(problem).await;
         let name = &self.config.node_name;
-        retry("tell the node's status", || async {
+        retry("update node status", || async {
             match self.api().patch_status(name, &PatchParams::default(), &change).await {
-                // Somebody deleted the node: it comes back, as with a kubelet that starts again.
+                // The Node was deleted: recreate it, as a restarted kubelet would.
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     let object = object::object(&self.config, &self.machine);
                     self.api().create(&PostParams::default(), &object).await?;
@@ -266,10 +266,10 @@ impl Keeper {
         .await;
     }
 
-    /// How the status has to change.
+    /// Builds the status patch.
     async fn status(&self, problem: Option<&str>) -> Patch<serde_json::Value> {
         let images = self.config.images.list().await.unwrap_or_default();
-        // Not from the cache: after a while out of reach it does not know what others have said of this node.
+        // Bypass the cache: after a disconnect it may lack what others wrote to this Node.
         let before = self.api().get_opt(&self.config.node_name).await.ok().flatten();
         let before = before.and_then(|node| node.status);
         let devices = self.changes.devices.borrow().clone();
@@ -292,7 +292,7 @@ impl Keeper {
         Patch::Strategic(change)
     }
 
-    /// The node's object, as it changes.
+    /// Watches the Node object.
     fn views(&self) -> watch::Receiver<View> {
         let unknown =
             View { range: Ok(None), missing: false, doubted: false, extended: BTreeMap::new(), overwritten: false };
@@ -313,7 +313,7 @@ impl Keeper {
     }
 }
 
-/// As a kubelet names its node in events: the UID is the name.
+/// Returns the node reference for events. As with the kubelet, the UID is the node name.
 pub(crate) fn reference_to(name: &str) -> ObjectReference {
     let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
     ObjectReference { uid: Some(name.to_owned()), ..reference(&Node { metadata, ..Node::default() }) }
@@ -321,7 +321,7 @@ pub(crate) fn reference_to(name: &str) -> ObjectReference {
 
 fn parse_range(text: &str) -> Result<(std::net::Ipv4Addr, u8), String> {
     let parts = text.split_once('/').and_then(|(address, length)| Some((address.parse().ok()?, length.parse().ok()?)));
-    parts.ok_or_else(|| format!("the node's podCIDR {text:?} is no IPv4 range such as 10.42.0.0/24"))
+    parts.ok_or_else(|| format!("the node's podCIDR {text:?} is not an IPv4 CIDR such as 10.42.0.0/24"))
 }
 
 fn owner(node: &Node) -> OwnerReference {
@@ -334,7 +334,7 @@ fn owner(node: &Node) -> OwnerReference {
     }
 }
 
-/// Tries until it works. Returns how often it did not.
+/// Retries with backoff until success. Returns the number of failures.
 async fn retry<T, F, R>(what: &str, mut attempt: F) -> u32
 where
     F: FnMut() -> R,

@@ -1,4 +1,4 @@
-//! The node as an object: pure.
+//! Builds the Node object and its status. Pure.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +20,10 @@ use crate::pressure::Pressure;
 use crate::resources::HUGE_PAGES;
 use crate::volumes::local_folder;
 
-/// Most images that a node names in its status, as upstream.
+/// Maximum number of images listed in the node status, as upstream.
 const MOST_IMAGES: usize = 50;
 
-/// The object with which a node registers.
+/// Returns the Node to register.
 pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
     Node {
         metadata: ObjectMeta {
@@ -37,7 +37,7 @@ pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
     }
 }
 
-/// The labels that a kubelet gives its node.
+/// Returns the configured and well-known node labels.
 pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
     let (os, arch) = ("linux", architecture());
     let well_known = [
@@ -51,7 +51,7 @@ pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
     own.chain(well_known.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
 }
 
-/// What the built-in provisioner of local volumes must know: where this node keeps them.
+/// Returns the node annotations: the local volume directory, for the built-in provisioner.
 pub(crate) fn annotations(config: &Config) -> BTreeMap<String, String> {
     let folder = local_folder(&config.data_dir).to_string_lossy().into_owned();
     BTreeMap::from([("corten.dev/local-path".to_owned(), folder)])
@@ -66,7 +66,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// What does not change while the agent runs.
+/// Returns the status fields that are constant while the agent runs.
 pub(crate) fn fixed(config: &Config, machine: &Machine) -> NodeStatus {
     let amounts = |cpu: i64, memory: i64, storage: i64| {
         let own = [
@@ -111,23 +111,23 @@ pub(crate) fn fixed(config: &Config, machine: &Machine) -> NodeStatus {
     }
 }
 
-/// What containers of a runtime class's handler can have; no name means those without a class.
+/// Returns the features of a runtime handler; an empty name is the default handler.
 fn handler(name: &str) -> NodeRuntimeHandler {
     let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces: Some(true) };
     NodeRuntimeHandler { name: Some(name.to_owned()), features: Some(features) }
 }
 
-/// What a node has by itself, beside huge pages.
+/// Native node resources, besides huge pages.
 const OWN: &[&str] = &["cpu", "memory", "ephemeral-storage", "pods"];
 
-/// What others have written among the amounts of a node, extended resources, but for `devices`, of which it tells itself.
+/// Returns the extended resources that others added to the node, excluding `devices`, which the agent reports itself.
 pub(crate) fn of_others(amounts: Option<&BTreeMap<String, Quantity>>, devices: &Amounts) -> BTreeMap<String, Quantity> {
     let is_own = |name: &str| OWN.contains(&name) || name.starts_with(HUGE_PAGES) || devices.contains_key(name);
     let others = amounts.into_iter().flatten().filter(|(name, _)| !is_own(name));
     others.map(|(name, amount)| (name.clone(), amount.clone())).collect()
 }
 
-/// How allocatable has to change so that it follows capacity in what others have written there; `None` removes.
+/// Returns the changes that make allocatable match capacity for extended resources; `None` removes an entry.
 pub(crate) fn extended(status: Option<&NodeStatus>, devices: &Amounts) -> BTreeMap<String, Option<Quantity>> {
     let has = of_others(status.and_then(|status| status.capacity.as_ref()), devices);
     let gives = of_others(status.and_then(|status| status.allocatable.as_ref()), devices);
@@ -136,21 +136,21 @@ pub(crate) fn extended(status: Option<&NodeStatus>, devices: &Amounts) -> BTreeM
     gone.chain(new.map(|(name, amount)| (name.clone(), Some(amount.clone())))).collect()
 }
 
-/// Whether others have written over what only the node can know: where its server listens, and what system it runs.
+/// Whether another writer overwrote fields that the agent owns: `daemonEndpoints` and `nodeInfo`.
 pub(crate) fn is_overwritten(status: Option<&NodeStatus>, own: &NodeStatus) -> bool {
     status.is_some_and(|status| status.daemon_endpoints != own.daemon_endpoints || status.node_info != own.node_info)
 }
 
-/// What a node knows of itself.
+/// The current state of the node.
 pub(crate) struct State<'a> {
-    /// Why it cannot run pods, if it cannot.
+    /// Why the node is NotReady, if it is.
     pub(crate) not_ready: Option<&'a str>,
     pub(crate) images: &'a [Image],
     pub(crate) pressure: Pressure,
     pub(crate) now: Timestamp,
 }
 
-/// The whole status; conditions that did not change keep their times in `before`.
+/// Builds the full status. Unchanged conditions keep their transition times from `before`.
 pub(crate) fn status(config: &Config, machine: &Machine, before: &[NodeCondition], state: &State<'_>) -> NodeStatus {
     let now = Time(whole_second(state.now));
     let condition = |type_: &str, status: &str, reason: &str, message: &str| {
@@ -200,7 +200,7 @@ pub(crate) fn status(config: &Config, machine: &Machine, before: &[NodeCondition
     }
 }
 
-/// API times have no fractions.
+/// API timestamps have a precision of one second.
 fn whole_second(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

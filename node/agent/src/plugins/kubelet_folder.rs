@@ -1,42 +1,42 @@
-//! The folder in which plugins look for a kubelet.
+//! The kubelet root directory, as plugins see it.
 //!
-//! Programs for nodes are deployed with `/var/lib/kubelet` in their manifests, and are told paths below it. Here that is a name:
-//! a pod that mounts a path below it gets the node's own data folder, wherever that is. So several nodes can be on a machine,
-//! and beside a kubelet.
+//! Node plugins are deployed with `/var/lib/kubelet` in their manifests and receive paths under it. Here that path is
+//! an alias: a pod that mounts a path under it gets the node's data directory, wherever that is. This lets several
+//! nodes run on one machine, even beside a kubelet.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// What plugins call the node's data folder.
+/// The path by which plugins know the node's data directory.
 pub(crate) const KUBELET: &str = "/var/lib/kubelet";
-/// Where device plugins register, below it.
+/// Subdirectory where device plugins register.
 pub(crate) const DEVICE_PLUGINS: &str = "device-plugins";
-/// Where monitors ask who has which devices, below it.
+/// Subdirectory of the PodResources socket.
 pub(crate) const POD_RESOURCES: &str = "pod-resources";
-/// What they expect to be there.
+/// Subdirectories that plugins expect to exist.
 const FOLDERS: [&str; 5] = ["plugins", super::REGISTRY, DEVICE_PLUGINS, POD_RESOURCES, "pods"];
 
-/// Makes the folders that plugins mount.
+/// Creates the directories that plugins mount.
 pub(super) fn make(data_dir: &Path) -> io::Result<()> {
     let make = |name: &&str| fs::DirBuilder::new().recursive(true).mode(0o750).create(data_dir.join(name));
     FOLDERS.iter().try_for_each(make)
 }
 
-/// Where a path of a pod's manifest is on this machine.
+/// Translates a path from a pod manifest to the host path.
 pub(crate) fn on_machine(path: &Path, data_dir: &Path) -> PathBuf {
     moved(path, Path::new(KUBELET), data_dir)
 }
 
-/// A path below the data folder as plugins know it.
+/// Translates a path under the data directory to the path that plugins see.
 pub(crate) fn as_plugins_see(path: &Path, data_dir: &Path) -> PathBuf {
     moved(path, data_dir, Path::new(KUBELET))
 }
 
 fn moved(path: &Path, from: &Path, to: &Path) -> PathBuf {
     match path.strip_prefix(from) {
-        // No slash at the end.
+        // Avoid a trailing slash.
         Ok(rest) if rest.as_os_str().is_empty() => to.to_owned(),
         Ok(rest) => to.join(rest),
         Err(_) => path.to_owned(),

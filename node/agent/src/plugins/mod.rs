@@ -1,10 +1,12 @@
-//! Programs beside the node that make themselves known to it: drivers of storage, of devices.
+//! Plugin manager: discovers and registers CSI drivers and device plugins.
 //!
-//! A plugin, or the registrar beside it, listens on a socket in the folder `plugins_registry`, or in one below it. The node asks
-//! who it is, gives it to the [`Handler`] of its type, and tells it what became of that. When the socket goes, so does the plugin.
+//! A plugin, or its registrar sidecar, listens on a socket in `plugins_registry` or a subdirectory. The agent calls
+//! GetInfo, passes the plugin to the [`Handler`] for its type and reports the result with NotifyRegistrationStatus.
+//! Removing the socket deregisters the plugin.
 //!
 //! Behaviour: pkg/kubelet/pluginmanager of Kubernetes v1.36.
-//! Invariant: the node talks to sockets below the folders of plugins, and to no other, whatever a plugin or a link says.
+//! Invariant: the agent connects only to sockets under the plugin directories, whatever a plugin or a symlink points
+//! to.
 
 mod kubelet_folder;
 mod sockets;
@@ -30,66 +32,66 @@ use crate::folder_watch::Watch;
 pub(crate) use kubelet_folder::{DEVICE_PLUGINS, KUBELET, POD_RESOURCES, as_plugins_see, on_machine};
 use sockets::{REGISTRY, Socket};
 
-/// How long a plugin may take to say who it is.
+/// Timeout of registration calls.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Longest thing that it may say.
+/// Maximum size of a registration response.
 const MOST_BYTES: usize = 16 << 10;
-/// One that could not be taken on is asked again after this time at the latest, as upstream.
+/// Maximum backoff between registration attempts, as upstream.
 const MOST_DELAY: Duration = Duration::from_secs(122);
-/// How often to look where the kernel cannot tell of changes.
+/// Polling interval when inotify is unavailable.
 const LOOK: Duration = Duration::from_secs(20);
 
-/// A plugin that has said who it is.
+/// A plugin, as described by its GetInfo response.
 #[derive(Clone, Debug)]
 pub(crate) struct Plugin {
-    /// As it calls itself: handlers check it before they build paths of it.
+    /// Self-reported: handlers must validate it before using it in paths.
     pub(crate) name: String,
-    /// Versions of the protocol of its type that it speaks.
+    /// Supported API versions.
     pub(crate) versions: Vec<String>,
     data_dir: PathBuf,
-    /// Of its own service; below the data folder.
+    /// Socket of its service, relative to the data directory.
     endpoint: PathBuf,
-    /// By which it has registered.
+    /// Its registration socket.
     socket: Socket,
 }
 
 impl Plugin {
-    /// Connects to its own service, and again after that has gone and come back.
+    /// Returns a channel to the plugin's service, which reconnects automatically.
     pub(crate) fn connect(&self) -> Channel {
         connect(&self.data_dir, &self.endpoint)
     }
 
-    /// Whether this is the same registration. Two plugins may have one name while one takes the place of the other.
+    /// Whether both are the same registration. Two plugins can share a name while one replaces the other.
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.socket == other.socket
     }
 }
 
-/// Connects to a socket below a folder; no link leads out of that.
+/// Connects to a socket under a directory. Symlinks cannot escape that directory.
 pub(crate) fn connect(folder: &Path, socket: &Path) -> Channel {
     let (folder, socket) = (folder.to_owned(), socket.to_owned());
     corten_grpc::connect_to(move || sockets::open(&folder, &socket))
 }
 
-/// Takes care of the plugins of one type.
+/// Handles the plugins of one type.
 #[async_trait]
 pub(crate) trait Handler: Send + Sync {
-    /// The type, as plugins say it: `CSIPlugin`, `DevicePlugin`, `DRAPlugin`.
+    /// The plugin type: `CSIPlugin`, `DevicePlugin`, `DRAPlugin`.
     fn kind(&self) -> &'static str;
-    /// Takes a plugin on, or says why not; then it is asked again later. May be called again for one that is known.
+    /// Registers a plugin; on error, registration is retried later. May be called again for a registered plugin.
     async fn register(&self, plugin: &Plugin) -> Result<(), String>;
-    /// Forgets a plugin that has gone, whether or not it was taken on.
+    /// Deregisters a removed plugin, whether or not its registration succeeded.
     async fn deregister(&self, plugin: &Plugin);
 }
 
-/// Follows the folder of registration sockets.
+/// Watches the directory of registration sockets.
 #[derive(Clone)]
 pub(crate) struct Registry {
     data_dir: PathBuf,
     handlers: Arc<[Arc<dyn Handler>]>,
 }
 
-/// The task of one socket, which ends once its plugin is forgotten.
+/// The task for one socket; it ends once the plugin is deregistered.
 struct Registration {
     socket: Socket,
     task: JoinHandle<()>,
@@ -97,16 +99,16 @@ struct Registration {
 }
 
 impl Registry {
-    /// A registry for the folder below a node's data, and one handler for each type of plugin.
+    /// Creates a registry for a node's data directory, with one handler per plugin type.
     pub(crate) fn new(data_dir: &Path, handlers: Vec<Arc<dyn Handler>>) -> Self {
         Self { data_dir: data_dir.to_owned(), handlers: handlers.into() }
     }
 
-    /// Runs until it is dropped. Plugins that are known then stay what they are for whoever runs next.
+    /// Runs until dropped. Dropping it does not deregister plugins.
     pub(crate) async fn run(&self) {
         let folder = self.data_dir.join(REGISTRY);
         let mut known: HashMap<String, Registration> = HashMap::new();
-        // Dropped before what is known: no plugin is forgotten because the node stops.
+        // Dropped before `registrations`, so that stopping the node deregisters no plugin.
         let end = CancellationToken::new();
         let _end = end.clone().drop_guard();
         let mut ending: HashMap<String, JoinHandle<()>> = HashMap::new();
@@ -127,13 +129,13 @@ impl Registry {
                 if known.contains_key(&socket.name) {
                     continue;
                 }
-                // One that takes the place of another waits until that is forgotten.
+                // A replacement waits until its predecessor is deregistered.
                 let before = ending.remove(&socket.name);
                 let there = CancellationToken::new();
                 let (work, end) = (self.clone().follow(socket.clone(), there.clone(), before), end.clone());
                 let task = tokio::spawn(async move {
                     tokio::select! {
-                        // First, for then `there` is cancelled as well.
+                        // Checked first, because `removed` is cancelled on stop as well.
                         biased;
                         () = end.cancelled() => {}
                         () = work => {}
@@ -151,7 +153,7 @@ impl Registry {
         }
     }
 
-    /// The life of one registration: until `there` fires.
+    /// Registers a plugin, and deregisters it when `removed` fires.
     async fn follow(self, socket: Socket, there: CancellationToken, before: Option<JoinHandle<()>>) {
         if let Some(before) = before {
             let _ = before.await;
@@ -160,14 +162,14 @@ impl Registry {
         while !there.is_cancelled() {
             match self.meet(&socket).await {
                 Ok((handler, plugin)) => {
-                    tracing::info!(plugin = plugin.name, kind = handler.kind(), "a plugin has registered");
+                    tracing::info!(plugin = plugin.name, kind = handler.kind(), "plugin registered");
                     there.cancelled().await;
-                    tracing::info!(plugin = plugin.name, kind = handler.kind(), "a plugin has gone");
+                    tracing::info!(plugin = plugin.name, kind = handler.kind(), "plugin deregistered");
                     return handler.deregister(&plugin).await;
                 }
                 Err((half, why)) => {
                     let delay = backoff.next_delay();
-                    tracing::warn!(socket = socket.name, why, ?delay, "a plugin cannot be registered");
+                    tracing::warn!(socket = socket.name, why, ?delay, "cannot register plugin");
                     there.run_until_cancelled(tokio::time::sleep(delay)).await;
                     if let Some((handler, plugin)) = half.filter(|_| there.is_cancelled()) {
                         handler.deregister(&plugin).await;
@@ -177,7 +179,7 @@ impl Registry {
         }
     }
 
-    /// Asks a plugin who it is, and gives it to its handler. An error comes with what was known of it.
+    /// Calls GetInfo and passes the plugin to its handler. An error includes the plugin, if it was identified.
     async fn meet(&self, socket: &Socket) -> Result<Known, (Option<Known>, String)> {
         let mut client =
             RegistrationClient::new(connect(&self.data_dir, &socket.path())).max_decoding_message_size(MOST_BYTES);
@@ -192,7 +194,7 @@ impl Registry {
         let error = result.as_ref().err().cloned().unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
         if let Err(why) = answer(client.notify_registration_status(status)).await {
-            tracing::debug!(socket = socket.name, why, "a plugin does not want to know what became of it");
+            tracing::debug!(socket = socket.name, why, "NotifyRegistrationStatus failed");
         }
         match (result, known) {
             (Ok(()), Some(known)) => Ok(known),
@@ -211,18 +213,18 @@ impl Registry {
     }
 }
 
-/// A plugin and who takes care of it.
+/// A plugin and its handler.
 type Known = (Arc<dyn Handler>, Plugin);
 
 async fn answer<T>(asked: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
     match tokio::time::timeout(PATIENCE, asked).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("it has not answered for {PATIENCE:?}")),
+        Err(_) => Err(format!("no response within {PATIENCE:?}")),
     }
 }
 
-/// An error of a kind that people read.
+/// Creates a `PermissionDenied` error with this message.
 fn refused(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }

@@ -1,4 +1,4 @@
-//! Sockets of plugins: where they may be, and how they are opened.
+//! Discovery, validation and opening of plugin sockets.
 
 use std::fs;
 use std::io;
@@ -11,34 +11,34 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
 use super::{KUBELET, refused};
 use crate::volumes::beneath;
 
-/// The folder of registration sockets, below the node's data.
+/// Directory of registration sockets, under the data directory.
 pub(super) const REGISTRY: &str = "plugins_registry";
 
-/// A registration socket. One that was made anew under the same name is another.
+/// A registration socket. A socket recreated under the same name compares unequal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Socket {
-    /// Its path below the folder.
+    /// Path relative to the registration directory.
     pub(super) name: String,
     inode: u64,
-    /// When it was made, seconds and nanoseconds.
+    /// Modification time: seconds and nanoseconds.
     made: (i64, i64),
 }
 
 impl Socket {
-    /// Below the node's data.
+    /// Returns the path relative to the data directory.
     pub(super) fn path(&self) -> PathBuf {
         Path::new(REGISTRY).join(&self.name)
     }
 }
 
-/// The sockets in a folder, and in those below it, each of which is told to `enter` before it is read. Links are none.
+/// Lists the sockets in a directory tree, ignoring symlinks. Calls `enter` for each subdirectory before reading it.
 pub(super) fn list(folder: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socket>> {
     let (mut sockets, mut left) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(inner) = left.pop() {
         let entries = match fs::read_dir(folder.join(&inner)) {
             Ok(entries) => entries,
             Err(error) if inner.as_os_str().is_empty() => return Err(error),
-            // What goes away meanwhile is not there.
+            // The directory was removed in the meantime.
             Err(_) => continue,
         };
         for entry in entries.flatten() {
@@ -59,8 +59,8 @@ pub(super) fn list(folder: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socke
     Ok(sockets)
 }
 
-/// The path below the node's data of the socket that a plugin names as its own. It has to be in a folder of plugins: not
-/// where pods put what they like, nor any other program's.
+/// Validates a plugin's endpoint and returns it relative to the data directory. It must be in a plugin directory, so
+/// that it cannot be a pod's or another program's socket.
 pub(super) fn endpoint(named: &str, data_dir: &Path) -> Result<PathBuf, String> {
     let path = Path::new(named);
     let inside = path.strip_prefix(KUBELET).or_else(|_| path.strip_prefix(data_dir)).unwrap_or(Path::new(""));
@@ -69,15 +69,15 @@ pub(super) fn endpoint(named: &str, data_dir: &Path) -> Result<PathBuf, String> 
     if plain && first.is_some_and(|first| first.contains("plugins")) {
         return Ok(inside.to_owned());
     }
-    Err(format!("its endpoint {named:?} is in no folder of plugins: it must be below {KUBELET}/plugins"))
+    Err(format!("endpoint {named:?} is not in a plugin directory: it must be below {KUBELET}/plugins"))
 }
 
-/// Opens a socket below a folder, to be connected to. No link leads out of the folder.
+/// Opens a socket under a directory, for connecting to it. Symlinks cannot escape the directory.
 pub(super) fn open(folder: &Path, path: &Path) -> io::Result<OwnedFd> {
     let root = openat(CWD, folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let socket = beneath(&root, path)?;
     if FileType::from_raw_mode(fstat(&socket)?.st_mode) != FileType::Socket {
-        return Err(refused(format!("{} is no socket", path.display())));
+        return Err(refused(format!("{} is not a socket", path.display())));
     }
     Ok(socket)
 }
@@ -126,7 +126,7 @@ mod tests {
         {
             assert_eq!(open(&data, &Path::new("plugins/x").join(name)).is_ok(), works, "{name}");
         }
-        // Links are no registrations, even good ones.
+        // Symlinks are never registrations, even if their target is valid.
         let names: Vec<String> = list(&folder, |_| ()).expect("listed").into_iter().map(|socket| socket.name).collect();
         assert_eq!(names, ["own.sock"]);
     }

@@ -1,4 +1,4 @@
-//! Registration by real sockets.
+//! Plugin registration tests with real sockets.
 
 use corten_grpc::registration::RegistrationStatusResponse;
 use corten_grpc::registration::registration_server::{Registration, RegistrationServer};
@@ -31,7 +31,7 @@ impl Registration for Own {
     }
 }
 
-/// Writes down who comes and goes.
+/// Records registrations and deregistrations.
 struct Book(UnboundedSender<String>);
 
 #[async_trait]
@@ -89,5 +89,5 @@ async fn plugins_come_go_and_take_each_others_place() {
     let _own = serve("of/its/own.sock", "Test", "inner");
     assert_eq!([next(&mut book).await, next(&mut answers).await], ["+inner", ""]);
     drop(running);
-    assert_eq!(book.recv().await, None, "no plugin goes because the node stops");
+    assert_eq!(book.recv().await, None, "stopping the node deregisters no plugin");
 }

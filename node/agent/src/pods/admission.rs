@@ -1,8 +1,8 @@
-//! Whether this node can take a pod that was bound to it: whoever names a node in a pod's spec goes past the scheduler.
+//! Node-side pod admission. A pod that sets `spec.nodeName` bypasses the scheduler, so the node checks it too.
 //!
-//! Behaviour and words: `Admit` of pkg/kubelet/eviction, the list of allowed sysctls, and the predicates NodePorts and
-//! NodeResourcesFit of pkg/kubelet/lifecycle of Kubernetes v1.36. A pod that is refused has failed; its owner makes another
-//! one.
+//! Behaviour and messages: `Admit` of pkg/kubelet/eviction, the sysctl allowlist, and the predicates NodePorts and
+//! NodeResourcesFit of pkg/kubelet/lifecycle of Kubernetes v1.36. A rejected pod fails; its controller creates a
+//! replacement.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,14 +21,14 @@ use crate::pressure::{Pressure, is_critical};
 use crate::resources::{HUGE_PAGES, qos, requested};
 use crate::security::app_armor;
 
-/// Why a pod is refused: a reason that clients know, and a sentence.
+/// Why a pod is rejected: a well-known reason and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) reason: String,
     pub(crate) message: String,
 }
 
-/// A port of the host that a pod takes.
+/// A host port that a pod uses.
 #[derive(Debug, PartialEq, Eq)]
 struct Port<'a> {
     protocol: &'a str,
@@ -44,7 +44,7 @@ impl Port<'_> {
     }
 }
 
-/// With the ports of the containers.
+/// Returns a pod's host ports, each with its container port.
 fn ports(pod: &Pod) -> impl Iterator<Item = (Port<'_>, i32)> {
     let spec = pod.spec.iter();
     let containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
@@ -57,7 +57,7 @@ fn ports(pod: &Pod) -> impl Iterator<Item = (Port<'_>, i32)> {
     })
 }
 
-/// The ports of the node that lead to a pod in a network of its own.
+/// Returns the host port mappings for a pod that has its own network namespace.
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let number = |number: i32| u16::try_from(number).ok().filter(|number| *number > 0);
     let open = ports(pod).filter_map(|(port, target)| {
@@ -68,16 +68,16 @@ pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     open.collect()
 }
 
-/// What a node has at the moment.
+/// The changing node state that admission depends on.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Now {
-    /// What it runs out of.
+    /// Resource pressure conditions.
     pub(crate) pressure: Pressure,
-    /// Extended resources that others have written into its status.
+    /// Extended resources that others added to the node status.
     pub(crate) extended: BTreeMap<String, i64>,
 }
 
-/// Something of which there is not enough for a pod: thousandths of a CPU, bytes of memory.
+/// An insufficient resource. CPU is in millicores, memory in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) resource: String,
@@ -96,7 +96,7 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// What a pod asks for and cannot have beside the others, of CPU and memory.
+/// Returns the CPU and memory requests of a pod that do not fit beside the other pods.
 pub(crate) fn shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable) -> Vec<Shortage> {
     let amounts = [("cpu", node.cpu_millis), ("memory", node.memory_bytes)];
     amounts.into_iter().filter_map(|(resource, capacity)| shortage_of(resource, pod, others, capacity)).collect()
@@ -117,7 +117,7 @@ fn shortage_of(resource: &str, pod: &Pod, others: &[Arc<Pod>], capacity: i64) ->
     is_short.then(|| Shortage { resource: resource.to_owned(), requested, used, capacity })
 }
 
-/// The first of all that a pod asks for and cannot have. Of what the node does not tell, somebody else takes care.
+/// Returns the first request that does not fit. Resources that the node does not advertise here are checked elsewhere.
 fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, now: &Now) -> Option<Shortage> {
     let capacity = |resource: &str| match resource {
         "pods" => Some(node.pods),
@@ -138,8 +138,8 @@ fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, now: &Now)
     all.find_map(|resource| shortage_of(resource, pod, others, capacity(resource)?))
 }
 
-/// Whether a pod has to stay away because the node runs out of something. Memory is kept from those alone that promise
-/// nothing, everything else from all.
+/// Rejects a pod under node pressure. Memory pressure rejects only BestEffort pods without a toleration; disk and PID
+/// pressure reject all non-critical pods.
 fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
     let Pressure { memory, disk, processes } = pressure;
     if pressure == Pressure::default() || is_critical(pod) {
@@ -158,7 +158,7 @@ fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
     Some(Refusal { reason: "Evicted".to_owned(), message })
 }
 
-/// Who asks for a profile of AppArmor must not run without.
+/// Rejects a pod that names an AppArmor profile on a host without AppArmor.
 fn without_app_armor(pod: &Pod, node: &NodeFacts) -> Option<Refusal> {
     let spec = pod.spec.as_ref().filter(|_| !node.app_armor)?;
     containers(spec).find(|(_, container)| matches!(app_armor(pod, container), AppArmor::Profile(_)))?;
@@ -166,7 +166,7 @@ fn without_app_armor(pod: &Pod, node: &NodeFacts) -> Option<Refusal> {
     Some(Refusal { reason: "AppArmor".to_owned(), message })
 }
 
-/// Decides about a pod that has not started here. `others` are those that this node has taken and that may run.
+/// Runs admission for a pod that has not started here. `others` are the admitted, non-terminal pods.
 pub(crate) fn refusal(pod: &Pod, others: &[Arc<Pod>], node: &NodeFacts, now: &Now) -> Option<Refusal> {
     let refusal = under_pressure(pod, now.pressure).or_else(|| without_app_armor(pod, node));
     let refusal = refusal.or_else(|| sysctls::refusal(pod, &node.unsafe_sysctls));
@@ -179,7 +179,7 @@ pub(crate) fn refusal(pod: &Pod, others: &[Arc<Pod>], node: &NodeFacts, now: &No
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports".to_owned();
         return Some(Refusal { reason: "NodePorts".to_owned(), message });
     }
-    // The node must not lose these. Others go for them if something runs out.
+    // Critical pods are always admitted; other pods are evicted if resources run out.
     let shortage = if is_critical(pod) { None } else { first_shortage(pod, others, &node.allocatable, now) }?;
     Some(Refusal { reason: format!("OutOf{}", shortage.resource), message: shortage.to_string() })
 }

@@ -1,6 +1,6 @@
-//! What a worker starts from: pure.
+//! Reconstructs a worker's initial state. Pure.
 //!
-//! The runtime knows what runs; what it has forgotten, as after a reboot, the pod's status still tells.
+//! The runtime reports what is running. What it has lost, as after a reboot, is recovered from the pod status.
 
 use corten_api::api::core::v1::{
     Container, ContainerState as ApiState, ContainerStateTerminated, ContainerStatus, LinuxContainerUser, Pod,
@@ -15,7 +15,8 @@ use crate::lookup::ContainerKind;
 use crate::ports::{ContainerState, Exit, Identity, PodState};
 use crate::resources;
 
-/// The state of a pod that this agent sees for the first time; `found` is what an earlier one left running of it.
+/// Returns the state of a pod that this agent sees for the first time. `found` is what an earlier agent left in the
+/// runtime.
 pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Observed {
     let status = pod.status.clone().unwrap_or_default();
     let over = status.conditions.iter().flatten().find(|own| own.type_ == STARTS_OVER && own.status == "True").cloned();
@@ -33,7 +34,7 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
         observed.slots.insert(status.name.clone(), remembered(status, now));
     }
     let Some(mut found) = found else { return observed };
-    // Made again idempotently, or removed: either way the plan must know that something is there.
+    // The sandbox is either recreated idempotently or removed; in both cases the planner must know that it exists.
     observed.sandbox = Sandbox::Failed { until: now };
     observed.limits = Some(resources::pod(pod));
     for container in found.containers.iter_mut().filter(|container| container.name.is_empty()) {
@@ -51,7 +52,7 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
         let status = known.iter().find(|status| status.name == container.name);
         let slot = observed.slots.entry(container.name.clone()).or_default();
         let newest = slot.newest.as_ref().map(|newest| newest.attempt);
-        // Of what a lost supervisor ran, only the status is left.
+        // For containers of a lost shim, only the status remains.
         if attempts.last().is_none_or(|last| newest.is_some_and(|newest| newest > last.attempt)) {
             continue;
         }
@@ -62,7 +63,7 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
         if all_ended && newest.exit.is_some() && since.is_some_and(|since| newest.started_at < since.0) {
             (slot.stale, slot.anew) = (true, true);
         } else if ran && newest.exit.as_ref().is_some_and(|exit| starts_all_over(&container, exit.code)) {
-            // Nobody was there to see it.
+            // It exited while no agent was running.
             observed.starts_over = true;
         }
     }
@@ -80,7 +81,7 @@ pub(super) fn adopt_missed(observed: &mut Observed, pod: &Pod, found: &PodState,
     }
 }
 
-/// A container that the runtime knows.
+/// Builds the slot of a container that the runtime knows.
 fn living(
     container: &Container,
     mut attempts: Vec<ContainerState>,
@@ -99,7 +100,7 @@ fn living(
     slot.end = told(&newest.id).map(end_of).unwrap_or_default();
     slot.previous_end = slot.previous.as_ref().and_then(|own| told(&own.id)).map(end_of).unwrap_or_default();
     let same = status.filter(|status| plain(status.container_id.as_ref()) == newest.id);
-    // Without a probe there is nobody who could say it later.
+    // Without a probe, nothing would set these later.
     slot.started = container.startup_probe.is_none() || same.is_some_and(|status| status.started == Some(true));
     slot.ready = container.readiness_probe.is_none() || same.is_some_and(|status| status.ready);
     slot.reference = same.map(|status| status.image.clone());
@@ -114,7 +115,8 @@ fn living(
     slot
 }
 
-/// A container of which only the status is left. One that ran then has come to an end that nobody saw.
+/// Builds a slot from the status alone. A container reported as running is treated as terminated with an unknown
+/// status.
 fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
     let attempt = u32::try_from(status.restart_count).unwrap_or(0);
     let state = status.state.clone().unwrap_or_default();
@@ -134,7 +136,7 @@ fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
             };
             (Some(end), last)
         }
-        // It was about to run once more.
+        // It was waiting to be restarted.
         _ => (last, None),
     };
     let state = |end: &ContainerStateTerminated, attempt: u32| ContainerState {
@@ -174,8 +176,7 @@ fn end_of(end: &ContainerStateTerminated) -> End {
     End { reason: end.reason.clone(), message: end.message.clone() }
 }
 
-/// An id without its scheme.
-/// What probes have said of containers that go on, by a status that is known only now.
+/// Restores the probe results of running containers from a status that became available only after adoption.
 pub(super) fn recall(observed: &mut Observed, status: &PodStatus) {
     let told = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
     for own in told {

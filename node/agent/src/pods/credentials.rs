@@ -1,4 +1,4 @@
-//! User names and passwords for registries, from a pod's `imagePullSecrets`.
+//! Registry credentials from a pod's `imagePullSecrets`.
 //!
 //! Spec: <https://kubernetes.io/docs/tasks/configure-pod-container/pull-image-private-registry/>
 
@@ -9,21 +9,21 @@ use serde_json::Value;
 
 use crate::sources::Sources;
 
-/// Where Docker keeps the credentials of its own registry.
+/// Host names under which Docker Hub credentials are stored.
 const DOCKER_HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
-/// What may open a registry.
+/// A registry credential.
 #[derive(Clone)]
 pub(crate) struct Credential {
     /// A user name and a password.
     pub(super) login: (String, String),
-    /// The Secret that they are from: its namespace, name and UID.
+    /// The source Secret: namespace, name and UID.
     pub(super) secret: String,
 }
 
 #[cfg(test)]
 impl Credential {
-    /// Each user has a Secret.
+    /// Creates a credential with one Secret per user.
     pub(super) fn of_test(user: &str, password: &str) -> Self {
         Self { login: (user.to_owned(), password.to_owned()), secret: format!("demo/{user}/1") }
     }
@@ -69,7 +69,7 @@ pub(crate) async fn pull_secrets(sources: &Sources, pod: &Pod, image: &str) -> P
     found
 }
 
-/// The host that serves an image.
+/// Returns the registry host of an image.
 fn registry(image: &str) -> &str {
     match image.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
@@ -77,10 +77,10 @@ fn registry(image: &str) -> &str {
     }
 }
 
-/// The name of an image in full, without its tag and digest.
+/// Returns the fully qualified name of an image, without tag and digest.
 pub(super) fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or_default();
-    // What follows the colon of a port is a path.
+    // A colon followed by a path belongs to a port, not a tag.
     let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
     let host = registry(name);
     let path = name.split_once('/').filter(|(own, _)| *own == host).map_or(name, |(_, path)| path);
@@ -88,7 +88,8 @@ pub(super) fn repository(image: &str) -> String {
     format!("{host}/{library}{path}")
 }
 
-/// Whether a key such as `https://index.docker.io/v1/`, `*.example.com` or `registry.example.com/team` is for an image.
+/// Whether a key such as `https://index.docker.io/v1/`, `*.example.com` or `registry.example.com/team` matches an
+/// image.
 fn serves(key: &str, image: &str) -> bool {
     let rest = key.split_once("://").map_or(key, |(_, rest)| rest).trim_end_matches('/');
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -101,12 +102,12 @@ fn serves(key: &str, image: &str) -> bool {
     (of_hub || same) && (["", "v1", "v2"].contains(&path) || repository.starts_with(path))
 }
 
-/// Whether a label of a host name fits a pattern, in which a star stands for any letters.
+/// Whether a host name label matches a pattern in which `*` matches any characters.
 fn fits(pattern: &str, label: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(rest) = parts.next().and_then(|first| label.strip_prefix(first)) else { return false };
     let Some(last) = parts.next_back() else { return rest.is_empty() };
-    // Each part at its first place leaves most to the others: no other way needs to be tried.
+    // Matching each part at its first occurrence leaves the longest remainder, so no backtracking is needed.
     let rest = parts.try_fold(rest, |rest, part| rest.find(part).map(|at| &rest[at + part.len()..]));
     rest.is_some_and(|rest| rest.ends_with(last))
 }
@@ -119,7 +120,7 @@ fn of_secret(secret: &Secret, image: &str) -> Vec<(String, String)> {
         (None, None) => return Vec::new(),
     };
     let mut entries: Vec<_> = auths.as_object().into_iter().flatten().filter(|(key, _)| serves(key, image)).collect();
-    // The one that says most goes first.
+    // The most specific key comes first.
     entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
     entries.into_iter().filter_map(|(_, entry)| pair(entry)).collect()
 }
@@ -184,7 +185,7 @@ mod tests {
         ] {
             assert_eq!(serves(key, image), expected, "{key} {image}");
         }
-        // Anybody may write such a key: it must not take for ever.
+        // Keys are user input: matching must not take exponential time.
         assert!(!serves(&format!("{}b.io", "*a".repeat(30)), &format!("{}.io/x", "a".repeat(63))));
     }
 }

@@ -1,7 +1,7 @@
-//! What CPU and memory this node has granted to pods that were resized.
+//! CPU and memory that this node has allocated to resized pods.
 //!
-//! Their statuses tell it late: without this, two pods could be given the same. An agent that starts anew reads the
-//! statuses.
+//! Pod statuses lag behind, so without this two pods could be allocated the same capacity. A restarted agent falls back
+//! to the statuses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,18 +13,18 @@ use super::is_over;
 use super::resize::{as_remembered, judge};
 use crate::facts::Allocatable;
 
-/// By UID, the pod with what it was granted last.
+/// Each pod with its latest allocated resources, by UID.
 #[derive(Default)]
 pub(crate) struct Grants(Mutex<HashMap<String, Arc<Pod>>>);
 
 impl Grants {
-    /// These pods with what they have.
+    /// Returns these pods with their allocated resources.
     pub(crate) fn of(&self, pods: impl Iterator<Item = Arc<Pod>>) -> Vec<Arc<Pod>> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         with_grants(&known, pods)
     }
 
-    /// Grants a pod what it wants, if that is left beside the others of the node.
+    /// Allocates the desired resources to a pod if they fit beside the node's other pods.
     pub(crate) fn ask(
         &self,
         wanted: &Arc<Pod>,
@@ -39,7 +39,7 @@ impl Grants {
         Ok(())
     }
 
-    /// The pod is gone.
+    /// Removes a pod's allocation.
     pub(crate) fn forget(&self, uid: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
@@ -62,7 +62,7 @@ mod tests {
             Arc::new(serde_json::from_value::<Pod>(pod).expect("a pod"))
         };
         let node = crate::testing::node().allocatable;
-        // What the API shows: both have half a CPU of two.
+        // According to the API, each has half of a CPU, out of two.
         let shown = || vec![pod("a", "500m"), pod("b", "500m")];
         let grants = Grants::default();
         assert_eq!(grants.ask(&pod("a", "1500m"), shown(), &node), Ok(()));

@@ -1,6 +1,6 @@
-//! Getting what a container is started from by the pull policies: its own image, and those that it mounts as volumes.
+//! Ensures that a container's image and image volumes are present, according to their pull policies.
 //!
-//! Behaviour and words: pkg/kubelet/images/image_manager.go of Kubernetes v1.36; of volumes: KEP-4639.
+//! Behaviour and messages: pkg/kubelet/images/image_manager.go of Kubernetes v1.36; image volumes: KEP-4639.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,38 +13,38 @@ use crate::pods::pulls::Pulls;
 use crate::ports::{Image, PortError};
 use crate::sources::Sources;
 
-/// First delay after a failed pull, and the longest.
+/// Initial and maximum backoff after a failed pull.
 const FIRST_DELAY: Duration = Duration::from_secs(10);
 const MOST_DELAY: Duration = Duration::from_secs(300);
 
-/// The delay that follows a delay.
+/// Returns the next pull backoff.
 pub(crate) fn next_delay(before: Option<Duration>) -> Duration {
     before.map_or(FIRST_DELAY, |delay| (delay * 2).min(MOST_DELAY))
 }
 
-/// All images of a container, which are here.
+/// The images of a container, all present on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fetched {
-    /// Its own.
+    /// The container image.
     pub(crate) image: Image,
-    /// Ids of those that it mounts, by the names of their volumes.
+    /// Image IDs of its image volumes, by volume name.
     pub(crate) volumes: BTreeMap<String, String>,
 }
 
-/// An image that is not to be had.
+/// Why an image is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Missing {
-    /// Its name.
+    /// Image reference.
     pub(crate) reference: String,
     pub(crate) reason: &'static str,
     pub(crate) message: String,
 }
 
-/// An image that somebody names, and how it is to be got.
+/// An image reference and its pull policy.
 struct Wanted<'a> {
     reference: &'a str,
     policy: &'a str,
-    /// The container that events are about; the pod if it is a volume's.
+    /// The container that events refer to; `None` for an image volume, whose events refer to the pod.
     container: Option<&'a str>,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    /// Those that a container mounts, with the names of their volumes.
+    /// Returns the image volumes that a container mounts, with their volume names.
     fn mounted(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = (&'a str, Self)> {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let is_mounted = |name: &str| container.volume_mounts.iter().flatten().any(|mount| mount.name == name);
@@ -70,7 +70,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Finds or pulls, and tells about it.
+/// Finds or pulls a container's images and records events.
 pub(crate) async fn fetch(
     pulls: &Pulls,
     sources: &Sources,
@@ -128,8 +128,8 @@ fn here(reference: &str) -> String {
     format!("Container image \"{reference}\" already present on machine and can be accessed by the pod")
 }
 
-/// Finds all, if the policies let it, and tells about it. What takes a password is left to the next pull: this is asked often,
-/// and the pod's worker waits for it.
+/// Returns a container's images if all are present and their policies allow it, and records an event. Images that need
+/// credentials are left to the next pull, because this is called often and blocks the pod worker.
 pub(crate) async fn look(pulls: &Pulls, pod: &Pod, container: &Container, events: &Events) -> Option<Fetched> {
     let mut volumes = BTreeMap::new();
     for (name, wanted) in Wanted::mounted(pod, container) {

@@ -1,10 +1,10 @@
-//! The pods of this node: one worker each.
+//! Pod management: one worker per pod.
 //!
 //! ```text
 //! watch of bound pods ─┐
 //! static pods ─────────┤
-//! runtime events ──────┼─▶ Pods (who gets it) ─▶ Worker (one a pod) ─▶ plan ─▶ runtime, images, network, volumes
-//! probes' verdicts ────┘                                            └─▶ status ─▶ Writer ─▶ API server
+//! runtime events ──────┼─▶ PodManager ─▶ Worker (one per pod) ─▶ plan ─▶ runtime, images, network, volumes
+//! probe results ───────┘                                      └─▶ status ─▶ StatusWriter ─▶ API server
 //! ```
 //! `plan`, `status`, `view` and `model` are pure.
 
@@ -63,7 +63,7 @@ pub(crate) use plan::grace_of;
 pub(crate) use pulls::Pulls;
 use worker::{Message, Worker};
 
-/// What all workers share.
+/// State shared by all pod workers.
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) recorder: Arc<Recorder>,
@@ -72,26 +72,26 @@ pub(crate) struct Shared {
     pub(crate) pulls: Pulls,
     pub(crate) volumes: Volumes,
     pub(crate) node: Arc<NodeFacts>,
-    /// The pods of this node at the API server, mirrors of static ones included.
+    /// Informer for the pods bound to this node, including mirror pods.
     pub(crate) pods: Informer<Pod>,
     pub(crate) statics: Arc<StaticPods>,
-    /// This node, at the API server.
+    /// Informer for this node.
     pub(crate) nodes: Informer<Node>,
-    /// What the machine runs out of.
+    /// Resource pressure conditions.
     pub(crate) pressure: watch::Receiver<Pressure>,
-    /// Whether the machine is about to go off.
+    /// Graceful node shutdown state.
     pub(crate) ending: Ending,
     pub(crate) suspension: Suspension,
     pub(crate) grants: Grants,
     pub(crate) devices: Arc<Devices>,
     pub(crate) cpus: Arc<Cpus>,
-    /// Changes when a pod no longer needs what it had.
+    /// Notified when a pod releases its resources.
     pub(crate) room: watch::Sender<()>,
 }
 
 impl Shared {
-    /// Removes what is left of a pod, however long that takes: what is in its volumes may belong to others. Stops if the pod
-    /// `is_over` no more.
+    /// Removes a pod's sandbox and unmounts its volumes, retrying indefinitely because volume content may not belong to
+    /// the pod. Stops once `should_remove` returns false.
     async fn clear(&self, uid: &str, is_over: impl Fn() -> bool) {
         let remove = async || {
             self.config.runtime.remove_pod(uid).await.map_err(|error| error.message)?;
@@ -102,12 +102,12 @@ impl Shared {
             && let Err(error) = remove().await
         {
             let delay = backoff.next_delay();
-            tracing::warn!(pod = uid, error, ?delay, "cannot remove what is left of a pod");
+            tracing::warn!(pod = uid, error, ?delay, "pod cleanup failed; retrying");
             tokio::time::sleep(delay).await;
         }
     }
 
-    /// What the node has at the moment.
+    /// Returns the node state that admission depends on.
     fn now(&self) -> Now {
         let node = self.nodes.get("", &self.config.node_name);
         let allocatable = node.as_ref().and_then(|node| node.status.as_ref()?.allocatable.as_ref());
@@ -116,7 +116,7 @@ impl Shared {
         Now { pressure: *self.pressure.borrow(), extended: extended.into_iter().filter_map(units).collect() }
     }
 
-    /// The pods that this node is to run.
+    /// Returns the pods that this node should run: static and bound pods, without mirror pods.
     pub(crate) fn bound(&self) -> Vec<Arc<Pod>> {
         let mut pods = self.statics.list();
         pods.extend(self.pods.find(|pod| shown_by(pod).is_none()));
@@ -124,37 +124,38 @@ impl Shared {
     }
 }
 
-/// A pod at the API server came, changed or went: before and after.
+/// A pod was added, updated or deleted at the API server: old and new object.
 type Change = (Option<Arc<Pod>>, Option<Arc<Pod>>);
 
-/// A dead worker's pod gets a new one after this time.
+/// Delay before a panicked worker is replaced.
 const REVIVAL: Duration = Duration::from_secs(1);
 
-/// How a worker came to its end, with the pod's UID.
+/// How a worker task ended, with the pod's UID.
 enum Ended {
-    /// Nothing is left of the pod.
+    /// The pod is fully cleaned up.
     Gone(String),
-    /// The worker itself failed; its containers may go on.
+    /// The worker panicked; its containers may still run.
     Died(String),
-    /// It was no worker: what was left of a pod that nobody knows is gone.
+    /// A cleanup task for an orphaned pod finished.
     Cleared,
 }
 
-/// Gives every pod its worker and every worker its messages.
+/// Starts a worker per pod and dispatches messages to the workers.
 pub(crate) struct Pods {
     shared: Arc<Shared>,
     workers: HashMap<String, mpsc::UnboundedSender<Message>>,
     tasks: JoinSet<Ended>,
-    /// What an earlier agent left, by UID, until a worker takes it.
+    /// Pods left in the runtime by an earlier agent, by UID, until a worker adopts them.
     found: HashMap<String, PodState>,
-    /// UIDs of pods that this node did not take: they hold nothing here.
+    /// UIDs of pods rejected by admission; they hold no resources.
     refused: HashSet<String>,
-    /// Static pods that have a worker, by UID. Of several versions of one only the first runs, until it has ended.
+    /// Static pods that have a worker, by UID. A new version of a static pod waits until the previous one has
+    /// terminated.
     statics: HashMap<String, Key>,
 }
 
 impl Pods {
-    /// Runs until it is dropped; containers go on after that.
+    /// Runs until dropped; containers keep running afterwards.
     pub(crate) async fn run(shared: Arc<Shared>) {
         let mut events = shared.config.runtime.events();
         let (mut statics, mut ending) = (shared.statics.changes(), shared.ending.changes());
@@ -166,7 +167,7 @@ impl Pods {
             refused: HashSet::new(),
             statics: HashMap::new(),
         };
-        // They wait for no API server.
+        // Static pods do not wait for the API server.
         pods.remove_predecessors().await;
         pods.follow_statics();
         let mut synced = std::pin::pin!(shared.pods.synced());
@@ -198,20 +199,21 @@ impl Pods {
         }
     }
 
-    /// Takes over the pods that the API server has bound to this node, now that it has told of them.
+    /// Takes over the pods bound to this node, once the informer has synced.
     async fn take_over(&mut self) -> mpsc::UnboundedReceiver<Change> {
-        // What has ended until now was told when nobody listened.
+        // List again: exit events so far had no worker to receive them.
         self.found = found(&self.shared).await;
         self.found.retain(|uid, _| !self.workers.contains_key(uid));
         let known = self.shared.bound();
-        // Each pod has its worker before the next event is looked at.
+        // Every pod gets its worker before the next runtime event is handled.
         let changes = follow(&self.shared.pods);
         self.remove_orphans(&known).await;
         self.open_ports(&known).await;
         changes
     }
 
-    /// Ends what an earlier agent ran of static pods whose files have changed since: there is one of a name.
+    /// Removes static pods left by an earlier agent whose manifests have since changed: only one version per name may
+    /// run.
     async fn remove_predecessors(&mut self) {
         let own = self.shared.statics.list();
         let is_outdated = |found: &PodState| {
@@ -229,7 +231,7 @@ impl Pods {
         }
     }
 
-    /// Starts the static pods that are new, and ends those whose files are gone.
+    /// Starts new static pods and terminates those whose manifests were removed.
     fn follow_statics(&mut self) {
         let pods = self.shared.statics.list();
         let stays = |uid: &String| pods.iter().any(|pod| pod.uid().as_ref() == Some(uid));
@@ -245,26 +247,26 @@ impl Pods {
         }
     }
 
-    /// Removes what runs here for pods that no longer exist, and whatever belongs to no pod at all.
+    /// Removes the sandboxes, network state, logs, allocations and volumes of pods that no longer exist.
     async fn remove_orphans(&mut self, known: &[Arc<Pod>]) {
-        // Those that still come to their end have a worker.
+        // Pods that are still terminating have a worker.
         let uids: Vec<String> = known.iter().filter_map(|pod| pod.uid()).chain(self.workers.keys().cloned()).collect();
         let orphans: Vec<String> = self.found.keys().filter(|uid| !uids.contains(uid)).cloned().collect();
         let config = &self.shared.config;
         if let Err(error) = config.network.retain(&uids).await {
-            tracing::warn!(%error, "cannot remove the links of pods that are gone");
+            tracing::warn!(%error, "cannot remove network links of orphaned pods");
         }
         let mut holders = uids.clone();
         for uid in orphans {
             self.found.remove(&uid);
             if let Err(error) = config.runtime.remove_pod(&uid).await {
-                tracing::warn!(pod = uid, %error, "cannot remove a pod that is gone");
-                // It may still use what it has.
+                tracing::warn!(pod = uid, %error, "cannot remove orphaned pod");
+                // It may still be using its resources.
                 holders.push(uid);
             }
         }
         if let Err(error) = crate::remove_pod_logs(&config.data_dir, &holders) {
-            tracing::warn!(%error, "cannot remove the logs of pods that are gone");
+            tracing::warn!(%error, "cannot remove logs of orphaned pods");
         }
         self.shared.devices.retain(|uid| holders.iter().any(|own| own == uid));
         self.shared.cpus.retain(|uid| holders.iter().any(|own| own == uid));
@@ -272,9 +274,9 @@ impl Pods {
         let left: BTreeSet<String> = left.filter(|uid| !uids.contains(uid)).collect();
         for uid in left {
             let shared = Arc::clone(&self.shared);
-            // A driver may take its time, or be gone.
+            // In a task, because a volume driver may be slow or unavailable.
             self.tasks.spawn(async move {
-                // A static pod has the same UID when its file is back.
+                // A static pod gets the same UID if its manifest is restored.
                 let is_over = || !shared.bound().iter().any(|pod| pod.metadata.uid.as_deref() == Some(&*uid));
                 shared.clear(&uid, is_over).await;
                 if is_over() {
@@ -286,8 +288,8 @@ impl Pods {
         }
     }
 
-    /// Ports of the node are known to nobody but the kernel, and only until its rules are written anew. Those of pods that
-    /// are about to end stay open, too.
+    /// Restores host ports, which exist only as kernel rules and are lost when the rules are rewritten. Includes those
+    /// of terminating pods.
     async fn open_ports(&self, known: &[Arc<Pod>]) {
         let network = &self.shared.config.network;
         for pod in known {
@@ -296,14 +298,14 @@ impl Pods {
             if !ports.is_empty()
                 && let Err(error) = network.expose(&uid, &ports).await
             {
-                tracing::warn!(pod = uid, %error, "cannot open the ports of a pod again");
+                tracing::warn!(pod = uid, %error, "cannot restore the pod's host ports");
             }
         }
     }
 
     fn changed(&mut self, before: Option<Arc<Pod>>, after: Option<Arc<Pod>>) {
-        // The images of static pods are for their workers, and none to run. Anybody may say of a pod that it is another's
-        // image: it is if it has that one's name.
+        // Mirror pods are passed to their static pod's worker and never run. Any client can set the mirror annotation,
+        // so the name must match too.
         let shown = |pod: &Option<Arc<Pod>>| {
             let (pod, uid) = (pod.as_deref()?, pod.as_deref().and_then(shown_by)?);
             (self.statics.get(uid) == Some(&Key::of(pod))).then(|| uid.to_owned())
@@ -327,7 +329,7 @@ impl Pods {
         }
         let (Some(uid), Some(pod)) = (new, after) else { return };
         if let Some(worker) = self.workers.get(&uid) {
-            // One that has just died is about to be replaced, and its successor looks for itself.
+            // A worker that just panicked is about to be replaced, and its replacement reads the pod from the cache.
             let _ = worker.send(Message::Pod(pod));
             return;
         }
@@ -352,13 +354,13 @@ impl Pods {
             if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
                 return Ended::Gone(uid);
             }
-            tracing::error!(pod = uid, "a pod's worker died");
+            tracing::error!(pod = uid, "pod worker panicked");
             tokio::time::sleep(REVIVAL).await;
             Ended::Died(uid)
         });
     }
 
-    /// Whether this node cannot take a pod. One that it has taken before stays.
+    /// Runs admission for a pod. A pod that was admitted before is not checked again.
     fn refusal(&self, uid: &str, pod: &Pod, is_here: bool) -> Option<Refusal> {
         let started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
         if is_here || started || pod.metadata.deletion_timestamp.is_some() {
@@ -377,7 +379,7 @@ impl Pods {
         admission::refusal(pod, &others, &self.shared.node, &self.shared.now())
     }
 
-    /// Gives the pod of a dead worker a new one, which adopts what runs.
+    /// Replaces a panicked worker; the new one adopts the running containers.
     async fn revive(&mut self, uid: &str) {
         self.workers.remove(uid);
         self.found.extend(found(&self.shared).await.remove_entry(uid));
@@ -386,7 +388,7 @@ impl Pods {
             Some(pod) => self.start(uid.to_owned(), Arc::clone(pod)),
             None => {
                 self.remove_orphans(&known).await;
-                // The next version of a static pod has waited for this one.
+                // The next version of a static pod was waiting for this one.
                 if self.statics.remove(uid).is_some() {
                     self.follow_statics();
                 }
@@ -408,25 +410,25 @@ impl Pods {
     }
 }
 
-/// Whether a pod has come to its end and needs nothing any more.
+/// Whether a pod is in a terminal phase and needs no resources.
 pub(crate) fn is_over(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
     ["Succeeded", "Failed"].contains(&phase)
 }
 
-/// What an earlier agent left running.
+/// Lists the pods in the runtime by UID, retrying until it succeeds.
 async fn found(shared: &Shared) -> HashMap<String, PodState> {
     loop {
         match shared.config.runtime.list().await {
             Ok(pods) => return pods.into_iter().map(|pod| (pod.uid.clone(), pod)).collect(),
-            // Whoever took this for an empty node would start everything a second time.
-            Err(error) => tracing::error!(%error, "cannot list the pods that run here; trying again"),
+            // Treating this as an empty node would start every pod a second time.
+            Err(error) => tracing::error!(%error, "cannot list pods in the runtime; retrying"),
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// The next change, once there is somebody who tells of any.
+/// Returns the next change; never resolves before the watch has started.
 async fn next(changes: &mut Option<mpsc::UnboundedReceiver<Change>>) -> Option<Change> {
     match changes {
         Some(changes) => changes.recv().await,
@@ -434,7 +436,7 @@ async fn next(changes: &mut Option<mpsc::UnboundedReceiver<Change>>) -> Option<C
     }
 }
 
-/// The changes of a cache as a stream, what is in it first.
+/// Streams an informer's changes, starting with its current content.
 fn follow(informer: &Informer<Pod>) -> mpsc::UnboundedReceiver<Change> {
     let (sender, receiver) = mpsc::unbounded_channel();
     informer.on_change(move |before, after| {

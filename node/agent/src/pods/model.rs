@@ -1,4 +1,4 @@
-//! What a worker knows of its pod: the state that decisions start from.
+//! A worker's observed state of its pod: the input to the planner.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,48 +16,48 @@ use super::resize::{self, Resize};
 use crate::lookup::ContainerKind;
 use crate::ports::{ContainerState, Exit, Resources};
 
-/// First delay before a container that keeps ending is started again, and the longest.
+/// Initial and maximum CrashLoopBackOff delay.
 const FIRST_DELAY: Duration = Duration::from_secs(10);
 const MOST_DELAY: Duration = Duration::from_secs(300);
-/// A container that ran for so long starts over without delay.
+/// The backoff resets once a container has run this long.
 const FORGIVEN: Duration = Duration::from_secs(600);
-/// What a process has at least between being asked to end and being killed, as upstream.
+/// Minimum time between the stop signal and SIGKILL, as upstream.
 const LEAST_TO_END: Duration = Duration::from_secs(2);
 
-/// Everything a worker has seen of its pod on this node.
+/// The observed state of a pod on this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observed {
     /// Namespaces, network and volumes.
     pub(crate) sandbox: Sandbox,
     /// By container name.
     pub(crate) slots: BTreeMap<String, Slot>,
-    /// The pod is gone from the API server, or was never there: nothing is to be written.
+    /// The pod does not exist at the API server, so no status is written.
     pub(crate) removed: bool,
-    /// When the pod was asked to stop, and how long it may take.
+    /// Set when the pod is being deleted.
     pub(crate) stop: Option<Stop>,
-    /// The pod was asked to end because the machine is about to go off, and how long it may take.
+    /// Set when the pod is being terminated for node shutdown.
     pub(crate) shutdown: Option<Stop>,
     /// The containers are being stopped with the cluster; the pod keeps its phase.
     pub(crate) suspend: Option<Stop>,
-    /// The API server holds a final phase: nothing is started any more.
+    /// Terminal phase recorded at the API server; no container starts after that.
     pub(crate) final_phase: Option<String>,
-    /// The pod ran for longer than it may.
+    /// The pod exceeded `activeDeadlineSeconds`.
     pub(crate) deadline_exceeded: bool,
-    /// This node does not take the pod.
+    /// Set if admission rejected the pod.
     pub(crate) refusal: Option<Refusal>,
-    /// A container's end asked for all of them to run again: those that still run are ended first.
+    /// A container exit triggered `RestartAllContainers`; running containers are stopped first.
     pub(crate) starts_over: bool,
-    /// Limits of the pod's cgroup, once it is made.
+    /// Limits of the pod's cgroup, once it exists.
     pub(crate) limits: Option<Resources>,
-    /// A change of CPU and memory that is not done.
+    /// State of an unfinished in-place resize.
     pub(crate) resize: Resize,
     /// When this node first saw the pod.
     pub(crate) seen_at: Option<Timestamp>,
-    /// Host addresses, once known.
+    /// Pod IPs, once known.
     pub(crate) ips: Vec<IpAddr>,
 }
 
-/// A request to stop.
+/// A request to stop a pod: start time and grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
     pub(crate) since: Timestamp,
@@ -65,114 +65,114 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// When the time is over.
+    /// Returns the end of the grace period.
     pub(crate) fn until(self) -> Timestamp {
         self.since + self.grace
     }
 }
 
 impl Observed {
-    /// When the whole pod has to have ended, if somebody has asked for that.
+    /// Returns the earliest deadline of all stop requests, if any.
     pub(crate) fn ends_by(&self) -> Option<Timestamp> {
         self.stop.into_iter().chain(self.shutdown).chain(self.suspend).map(Stop::until).min()
     }
 }
 
-/// What containers stand in.
+/// State of the pod sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sandbox {
-    /// Not made yet, or removed.
+    /// Not created yet, or removed.
     #[default]
     Absent,
-    /// Could not be made; to be tried again then.
+    /// Creation failed; retry at `until`.
     Failed { until: Timestamp },
-    /// There.
+    /// Created and ready for containers.
     Ready,
 }
 
-/// One container of the spec over all its attempts.
+/// The state of one container of the spec, across its attempts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slot {
     pub(crate) newest: Option<ContainerState>,
     pub(crate) previous: Option<ContainerState>,
-    /// The newest attempt belongs to namespaces that are gone: what prepares the pod has to run again.
+    /// The newest attempt belongs to an earlier sandbox, so init containers must run again.
     pub(crate) stale: bool,
-    /// The newest attempt was ended to make room for another one, whatever the restart policy says.
+    /// The agent stopped the newest attempt to replace it, so it restarts regardless of the restart policy.
     pub(crate) anew: bool,
-    /// The image, as the spec named it when the newest attempt started.
+    /// The image reference in the spec when the newest attempt started.
     pub(crate) reference: Option<String>,
-    /// What the newest attempt runs with.
+    /// The resources that the newest attempt runs with.
     pub(crate) resources: Option<ResourceRequirements>,
     pub(crate) image: ImageState,
-    /// Delay that the last failed pull brought.
+    /// Backoff after the last failed pull.
     pub(crate) pull_delay: Option<Duration>,
-    /// Why it did not start, and when it is tried again.
+    /// Why the last start failed, and when to retry.
     pub(crate) trouble: Option<Trouble>,
-    /// Delay that the last end brought; none yet.
+    /// Restart backoff after the last exit, if any.
     pub(crate) delay: Option<Duration>,
-    /// The newest attempt was asked to end.
+    /// Set while the newest attempt is being stopped.
     pub(crate) stopping: Option<Stopping>,
-    /// Where its postStart hook stands.
+    /// State of its postStart hook.
     pub(crate) post_start: PostStart,
     /// Its startup probe has succeeded, or it has none.
     pub(crate) started: bool,
     /// Its readiness probe succeeds, or it has none.
     pub(crate) ready: bool,
-    /// How the newest attempt's end is told.
+    /// Termination reason and message of the newest attempt.
     pub(crate) end: End,
-    /// How the end of the attempt before is told.
+    /// Termination reason and message of the previous attempt.
     pub(crate) previous_end: End,
 }
 
-/// What is told of an end beyond what the runtime knows.
+/// Termination details beyond those that the runtime reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct End {
-    /// Instead of the reason that the exit code gives.
+    /// Overrides the reason derived from the exit code.
     pub(crate) reason: Option<String>,
-    /// The last words of the process.
+    /// The termination message.
     pub(crate) message: Option<String>,
 }
 
-/// A container is not shown as running before its postStart hook has succeeded.
+/// State of the postStart hook. A container is not reported as running until the hook has succeeded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum PostStart {
     /// It has succeeded, or there is none.
     #[default]
     Done,
-    /// It is under way.
+    /// It is running.
     Runs,
-    /// It has failed, and the container is on its way to its end.
+    /// It failed, and the container is being stopped.
     Failed(String),
 }
 
-/// How a running container comes to its end.
+/// Progress of stopping a running container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stopping {
-    /// When its time is over, that of its preStop hook included.
+    /// End of the grace period, which includes the preStop hook.
     pub(crate) deadline: Timestamp,
     pub(crate) stage: Stage,
 }
 
-/// How far a container is on the way to its end.
+/// The stage of stopping a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// Its preStop hook runs.
     Hook,
-    /// It is asked to end when it is its turn.
+    /// It waits for the stop signal; sidecars are signalled in reverse order.
     Waits,
-    /// It has been asked to end, and is killed then.
+    /// It has received the stop signal and is killed at `kill_at`.
     Asked { kill_at: Timestamp },
     /// It has been killed.
     Killed,
 }
 
 impl Stopping {
-    /// The process has been asked to end.
+    /// Records that the stop signal was sent.
     pub(crate) fn asked(&mut self, now: Timestamp) {
         self.stage = Stage::Asked { kill_at: self.deadline.max(now + LEAST_TO_END) };
     }
 
-    /// There is less time than was said before.
+    /// Shortens the grace period.
     pub(crate) fn hasten(&mut self, deadline: Timestamp, now: Timestamp) {
         self.deadline = deadline;
         if let Stage::Asked { .. } = self.stage {
@@ -181,7 +181,7 @@ impl Stopping {
     }
 }
 
-/// Why a container does not run.
+/// Why a container failed to start, and when to retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub(crate) reason: String,
@@ -190,18 +190,18 @@ pub(crate) struct Trouble {
     pub(crate) delay: Duration,
 }
 
-/// Where a container's image stands.
+/// Availability of a container's images.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ImageState {
-    /// Nobody looked yet.
+    /// Not checked yet.
     #[default]
     Unknown,
-    /// On its way.
+    /// Being pulled.
     Pulling,
-    /// Here, and so are those that it mounts.
+    /// The image and all image volumes are present.
     Present(Box<Fetched>),
-    /// One of them is not to be had before `until`, but from `look` on it may have come here in another way. `backing_off`
-    /// once the failure itself has been shown.
+    /// A pull failed and is retried at `until`. At `recheck_at`, the agent checks whether the image has arrived by
+    /// other means. `backing_off` is set once the failure itself has been reported.
     Failed { missing: Missing, until: Timestamp, look: Timestamp, backing_off: bool },
 }
 
@@ -225,7 +225,7 @@ impl Slot {
         self.newest.as_ref().map_or(0, |newest| newest.attempt + 1)
     }
 
-    /// Why the newest attempt cannot go on with what the spec says now, if so.
+    /// Returns why the running attempt must be restarted to match the current spec, if it must.
     pub(crate) fn outdated(&self, container: &Container) -> Option<String> {
         if !self.is_running() {
             return None;
@@ -238,7 +238,7 @@ impl Slot {
         restart.then(|| format!("Container {name} resize requires restart"))
     }
 
-    /// Notes an end.
+    /// Records an exit.
     pub(crate) fn ended(&mut self, exit: Exit) {
         let Some(newest) = &mut self.newest else { return };
         let ran = Duration::try_from(exit.at.duration_since(newest.started_at)).unwrap_or_default();
@@ -250,13 +250,14 @@ impl Slot {
         self.ready = false;
     }
 
-    /// When it may be started again.
+    /// Returns when the restart backoff ends.
     pub(crate) fn restart_at(&self) -> Option<Timestamp> {
         Some(self.exit()?.at + self.delay.unwrap_or_default())
     }
 }
 
-/// The first restart comes at once, then 10 s, 20 s and so on up to five minutes, as upstream.
+/// Returns the next restart backoff: none for the first restart, then 10 s, 20 s and so on up to five minutes, as
+/// upstream.
 fn next_delay(before: Option<Duration>, ran: Duration) -> Duration {
     match before {
         None => Duration::ZERO,
@@ -284,7 +285,8 @@ pub(crate) fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<Listed<'a>
     containers(pod.spec.as_ref()?).find(|(_, container)| container.name == name)
 }
 
-/// An ephemeral container has what others have, less what the API refuses there: ports, probes, hooks, resources.
+/// Converts an ephemeral container, which has the same fields except those the API forbids: ports, probes, hooks,
+/// resources.
 fn as_container(own: &EphemeralContainer) -> Container {
     let own = own.clone();
     Container {
@@ -308,7 +310,7 @@ fn as_container(own: &EphemeralContainer) -> Container {
     }
 }
 
-/// How a container came to its end, if it does not start again.
+/// Returns a container's exit if it will not be restarted.
 ///
 /// Behaviour: pkg/kubelet/container/helpers.go (ShouldContainerBeRestarted) of Kubernetes v1.36; the rules are KEP-5307.
 pub(crate) fn end_for_good<'a>(pod: &Pod, listed: &Listed<'_>, slot: &'a Slot) -> Option<&'a Exit> {
@@ -319,7 +321,7 @@ fn restarts(pod: &Pod, (kind, container): &Listed<'_>, code: i32) -> bool {
     match kind {
         ContainerKind::Ephemeral => return false,
         ContainerKind::Sidecar => return true,
-        // It has done its work.
+        // It completed successfully.
         ContainerKind::Init if code == 0 => return false,
         ContainerKind::Init | ContainerKind::Main => {}
     }
@@ -334,12 +336,12 @@ fn restarts(pod: &Pod, (kind, container): &Listed<'_>, code: i32) -> bool {
     }
 }
 
-/// Whether an end makes all containers of the pod run again, init containers included (KEP-5532).
+/// Whether this exit code restarts all containers of the pod, including init containers (KEP-5532).
 pub(crate) fn starts_all_over(container: &Container, code: i32) -> bool {
     rule_for(container, code).is_some_and(|rule| rule.action == "RestartAllContainers")
 }
 
-/// The first rule of a container that its exit code meets.
+/// Returns the first restart rule that matches an exit code.
 fn rule_for(container: &Container, code: i32) -> Option<&ContainerRestartRule> {
     container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -349,7 +351,7 @@ fn rule_for(container: &Container, code: i32) -> Option<&ContainerRestartRule> {
     })
 }
 
-/// The phase that a pod has reached for good, if it has: all its containers have ended and none starts again.
+/// Returns the pod's terminal phase, if it has reached one: all containers have exited and none will restart.
 pub(crate) fn final_phase(pod: &Pod, observed: &Observed) -> Option<&'static str> {
     if observed.deadline_exceeded || observed.refusal.is_some() {
         return Some("Failed");
@@ -364,7 +366,7 @@ pub(crate) fn final_phase(pod: &Pod, observed: &Observed) -> Option<&'static str
     }
     let spec = pod.spec.as_ref()?;
     if observed.stop.is_some() && !observed.slots.values().any(Slot::is_running) {
-        // Nothing starts again after a stop.
+        // Nothing restarts after a stop request.
         let exit = |container: &Container| observed.slots.get(&container.name).and_then(Slot::exit);
         let fine = spec.containers.iter().all(|container| exit(container).is_some_and(|exit| exit.code == 0));
         return Some(if fine { "Succeeded" } else { "Failed" });
@@ -401,6 +403,6 @@ mod tests {
             })
             .collect();
         assert_eq!(delays, [0, 10, 20, 40, 80, 160, 300, 300]);
-        assert_eq!(next_delay(delay, Duration::from_secs(601)), Duration::ZERO, "it ran well for long");
+        assert_eq!(next_delay(delay, Duration::from_secs(601)), Duration::ZERO, "a long run resets the backoff");
     }
 }

@@ -1,5 +1,6 @@
-//! Who may use an image that is here because somebody pulled it with a password: whoever has one that its registry has
-//! taken, or the Secret that it was from, whatever that says now. What nobody pulled, such as an imported image, is for all.
+//! Credential verification for cached images. An image pulled with credentials may be used only by pods that have
+//! credentials the registry accepted, or the same Secret even if its content has changed. Images that were not pulled,
+//! such as imported ones, are available to all pods.
 //!
 //! Behaviour: KEP-2535 as of Kubernetes v1.36, with the policy `NeverVerifyPreloadedImages`.
 
@@ -18,17 +19,17 @@ use crate::record::Record;
 
 const FILE: &str = "pulled-images.json";
 
-/// Between two looks for images that are gone, as upstream.
+/// Interval between checks for removed images, as upstream.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-/// Digests of the passwords that have opened a repository, and the Secrets that they were from; `None` if it is open to all.
+/// Hashes of the credentials accepted for a repository, and their Secrets; `None` if the repository is public.
 type Keys = Option<BTreeSet<String>>;
 
-/// By the ids of images, and the repositories that they came from. What is being pulled with a password is here by its name
-/// (`underway`): an agent may die between its coming and our taking note of its id.
+/// Records by image ID, then by source repository. A pull with credentials is also recorded by reference while in
+/// progress (`intent_key`), because the agent may crash after the image arrives but before its ID is recorded.
 type Known = BTreeMap<String, BTreeMap<String, Keys>>;
 
-/// Begins the name of what is being pulled: no id looks so, though pods may use ids as names.
+/// Key prefix of a pull in progress. It cannot collide with an image ID, even if a pod uses an ID as its reference.
 const UNDERWAY: &str = "pulling ";
 
 fn underway(reference: &str) -> String {
@@ -42,15 +43,15 @@ pub fn pulled_images(data_dir: &Path) -> BTreeSet<String> {
     known.into_iter().filter(|(_, repositories)| !repositories.is_empty()).map(|(id, _)| id).collect()
 }
 
-/// Remembers how images were pulled.
+/// Records which credentials each image was pulled with.
 pub(crate) struct Permits {
-    /// Whoever has it writes what all have noted by then.
+    /// Serializes writes; the lock holder writes the latest records.
     record: Mutex<Record>,
-    /// Never held by who waits for the disk: pods that start ask here.
+    /// Never held during disk I/O, because starting pods read it.
     known: Mutex<Known>,
-    /// What is being pulled with a password, once for each pull.
+    /// References being pulled with credentials, one entry per pull.
     pulls: Mutex<Vec<String>>,
-    /// What was not here at the last look, and has not come since.
+    /// Images that were absent at the last check and have not been pulled since.
     missing: Mutex<BTreeSet<String>>,
 }
 
@@ -73,34 +74,34 @@ impl Permits {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether an image may be used without asking its registry, by who has these passwords.
+    /// Whether a pod with these credentials may use a cached image without contacting the registry.
     pub(super) fn allows(&self, reference: &str, id: &str, credentials: &[Credential]) -> bool {
         let known = self.known();
         let Some(repositories) = known.get(id).or_else(|| known.get(&underway(reference))) else { return true };
         match repositories.get(&repository(reference)) {
             Some(Some(keys)) => credentials.iter().flat_map(keys_of).any(|own| keys.contains(&own)),
             Some(None) => true,
-            // It is known by its digest, or has another name, too.
+            // It was pulled from another repository and matches by digest or a second name.
             None => false,
         }
     }
 
-    /// An image is about to be pulled with a password, which its registry has yet to take: until then it is nobody's.
+    /// Records the intent to pull with credentials. Until the registry accepts them, no pod may use the image.
     pub(super) async fn begin(self: &Arc<Self>, reference: &str) {
         self.pulls().push(reference.to_owned());
         let is_news = self.known().insert(underway(reference), BTreeMap::new()).is_none();
         self.save(is_news).await;
     }
 
-    /// An image was pulled with this password, or with none, and has this id; `None` if it was not to be had.
+    /// Records the result of a pull: the image ID (`None` on failure) and the credential used, if any.
     pub(super) async fn end(self: &Arc<Self>, reference: &str, id: Option<&str>, credential: Option<&Credential>) {
         let is_news = id.is_some_and(|id| self.add(id, reference, credential));
-        // After that: it is never known by neither.
+        // Remove the intent only after adding the ID, so that the image is always covered by one of them.
         let was_last = credential.is_some() && self.leave(reference);
         self.save(is_news || was_last).await;
     }
 
-    /// Forgets one pull with a password; whether no other of the same image is left.
+    /// Removes one pull in progress. Returns whether it was the last one for this reference.
     fn leave(&self, reference: &str) -> bool {
         let (mut known, mut pulls) = (self.known(), self.pulls());
         if let Some(place) = pulls.iter().position(|own| own == reference) {
@@ -109,7 +110,7 @@ impl Permits {
         !pulls.iter().any(|own| own == reference) && known.remove(&underway(reference)).is_some()
     }
 
-    /// Notes for whom an image is; whether that is news.
+    /// Records the credential that an image was pulled with. Returns whether anything changed.
     fn add(&self, id: &str, reference: &str, credential: Option<&Credential>) -> bool {
         let mut known = self.known();
         self.missing().remove(id);
@@ -126,7 +127,8 @@ impl Permits {
         }
     }
 
-    /// Takes note of what came as an earlier agent died, before anybody asks for it by its id or another name.
+    /// Restricts the images that arrived while an earlier agent crashed, before any pod can request them by ID or
+    /// another name.
     pub(crate) async fn recover(self: &Arc<Self>, images: &dyn Images) {
         let begun: Vec<String> =
             self.known().keys().filter_map(|id| id.strip_prefix(UNDERWAY)).map(str::to_owned).collect();
@@ -140,7 +142,8 @@ impl Permits {
         self.save(!begun.is_empty()).await;
     }
 
-    /// Forgets images that are gone, whoever removed them, until it is dropped: if somebody brings one back, it is for all.
+    /// Prunes the records of removed images until dropped. An image that is later imported again is available to all
+    /// pods.
     pub(crate) async fn run(self: &Arc<Self>, images: &dyn Images) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -148,14 +151,15 @@ impl Permits {
         }
     }
 
-    /// What is missing twice is gone: it may have come between the look and its end, or could not be read for a moment.
+    /// Removes the records of images absent in two consecutive checks. After one, the image may have just been pulled,
+    /// or been briefly unreadable.
     async fn look(self: &Arc<Self>, images: &dyn Images) {
         let listed = images.list().await.unwrap_or_default();
-        // What is being pulled is not to be here yet.
+        // Pulls in progress are not expected to be present.
         let is_wanted = |id: &&String| !id.starts_with(UNDERWAY) && !listed.iter().any(|image| image.id == **id);
         let ids: Vec<String> = self.known().keys().filter(is_wanted).cloned().collect();
         let mut absent = BTreeSet::new();
-        // Those that must not be removed may be left out of a list.
+        // The list may omit pinned images, so look each one up.
         for id in ids {
             if matches!(images.find(&id).await, Ok(None)) {
                 absent.insert(id);
@@ -171,7 +175,7 @@ impl Permits {
         self.save(has_changed).await;
     }
 
-    /// Writes down what is known, if that has changed.
+    /// Writes the checkpoint if `has_changed`.
     async fn save(self: &Arc<Self>, has_changed: bool) {
         if has_changed {
             let own = Arc::clone(self);
@@ -180,13 +184,13 @@ impl Permits {
                 let known = own.known().clone();
                 record.save(&known);
             };
-            // Whoever panics has said so.
+            // A panic has already been reported.
             let _ = corten_base::blocking(write).await;
         }
     }
 }
 
-/// What shows that somebody has had an image before.
+/// Returns the keys that identify a credential: its hash and its Secret.
 fn keys_of(credential: &Credential) -> [String; 2] {
     let (user, password) = &credential.login;
     [STANDARD.encode(Sha256::digest(format!("{user}:{password}"))), credential.secret.clone()]
@@ -205,11 +209,11 @@ mod tests {
         let permits = || Arc::new(Permits::new(dir.path()));
         let (jane, joe) = (Credential::of_test("jane", "secret"), Credential::of_test("joe", "secret"));
         let now = permits();
-        assert!(now.allows("r:5000/web:1", "id", &[]), "nobody pulled it");
+        assert!(now.allows("r:5000/web:1", "id", &[]), "it was never pulled");
         now.end("r:5000/web:1", Some("id"), Some(&jane)).await;
         let copy = Credential { secret: "other/jane/2".to_owned(), ..jane.clone() };
         let stranger = Credential { login: joe.login.clone(), ..copy.clone() };
-        // The next agent knows as much.
+        // The records survive a restart.
         for permits in [&now, &permits()] {
             for (reference, credentials, allowed) in [
                 ("r:5000/web:1", vec![], false),
@@ -227,7 +231,7 @@ mod tests {
         }
         now.end("r:5000/web:1", Some("id"), None).await;
         now.end("r:5000/web:1", Some("id"), Some(&joe)).await;
-        assert!(permits().allows("r:5000/web:2", "id", &[]), "its registry gives it to all");
+        assert!(permits().allows("r:5000/web:2", "id", &[]), "the repository is public");
         now.end("web", Some("private"), Some(&jane)).await;
         assert!(now.allows("docker.io/library/web:1", "private", &[jane]), "that is its name in full");
     }
@@ -239,11 +243,11 @@ mod tests {
         let jane = Credential::of_test("jane", "secret");
         permits().begin("web:1").await;
         let next = permits();
-        assert!(!next.allows("web:1", "id", std::slice::from_ref(&jane)), "nobody knows whose password it took");
+        assert!(!next.allows("web:1", "id", std::slice::from_ref(&jane)), "the accepted credential is unknown");
         next.end("web:1", Some("id"), Some(&jane)).await;
         assert!(!next.allows("id", "id", std::slice::from_ref(&jane)));
         next.begin("id").await;
-        assert!(!next.allows("id", "id", std::slice::from_ref(&jane)), "a name that is an id gives nobody more");
+        assert!(!next.allows("id", "id", std::slice::from_ref(&jane)), "using an ID as the reference grants no access");
         next.end("id", None, Some(&jane)).await;
         assert!(!permits().allows("web:1", "id", &[]));
         next.begin("web:2").await;
@@ -253,7 +257,7 @@ mod tests {
         let next = permits();
         next.recover(&Here(Mutex::new(vec!["web:3"]))).await;
         assert!(!permits().allows("copy:3", "web:3", &[]), "it has come, and this is another name of it");
-        assert!(permits().allows("web:3", "imported", &[]), "nobody pulls it any more");
+        assert!(permits().allows("web:3", "imported", &[]), "no pull is in progress");
     }
 
     #[tokio::test]
@@ -264,13 +268,13 @@ mod tests {
         permits.begin("web:1").await;
         permits.begin("web:1").await;
         permits.end("web:1", None, Some(&joe)).await;
-        assert!(!permits.allows("web:1", "id", &[]), "it may have come, and we are not told yet");
+        assert!(!permits.allows("web:1", "id", &[]), "the other pull is still in progress");
         permits.end("web:1", Some("id"), Some(&jane)).await;
         assert!(!permits.allows("web:1", "id", &[joe]));
-        assert!(permits.allows("web:1", "imported", &[]), "nobody pulls it any more");
+        assert!(permits.allows("web:1", "imported", &[]), "no pull is in progress");
     }
 
-    /// Has these images.
+    /// An image service that has these images.
     struct Here(Mutex<Vec<&'static str>>);
 
     #[async_trait]
@@ -284,7 +288,7 @@ mod tests {
             Err(PortError { reason: "ErrImagePull", message: String::new() })
         }
 
-        /// Without the last one.
+        /// Omits the last image.
         async fn list(&self) -> Result<Vec<Image>, PortError> {
             let all = self.0.lock().expect("no panic");
             let listed = all.iter().rev().skip(1);
@@ -308,10 +312,10 @@ mod tests {
         images.0.lock().expect("no panic").pop();
         permits.look(&images).await;
         let open = || ["kept", "removed"].map(|id| Permits::new(dir.path()).allows("web:1", id, &[]));
-        assert_eq!(open(), [false, false], "it may have been out of sight for a moment");
+        assert_eq!(open(), [false, false], "one absence may be transient");
         permits.end("web:1", Some("removed"), Some(&jane)).await;
         permits.look(&images).await;
-        assert_eq!(open(), [false, false], "somebody pulled it again");
+        assert_eq!(open(), [false, false], "it was pulled again");
         permits.look(&images).await;
         assert_eq!(open(), [false, true]);
     }

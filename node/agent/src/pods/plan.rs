@@ -1,7 +1,6 @@
-//! What is to be done next for a pod: pure.
+//! Computes the next actions for a pod. Pure.
 //!
-//! The worker calls [`plan`] after everything that happens, carries out what it says, and calls it again until nothing
-//! is left to do.
+//! The worker calls [`plan`] after every event, executes the actions and repeats until none are left.
 //!
 //! Behaviour: pkg/kubelet/kuberuntime/kuberuntime_manager.go (computePodActions) of Kubernetes v1.36.
 
@@ -16,34 +15,34 @@ use super::model::{
 use super::resize;
 use crate::lookup::ContainerKind;
 
-/// A step. Names are those of containers in the spec.
+/// An action for the worker. Strings are container names from the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Make namespaces, network and volumes.
+    /// Create namespaces, network and volumes.
     CreateSandbox,
-    /// See to it that the image is here.
+    /// Ensure that the images are present.
     FetchImage(String),
-    /// See whether an image that could not be pulled has come here in another way.
+    /// Check whether an image that failed to pull has arrived by other means.
     LookForImage(String),
     /// Start the next attempt.
     Start(String),
-    /// Begin the end of a container, with its preStop hook if it has one. Said again, only the time changes.
+    /// Begin stopping a container, with its preStop hook if it has one. If repeated, only the deadline changes.
     Stop { container: String, until: Timestamp, why: String },
-    /// Ask its process to end.
+    /// Send the stop signal.
     Signal(String),
     /// Kill it now.
     Kill(String),
-    /// Let what runs have the CPU and memory that were granted.
+    /// Apply the allocated CPU and memory to the running pod.
     Resize,
-    /// All containers have ended: let all of them run again.
+    /// All containers have exited: restart them all.
     StartOver,
-    /// Everything has ended: give back namespaces, network and volumes.
+    /// All containers have exited: release namespaces, network and volumes.
     RemoveSandbox,
-    /// Nothing is left on this node: the pod may go from the API server.
+    /// Cleanup is complete: the pod may be deleted from the API server.
     Finish,
 }
 
-/// Steps to take now, and when to look again if nothing happens before.
+/// Actions to execute now, and when to plan again if no event arrives first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
@@ -56,7 +55,7 @@ impl Plan {
     }
 }
 
-/// Decides.
+/// Computes the plan for a pod.
 pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let Some(spec) = &pod.spec else { return plan };
@@ -75,8 +74,8 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
     }
     stop(containers(spec), spec, observed, now, &mut plan);
     let anything_runs = observed.slots.values().any(Slot::is_running);
-    // Until the API server knows how a pod came to its end, the runtime must remember it: an agent that starts again
-    // would run the pod once more.
+    // Keep the sandbox until the API server has the terminal phase; otherwise a restarted agent would run the pod
+    // again.
     let told = observed.stop.is_some() || observed.final_phase.is_some();
     if !anything_runs && told && plan.actions.is_empty() {
         if observed.sandbox != Sandbox::Absent {
@@ -88,23 +87,23 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
     plan
 }
 
-/// When the pod has run for as long as it may.
+/// Returns when `activeDeadlineSeconds` expires.
 pub(crate) fn deadline(spec: &PodSpec, observed: &Observed) -> Option<Timestamp> {
     let seconds = spec.active_deadline_seconds.filter(|_| !observed.deadline_exceeded && observed.stop.is_none())?;
     Some(observed.seen_at? + Duration::from_secs(seconds.unsigned_abs()))
 }
 
-/// How long a container may take to end when nobody says otherwise.
+/// Returns the pod's termination grace period.
 pub(crate) fn grace_of(spec: &PodSpec) -> Duration {
     let seconds = spec.termination_grace_period_seconds.unwrap_or(30);
     Duration::from_secs(u64::try_from(seconds).unwrap_or(1))
 }
 
-/// Goes on with what has begun to end. When the `whole` pod ends, all hooks run at once, but a sidecar is asked to end only
-/// when all that comes after it has ended.
+/// Advances the containers that are being stopped. If the `whole` pod is stopping, all preStop hooks run at once, but a
+/// sidecar is signalled only after all later containers have exited.
 fn go_on_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timestamp, plan: &mut Plan) {
     let mut running: Vec<(ContainerKind, String, Option<Stopping>)> = Vec::new();
-    // An ephemeral container goes on while the others start over: nobody waits for it.
+    // Ephemeral containers keep running while the others restart, so nothing waits for them.
     let stays = |kind| kind == ContainerKind::Ephemeral && observed.starts_over && observed.stop.is_none();
     for (kind, container) in containers(spec).filter(|(kind, _)| !stays(*kind)) {
         if let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) {
@@ -125,7 +124,7 @@ fn go_on_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timesta
     }
 }
 
-/// Ends what still runs, and then lets all run again. Ephemeral containers have nothing to do with it.
+/// Stops all running containers, then restarts them all. Ephemeral containers are not affected.
 fn start_over(spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mut Plan) {
     let lasting = |(kind, _): &Listed<'_>| *kind != ContainerKind::Ephemeral;
     stop(containers(spec).filter(lasting), spec, observed, now, plan);
@@ -135,7 +134,7 @@ fn start_over(spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mut Pl
     }
 }
 
-/// Everything ends within the same time.
+/// Stops these containers with one common deadline.
 fn stop<'a>(
     containers: impl Iterator<Item = Listed<'a>>,
     spec: &PodSpec,
@@ -147,7 +146,7 @@ fn stop<'a>(
     let until = asked.unwrap_or_else(|| now + grace_of(spec));
     for (_, container) in containers {
         let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) else { continue };
-        // A shorter grace period than the one under way takes its place.
+        // A shorter grace period replaces the current one.
         if slot.stopping.is_none_or(|own| asked.is_some() && until < own.deadline) {
             let why = format!("Stopping container {}", container.name);
             plan.actions.push(Action::Stop { container: container.name.clone(), until, why });
@@ -170,7 +169,7 @@ fn run(pod: &Pod, spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mu
     }
     let has_run = |slot: &Slot| slot.newest.is_some() && !slot.stale;
     let mains_ran = spec.containers.iter().any(|own| has_run(&slot(observed, &own.name)));
-    // They help to find out why others do not start, so they wait for nobody.
+    // Ephemeral containers are used to debug containers that do not start, so they wait for none.
     for listed in containers(spec).filter(|(kind, _)| *kind == ContainerKind::Ephemeral) {
         let slot = slot(observed, &listed.1.name);
         keep_up(pod, &listed, &slot, now, plan);
@@ -179,7 +178,7 @@ fn run(pod: &Pod, spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mu
         let (kind, container) = (listed.0, &listed.1);
         let slot = slot(observed, &container.name);
         match kind {
-            // Init containers ran once before the main ones did; a sidecar is kept up.
+            // Init containers do not rerun once the main containers have run; sidecars are restarted.
             ContainerKind::Init if mains_ran => continue,
             ContainerKind::Init if !slot.stale && slot.exit().is_some_and(|exit| exit.code == 0) => continue,
             _ => keep_up(pod, &listed, &slot, now, plan),
@@ -206,14 +205,14 @@ fn slot(observed: &Observed, name: &str) -> Slot {
     observed.slots.get(name).cloned().unwrap_or_default()
 }
 
-/// Starts a container that should run and does not.
+/// Starts a container that should be running, or stops an outdated one.
 fn keep_up(pod: &Pod, listed: &Listed<'_>, slot: &Slot, now: Timestamp, plan: &mut Plan) {
     let (kind, container) = (listed.0, &listed.1);
     let name = container.name.clone();
     if slot.is_running() {
         let Some(why) = slot.outdated(container).filter(|_| slot.stopping.is_none()) else { return };
         match slot.image {
-            // It goes on until another one can take its place at once.
+            // Keep it running until the replacement's image is available.
             ImageState::Unknown => plan.actions.push(Action::FetchImage(name)),
             ImageState::Pulling => {}
             ImageState::Present(_) | ImageState::Failed { .. } => {

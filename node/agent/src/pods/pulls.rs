@@ -1,4 +1,4 @@
-//! One pull at a time of the same image with the same credentials: it serves all pods that wait for it.
+//! Image puller. Concurrent pulls of the same image with the same credentials are deduplicated.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,11 +10,11 @@ use super::credentials::Credential;
 use super::permits::Permits;
 use crate::ports::{Image, Images, PortError};
 
-/// Name of the image, user names and passwords.
+/// Image reference, and user names with passwords.
 type Key = (String, Vec<(String, String)>);
 type Pull = BoxFuture<'static, Result<Image, PortError>>;
 
-/// The images of the machine, and the pulls that are under way.
+/// The image service and the pulls in progress.
 pub(crate) struct Pulls {
     pub(super) images: Arc<dyn Images>,
     pub(super) permits: Arc<Permits>,
@@ -26,8 +26,8 @@ impl Pulls {
         Self { images, permits, underway: Mutex::default() }
     }
 
-    /// Begins a pull, or joins the one that is under way. It breaks off when nobody waits for it any more, unless it has
-    /// passwords: the image might come all the same, and nobody would know for whom it is.
+    /// Starts a pull, or joins one in progress. A pull is cancelled when its last waiter leaves, unless it uses
+    /// credentials: the image might arrive anyway, with no record of who may use it.
     pub(super) async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PortError> {
         self.join(reference, credentials).await
     }
@@ -35,7 +35,7 @@ impl Pulls {
     fn join(&self, reference: &str, credentials: &[Credential]) -> Shared<Pull> {
         let key: Key = (reference.to_owned(), credentials.iter().map(|own| own.login.clone()).collect());
         let mut all = self.underway.lock().unwrap_or_else(PoisonError::into_inner);
-        // Whoever has not yet looked at a result keeps its pull alive, but it is not for those who come later.
+        // A finished pull stays alive until its waiters have read the result, but new callers must not join it.
         all.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
         if let Some(pull) = all.get(&key).and_then(WeakShared::upgrade) {
             return pull;
@@ -51,7 +51,7 @@ impl Pulls {
     }
 }
 
-/// Tries one password after the other, as upstream: a registry may take only some of those that are for it.
+/// Tries each credential in turn, as upstream: the registry may accept only some of those that match it.
 async fn pull(
     images: &dyn Images,
     permits: &Arc<Permits>,
@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// A registry that takes a second to say that it has nothing, and counts how often it is asked.
+    /// A registry that fails every pull after one second and records the requests.
     #[derive(Default)]
     struct Registry(Mutex<Vec<String>>);
 
@@ -114,7 +114,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let pulls = Pulls::new(registry.clone(), Arc::new(Permits::new(dir.path())));
         let credentials = [Credential::of_test("jane", "new")];
-        // Whoever began it goes away before it ends.
+        // The caller that started the pull leaves before it ends.
         let impatient = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:1", &[]));
         let (gone, one, other, own, _) = tokio::join!(
             impatient,
@@ -125,7 +125,7 @@ mod tests {
         );
         assert!(gone.is_err());
         for result in [one, other, own] {
-            assert_eq!(result.expect_err("told to each").message, "not found");
+            assert_eq!(result.expect_err("every waiter gets the error").message, "not found");
         }
         assert_eq!(*registry.0.lock().expect("no panic"), ["web:1", "jane@web:1", "web:2"]);
         let _ = pulls.pull("web:1", &[]).await;
@@ -136,6 +136,6 @@ mod tests {
         let gone = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:4", &both)).await;
         assert!(gone.is_err());
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(registry.0.lock().expect("no panic")[6..], ["joe@web:4", "jane@web:4"], "it goes on alone");
+        assert_eq!(registry.0.lock().expect("no panic")[6..], ["joe@web:4", "jane@web:4"], "it continues without waiters");
     }
 }

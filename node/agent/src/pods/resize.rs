@@ -1,7 +1,7 @@
-//! Changing CPU and memory of a running pod: pure.
+//! In-place resize of a running pod's CPU and memory. Pure.
 //!
-//! A pod's spec says what is wanted. The worker goes by a copy of the pod that has what the node has granted last, and notes
-//! what each container runs with; the pod's status tells that, and so remembers it for the next agent.
+//! The spec holds the desired resources. The worker uses a copy of the pod with the allocated resources, and tracks the
+//! actual resources of each container. The pod status reports those, and so preserves them across agent restarts.
 //!
 //! Behaviour: KEP-1287; pkg/kubelet/allocation of Kubernetes v1.36.
 
@@ -17,19 +17,19 @@ use super::model::{Observed, Slot, containers};
 use crate::facts::Allocatable;
 use crate::resources::{self, amount};
 
-/// What can be changed.
+/// Resizable resources.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Where a resize stands that is not done.
+/// State of an unfinished resize.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resize {
-    /// Why what is wanted has not been granted: `Deferred` or `Infeasible`, and a sentence.
+    /// Why the desired resources are not allocated: `Deferred` or `Infeasible`, and a message.
     pub(crate) pending: Option<(&'static str, String)>,
-    /// Why what was granted could not be done, when it is tried again, and the delay until then.
+    /// Why applying the allocated resources failed, the retry time and the backoff.
     pub(crate) trouble: Option<(String, Timestamp, Duration)>,
 }
 
-/// Whether two requirements are the same in what can be changed.
+/// Whether two requirements are equal in the resizable resources.
 pub(crate) fn is_same(one: Option<&ResourceRequirements>, other: Option<&ResourceRequirements>) -> bool {
     RESIZABLE.iter().all(|name| !differs(one, other, name))
 }
@@ -42,14 +42,14 @@ fn differs(one: Option<&ResourceRequirements>, other: Option<&ResourceRequiremen
     amounts(one) != amounts(other)
 }
 
-/// Whether a container has to start anew to get from what it runs with to what was granted.
+/// Whether a container must restart to change from its actual to its allocated resources.
 pub(crate) fn needs_restart(container: &Container, runs_with: Option<&ResourceRequirements>) -> bool {
     let policies =
         || container.resize_policy.iter().flatten().filter(|policy| policy.restart_policy == "RestartContainer");
     policies().any(|policy| differs(container.resources.as_ref(), runs_with, &policy.resource_name))
 }
 
-/// The pod as wanted, with what was granted to it before.
+/// Returns the desired pod with its previously allocated resources.
 pub(crate) fn as_granted(wanted: &Arc<Pod>, before: &Pod) -> Arc<Pod> {
     let spec = before.spec.as_ref();
     let known = |name: &str| {
@@ -59,7 +59,7 @@ pub(crate) fn as_granted(wanted: &Arc<Pod>, before: &Pod) -> Arc<Pod> {
     with_resources(wanted, known, spec.and_then(|spec| spec.resources.clone()))
 }
 
-/// The pod with what its containers ran with when its status was written.
+/// Returns the pod with the resources reported in its status.
 pub(crate) fn as_remembered(pod: &Arc<Pod>) -> Arc<Pod> {
     let Some(status) = &pod.status else { return Arc::clone(pod) };
     let known = |name: &str| {
@@ -92,7 +92,8 @@ fn with_resources(
     Arc::new(changed)
 }
 
-/// Whether a pod can have what it wants beside the others: else `Deferred` or `Infeasible`, and why.
+/// Checks whether the desired resources fit beside the other pods. The error is `Deferred` or `Infeasible`, with a
+/// message.
 pub(crate) fn judge(wanted: &Pod, others: &[Arc<Pod>], node: &Allocatable) -> Result<(), (&'static str, String)> {
     let alone = shortage(wanted, &[], node);
     if let Some(Shortage { resource, requested, capacity, .. }) = alone.into_iter().last() {
@@ -106,12 +107,12 @@ pub(crate) fn judge(wanted: &Pod, others: &[Arc<Pod>], node: &Allocatable) -> Re
     }
 }
 
-/// Whether something of the pod does not run with what was granted yet.
+/// Whether the pod or any container does not yet run with its allocated resources.
 pub(crate) fn is_under_way(pod: &Pod, observed: &Observed) -> bool {
     is_behind(pod, observed, |_, _| true)
 }
 
-/// The same, but for containers that start anew for it.
+/// Like `is_in_progress`, but ignores containers that restart for the resize.
 pub(crate) fn is_to_be_done(pod: &Pod, observed: &Observed) -> bool {
     is_behind(pod, observed, |slot, container| slot.outdated(container).is_none())
 }
@@ -124,7 +125,7 @@ fn is_behind(pod: &Pod, observed: &Observed, counts: impl Fn(&Slot, &Container) 
     behind || observed.limits.as_ref().is_some_and(|limits| *limits != resources::pod(pod))
 }
 
-/// What events tell: resources by container, as JSON.
+/// Returns the resources by container as JSON, for events.
 pub(crate) fn summary(pod: &Pod, error: Option<&str>) -> String {
     let list = |containers: &[Container]| -> Vec<serde_json::Value> {
         let part = |own: &Container| json!({"name": own.name, "resources": own.resources.clone().unwrap_or_default()});
@@ -170,7 +171,7 @@ mod tests {
         let (wanted, before) = (pod("web", "2"), pod("web", "500m"));
         let granted = as_granted(&wanted, &before);
         assert_eq!(granted.spec, before.spec);
-        assert!(Arc::ptr_eq(&as_granted(&wanted, &pod("web", "2000m")), &wanted), "the same in other words");
+        assert!(Arc::ptr_eq(&as_granted(&wanted, &pod("web", "2000m")), &wanted), "equal quantities");
     }
 
     #[test]

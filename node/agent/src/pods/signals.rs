@@ -1,14 +1,14 @@
-//! Signals by their names in image configs.
+//! Parsing of signal names, as used in image configs.
 
 use corten_api::api::core::v1::Container;
 
-/// Numbers 1 to 31 in their order.
+/// Names of signals 1 to 31.
 const NAMES: [&str; 31] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM", "TERM",
     "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO",
     "PWR", "SYS",
 ];
-/// Real-time signals, as programs count them: the C library keeps two.
+/// Real-time signals as programs number them; the C library reserves the first two.
 const FIRST_REAL_TIME: i32 = 34;
 const LAST_SIGNAL: i32 = 64;
 

@@ -1,4 +1,4 @@
-//! A pod's status from what is known of it: pure.
+//! Generates a pod's status from its observed state. Pure.
 //!
 //! Behaviour: pkg/kubelet/kubelet_pods.go (convertStatusToAPIStatus) and status/generate.go of Kubernetes v1.36.
 
@@ -19,19 +19,19 @@ use crate::lookup::ContainerKind;
 use crate::ports::{ContainerState, Exit, Identity};
 use crate::volumes::is_recursive;
 
-/// The condition that all containers are being started again.
+/// Condition type set while all containers are being restarted.
 pub(crate) const STARTS_OVER: &str = "AllContainersRestarting";
-/// Its reason once all have ended.
+/// Its reason once all containers have exited.
 pub(crate) const ENDED: &str = "ContainersStarting";
-/// Conditions that are there only as long as they hold.
+/// Conditions that are present only while they are true.
 pub(crate) const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
-/// Why a pod has ended with its node.
+/// Status message of a pod terminated by node shutdown.
 const SHUTDOWN: &str = "Pod was terminated in response to imminent node shutdown.";
-/// Most bytes of all last words of a pod together.
+/// Maximum total size in bytes of a pod's termination messages.
 const MOST_WORDS: usize = 12 << 10;
 
-/// The whole status as this node sees it. `said` is what it told last, whether or not it has arrived: conditions keep
-/// their times by it. `runtime` is the version of what runs the containers, such as `corten://0.1.0`.
+/// Builds the pod status. `last_status` is the previously generated status, whether or not it has been written;
+/// conditions keep their transition times from it. `runtime` is the runtime version, such as `corten://0.1.0`.
 pub(crate) fn status(
     pod: &Pod,
     observed: &Observed,
@@ -65,7 +65,7 @@ pub(crate) fn status(
     };
     let mut ips: Vec<String> = observed.ips.iter().map(ToString::to_string).collect();
     if ips.is_empty() {
-        // A pod that has ended keeps the address it had.
+        // A terminated pod keeps its IPs.
         ips = before.pod_ips.iter().flatten().map(|own| own.ip.clone()).collect();
     }
     PodStatus {
@@ -94,7 +94,7 @@ fn has_run(status: &ContainerStatus) -> bool {
         || status.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
 }
 
-/// Shows whose the ids of containers are, as in `corten://ID`, unless an earlier status has done so.
+/// Adds the runtime scheme to container IDs, as in `corten://ID`, unless they already have one.
 fn with_scheme(mut status: ContainerStatus, runtime: &str) -> ContainerStatus {
     let scheme = runtime.split("://").next().unwrap_or_default();
     let states = [&mut status.state, &mut status.last_state].into_iter().flatten();
@@ -105,7 +105,7 @@ fn with_scheme(mut status: ContainerStatus, runtime: &str) -> ContainerStatus {
     status
 }
 
-/// API times have no fractions.
+/// API timestamps have a precision of one second.
 fn time(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }
@@ -128,7 +128,7 @@ fn container(pod: &Pod, listed: &Listed<'_>, observed: &Observed, before: &PodSt
     let ready = match kind {
         // An init container is ready when it is done.
         ContainerKind::Init => slot.exit().is_some_and(|exit| exit.code == 0),
-        // Nobody asks it.
+        // Ephemeral containers are never ready.
         ContainerKind::Ephemeral => false,
         _ => running && slot.ready && slot.started,
     };
@@ -176,7 +176,7 @@ fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
     Some(told.collect())
 }
 
-/// The state now, and how the attempt before ended.
+/// Returns a container's `state` and `lastState`.
 fn states(
     pod: &Pod,
     listed: &Listed<'_>,
@@ -204,7 +204,7 @@ fn states(
     if over || end_for_good(pod, listed, slot).is_some() {
         return (ended.unwrap_or_default(), previous);
     }
-    // It is to run again; until then it waits, and its end is the past.
+    // It will restart: report it as waiting, with its exit in `lastState`.
     if slot.trouble.is_some() || matches!(slot.image, ImageState::Failed { .. }) {
         return (waiting(slot, waits_for_init), ended);
     }
@@ -221,7 +221,8 @@ fn states(
             );
             (wait("CrashLoopBackOff", Some(message)), ended)
         }
-        // Where the policy lets none run again, the API server would take its end for good and refuse what follows.
+        // If the restart policy forbids restarts, the API server would treat `terminated` as final and reject later
+        // updates.
         None if slot.anew => (waiting(slot, waits_for_init), ended),
         None => (ended.unwrap_or_default(), previous),
     }
@@ -265,7 +266,7 @@ fn terminated(state: &ContainerState, end: &End, most_words: usize) -> Option<Ap
     Some(ApiState { terminated: Some(terminated), ..ApiState::default() })
 }
 
-/// The reason of an end.
+/// Returns the termination reason for an exit.
 pub(crate) fn reason_of(exit: &Exit) -> &'static str {
     match exit {
         Exit { oom_killed: true, .. } => "OOMKilled",
@@ -274,7 +275,7 @@ pub(crate) fn reason_of(exit: &Exit) -> &'static str {
     }
 }
 
-/// Names of the containers whose status does not hold.
+/// Returns the names of the containers whose status fails the predicate.
 fn unmet(statuses: &[ContainerStatus], holds: impl Fn(&ContainerStatus) -> bool) -> Vec<&str> {
     statuses.iter().filter(|status| !holds(status)).map(|status| status.name.as_str()).collect()
 }
@@ -373,7 +374,7 @@ fn conditions(
     if observed.shutdown.is_some() && end.is_some() {
         all.push(passing("DisruptionTarget", Some("TerminationByKubelet"), Some(&SHUTDOWN.to_owned())));
     }
-    // An agent that starts in between has to know, so it holds until all have started.
+    // A restarted agent needs this condition, so it stays until all containers have started.
     if observed.starts_over {
         all.push(passing(STARTS_OVER, Some("ContainerExited"), None));
     } else if observed.slots.values().any(|slot| slot.anew && slot.stale) {
@@ -381,7 +382,7 @@ fn conditions(
     } else if before.iter().any(|own| own.type_ == STARTS_OVER) {
         all.push(PodCondition { reason: None, ..make(STARTS_OVER, Err(("", None))) });
     }
-    // Whoever placed the pod here may have left it to the node to say so.
+    // Whatever bound the pod to this node may not have set PodScheduled.
     if !before.iter().any(|own| own.type_ == "PodScheduled" && own.status == "True") {
         all.push(make("PodScheduled", Ok(())));
     }

@@ -1,6 +1,6 @@
-//! Which settings of the kernel a pod may bring for its own namespaces: pure.
+//! Validation of the sysctls that a pod may set. Pure.
 //!
-//! Behaviour and words: pkg/kubelet/sysctl of Kubernetes v1.36.
+//! Behaviour and messages: pkg/kubelet/sysctl of Kubernetes v1.36.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use corten_api::sysctl::SAFE;
 
 use super::admission::Refusal;
 
-/// What a setting is part of.
+/// The Linux namespace that a sysctl belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Namespace {
     Ipc,
@@ -26,7 +26,7 @@ impl fmt::Display for Namespace {
 }
 
 impl Namespace {
-    /// `None` for what is the whole machine's.
+    /// Returns `None` for a sysctl that is not namespaced.
     fn of(name: &str) -> Option<Self> {
         let ipc = ["kernel.shm", "kernel.msg", "fs.mqueue."];
         if name == "kernel.sem" || ipc.iter().any(|prefix| name.starts_with(prefix)) {
@@ -36,7 +36,7 @@ impl Namespace {
     }
 }
 
-/// With dots between its parts, whichever way it was written: the first separator tells what the other one means.
+/// Normalizes a name to dot separators. The first separator determines the notation.
 fn dotted(name: &str) -> String {
     if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) { swapped(name) } else { name.to_owned() }
 }
@@ -50,8 +50,7 @@ fn swapped(name: &str) -> String {
     name.chars().map(other).collect()
 }
 
-/// A name, or the beginning of names with `*` behind it, that pods of a node may set though it is not safe. Fails for what
-/// is no pod's own.
+/// Validates an allowed unsafe sysctl: a name, or a prefix ending in `*`. Fails if it is not namespaced.
 pub fn sysctl_pattern(text: &str) -> Result<String, String> {
     let name = dotted(text);
     match Namespace::of(name.trim_end_matches('*')) {
@@ -60,7 +59,7 @@ pub fn sysctl_pattern(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether a node refuses a pod for what it wants to set. `unsafe_ones` are the patterns that it allows beside the safe ones.
+/// Rejects a pod that sets a forbidden sysctl. `allowed_unsafe` are the patterns allowed in addition to the safe set.
 pub(super) fn refusal(pod: &Pod, unsafe_ones: &[String]) -> Option<Refusal> {
     let spec = pod.spec.as_ref()?;
     let allowed = |name: &str| {
@@ -82,7 +81,7 @@ pub(super) fn refusal(pod: &Pod, unsafe_ones: &[String]) -> Option<Refusal> {
     Some(Refusal { reason: "SysctlForbidden".to_owned(), message: format!("forbidden sysctl: {why}") })
 }
 
-/// What a pod sets: paths below `/proc/sys`, and values.
+/// Returns a pod's sysctls as paths under `/proc/sys` and values.
 pub(crate) fn settings(pod: &Pod) -> Vec<(String, String)> {
     wanted(pod).map(|(name, value)| (swapped(&name), value.to_owned())).collect()
 }

@@ -1,4 +1,4 @@
-//! What a process says when it ends.
+//! Container termination messages.
 //!
 //! Behaviour: pkg/kubelet/kuberuntime/kuberuntime_container.go (getTerminationMessage) of Kubernetes v1.36.
 
@@ -10,12 +10,13 @@ use corten_api::api::core::v1::Container;
 
 use crate::ports::ContainerState;
 
-/// Most bytes of a message that a process leaves in its file, and of one that is taken from its log.
+/// Maximum size in bytes of a message from the termination log, and of one taken from the container log.
 const MOST_FILE: u64 = 4096;
 const MOST_LOG: u64 = 2048;
 const MOST_LINES: usize = 80;
 
-/// The message in `file`; of a failed container that left none, the end of its log if its policy says so.
+/// Returns the message in `file`. If a failed container wrote none, returns the end of its log under
+/// `FallbackToLogsOnError`.
 pub(crate) fn message(container: &Container, state: &ContainerState, file: &Path, log: &Path) -> Option<String> {
     let text = tail(file, MOST_FILE).filter(|text| !text.is_empty());
     let failed = state.exit.as_ref().is_some_and(|exit| exit.code != 0);
@@ -23,7 +24,7 @@ pub(crate) fn message(container: &Container, state: &ContainerState, file: &Path
     if text.is_some() || !(failed && falls_back) {
         return text;
     }
-    // Room for what each line has before its text.
+    // Read extra to allow for the CRI prefix of each line.
     let log = tail(log, MOST_LOG * 4)?;
     let lines: Vec<(&str, &str)> = log.lines().filter_map(said).collect();
     let lines = &lines[lines.len().saturating_sub(MOST_LINES)..];
@@ -36,7 +37,7 @@ pub(crate) fn message(container: &Container, state: &ContainerState, file: &Path
     Some(text)
 }
 
-/// The text of a line in a log, and what it ended with: a part of a line with nothing.
+/// Returns the text of a CRI log line and its line ending, which is empty for a partial line.
 fn said(line: &str) -> Option<(&str, &str)> {
     let mut fields = line.splitn(4, ' ').skip(2);
     let end = if fields.next()? == "P" { "" } else { "\n" };

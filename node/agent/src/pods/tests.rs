@@ -1,4 +1,4 @@
-//! Tables of what a worker decides and says.
+//! Table tests of the planner and of status generation.
 
 use std::fmt::Write;
 
@@ -14,10 +14,10 @@ use super::plan::{Action, Plan, plan};
 use super::status::status;
 use crate::ports::{ContainerState, Exit, Identity};
 
-/// What runs the containers.
+/// Runtime version.
 const RUNTIME: &str = "containerd://1.7.24";
 
-/// Seconds after the start of time.
+/// A timestamp in Unix seconds.
 fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(seconds).expect("a time")
 }
@@ -61,7 +61,7 @@ fn ended(attempt: u32, code: i32, delay: u64) -> Slot {
     slot
 }
 
-/// On its way to its end, with time until then.
+/// A container being stopped, with this deadline.
 fn ending(stage: Stage, deadline: i64) -> Slot {
     Slot { stopping: Some(Stopping { deadline: at(deadline), stage }), ..running(0) }
 }
@@ -177,7 +177,7 @@ fn ended_containers_are_started_again_as_the_policy_says() {
         Start("c")
     "#]],
     );
-    // What is done is kept until the API server knows.
+    // The sandbox is kept until the API server has the terminal phase.
     check(&policy("OnFailure"), &with([("c", ended(0, 0, 0))]), expect![""]);
     check(&policy("Never"), &with([("c", ended(0, 1, 0))]), expect![""]);
     let told = Observed { final_phase: Some("Failed".to_owned()), ..with([("c", ended(0, 1, 0))]) };
@@ -314,7 +314,7 @@ fn init_containers_run_one_by_one_and_sidecars_stay() {
         Stop { container: "c", until: 1970-01-01T00:02:09Z, why: "Stopping container c" }
     "#]],
     );
-    // A sidecar is asked to end when all that comes after it has ended.
+    // A sidecar is signalled after all later containers have exited.
     let waits = || ending(Stage::Waits, 129);
     check(
         &pod,
@@ -371,7 +371,7 @@ fn a_pre_stop_hook_has_the_time_of_the_container() {
         Signal("c")
     "#]],
     );
-    // However little is left, the process has two seconds to end.
+    // The process always gets at least two seconds after the signal.
     let mut late = Stopping { deadline: at(120), stage: Stage::Hook };
     late.asked(at(120));
     assert_eq!(late.stage, Stage::Asked { kill_at: at(122) });

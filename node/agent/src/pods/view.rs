@@ -1,4 +1,4 @@
-//! A pod as logs, exec, attach and port-forward see it: pure.
+//! Builds the pod view used by logs, exec, attach and port-forward. Pure.
 
 use std::sync::Arc;
 

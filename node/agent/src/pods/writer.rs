@@ -1,4 +1,4 @@
-//! Brings a pod's status to the API server, the newest first, and the pod out of it at the end.
+//! Pod status writer: writes the latest status to the API server, and finally deletes the pod.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::status::PASSING;
 
-/// Writes for one pod, from a task of its own: a slow API server must not hold up the pod.
+/// Writes one pod's status from a separate task, so that a slow API server does not block the worker.
 pub(crate) struct Writer {
     uid: String,
     wanted: watch::Sender<Option<Wanted>>,
@@ -24,16 +24,16 @@ pub(crate) struct Writer {
 #[derive(Clone, PartialEq)]
 struct Wanted {
     status: PodStatus,
-    /// Then delete the pod.
+    /// Delete the pod after writing the status.
     delete: bool,
 }
 
-/// A status as the API server has it, and the version at which it had it.
+/// The status at the API server and its resource version.
 #[derive(Clone, Default)]
 struct Known {
     version: u64,
     status: PodStatus,
-    /// What it says there, whatever we have said last.
+    /// The phase at the API server, which may differ from the one last written.
     phase: Option<String>,
 }
 
@@ -44,7 +44,7 @@ impl Known {
         Self { version, phase: status.phase.clone(), status }
     }
 
-    /// After this status was written, which made the pod what it is now; `None` if it was refused.
+    /// Returns the state after writing `status`. `pod` is the response; `None` if the write was rejected.
     fn after(&self, status: &PodStatus, pod: Option<&Pod>) -> Self {
         let now = pod.map_or_else(|| self.clone(), Self::of);
         Self { status: status.clone(), ..now }
@@ -66,18 +66,18 @@ impl Writer {
         pod.metadata.uid.as_ref() == Some(&self.uid)
     }
 
-    /// Takes note of the pod at the API server: what somebody else wrote into its status is put right.
+    /// Records the pod as seen at the API server, so that status changes by other writers are corrected.
     pub(crate) fn saw(&self, pod: &Pod) {
         self.seen.send_replace(Known::of(pod));
     }
 
-    /// Wants this status to be written.
+    /// Queues this status, replacing any unwritten one.
     pub(crate) fn status(&self, status: PodStatus) {
         let wanted = Some(Wanted { status, delete: false });
         self.wanted.send_if_modified(|old| std::mem::replace(old, wanted.clone()) != wanted);
     }
 
-    /// Writes this status, deletes the pod, and returns once it is gone.
+    /// Writes this status, deletes the pod, and returns once it is deleted.
     pub(crate) async fn finish(mut self, status: PodStatus) {
         self.wanted.send_replace(Some(Wanted { status, delete: true }));
         let _ = (&mut self.task).await;
@@ -122,12 +122,12 @@ async fn run(target: Target, mut seen: watch::Receiver<Known>, mut wanted: watch
                 }
             }
             Err(error) => {
-                // Gone, or another pod of that name.
+                // The pod was deleted or replaced by one of the same name.
                 if target.is_gone(&error).await {
                     return;
                 }
                 let delay = backoff.next_delay();
-                tracing::warn!(pod = target.name, error = chain(&error), ?delay, "cannot tell the pod's status");
+                tracing::warn!(pod = target.name, error = chain(&error), ?delay, "cannot update pod status");
                 tokio::time::sleep(delay).await;
             }
         }
@@ -138,8 +138,8 @@ impl Target {
     async fn is_gone(&self, error: &kube::Error) -> bool {
         match error {
             kube::Error::Api(answer) if answer.code == 404 => true,
-            // Somebody else was quicker, unless the name belongs to another pod by now. What a node may not write or
-            // see is not on it.
+            // A conflict with another writer, unless the name now belongs to another pod. A pod that the node may
+            // neither write nor read is not on this node.
             kube::Error::Api(answer) if [403, 409].contains(&answer.code) => match self.api.get_opt(&self.name).await {
                 Ok(pod) => pod.is_none_or(|pod| pod.uid().as_deref() != Some(&*self.uid)),
                 Err(kube::Error::Api(answer)) => answer.code == 403,
@@ -154,9 +154,9 @@ impl Target {
             let patch = Patch::Strategic(patch(&self.uid, status, written));
             let pod = match self.api.patch_status(&self.name, &PatchParams::default(), &patch).await {
                 Ok(pod) => Some(pod),
-                // It would be refused again: the next one may be better.
+                // Retrying would fail again; the next status may be valid.
                 Err(kube::Error::Api(answer)) if answer.code == 422 => {
-                    tracing::error!(pod = self.name, why = answer.message, "the pod's status was refused");
+                    tracing::error!(pod = self.name, why = answer.message, "pod status rejected as invalid");
                     None
                 }
                 Err(error) => return Err(error),
@@ -173,8 +173,8 @@ impl Target {
     }
 }
 
-/// Conditions are merged by type, so that those of others stay; addresses are replaced as a whole. `known` is what the API
-/// server has.
+/// Builds the status patch. Conditions are merged by type, which preserves those of other writers; IP lists are
+/// replaced. `server` is the status at the API server.
 fn patch(uid: &str, status: &PodStatus, known: &Known) -> Value {
     let mut body = json!({"metadata": {"uid": uid}, "status": status});
     for list in ["podIPs", "hostIPs"] {
@@ -182,12 +182,12 @@ fn patch(uid: &str, status: &PodStatus, known: &Known) -> Value {
             items.insert(0, json!({"$patch": "replace"}));
         }
     }
-    // Somebody else may have ended the pod meanwhile, and that is for good.
+    // Another writer may have set a terminal phase, which is final.
     let is_over = matches!(known.phase.as_deref(), Some("Succeeded" | "Failed"));
     if let Some(said) = body["status"].as_object_mut().filter(|_| is_over || status.phase == known.phase) {
         said.shift_remove("phase");
     }
-    // Of conditions alone: the pod's own reason may tell of an eviction of which this status does not know yet.
+    // Only for conditions: the pod's own `reason` may record an eviction that this status does not reflect yet.
     let unset = |part: &mut Value| {
         for field in ["reason", "message"] {
             if part.get(field).is_none() {
@@ -238,9 +238,9 @@ mod tests {
         let ended = Pod { status: Some(says("Failed")), ..Pod::default() };
         let answered = at("Pending").after(&says("Running"), Some(&ended));
         let last = patch("u", &says("Succeeded"), &answered);
-        assert_eq!(last["status"]["phase"], Value::Null, "somebody has ended it before our last write");
-        assert_eq!(last["status"].get("reason"), None, "and has said why");
+        assert_eq!(last["status"]["phase"], Value::Null, "another writer set a terminal phase first");
+        assert_eq!(last["status"].get("reason"), None, "its reason is preserved");
         let refused = at("Pending").after(&says("Running"), None);
-        assert_eq!(sent(&refused), "Running", "it has never been told");
+        assert_eq!(sent(&refused), "Running", "the phase was never written");
     }
 }

@@ -1,4 +1,4 @@
-//! Which images go when the disk fills: pure. Those that were out of use for longest go first.
+//! Image garbage collection policy: least recently used first. Pure.
 //!
 //! Behaviour: pkg/kubelet/images/image_gc_manager.go of Kubernetes v1.36.
 
@@ -21,7 +21,7 @@ pub(super) fn to_free(disk: &FileSystem, settings: &ImageCollection) -> u64 {
 pub(super) struct Images(HashMap<String, (Timestamp, Timestamp)>);
 
 impl Images {
-    /// The images to remove so that so many bytes are freed. `used` has the ids of those in use.
+    /// Selects the images to remove to free `bytes`. `used` holds the IDs of images in use.
     pub(super) fn expendable(
         &mut self,
         all: &[Image],
@@ -72,12 +72,12 @@ mod tests {
         let mut all = ["a", "b", "c", "d"].map(image);
         let used = |ids: &[&str]| ids.iter().map(|&id| id.to_owned()).collect::<BTreeSet<_>>();
         let (mut images, age) = (Images::default(), Duration::from_secs(120));
-        assert!(images.expendable(&all[..3], &used(&["a"]), at(1000), age, 999).is_empty(), "they have just come");
+        assert!(images.expendable(&all[..3], &used(&["a"]), at(1000), age, 999).is_empty(), "they are too new");
         images.expendable(&all[..3], &used(&["b"]), at(1060), age, 0);
         // d is new; c was never used, a longer ago than b.
         assert_eq!(images.expendable(&all, &used(&[]), at(1120), age, 150), ["c", "a"]);
         assert_eq!(images.expendable(&all, &used(&["c"]), at(1120), age, 999), ["a", "b"]);
         all[0].pinned = true;
-        assert_eq!(images.expendable(&all, &used(&["c"]), at(1120), age, 100), ["b"], "others make room instead");
+        assert_eq!(images.expendable(&all, &used(&["c"]), at(1120), age, 100), ["b"], "a pinned image is skipped");
     }
 }

@@ -1,10 +1,11 @@
-//! Keeps the node from running out of memory, disk and processes.
+//! Eviction manager: keeps the node from running out of memory, disk and PIDs.
 //!
-//! Every few seconds one look at the machine, which costs a dozen small reads: the kernel tells of none of this by
-//! itself. When something is short, the node says so in its conditions, images that nobody uses go, then pods, one at a
-//! time. Pods with limits on local storage are held to them.
+//! It polls the machine every few seconds, at the cost of a dozen small reads, because the kernel sends no
+//! notifications for these. Under pressure it sets the node conditions, removes unused images, then evicts pods one at
+//! a time. It also enforces local storage limits.
 //!
-//! Behaviour: pkg/kubelet/eviction of Kubernetes v1.36. A pod is evicted at the API server; its worker hears of it there.
+//! Behaviour: pkg/kubelet/eviction of Kubernetes v1.36. A pod is evicted by updating its status at the API server; its
+//! worker sees that through the watch.
 
 mod images;
 mod scarcity;
@@ -33,16 +34,16 @@ pub(crate) use scarcity::Pressure;
 use scarcity::{History, Shortage};
 pub(crate) use victims::is_critical;
 
-/// Between two looks, as upstream.
+/// Monitoring interval, as upstream.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// A pod that takes more than it may gets so long to end by itself.
+/// Grace period of a pod evicted for exceeding a storage limit.
 const GRACE: Duration = Duration::from_secs(1);
-/// The node gets so long to be rid of an evicted pod before it evicts another.
+/// How long to wait for an evicted pod to exit before evicting another.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// To measure what a pod has on disk is work: it may be so old.
+/// Maximum age of a pod's disk usage, which is expensive to measure.
 const MEASURED: Duration = Duration::from_secs(30);
 
-/// Watches over the machine.
+/// The eviction manager of a node.
 pub(crate) struct Guard {
     config: Arc<Config>,
     lookup: Lookup,
@@ -57,7 +58,7 @@ impl Guard {
         Self { config, lookup, stats, recorder, history: History::default(), images: Images::default() }
     }
 
-    /// Runs until it is dropped; tells the node's conditions when they change.
+    /// Runs until dropped, and publishes changes of the pressure conditions.
     pub(crate) async fn run(mut self, conditions: &watch::Sender<Pressure>) {
         loop {
             match self.look(conditions).await {
@@ -65,22 +66,22 @@ impl Guard {
                 Ok(true) => {}
                 Ok(false) => tokio::time::sleep(INTERVAL).await,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot see what the machine has left");
+                    tracing::warn!(%error, "cannot read node resource usage");
                     tokio::time::sleep(INTERVAL).await;
                 }
             }
         }
     }
 
-    /// One look; whether a pod had to go.
+    /// Runs one monitoring pass. Returns whether a pod was evicted for node pressure.
     async fn look(&mut self, conditions: &watch::Sender<Pressure>) -> Result<bool, PortError> {
         let mut usage = self.config.runtime.machine().await?;
         let bytes = self.to_free(&usage);
         if bytes > 0 {
             let goal = scarcity::images_disk(&usage).available.saturating_add(bytes);
             if let Err(error) = self.clear_images(bytes, goal).await {
-                // What is short matters all the same.
-                tracing::warn!(%error, "cannot clear away unused images");
+                // Evaluate the thresholds anyway.
+                tracing::warn!(%error, "image garbage collection failed");
             }
             usage = self.config.runtime.machine().await?;
         }
@@ -102,43 +103,44 @@ impl Guard {
         Ok(false)
     }
 
-    /// How many bytes of images are to go, if there are so many that nobody uses.
+    /// Returns how many bytes of unused images should be removed.
     fn to_free(&self, usage: &MachineUsage) -> u64 {
         let settings = &self.config.node;
         images::to_free(scarcity::images_disk(usage), &settings.images)
             .max(scarcity::missing(usage, &settings.eviction))
     }
 
-    /// Removes images of so many bytes, or fewer if `goal` bytes are free before.
+    /// Removes up to `bytes` of unused images, stopping early once `goal` bytes are available.
     async fn clear_images(&mut self, bytes: u64, goal: u64) -> Result<(), PortError> {
-        // What runs, what has ended and may be looked at, and what is about to start.
+        // Images of running containers, of exited ones that can still be inspected, and of those about to start are in
+        // use.
         let pods = self.config.runtime.list().await?;
         let containers = pods.iter().flat_map(|pod| &pod.containers);
         let mut used: BTreeSet<String> = containers.flat_map(ContainerState::images).map(str::to_owned).collect();
         let all = self.config.images.list().await?;
         if used.iter().any(|id| all.iter().all(|image| image.id != *id)) {
-            // It is damaged, so that nobody knows any more which layers it shares with others.
-            tracing::info!("no images are removed while a container has one that is not listed");
+            // The image is corrupt, so the layers it shares with other images are unknown.
+            tracing::info!("skipping image garbage collection: a container uses an unlisted image");
             return Ok(());
         }
         self.config.images.sweep().await?;
         for reference in self.references() {
-            // A name that means nothing means no image.
+            // An invalid reference matches no image.
             used.extend(self.config.images.find(&reference).await.ok().flatten().map(|image| image.id));
         }
         let least_age = self.config.node.images.least_age;
         for id in self.images.expendable(&all, &used, self.config.clock.now(), least_age, bytes) {
-            // What was swept may do, and layers take more than the size of their image says.
+            // The sweep may have freed enough, and layers take more space than the image size reports.
             if scarcity::images_disk(&self.config.runtime.machine().await?).available >= goal {
                 break;
             }
-            tracing::info!(image = id, "removing an image that nobody uses: the disk is nearly full");
+            tracing::info!(image = id, "removing unused image to free disk space");
             self.config.images.remove(&id).await?;
         }
         Ok(())
     }
 
-    /// The images that the specs of this node's pods name.
+    /// Returns the image references in the specs of this node's pods.
     fn references(&self) -> BTreeSet<String> {
         let pods = self.lookup.pods();
         let specs = || pods.iter().filter_map(|view| view.pod.spec.as_ref());
@@ -161,8 +163,8 @@ impl Guard {
         Some((Arc::clone(&stats.view), why))
     }
 
-    /// Ends a pod for good. Returns when nothing of it runs any more, or it takes too long; false if the API server could
-    /// not be told: its worker would only start the pod again.
+    /// Evicts a pod. Returns once its containers have exited or the wait times out. Returns false if the status update
+    /// failed, because the worker would just restart the pod.
     async fn evict(&self, view: &PodView, why: &str, grace: Duration) -> bool {
         let pod = &view.pod;
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
@@ -176,7 +178,7 @@ impl Guard {
         let change = json!({"metadata": {"uid": view.uid}, "status": status});
         let api: Api<Pod> = Api::namespaced(self.config.client.clone(), &namespace);
         if let Err(error) = api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(change)).await {
-            tracing::warn!(namespace, pod = name, error = chain(&error), "cannot tell that a pod is evicted");
+            tracing::warn!(namespace, pod = name, error = chain(&error), "cannot update the status of an evicted pod");
             return false;
         }
         self.recorder.warning(&self.config.clock, reference(&**pod), "Evicted", why);
@@ -186,7 +188,7 @@ impl Guard {
         let running = view.containers.iter().filter(|container| container.running);
         let ids: Vec<String> = running.filter_map(|container| container.id.clone()).collect();
         for id in ids {
-            // One that has ended by now is no trouble.
+            // It may have exited in the meantime.
             let _ = self.config.runtime.kill(&view.uid, &id).await;
         }
         let _ = tokio::time::timeout(PATIENCE, self.ended(view)).await;

@@ -1,7 +1,7 @@
-//! What runs out on the machine: pure.
+//! Evaluation of eviction thresholds. Pure.
 //!
-//! Behaviour: thresholds of pkg/kubelet/eviction/helpers.go of Kubernetes v1.36. Images are cleared away before the disk gets
-//! so full.
+//! Behaviour: thresholds of pkg/kubelet/eviction/helpers.go of Kubernetes v1.36. Image garbage collection runs before
+//! the disk gets this full.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use corten_base::Timestamp;
 use crate::ports::{FileSystem, MachineUsage};
 use crate::settings::{Eviction, Resource, Signal, Threshold};
 
-/// Less is left of something than there must be, so that a pod has to go.
+/// A threshold that is met and requires an eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) of: Resource,
     pub(crate) available: u64,
     pub(crate) least: u64,
-    /// How long the pod may take to end; `None` for what it says itself.
+    /// Grace period for the evicted pod; `None` uses the pod's own.
     pub(crate) grace: Option<Duration>,
 }
 
-/// The size of something, and what is left of it. Of what the machine does not tell, the size is 0.
+/// Returns the capacity and available amount for a signal. The capacity is 0 if the machine does not report it.
 fn left(usage: &MachineUsage, signal: Signal) -> (u64, u64) {
     let (whole, disk) = (&usage.whole, if signal.is_of_images() { images_disk(usage) } else { &usage.disk });
     match signal.of {
@@ -35,12 +35,12 @@ fn left(usage: &MachineUsage, signal: Signal) -> (u64, u64) {
     }
 }
 
-/// The file system that images are on.
+/// Returns the image file system.
 pub(super) fn images_disk(usage: &MachineUsage) -> &FileSystem {
     usage.images.as_ref().unwrap_or(&usage.disk)
 }
 
-/// The node's conditions.
+/// The node's pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pressure {
     pub(crate) memory: bool,
@@ -48,21 +48,22 @@ pub(crate) struct Pressure {
     pub(crate) processes: bool,
 }
 
-/// An eviction goes away with at least so much more time than this; upstream's is one second.
+/// Minimum grace period of an eviction; one second, as upstream.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
-/// What was seen before.
+/// Threshold observations from earlier passes.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Since when each threshold has been crossed, and whether pods have to go for it by now; by its place among the hard and
-    /// then the soft ones.
+    /// When each threshold was first crossed, and whether its grace period has elapsed. Keyed by index: hard thresholds
+    /// first, then soft ones.
     crossed: BTreeMap<usize, (Timestamp, bool)>,
-    /// When something was short last.
+    /// When each resource was last under pressure.
     short: BTreeMap<Resource, Timestamp>,
 }
 
 impl History {
-    /// Takes note of what is left now: the conditions that follow, and what pods have to go for, the most urgent first.
+    /// Records the current usage. Returns the node conditions and the shortages that require eviction, most urgent
+    /// first.
     pub(crate) fn note(
         &mut self,
         usage: &MachineUsage,
@@ -78,7 +79,7 @@ impl History {
             let (size, available) = left(usage, threshold.signal);
             let known = self.crossed.get(&place).copied();
             let wanted = match known {
-                // Once pods have to go for it, it takes more to get back.
+                // Once evictions have started, the minimum reclaim applies too.
                 Some((_, true)) => with_reclaim(&threshold, eviction, size),
                 _ => threshold.least.of(size),
             };
@@ -94,7 +95,7 @@ impl History {
                 shortages.push(Shortage { of, available, least: wanted, grace });
             }
         }
-        // Of two for the same, the stricter one.
+        // For the same resource, the stricter threshold comes first.
         shortages.sort_by_key(|shortage| (shortage.of, shortage.grace.unwrap_or(Duration::MAX)));
         self.short.retain(|_, last| elapsed(*last, now) < eviction.transition || *last == now);
         let is_short = |resource| self.short.contains_key(&resource);
@@ -111,13 +112,13 @@ fn elapsed(since: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(now.duration_since(since)).unwrap_or_default()
 }
 
-/// How much there is to be after pods have gone for a threshold.
+/// Returns a threshold plus its minimum reclaim.
 fn with_reclaim(threshold: &Threshold, eviction: &Eviction, size: u64) -> u64 {
     let more = eviction.minimum_reclaim.get(&threshold.signal).map_or(0, |more| more.of(size));
     threshold.least.of(size).saturating_add(more)
 }
 
-/// How much of the images' disk must be freed so that no pod has to go for it.
+/// Returns how many bytes must be freed on the image file system to avoid evictions.
 pub(super) fn missing(usage: &MachineUsage, eviction: &Eviction) -> u64 {
     let &FileSystem { size, available, .. } = images_disk(usage);
     let counts = |signal: Signal| signal.of == Resource::Disk && (signal.is_of_images() || usage.images.is_none());
@@ -148,7 +149,7 @@ mod tests {
         Timestamp::from_second(second).expect("a time")
     }
 
-    /// What pods have to go for.
+    /// Returns the resources that require eviction.
     fn short(history: &mut History, usage: &MachineUsage, eviction: &Eviction, second: i64) -> String {
         let (_, shortages) = history.note(usage, eviction, at(second));
         shortages.iter().map(|own| own.of.name()).collect::<Vec<_>>().join(" ")
@@ -171,7 +172,7 @@ mod tests {
         assert_eq!(short(&capped, &Eviction::default()), "memory");
         let full = FileSystem { size: 1000, available: 99, ..FileSystem::default() };
         let apart = MachineUsage { images: Some(full), ..roomy };
-        assert_eq!(short(&apart, &Eviction::default()), "", "it is not that of the pods");
+        assert_eq!(short(&apart, &Eviction::default()), "", "imagefs is not nodefs");
         let threshold = threshold("imagefs.available<15%").expect("it is right").expect("a threshold");
         let eviction = Eviction { hard: vec![threshold], ..Eviction::default() };
         assert_eq!((short(&apart, &eviction), missing(&apart, &eviction)), ("ephemeral-storage".to_owned(), 51));

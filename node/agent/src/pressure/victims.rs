@@ -1,7 +1,7 @@
-//! Who has to go: pure.
+//! Ranks pods for eviction and checks local storage limits. Pure.
 //!
-//! Behaviour: pkg/kubelet/eviction/helpers.go and eviction_manager.go of Kubernetes v1.36. The service class counts by
-//! its requests: who has none uses more than he asked for, who has all that he may use never does.
+//! Behaviour: pkg/kubelet/eviction/helpers.go and eviction_manager.go of Kubernetes v1.36. The QoS class matters only
+//! through requests: a BestEffort pod always exceeds them, a Guaranteed pod never does.
 
 use std::cmp::Reverse;
 
@@ -14,14 +14,14 @@ use crate::settings::Resource;
 use crate::static_pods::is_own;
 use crate::stats::{PodSpace, PodStats};
 
-/// Pods of this priority keep the cluster itself going.
+/// Minimum priority of cluster-critical pods.
 const CRITICAL: i32 = 2_000_000_000;
 const STORAGE: &str = "ephemeral-storage";
 
-/// A pod that may have to go, with what it takes on disk where that counts.
+/// An eviction candidate, with its disk usage where relevant.
 pub(crate) type Candidate = (PodStats, Option<PodSpace>);
 
-/// The pod that goes first, and why.
+/// Returns the pod to evict first and the eviction message.
 pub(crate) fn first<'a>(shortage: &Shortage, pods: &'a [Candidate]) -> Option<(&'a PodStats, String)> {
     let ranked = pods.iter().filter(|(stats, _)| !is_critical(&stats.view.pod));
     let (stats, space) = ranked.min_by_key(|candidate| {
@@ -31,7 +31,7 @@ pub(crate) fn first<'a>(shortage: &Shortage, pods: &'a [Candidate]) -> Option<(&
     Some((stats, message(shortage, stats, space.as_ref())))
 }
 
-/// Whether a pod never has to go, as those that the node runs by itself.
+/// Whether a pod is exempt from eviction: it has critical priority or is a static pod.
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL || is_own(pod)
 }
@@ -50,7 +50,7 @@ fn used(of: Resource, (stats, space): &Candidate) -> u64 {
     }
 }
 
-/// What all containers request together. Nobody requests inodes or processes.
+/// Returns the sum of the containers' requests. Inodes and PIDs cannot be requested.
 fn asked(of: Resource, pod: &Pod) -> u64 {
     let name = match of {
         Resource::Memory => "memory",
@@ -60,7 +60,7 @@ fn asked(of: Resource, pod: &Pod) -> u64 {
     running(pod).map(|container| request(container, name)).sum()
 }
 
-/// Those that run beside each other.
+/// Returns the containers that run concurrently: regular containers and sidecars.
 fn running(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.iter();
     spec.flat_map(|spec| {
@@ -108,12 +108,12 @@ fn of_container(space: &PodSpace, name: &str) -> u64 {
     space.containers.iter().find(|(own, ..)| own == name).map_or(0, |(_, layer, logs)| layer.bytes + logs.bytes)
 }
 
-/// As a quantity, in whole KiB.
+/// Formats bytes as a quantity in whole KiB.
 fn bytes(number: u64) -> String {
     if number == 0 { "0".to_owned() } else { format!("{}Ki", number.div_ceil(1024)) }
 }
 
-/// Whether a pod may only take so much of the disk.
+/// Whether a pod has local storage limits.
 pub(crate) fn has_limits(pod: &Pod) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mut sizes = volumes.filter_map(|volume| volume.empty_dir.as_ref()?.size_limit.as_ref());
@@ -125,7 +125,7 @@ fn limit(container: &Container) -> Option<Quantity> {
     Some(amount(limits, STORAGE)).filter(|limit| !limit.is_zero())
 }
 
-/// How a pod takes more of the disk than it may, if it does.
+/// Returns the eviction message if a pod exceeds a local storage limit.
 pub(crate) fn excess(pod: &Pod, space: &PodSpace) -> Option<String> {
     let exceeds = |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.units();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
@@ -141,7 +141,7 @@ pub(crate) fn excess(pod: &Pod, space: &PodSpace) -> Option<String> {
             return Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "));
         }
     }
-    // With a container that has no limit the pod has none.
+    // If any container has no limit, neither has the pod.
     let limits: Option<Vec<Quantity>> = running(pod).map(limit).collect();
     let sum = limits?.into_iter().reduce(|sum, own| sum + own)?;
     exceeds(space.whole().bytes, sum)
@@ -162,7 +162,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A pod of one container with this request, this priority and this use of memory, MiB.
+    /// A single-container pod with this request, priority and memory usage in MiB.
     fn candidate(name: &str, request: Option<&str>, priority: i32, used: u64) -> Candidate {
         let resources = request.map_or_else(|| json!({}), |request| json!({"requests": {"memory": request}}));
         let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});

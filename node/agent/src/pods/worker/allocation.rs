@@ -1,4 +1,4 @@
-//! Giving a pod what no other pod may have: devices, and processors of its own.
+//! Allocation of devices and exclusive CPUs to a pod.
 
 use std::time::Duration;
 
@@ -9,36 +9,36 @@ use super::super::model::{Sandbox, Slot, final_phase};
 use super::Worker;
 use crate::devices::Lack;
 
-/// What is about to be free is looked for again after this time.
+/// Retry interval for resources that are about to be released.
 const AGAIN: Duration = Duration::from_millis(200);
 const REASON: &str = "UnexpectedAdmissionError";
 
-/// What becomes of a pod that lacks something, and why.
+/// How to proceed after an allocation error, with its message.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
-    /// It waits for a moment.
+    /// Retry shortly.
     Wait,
-    /// It waits, longer each time.
+    /// Retry with backoff.
     BackOff(String),
-    /// It does without.
+    /// Continue without the resource.
     GoOn(String),
-    /// It fails, so that its owner makes another one.
+    /// Fail the pod, so that its controller creates a replacement.
     Refuse(String),
 }
 
 fn outcome(lack: Lack, has_run: bool, runs: bool) -> Outcome {
     match lack {
         Lack::Passing => Outcome::Wait,
-        // Processors that it shares are better than an end.
+        // Shared CPUs are better than terminating a running pod.
         Lack::Processors(why) if runs => Outcome::GoOn(why),
-        // It was let in before, and its devices may come back.
+        // It was admitted before, and its devices may return.
         Lack::Devices(why) if has_run => Outcome::BackOff(why),
         Lack::Devices(why) | Lack::Loss(why) | Lack::Processors(why) => Outcome::Refuse(why),
     }
 }
 
 impl Worker {
-    /// Whether the pod can go on. If not, it is tried again, or the pod is refused.
+    /// Allocates devices and CPUs. Returns whether the pod can proceed; otherwise it is retried or rejected.
     pub(super) async fn allocate(&mut self) -> bool {
         let has_run = self.observed.slots.values().any(|slot| slot.newest.is_some());
         let runs = self.observed.slots.values().any(Slot::is_running);
@@ -52,11 +52,11 @@ impl Worker {
                 self.events.warning(None, REASON, why);
             }
             Outcome::GoOn(why) => {
-                self.events.warning(None, REASON, format!("{why}: the pod shares processors with others"));
+                self.events.warning(None, REASON, format!("{why}: the pod uses the shared CPU pool"));
                 return true;
             }
             Outcome::Refuse(why) => {
-                // In upstream's words.
+                // Upstream's message.
                 let message = format!("Allocate failed due to {why}, which is unexpected");
                 self.events.warning(None, REASON, message.clone());
                 self.observed.refusal = Some(Refusal { reason: REASON.to_owned(), message });
@@ -68,14 +68,14 @@ impl Worker {
     async fn try_allocate(&self, runs: bool) -> Result<(), Lack> {
         let needs_nothing = |uid: &str| {
             let pod = self.shared.bound().into_iter().find(|pod| pod.metadata.uid.as_deref() == Some(uid));
-            // The API server may have forgotten a pod that still ends here.
+            // A pod deleted from the API server may still be terminating here.
             pod.is_none_or(|pod| is_over(&pod))
         };
         self.shared.devices.allocate(&self.pod, runs, needs_nothing).await?;
         self.shared.cpus.allocate(&self.pod, needs_nothing)
     }
 
-    /// Lets others have what a pod had that has ended. They may come as soon as anybody knows of its end.
+    /// Releases a terminated pod's devices and CPUs. Other pods may need them as soon as its termination is visible.
     pub(super) fn give_back(&self) {
         if final_phase(&self.pod, &self.observed).is_some() && !self.observed.slots.values().any(Slot::is_running) {
             self.shared.devices.retain(|uid| uid != self.uid);

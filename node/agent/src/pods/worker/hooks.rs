@@ -1,7 +1,7 @@
 //! postStart and preStop hooks of a pod's containers.
 //!
-//! Behaviour: startContainer and executePreStopHook of pkg/kubelet/kuberuntime of Kubernetes v1.36. What a hook said stays
-//! out of events: it may be secret.
+//! Behaviour: startContainer and executePreStopHook of pkg/kubelet/kuberuntime of Kubernetes v1.36. Hook output is kept
+//! out of events, because it may contain secrets.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{HookKind, Message, Worker};
 use crate::probes::hooks::Hook;
 
 impl Worker {
-    /// Starts a hook of a running container. It ends with the container at the latest.
+    /// Starts a hook of a running container. It is aborted when the container exits.
     pub(super) fn start_hook(&mut self, container: &Container, kind: HookKind, handler: LifecycleHandler) {
         let newest = self.observed.slots.get(&container.name).and_then(|slot| slot.newest.as_ref());
         let Some(id) = newest.map(|newest| newest.id.clone()) else { return };
@@ -35,7 +35,7 @@ impl Worker {
         self.hooks.insert(id, AbortOnDropHandle::new(task));
     }
 
-    /// A hook has come to its end.
+    /// Handles the result of a hook.
     pub(super) fn hooked(&mut self, id: &str, kind: HookKind, result: Result<(), String>) {
         let slots = &mut self.observed.slots;
         let is_own = |slot: &Slot| slot.newest.as_ref().is_some_and(|own| own.id == id);

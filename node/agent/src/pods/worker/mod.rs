@@ -1,7 +1,7 @@
-//! One pod's worker: sees what happens, asks [`plan`] what to do, does it.
+//! Pod worker: observes events, calls [`plan`] and executes the actions.
 //!
-//! Everything about a pod happens in its worker's one task, so nothing here needs a lock. What takes long (pulling an
-//! image, ending a process) is started here and comes back as a message.
+//! All work for a pod happens in its worker's task, so nothing here needs a lock. Slow operations (pulling an image,
+//! stopping a process) are started here and report back as messages.
 
 mod allocation;
 mod hooks;
@@ -41,40 +41,40 @@ use crate::sources::{Changes, PodSources};
 use crate::static_pods::is_own;
 use crate::volumes::PodVolumes;
 
-/// How long a failed pull is shown as such before it is shown as backing off.
+/// How long a failed pull is reported as `ErrImagePull` before it becomes `ImagePullBackOff`.
 const SHOWN: Duration = Duration::from_secs(1);
-/// How often to see whether an image that could not be pulled has come here in another way.
+/// How often to check whether an image that failed to pull has arrived by other means.
 const LOOK: Duration = Duration::from_secs(10);
-/// However little time is asked for, a process gets so much, as upstream.
+/// Minimum grace period, as upstream.
 const LEAST_GRACE: Duration = Duration::from_secs(1);
-/// Exit code of a container whose end nobody saw, as upstream.
+/// Exit code of a container whose exit was not observed, as upstream.
 pub(super) const UNKNOWN_CODE: i32 = 137;
 pub(super) const SIGKILL: i32 = 9;
 
-/// What a worker is told.
+/// A message to a worker.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// The pod as it is now at the API server.
+    /// The current pod at the API server.
     Pod(Arc<Pod>),
-    /// The pod is gone from the API server.
+    /// The pod was deleted from the API server.
     Removed,
-    /// What the API server shows of this static pod, if anything.
+    /// The mirror pod of this static pod, if any.
     Mirror(Option<Arc<Pod>>),
-    /// The machine is about to go off: the pod has so long to end.
+    /// Node shutdown: terminate the pod within this grace period.
     Shutdown(Duration),
-    /// A container has ended.
+    /// A container exited.
     Exited { id: String, exit: Exit },
-    /// The pod's supervising process has gone, and all containers with it.
+    /// The pod's shim exited, and all its containers with it.
     Lost,
-    /// A fetch has come to its end.
+    /// An image fetch finished.
     Fetched { container: String, reference: String, result: Box<Result<Fetched, Missing>> },
-    /// A failed fetch has been shown for long enough.
+    /// A failed pull should now be reported as `ImagePullBackOff`.
     BackOff { container: String },
-    /// A hook of the container with this id has come to its end.
+    /// A hook of the container with this ID finished.
     Hooked { id: String, hook: HookKind, result: Result<(), String> },
 }
 
-/// Which of a container's hooks.
+/// The kind of a lifecycle hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HookKind {
     PostStart,
@@ -83,41 +83,42 @@ pub(crate) enum HookKind {
 
 pub(crate) struct Worker {
     shared: Arc<Shared>,
-    /// The pod with the CPU and memory that were granted.
+    /// The pod with its allocated CPU and memory.
     pod: Arc<Pod>,
-    /// The pod as it is at the API server.
+    /// The pod as specified at the API server.
     wanted: Arc<Pod>,
     uid: String,
     observed: Observed,
     events: Events,
     probes: Probes,
     volumes: Option<Arc<PodVolumes>>,
-    /// The objects that the pod refers to: a change of one may end its trouble.
+    /// The objects that the pod references; a change to one triggers an immediate retry.
     sources: Option<(PodSources, Changes)>,
-    /// `None` as long as the API server has nothing of a static pod.
+    /// `None` while a static pod has no mirror pod.
     writer: Option<Writer>,
-    /// The status that was told last.
+    /// The last generated status.
     said: Option<PodStatus>,
     inbox: mpsc::UnboundedReceiver<Message>,
-    /// Weak, so that the inbox ends when the agent lets go of this worker.
+    /// Weak, so that the inbox closes when the agent drops this worker's sender.
     own: mpsc::WeakUnboundedSender<Message>,
     verdicts: mpsc::UnboundedReceiver<Verdict>,
-    /// The namespaces are new: what the network knows of the pod is about the old ones.
+    /// The sandbox was recreated, so the network must be detached from the old namespace first.
     relink: bool,
-    /// Delay after the last failure to make the sandbox, or to remove it.
+    /// Backoff after the last failure to create or remove the sandbox.
     sandbox_delay: Option<Duration>,
     removal_delay: Option<Duration>,
-    /// Hooks under way, by the ids of their containers.
+    /// Running hooks, by container ID.
     hooks: HashMap<String, AbortOnDropHandle<()>>,
-    /// A resize was granted whose end has not been told.
+    /// A resize was allocated and its completion event is still due.
     resizing: bool,
     room: watch::Receiver<()>,
-    /// Containers whose crash back-off has been told about: attempt by name.
+    /// The last attempt for which a BackOff event was recorded, by container name.
     told: HashMap<String, u32>,
 }
 
 impl Worker {
-    /// A worker for a pod; `found` is what an earlier agent left running of it, `refusal` why this node does not take it.
+    /// Creates a worker. `found` is what an earlier agent left in the runtime; `rejection` is set if admission rejected
+    /// the pod.
     pub(crate) fn new(
         shared: Arc<Shared>,
         pod: Arc<Pod>,
@@ -141,7 +142,7 @@ impl Worker {
         let mut observed = adopt(&pod, found, now);
         observed.refusal = refusal;
         let uid = pod.uid().unwrap_or_default();
-        // What is left of it on disk may be a volume that others wait for.
+        // Its leftover directory may hold a volume that other pods are waiting for.
         if observed.sandbox == Sandbox::Absent && shared.config.pod_dir(&uid).exists() {
             observed.sandbox = Sandbox::Failed { until: now };
         }
@@ -175,13 +176,13 @@ impl Worker {
         own
     }
 
-    /// Works until nothing is left of the pod on this node.
+    /// Runs until the pod is fully cleaned up on this node.
     pub(crate) async fn run(mut self) {
         self.notice_deletion();
         if let Some(refusal) = &self.observed.refusal {
             self.events.warning(None, &refusal.reason, refusal.message.clone());
         }
-        // Who ends all pods must know of those that are still being made.
+        // Node shutdown must also see pods that are still being created.
         self.show();
         let mut suspension = self.shared.suspension.changes();
         loop {
@@ -190,7 +191,7 @@ impl Worker {
                 self.publish();
                 self.observed.suspend = Some(Stop { since: self.now(), grace: self.own_grace() });
             }
-            // A pod waits far longer than it works: what its work needs is not kept meanwhile.
+            // Boxed, so that the large future is not kept in memory while the pod is idle.
             let (finished, wake) = Box::pin(self.advance()).await;
             if finished {
                 return self.finish().await;
@@ -208,7 +209,7 @@ impl Worker {
             tokio::select! {
                 message = self.inbox.recv() => match message {
                     Some(message) => self.hear(message),
-                    // The agent stops; the containers go on.
+                    // The agent is stopping; the containers keep running.
                     None => return,
                 },
                 Some(verdict) = self.verdicts.recv() => self.judge(verdict),
@@ -217,7 +218,7 @@ impl Worker {
                 Ok(()) = suspension.changed() => {}
                 () = sleep => {}
             }
-            // Whatever else has happened meanwhile is looked at together.
+            // Drain the other queued messages before planning.
             while let Ok(message) = self.inbox.try_recv() {
                 self.hear(message);
             }
@@ -239,7 +240,7 @@ impl Worker {
                 let before = std::mem::replace(&mut self.pod, granted);
                 self.notice_images(&before);
                 self.notice_metadata(&before);
-                // Ours that has arrived, or somebody else's decision.
+                // A terminal phase, written by this worker or by another client.
                 let phase = self.pod.status.as_ref().and_then(|status| status.phase.clone());
                 if let Some(phase) = phase.filter(|phase| phase == "Succeeded" || phase == "Failed") {
                     self.observed.final_phase = Some(phase);
@@ -274,17 +275,17 @@ impl Worker {
         }
     }
 
-    /// The status of a static pod is written to its image at the API server, and kept there.
+    /// Tracks the mirror pod of a static pod, to which the status is written.
     fn mirrored(&mut self, mirror: Option<&Arc<Pod>>) {
         let is_over = |pod: &Pod| super::is_over(pod) && final_phase(&self.pod, &self.observed).is_none();
-        // One that has ended in an earlier life is about to be replaced.
+        // A terminal mirror pod from an earlier run is about to be replaced.
         let mirror = mirror.filter(|mirror| !is_over(mirror));
         match (&self.writer, mirror) {
             (Some(writer), Some(mirror)) if writer.is_for(mirror) => writer.saw(mirror),
             (_, Some(mirror)) => {
                 self.writer = Some(Writer::new(self.shared.config.client.clone(), mirror));
                 mirror.status.iter().for_each(|status| recall(&mut self.observed, status));
-                // What an earlier agent told goes on.
+                // Keep the condition times that an earlier agent reported.
                 self.said.take_if(|_| mirror.status.as_ref().is_some_and(|status| status.conditions.is_some()));
             }
             (_, None) => self.writer = None,
@@ -300,7 +301,7 @@ impl Worker {
         }
     }
 
-    /// All containers have ended; all are to run again, whatever their policies say.
+    /// Marks all containers, which have exited, for a restart regardless of their restart policies.
     fn start_over(&mut self) {
         self.observed.starts_over = false;
         for (kind, container) in self.pod.spec.iter().flat_map(containers) {
@@ -327,7 +328,7 @@ impl Worker {
         }
     }
 
-    /// Whoever corrects the name of an image need not wait for what the wrong one brought.
+    /// Resets the backoff of containers whose image reference changed.
     fn notice_images(&mut self, before: &Pod) {
         for (_, container) in self.pod.spec.iter().flat_map(containers) {
             let old = before.spec.iter().flat_map(containers).find(|(_, old)| old.name == container.name);
@@ -343,7 +344,7 @@ impl Worker {
         }
     }
 
-    /// A container may wait for what the pod says of itself, such as a path that is made of an annotation.
+    /// Retries after label or annotation changes: a container may depend on them, for example in a subpath.
     fn notice_metadata(&mut self, before: &Pod) {
         let (old, new) = (&before.metadata, &self.pod.metadata);
         if old.labels != new.labels || old.annotations != new.annotations {
@@ -351,7 +352,7 @@ impl Worker {
         }
     }
 
-    /// Something that the pod refers to has changed.
+    /// Cancels the sandbox and start backoff after something that the pod references has changed.
     fn retry_now(&mut self) {
         let now = self.now();
         if let Sandbox::Failed { until } = &mut self.observed.sandbox {
@@ -362,7 +363,7 @@ impl Worker {
         }
     }
 
-    /// Asks for a stop; of two, the sooner one holds.
+    /// Requests a stop; the earliest deadline wins.
     fn stop(&mut self, grace: Duration) {
         let (since, grace) = (self.now(), grace.max(LEAST_GRACE));
         if self.observed.stop.is_none_or(|stop| since + grace < stop.until()) {
@@ -388,7 +389,7 @@ impl Worker {
         let is_ephemeral = listed.is_some_and(|(kind, _)| kind == ContainerKind::Ephemeral);
         slot.ended(exit);
         if outdated || (self.observed.starts_over && !is_ephemeral) {
-            // It was we who ended it.
+            // The agent stopped it.
             slot.delay = None;
             slot.anew = true;
         }
@@ -396,7 +397,7 @@ impl Worker {
         self.note_last_words(&name);
     }
 
-    /// Finds out what a container that has ended said last.
+    /// Reads the termination message of an exited container.
     fn note_last_words(&mut self, name: &str) {
         let Some(container) = self.container(name) else { return };
         let Some(slot) = self.observed.slots.get_mut(name).filter(|slot| slot.end.message.is_none()) else { return };
@@ -408,13 +409,13 @@ impl Worker {
         }
     }
 
-    /// What an attempt leaves on disk: its log and its last words.
+    /// Returns the paths of an attempt's log and termination message.
     fn leavings(&self, name: &str, attempt: u32) -> (PathBuf, PathBuf) {
         let log = self.log_dir(name).join(format!("{attempt}.log"));
         (log, files::termination_log(&self.shared.config.pod_dir(&self.uid), name, attempt))
     }
 
-    /// Everything that ran is gone, and nobody saw how it ended.
+    /// Handles a lost sandbox: all containers have exited with an unknown status.
     fn lost(&mut self) {
         let now = self.now();
         for slot in self.observed.slots.values_mut().filter(|slot| slot.is_running()) {
@@ -434,7 +435,7 @@ impl Worker {
 
     fn fetched(&mut self, name: &str, reference: &str, result: Result<Fetched, Missing>) {
         let now = self.now();
-        // Nobody needs an image that the spec no longer names.
+        // Ignore the result if the spec no longer names this image.
         if self.container(name).is_none_or(|container| container.image.as_deref() != Some(reference)) {
             return;
         }
@@ -447,7 +448,7 @@ impl Worker {
             Err(missing) => {
                 let delay = images::next_delay(slot.pull_delay);
                 slot.pull_delay = Some(delay);
-                // That it did not start before is not what it waits for now.
+                // The pull failure replaces any earlier start failure as the waiting reason.
                 slot.trouble = None;
                 if missing.reason == "ErrImagePull" {
                     let (own, container) = (self.own.clone(), name.to_owned());
@@ -500,7 +501,7 @@ impl Worker {
             let seconds = probe.1.as_ref().and_then(|probe| probe.termination_grace_period_seconds);
             let grace = seconds.map_or_else(|| grace_of(&spec), |seconds| Duration::from_secs(seconds.unsigned_abs()));
             let policy = of.restart_policy.as_deref().or(spec.restart_policy.as_deref());
-            // Even one that ends well runs again.
+            // It restarts even if it exits with 0.
             slot.anew = policy != Some("Never");
             let what = if slot.anew { ", will be restarted" } else { "" };
             let why = format!("Container {container} failed {} probe{what}", probe.0);
@@ -508,7 +509,7 @@ impl Worker {
         }
     }
 
-    /// Carries out plans until nothing is left to do now: whether the pod is finished, and when to look again.
+    /// Executes plans until no actions remain. Returns whether the pod is finished, and when to plan again.
     async fn advance(&mut self) -> (bool, Option<Timestamp>) {
         loop {
             let now = self.now();
@@ -542,7 +543,7 @@ impl Worker {
                     Action::Finish => return (true, None),
                 }
             }
-            // What has ended meanwhile belongs to the next decision.
+            // Include exits that happened meanwhile in the next plan.
             while let Ok(message) = self.inbox.try_recv() {
                 self.hear(message);
             }
@@ -583,14 +584,14 @@ impl Worker {
         }
     }
 
-    /// Shows others on this node where the pod stands.
+    /// Publishes the pod's view to the node's lookup.
     fn show(&self) {
         let config = &self.shared.config;
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         self.shared.lookup.publish(&namespace, &name, view(&self.pod, &self.observed, config));
     }
 
-    /// Shows everybody.
+    /// Publishes the pod's view and status.
     fn publish(&mut self) {
         self.give_back();
         self.show();
@@ -608,8 +609,8 @@ impl Worker {
         }
     }
 
-    /// Tells the end, and cleans up. Returns when the pod is gone from the API server too, which somebody else may hold
-    /// up: until then it must not get another worker.
+    /// Writes the final status and cleans up. Returns only once the pod is also deleted from the API server, which a
+    /// finalizer may delay: until then it must not get another worker.
     async fn finish(mut self) {
         self.give_back();
         let config = &self.shared.config;
@@ -633,7 +634,7 @@ impl Worker {
     }
 }
 
-/// Returns when something that the pod refers to has changed.
+/// Returns when an object that the pod references has changed.
 async fn changed(sources: &mut Option<(PodSources, Changes)>) {
     match sources {
         Some((_, changes)) => changes.next().await,

@@ -1,4 +1,4 @@
-//! Giving a running pod other amounts of CPU and memory.
+//! Allocates and applies in-place resizes of a running pod.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::ports::Resources;
 use crate::resources;
 
 impl Worker {
-    /// Grants what the pod wants, if this node has it.
+    /// Allocates the desired resources, if the node has them.
     pub(super) fn consider_resize(&mut self) {
         let over = self.observed.stop.is_some() || final_phase(&self.pod, &self.observed).is_some();
         if Arc::ptr_eq(&self.wanted, &self.pod) || over {
@@ -18,13 +18,13 @@ impl Worker {
             return;
         }
         let asked = if [&self.pod, &self.wanted].into_iter().any(|pod| self.shared.cpus.are_fixed(pod)) {
-            Err(("Infeasible", "the number of a pod's own processors cannot change while it runs".to_owned()))
+            Err(("Infeasible", "cannot resize a running pod that has exclusive CPUs".to_owned()))
         } else {
             self.shared.grants.ask(&self.wanted, self.shared.bound(), &self.shared.node.allocatable)
         };
         match asked {
             Ok(()) => {
-                // It may be less than before.
+                // The new allocation may be smaller than the old one.
                 self.shared.room.send_replace(());
                 self.pod = Arc::clone(&self.wanted);
                 self.volumes.iter().for_each(|volumes| volumes.pod_changed(&self.pod));
@@ -45,7 +45,7 @@ impl Worker {
         }
     }
 
-    /// Changes the limits of all that need not start anew for it.
+    /// Updates the limits of the pod and of the containers that need no restart.
     pub(super) async fn resize(&mut self) {
         let result = self.try_resize().await;
         if let Err(why) = &result {
@@ -60,7 +60,7 @@ impl Worker {
     async fn try_resize(&mut self) -> Result<(), String> {
         let after = resources::pod(&self.pod);
         let before = self.observed.limits.as_ref().unwrap_or(&after);
-        // At no time may a part have more than the whole.
+        // A container's limit must never exceed the pod's.
         self.update(None, larger(before, &after)).await?;
         let spec = self.pod.spec.clone().unwrap_or_default();
         for (_, container) in containers(&spec) {
@@ -88,7 +88,7 @@ impl Worker {
         self.shared.config.runtime.update(&self.uid, id, limits).await.map_err(|error| error.message)
     }
 
-    /// Tells when all runs with what was granted.
+    /// Records an event once the resize is fully applied.
     pub(super) fn tell_of_resize(&mut self) {
         if self.resizing && !resize::is_under_way(&self.pod, &self.observed) {
             self.resizing = false;
@@ -98,7 +98,7 @@ impl Worker {
     }
 }
 
-/// No limit is the largest one.
+/// Returns the larger of each limit; no limit counts as the largest.
 fn larger(one: &Resources, other: &Resources) -> Resources {
     Resources {
         cpu_shares: one.cpu_shares.max(other.cpu_shares),

@@ -1,4 +1,4 @@
-//! The steps of a plan: what a worker does to its pod.
+//! Execution of the planned actions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +19,18 @@ use crate::ports::{ContainerState, Exit, PortError};
 use crate::resources;
 use crate::volumes::VolumeError;
 
-/// A container that could not be started, and a pod that could not be made or removed, is tried again after this time
-/// at the latest.
+/// Maximum backoff after a failed container start, and after a failure to create or remove the sandbox.
 const MOST_START_DELAY: Duration = Duration::from_secs(20);
 const MOST_SANDBOX_DELAY: Duration = Duration::from_secs(10);
-/// Volumes that cannot be made are tried again after this time at the latest, as upstream's volume manager does.
+/// Maximum backoff after a volume setup failure, as in upstream's volume manager.
 const MOST_VOLUME_DELAY: Duration = Duration::from_secs(122);
 const FIRST_SANDBOX_DELAY: Duration = Duration::from_millis(500);
-/// What could not be killed is killed again after this time.
+/// Retry interval after a failed kill.
 const KILL_AGAIN: Duration = Duration::from_secs(1);
-/// How the runtime says that a program cannot be executed, and the exit code that stands for it.
+/// The runtime's error reason for a program that cannot be executed, and the exit code reported for it.
 const START_ERROR: &str = "StartError";
 const START_ERROR_CODE: i32 = 128;
-/// How the runtime says that it does not find an image, or cannot read it.
+/// The runtime's error reason for a missing or unreadable image.
 const IMAGE_ERROR: &str = "ImageInspectError";
 
 impl Worker {
@@ -76,20 +75,20 @@ impl Worker {
         };
         let handler = self.handler().await.map_err(|why| (REASON, format!("Failed to create pod sandbox: {why}")))?;
         let config = &self.shared.config;
-        let mut spec = pod_spec(&self.pod, &self.shared.node).map_err(failed("its spec cannot be used"))?;
+        let mut spec = pod_spec(&self.pod, &self.shared.node).map_err(failed("invalid pod spec"))?;
         spec.handler = handler;
         self.shared.cpus.fit(&mut spec.resources, &self.uid, None);
-        let state = config.runtime.create_pod(spec).await.map_err(failed("cannot make its namespaces"))?;
+        let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
         adopt_missed(&mut self.observed, &self.pod, &state, config.clock.now());
         self.observed.ips = match &state.netns {
             Some(netns) => {
                 if std::mem::take(&mut self.relink) {
-                    config.network.detach(&self.uid).await.map_err(failed("cannot disconnect the old one"))?;
+                    config.network.detach(&self.uid).await.map_err(failed("cannot detach the old network namespace"))?;
                 }
                 let ips = config.network.attach(&self.uid, netns).await;
-                let ips = ips.map_err(failed("cannot connect it to the network"))?;
+                let ips = ips.map_err(failed("cannot set up network"))?;
                 let ports = host_ports(&self.pod);
-                config.network.expose(&self.uid, &ports).await.map_err(failed("cannot open its host ports"))?;
+                config.network.expose(&self.uid, &ports).await.map_err(failed("cannot set up host ports"))?;
                 ips
             }
             None => vec![config.node_ip],
@@ -101,7 +100,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The variant of the runtime that the pod asks for. It must not get another one unasked, which may be less of a wall.
+    /// Resolves the pod's runtime handler. It never falls back to another handler, which might isolate less.
     async fn handler(&self) -> Result<String, String> {
         let class = self.pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).unwrap_or_default();
         if class.is_empty() {
@@ -111,7 +110,7 @@ impl Worker {
         let runs = self.observed.slots.values().any(Slot::is_running);
         match handler {
             Ok(Some(handler)) if self.shared.config.runtime.has_handler(&handler) => Ok(handler),
-            // What runs already was let in before.
+            // A running pod was already admitted.
             _ if runs => Ok(String::new()),
             Err(why) => Err(why),
             Ok(Some(handler)) => {
@@ -127,7 +126,8 @@ impl Worker {
             volumes.close();
         }
         let config = &self.shared.config;
-        // Each waits for the kernel, and neither for the other. Volumes are free once nothing runs.
+        // Both wait on the kernel and are independent, so they run concurrently. Volumes are unmounted once nothing
+        // runs.
         let (detached, removed) = tokio::join!(config.network.detach(&self.uid), config.runtime.remove_pod(&self.uid));
         let removed = match detached.and(removed) {
             Ok(()) => self.shared.volumes.unmount(&self.uid).await.map_err(|error| chain(&error)),
@@ -162,7 +162,7 @@ impl Worker {
         let named = reference.clone();
         tokio::spawn(async move {
             let died = |error| {
-                let message = format!("the pull broke off: {error}");
+                let message = format!("image pull task failed: {error}");
                 Missing { reference: named, reason: "ErrImagePull", message }
             };
             let result = work.await.unwrap_or_else(|error| Err(died(error)));
@@ -200,7 +200,7 @@ impl Worker {
         }
         let slot = self.observed.slots.entry(name.to_owned()).or_default();
         if reason == IMAGE_ERROR {
-            // It may have been cleared away since it was found.
+            // The image may have been garbage-collected since it was found.
             slot.image = ImageState::Unknown;
         }
         let delay = images::next_delay(slot.trouble.as_ref().map(|trouble| trouble.delay)).min(MOST_START_DELAY);
@@ -245,7 +245,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The container whose processes an ephemeral one wants to see.
+    /// Returns the ID of an ephemeral container's target container.
     fn target_of(&self, name: &str) -> Result<Option<String>, PortError> {
         let ephemeral = self.pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
         let wanted = ephemeral.filter(|own| own.name == name).find_map(|own| own.target_container_name.as_deref());
@@ -256,7 +256,8 @@ impl Worker {
         }
     }
 
-    /// A program that cannot be executed counts as one that ended at once, as upstream's runtimes tell it.
+    /// Records a program that cannot be executed as an attempt that exited immediately, as upstream's runtimes report
+    /// it.
     async fn could_not_execute(&mut self, container: &Container, id: String, message: String) {
         let slot = self.observed.slots.get(&container.name).cloned().unwrap_or_default();
         let image = match &slot.image {
@@ -272,7 +273,7 @@ impl Worker {
         slot.end = End { reason: Some(START_ERROR.to_owned()), message: Some(message) };
     }
 
-    /// Notes a new attempt; the one before the last goes.
+    /// Records a new attempt and removes the one before the previous.
     async fn began(&mut self, container: &Container, state: ContainerState) {
         let attempt = state.attempt;
         let slot = self.observed.slots.entry(container.name.clone()).or_default();
@@ -285,7 +286,7 @@ impl Worker {
         slot.reference = container.image.clone();
         slot.resources = container.resources.clone();
         slot.previous_end = std::mem::take(&mut slot.end);
-        // The next attempt looks again.
+        // The next attempt checks the image again.
         slot.image = ImageState::Unknown;
         slot.started = container.startup_probe.is_none();
         slot.ready = container.readiness_probe.is_none();
@@ -301,7 +302,7 @@ impl Worker {
         self.reconcile_logs().await;
     }
 
-    /// Begins the end of a container; of one that is ending already, only the time changes.
+    /// Begins stopping a container. If it is already stopping, only the deadline changes.
     pub(super) fn stop_container(&mut self, name: &str, until: Timestamp, why: &str) {
         let now = self.now();
         let Some(container) = self.container(name) else { return };
@@ -319,7 +320,7 @@ impl Worker {
         }
     }
 
-    /// Asks the process to end.
+    /// Sends the stop signal.
     pub(super) async fn signal(&mut self, name: &str) {
         let Some(container) = self.container(name) else { return };
         let signal = self.stop_signal(&container).await;
@@ -327,7 +328,7 @@ impl Worker {
         let Some(slot) = self.observed.slots.get_mut(name) else { return };
         let (Some(stopping), Some(newest)) = (&mut slot.stopping, &slot.newest) else { return };
         stopping.asked(now);
-        // If it has ended by itself, its end is on its way here.
+        // If it has already exited, its exit event is on the way.
         let _ = self.shared.config.runtime.signal(&self.uid, &newest.id, signal).await;
     }
 
