@@ -1,4 +1,4 @@
-//! What the steps ask of the cluster in a sandbox: objects through kubectl, processes of the machine.
+//! Helpers for inspecting the cluster in a sandbox: objects through kubectl, host processes through `/proc`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::Value;
 
-/// The namespace of the story.
+/// Namespace of the acceptance scenario.
 pub const NAMESPACE: &str = "demo";
-/// How long anything may take on a busy machine.
+/// Default timeout, sized for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A manifest of `tests/e2e/manifests`.
+/// Returns the path of a manifest in `tests/e2e/manifests`.
 #[must_use]
 pub fn manifest(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests").join(name)
@@ -47,22 +47,22 @@ pub fn from_client(sandbox: &Sandbox, words: &[&str]) -> Result<String> {
     kubectl(sandbox, &[&["exec", "client", "--", "/testbox"], words].concat())
 }
 
-/// A pod of the deployment.
+/// A pod of the `web` Deployment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WebPod {
-    /// Name.
+    /// Pod name.
     pub name: String,
-    /// Address.
+    /// Pod IP.
     pub ip: String,
     /// Whether its container is ready.
     pub ready: bool,
-    /// How often its container was restarted.
+    /// Restart count of its container.
     pub restarts: u64,
-    /// Id of its container.
+    /// Container ID.
     pub container: String,
 }
 
-/// The deployment's pods that are not on their way out, by name.
+/// Returns the Deployment's pods that are not terminating, sorted by name.
 pub fn web_pods(sandbox: &Sandbox) -> Result<Vec<WebPod>> {
     let list = get(sandbox, &["pods", "-l", "app=web"])?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -87,7 +87,7 @@ pub fn web_pods(sandbox: &Sandbox) -> Result<Vec<WebPod>> {
     Ok(pods)
 }
 
-/// Waits until the deployment has so many ready pods and no other.
+/// Waits until the Deployment has exactly `count` pods, all ready.
 pub fn ready_pods(sandbox: &Sandbox, count: usize) -> Result<Vec<WebPod>> {
     eventually("the pods are ready", PATIENCE, || {
         let pods = web_pods(sandbox)?;
@@ -109,9 +109,9 @@ pub fn endpoints(sandbox: &Sandbox) -> Result<Vec<String>> {
     Ok(ready)
 }
 
-/// The machine's processes in the cgroup of a container, the first one first.
+/// Returns the host PIDs in a container's cgroup, in ascending order.
 pub fn processes(container: &str) -> Result<Vec<i32>> {
-    ensure!(!container.is_empty(), "the pod's status names no container");
+    ensure!(!container.is_empty(), "the pod status has no container ID");
     let mut found: Vec<i32> = Vec::new();
     for entry in fs::read_dir("/proc").context("cannot list processes")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|text| text.parse().ok()) else { continue };

@@ -1,4 +1,4 @@
-//! A file of the machine as a disk of the test's own: nobody minds what is written to it.
+//! Scratch block devices for tests, backed by a file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,18 +6,17 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-/// It is there until this is dropped.
+/// A loop device, detached on drop.
 pub struct Disk {
-    /// Its node, below `/dev`.
+    /// Device node under `/dev`.
     pub device: PathBuf,
     file: PathBuf,
 }
 
 impl Disk {
-    /// Makes the file, and the disk of it.
+    /// Creates the backing file and attaches a loop device to it.
     ///
-    /// # Errors
-    /// If the machine has no loop devices to give.
+    /// If no loop device is available.
     pub fn new(file: &Path) -> Result<Self> {
         fs::write(file, vec![0; 64 << 10])?;
         let output = Command::new("losetup").args(["--find", "--show"]).arg(file).output()?;
@@ -26,7 +25,7 @@ impl Disk {
         Ok(Self { device: device.into(), file: file.to_owned() })
     }
 
-    /// Whether what is on it begins with this text.
+    /// Checks that the device's content starts with `text`.
     ///
     /// # Errors
     /// If it does not.

@@ -1,8 +1,8 @@
-//! The story that Corten is judged by, told with the real program, the real kubectl and real containers.
+//! End-to-end test harness, using the real `corten` binary, kubectl and containers.
 //!
-//! `story` holds its steps, one file a chapter. The `demo` program runs them all in one sandbox and prints a timeline;
-//! the tests run each chapter in a sandbox of its own. `bench` measures how fast the same things happen,
-//! `storm` kills what it can and looks at what becomes of it.
+//! `story` holds the acceptance scenario, one file per chapter. The `demo` binary runs all chapters in one sandbox and
+//! prints a timeline; the tests run each chapter in a separate sandbox. `bench` holds the benchmarks. `storm` is a
+//! chaos test that kills processes at random and checks recovery.
 
 pub mod bench;
 pub mod cluster;

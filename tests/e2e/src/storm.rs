@@ -1,6 +1,6 @@
-//! A storm of `kill -9`: whatever dies at whatever moment, the next start finds what is there and adopts or removes it.
+//! Chaos test: sends SIGKILL at random moments and checks that each restart adopts or removes what it finds.
 //!
-//! A seed decides who is killed and when, as far as a real machine lets it.
+//! A seed determines the victims and the timing, as far as a real machine allows.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::cluster::{apply, processes};
 
 const NAMESPACE: &str = "storm";
-/// Pods of `manifests/storm.yaml`, and the node's own.
+/// Number of pods: those of `manifests/storm.yaml` plus the static pod.
 const PODS: usize = 6;
 const OWN: &str = "
 apiVersion: v1
@@ -31,14 +31,14 @@ spec:
   - name: main
     image: localhost/testbox:v1
 ";
-/// Longest time between two kills, and between the death of corten and its next start.
+/// Maximum delay between two kills, and between killing corten and restarting it.
 const CALM_MS: usize = 900;
 const GAP_MS: usize = 400;
-/// A container that was killed again and again starts after five minutes at the latest.
+/// Covers the maximum restart backoff of five minutes.
 const RECOVERY: Duration = Duration::from_secs(330);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Who can be killed.
+/// Kind of process to kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victim {
     Corten,
@@ -46,7 +46,8 @@ enum Victim {
     Container,
 }
 
-/// Runs pods of all kinds, kills so many times, and makes sure that all is well again and goes without a trace.
+/// Runs several kinds of pods, kills `kills` processes, then checks that the pods recover and that deleting them leaks
+/// nothing. Returns a summary.
 pub fn rage(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
     let random = Random::seeded(seed);
     sandbox.import("v1")?;
@@ -55,14 +56,14 @@ pub fn rage(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
         sandbox.kubectl(["wait", "--for=condition=Ready", "node/node-1", "--timeout=1s"]).run()
     })?;
     sandbox.kubectl(["create", "namespace", NAMESPACE]).run()?;
-    let before = eventually("the rules are written", PATIENCE, || {
+    let before = eventually("the nftables rules are installed", PATIENCE, || {
         let before = things(sandbox)?;
         sleep(Duration::from_millis(500));
         let is_whole = before.iter().any(|thing| thing.contains("table")) && before == things(sandbox)?;
         ensure!(is_whole, "{before:#?}");
         Ok(before)
     })?;
-    eventually("the namespace lets pods in", PATIENCE, || apply(sandbox, "storm.yaml"))?;
+    eventually("the namespace admits pods", PATIENCE, || apply(sandbox, "storm.yaml"))?;
     let own = sandbox.data_dir().join("manifests");
     fs::create_dir(&own).and_then(|()| fs::write(own.join("own.yaml"), OWN)).context("cannot write a manifest")?;
     eventually("the pods run", PATIENCE, || all_is_well(sandbox))?;
@@ -81,7 +82,7 @@ pub fn rage(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
             Victim::Shim | Victim::Container => {
                 let of = victims(sandbox, victim)?;
                 if let Some(pid) = of.get(random.below(of.len())).copied().and_then(Pid::from_raw) {
-                    // It may have ended by itself.
+                    // The process may have exited already.
                     let _ = kill_process(pid, Signal::KILL);
                 }
             }
@@ -90,20 +91,20 @@ pub fn rage(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
     }
 
     let start = Instant::now();
-    // What was killed last is not yet known to be dead.
+    // Give the cluster time to notice the last kill.
     sleep(Duration::from_secs(1));
-    eventually("all is well after the storm", RECOVERY, || {
+    eventually("the pods recover after the last kill", RECOVERY, || {
         corten.check()?;
         all_is_well(sandbox)
     })?;
     let took = start.elapsed().as_secs_f64();
     fs::remove_dir_all(&own).context("cannot remove a manifest")?;
     sandbox.kubectl(["delete", "namespace", NAMESPACE]).timeout(PATIENCE).run()?;
-    eventually("nothing is left of the pods", PATIENCE, || {
+    eventually("the pods' resources are released", PATIENCE, || {
         let now = things(sandbox)?;
         let left: Vec<_> = now.difference(&before).collect();
         let lost: Vec<_> = before.difference(&now).collect();
-        ensure!(left.is_empty() && lost.is_empty(), "left: {left:#?}\nlost: {lost:#?}");
+        ensure!(left.is_empty() && lost.is_empty(), "leaked: {left:#?}\nmissing: {lost:#?}");
         Ok(())
     })?;
     drop(corten);
@@ -112,21 +113,21 @@ pub fn rage(sandbox: &Sandbox, kills: usize, seed: u64) -> Result<String> {
     ensure!(left.is_empty(), "{left:#?}");
     let count = |victim| killed.iter().filter(|own| **own == victim).count();
     Ok(format!(
-        "killed corten {} times, shims {}, containers {}; all was well {took:.1} s after the last",
+        "killed corten {} times, shims {}, containers {}; recovered {took:.1} s after the last kill",
         count(Victim::Corten),
         count(Victim::Shim),
         count(Victim::Container)
     ))
 }
 
-/// The cluster's process, which is killed when this is dropped.
+/// The `corten up` process, killed on drop.
 struct Corten {
     process: Background,
     log: PathBuf,
 }
 
 impl Corten {
-    /// Does not wait for anything: the next kill may meet it in the middle of its start.
+    /// Does not wait for readiness, so that the next kill can hit during startup.
     fn start(sandbox: &Sandbox, number: usize) -> Result<Self> {
         let log = sandbox.folder().join(format!("corten-{number}.log"));
         Ok(Self { process: sandbox.in_background(&sandbox.up(), &log)?, log })
@@ -134,12 +135,12 @@ impl Corten {
 
     fn check(&self) -> Result<()> {
         let log = || fs::read_to_string(&self.log).unwrap_or_default();
-        ensure!(self.process.runs()?, "corten ended by itself:\n{}", log());
+        ensure!(self.process.runs()?, "corten exited unexpectedly:\n{}", log());
         Ok(())
     }
 }
 
-/// Supervisors of pods, or what runs in containers.
+/// Returns the PIDs of shims or of container processes.
 fn victims(sandbox: &Sandbox, victim: Victim) -> Result<Vec<i32>> {
     let shims = |command: &str| command.starts_with("corten-shim");
     let own = own_processes(sandbox)?.into_iter();
@@ -152,7 +153,7 @@ fn own_processes(sandbox: &Sandbox) -> Result<Vec<(i32, String)>> {
     let mut found = Vec::new();
     for pid in processes(sandbox.name())? {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        // One without a command line has ended. Where systemd gives the cgroup, one that sleeps keeps it.
+        // A process without a command line has exited. Under systemd, `sleep infinity` keeps the cgroup alive.
         if !command.is_empty() && !command.starts_with(b"sleep\0infinity") {
             found.push((pid, String::from_utf8_lossy(&command).replace('\0', " ")));
         }
@@ -160,7 +161,7 @@ fn own_processes(sandbox: &Sandbox) -> Result<Vec<(i32, String)>> {
     Ok(found)
 }
 
-/// Every pod runs and is ready, its containers have processes, and its address leads to it.
+/// Checks that every pod is running and ready, has container processes, and is reachable at its IP.
 fn all_is_well(sandbox: &Sandbox) -> Result<()> {
     let text = sandbox.kubectl(["-n", NAMESPACE, "get", "pods", "-o", "json"]).run()?;
     let list: Value = serde_json::from_str(&text).context("kubectl printed no JSON")?;
@@ -173,7 +174,7 @@ fn all_is_well(sandbox: &Sandbox) -> Result<()> {
         ensure!(status["phase"] == "Running" && ready, "{name}: {status:#}");
         for container in status["containerStatuses"].as_array().into_iter().flatten() {
             let id = container["containerID"].as_str().and_then(|id| id.split_once("://")).context("no id")?.1;
-            ensure!(!processes(id)?.is_empty(), "{name}: nothing runs in {container:#}");
+            ensure!(!processes(id)?.is_empty(), "{name}: no process in {container:#}");
         }
         let port = if name == "host" { 18080 } else { 8080 };
         let url = format!("http://{}:{port}/hostname", status["podIP"].as_str().unwrap_or_default());
@@ -186,7 +187,7 @@ fn all_is_well(sandbox: &Sandbox) -> Result<()> {
     Ok(())
 }
 
-/// All that pods have in the kernel and on disk.
+/// Lists the kernel and on-disk resources held by pods.
 fn things(sandbox: &Sandbox) -> Result<BTreeSet<String>> {
     // Each start replaces the DNS server, so it is counted instead of identified.
     let (dns, others): (Vec<_>, Vec<_>) =
@@ -219,7 +220,7 @@ fn things(sandbox: &Sandbox) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// A folder and all below it.
+/// Collects a cgroup directory and its descendants.
 fn folders(place: &Path, found: &mut BTreeSet<String>) {
     let Ok(entries) = fs::read_dir(place) else { return };
     found.insert(format!("cgroup {}", place.display()));

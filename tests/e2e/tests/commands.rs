@@ -1,4 +1,4 @@
-//! The commands of `corten`, and how they refuse.
+//! The `corten` subcommands and their error handling.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,7 +19,7 @@ fn check(test: fn(&Sandbox) -> Result<()>) {
     }
 }
 
-/// One line, and nothing made.
+/// Checks that `corten up` with these arguments fails with a one-line error and creates nothing.
 fn refused(sandbox: &Sandbox, words: &[&str], why: &str) -> Result<()> {
     for detach in [&[][..], &["--detach"]] {
         let said = sandbox.up().args(words).args(detach).fail()?;
@@ -37,7 +37,7 @@ fn refused(sandbox: &Sandbox, words: &[&str], why: &str) -> Result<()> {
 #[test]
 fn what_cannot_work_is_refused_in_one_line_before_anything_is_made() {
     check(|sandbox| {
-        let taken = sandbox.enter(|| TcpListener::bind(("0.0.0.0", 6443)).context("cannot take the port"))?;
+        let taken = sandbox.enter(|| TcpListener::bind(("0.0.0.0", 6443)).context("cannot bind the port"))?;
         refused(
             sandbox,
             &[],
@@ -93,7 +93,7 @@ fn who_may_not_make_containers_is_told_so() {
         let lacks = "error: corten needs to run as root to make containers; this process lacks ";
         let said = up(&["--reuid", "65534", "--regid", "65534", "--clear-groups"]).fail()?;
         ensure!(said.trim() == format!("{lacks}CAP_SYS_ADMIN and CAP_NET_ADMIN"), "{said}");
-        // Root of a container that was given no more than the usual.
+        // Root in a container that has only the default capabilities.
         let said = up(&["--inh-caps", "-net_admin", "--bounding-set", "-net_admin"]).fail()?;
         ensure!(said.trim() == format!("{lacks}CAP_NET_ADMIN"), "{said}");
         ensure!(sandbox.leftovers().is_empty(), "{:#?}", sandbox.leftovers());
@@ -110,7 +110,7 @@ fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
         let said = sandbox.up().args(["--detach"]).fail()?;
         ensure!(said.contains(&format!("is running already, as process {}", sandbox.pid()?)), "{said}");
 
-        // Nor can a second one, with all else its own, share the network namespace, or the data.
+        // A second cluster cannot share the network namespace or the data directory, even if everything else differs.
         let (data, run) = (sandbox.data_dir(), sandbox.run_dir());
         let other = Sandbox::new().context("no second sandbox")?;
         let second = |place: &Sandbox, data: &Path| {
@@ -131,9 +131,9 @@ fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
         let said = second(&other, &data).fail()?;
         let wanted = format!("--data-dir {} is in use by process {}", data.display(), sandbox.pid()?);
         ensure!(said.contains(&wanted), "{wanted:?} is missing in\n{said}");
-        ensure!(!other.kubeconfig().exists() && !other.run_dir().exists(), "it made what it did not need");
+        ensure!(!other.kubeconfig().exists() && !other.run_dir().exists(), "the rejected start created files");
 
-        // The node and its state are seen from any network namespace: here from the machine's own.
+        // `corten status` works from any network namespace, here the host's.
         let outside = Program::new([sandbox.program()]).args(["status", "-o", "json"]).args([
             OsStr::new("--data-dir"),
             data.as_os_str(),
@@ -158,7 +158,7 @@ fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
     });
 }
 
-/// `kill -9`, without waiting for the kernel to clear the process away.
+/// Sends SIGKILL without waiting for the process to exit.
 fn strike(sandbox: &Sandbox) -> Result<()> {
     let pid = rustix::process::Pid::from_raw(sandbox.pid()?).context("no process id")?;
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).context("cannot kill corten")
@@ -187,7 +187,7 @@ fn pods_that_lost_their_cluster_are_told_of_and_end_in_peace() {
             "containers": [{"name": "c", "image": "localhost/testbox:v1"}],
         }});
         let apply = || sandbox.kubectl(["apply", "-f", "-"]).input(pod.to_string()).run();
-        eventually("the pod is taken", Duration::from_secs(10), apply)?;
+        eventually("the pod is admitted", Duration::from_secs(10), apply)?;
         sandbox.kubectl(["wait", "--for=condition=Ready", "pod/web", "--timeout=30s"]).run()?;
         sandbox.kill()?;
         let status = sandbox.corten("status", NONE).output()?;
@@ -216,7 +216,7 @@ fn to_look_makes_nothing() {
         let run = sandbox.folder().join("no-run").display().to_string();
         let said = sandbox.inside([sandbox.program()]).args(["down", "--data-dir", &data, "--run-dir", &run]).run()?;
         ensure!(said.trim() == "no cluster was running", "{said}");
-        ensure!(!nowhere.exists(), "{data} was made");
+        ensure!(!nowhere.exists(), "{data} was created");
         Ok(())
     });
 }

@@ -1,5 +1,5 @@
-//! Volumes of a CSI driver that runs in a pod, as others are deployed: brought, grown, kept over a restart, given back; and what
-//! becomes of pods when the driver fails, hangs or has gone.
+//! Volumes of a CSI driver that runs in a pod: staging, publishing, expansion, survival of a restart and teardown, and
+//! the effect on pods when the driver fails, hangs or is removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,14 +23,14 @@ fn volumes_come_from_a_driver_and_go_back_to_it() {
 
 struct Bench {
     sandbox: Sandbox,
-    /// The driver's.
+    /// The driver's state directory.
     state: PathBuf,
 }
 
 impl Bench {
     fn apply(&self, object: &Value) -> Result<()> {
         let apply = || self.sandbox.kubectl(["apply", "-f", "-"]).input(object.to_string()).run();
-        eventually("it is let in", PATIENCE, apply).map(drop)
+        eventually("the object is admitted", PATIENCE, apply).map(drop)
     }
 
     fn kubectl(&self, words: &str) -> Result<String> {
@@ -41,7 +41,7 @@ impl Bench {
         serde_json::from_str(&self.kubectl(&format!("get {what} -o json"))?).context("kubectl printed no JSON")
     }
 
-    /// What the driver was asked for.
+    /// Returns the driver's call log.
     fn calls(&self) -> String {
         fs::read_to_string(self.state.join("calls")).unwrap_or_default()
     }
@@ -66,7 +66,7 @@ impl Bench {
                 host("lib", Path::new("/lib")), host("lib64", Path::new("/lib64")),
             ],
         }}))?;
-        eventually("the driver is known", PATIENCE, || {
+        eventually("the driver is registered", PATIENCE, || {
             let drivers = &self.get("csinode/node-1")?["spec"]["drivers"];
             let own = json!([{"name": DRIVER, "nodeID": "the-node", "topologyKeys": [format!("{DRIVER}/zone")],
                 "allocatable": {"count": 7}}]);
@@ -75,7 +75,7 @@ impl Bench {
         })
     }
 
-    /// A volume and the claim that is bound to it.
+    /// Creates a PersistentVolume and a claim bound to it.
     fn volume(&self, name: &str, mode: &str, source: Value) -> Result<()> {
         let size = json!({"storage": "1Gi"});
         let mut spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": size, "volumeMode": mode,
@@ -89,7 +89,7 @@ impl Bench {
             "storageClassName": "grows", "volumeName": name}}))
     }
 
-    /// A pod with one volume at /data.
+    /// Creates a pod with one volume at /data.
     fn pod(&self, name: &str, args: &[&str], volume: Value) -> Result<()> {
         let mut volume = volume;
         volume["name"] = "data".into();
@@ -116,9 +116,9 @@ impl Bench {
         })
     }
 
-    /// Waits until a pod's events say something.
+    /// Waits until a pod's events contain `expected`.
     fn is_told(&self, pod: &str, words: &str) -> Result<()> {
-        eventually(&format!("{pod} is told {words:?}"), PATIENCE, || {
+        eventually(&format!("{pod} has the event {words:?}"), PATIENCE, || {
             let shown = "-o jsonpath={.items[*].message}{.items[*].reason}";
             let events = self.kubectl(&format!("get events --field-selector involvedObject.name={pod} {shown}"))?;
             ensure!(events.contains(words), "{events}");
@@ -126,7 +126,7 @@ impl Bench {
         })
     }
 
-    /// Does what the external attacher does.
+    /// Simulates the external-attacher.
     fn attach(&self) -> Result<()> {
         let all = self.get("volumeattachments")?;
         let waiting = all["items"].as_array().into_iter().flatten().filter(|own| own["status"]["attached"] != true);
@@ -138,7 +138,7 @@ impl Bench {
         Ok(())
     }
 
-    /// What is mounted below the sandbox's folder and names the driver's volumes.
+    /// Returns the CSI mount points under the sandbox directory.
     fn mounts(&self) -> Vec<String> {
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let own = self.sandbox.folder().display().to_string();
@@ -172,7 +172,7 @@ fn tell(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-/// What one pod writes the next one reads, also one that runs while corten does not; and the volume grows meanwhile.
+/// Data written by one pod is read by the next, also across a restart of corten. The volume is expanded while in use.
 fn lasting(bench: &Bench) -> Result<()> {
     let claim = json!({"persistentVolumeClaim": {"claimName": "lasting"}});
     bench.volume("lasting", "Filesystem", json!({"csi": {"driver": DRIVER, "volumeHandle": "one"}}))?;
@@ -191,8 +191,8 @@ fn lasting(bench: &Bench) -> Result<()> {
     ensure!(read()? == "hello", "{}", read()?);
     bench.sandbox.kill()?;
     bench.sandbox.start()?;
-    eventually("it is there after a restart", PATIENCE, read)?;
-    eventually("it is known what is left in it", PATIENCE, || {
+    eventually("the data is readable after a restart", PATIENCE, read)?;
+    eventually("volume stats are reported", PATIENCE, || {
         let metrics = bench.kubectl("get --raw /api/v1/nodes/node-1/proxy/metrics")?;
         let left = r#"kubelet_volume_stats_available_bytes{namespace="default",persistentvolumeclaim="lasting"}"#;
         ensure!(metrics.contains(left), "{metrics}");
@@ -200,7 +200,7 @@ fn lasting(bench: &Bench) -> Result<()> {
     })?;
     ensure!(bench.calls().matches("publish one reader").count() == 1, "{}", bench.calls());
 
-    // What the external resizer does, once the claim asks for more.
+    // Simulates the external-resizer after the claim's request is raised.
     let patch = |words: &[&str], patch: Value| {
         let patch = patch.to_string();
         bench.sandbox.kubectl(["patch"]).args(words).args(["--type=merge", "-p", &patch]).run()
@@ -209,7 +209,7 @@ fn lasting(bench: &Bench) -> Result<()> {
     patch(&["pv", "lasting"], json!({"spec": {"capacity": {"storage": "2Gi"}}}))?;
     let pending = json!([{"type": "FileSystemResizePending", "status": "True"}]);
     patch(&["pvc", "lasting", "--subresource=status"], json!({"status": {"conditions": pending}}))?;
-    eventually("the claim has grown", PATIENCE, || {
+    eventually("the claim is expanded", PATIENCE, || {
         let status = &bench.get("pvc/lasting")?["status"];
         ensure!(status["capacity"]["storage"] == "2Gi" && status["conditions"][0].is_null(), "{status}");
         Ok(())
@@ -221,7 +221,7 @@ fn lasting(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-/// Disks come as they are, from the machine and from the driver, and no other disk with them.
+/// Raw block volumes, both local and from the driver, are passed through to the pod.
 fn disks(bench: &Bench) -> Result<()> {
     let (local, driven) = (Disk::new(&bench.state.join("local.disk"))?, Disk::new(&bench.state.join("driven.disk"))?);
     let here = json!({"required": {"nodeSelectorTerms": [
@@ -240,7 +240,7 @@ fn disks(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-/// A volume that a pod brings goes with it.
+/// An inline ephemeral volume is deleted with its pod.
 fn inline(bench: &Bench) -> Result<()> {
     bench.pod("inline", &["serve"], json!({"csi": {"driver": DRIVER}}))?;
     bench.phase("inline", "Running")?;
@@ -252,7 +252,7 @@ fn inline(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-/// Pods say what is wrong with their driver, and nobody else suffers.
+/// Driver failures are reported as pod events and do not affect other pods.
 fn trouble(bench: &Bench) -> Result<()> {
     let volume = json!({"csi": {"driver": DRIVER}});
     fs::write(bench.state.join("fail"), "the disks are on fire")?;
@@ -275,7 +275,7 @@ fn trouble(bench: &Bench) -> Result<()> {
     bench.pod("orphan", &["serve"], volume.clone())?;
     bench.phase("orphan", "Running")?;
     bench.kubectl("delete pod driver")?;
-    eventually("the driver is forgotten", PATIENCE, || {
+    eventually("the driver is unregistered", PATIENCE, || {
         let drivers = &bench.get("csinode/node-1")?["spec"]["drivers"];
         ensure!(drivers.as_array().is_none_or(Vec::is_empty), "{drivers}");
         Ok(())
@@ -283,7 +283,7 @@ fn trouble(bench: &Bench) -> Result<()> {
     bench.pod("early", &["serve"], volume)?;
     let gone = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
     bench.is_told("early", &gone)?;
-    // Its volume is still mounted: it stays until somebody can take it back.
+    // The pod stays until the driver is back to unpublish its volume.
     bench.kubectl("delete pod orphan --wait=false")?;
     bench.is_told("orphan", &gone)?;
     ensure!(bench.mounts().len() == 1, "{:?}", bench.mounts());

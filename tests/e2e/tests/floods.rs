@@ -1,4 +1,4 @@
-//! Strangers who open connections and say nothing take nothing from anybody.
+//! Idle unauthenticated connections do not starve other clients.
 
 use std::fs;
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use corten_e2e::cluster::PATIENCE;
 use corten_testkit::{Sandbox, eventually};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// To each of two ports, which keep 1,024.
+/// Connections to each of two ports, which keep 1,024 each.
 const CONNECTIONS: usize = 1800;
 
 #[test]
@@ -16,7 +16,7 @@ fn the_cluster_answers_during_a_flood_of_connections() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    // As a shell or systemd starts it.
+    // Use the soft limit that a shell or systemd would set.
     sandbox.up().args(["--detach"]).under(["prlimit", "--nofile=1024:"]).run()?;
     let output = sandbox.folder().join("watch");
     let _watch = sandbox.kubectl_in_background(["get", "namespaces", "--watch"], &output)?;

@@ -1,4 +1,4 @@
-//! Hollow nodes beside a real one.
+//! Hollow nodes alongside a real node.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::json;
 
-/// As long as anything may take on a busy machine.
+/// Timeout sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
@@ -23,7 +23,7 @@ fn join(sandbox: &Sandbox) -> Result<()> {
     let program = sandbox.inside([sandbox.program()]).args(["hollow", "--nodes", "40", "--memory", "2Gi"]);
     let program = program.args(["--kubeconfig".as_ref(), sandbox.kubeconfig().as_os_str()]);
     let fleet = sandbox.in_background(&program.args(["--data-dir".as_ref(), folder.as_os_str()]), &output)?;
-    eventually("all are Ready", PATIENCE, || {
+    eventually("all hollow nodes are Ready", PATIENCE, || {
         let said = std::fs::read_to_string(&output)?;
         ensure!(said.starts_with("40 hollow nodes are Ready"), "{said}");
         Ok(())

@@ -1,4 +1,4 @@
-//! The demo, stopped half way.
+//! Interrupting the demo.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
 fn a_demo_that_is_interrupted_leaves_nothing() {
-    // Where this can be made, so can the demo's own.
+    // Skip where sandboxes are unavailable, since the demo needs one too.
     let Some(_sandbox) = Sandbox::new() else { return };
     for signal in [Signal::INT, Signal::TERM] {
         if let Err(error) = interrupted(signal) {
@@ -31,16 +31,16 @@ fn interrupted(signal: Signal) -> Result<()> {
     });
     let pid = Pid::from_raw(demo.id().cast_signed()).context("no process id")?;
     kill_process(pid, signal).context("cannot send a signal")?;
-    let ended = eventually("it ends", Duration::from_secs(60), || demo.try_wait()?.context("it still runs"));
+    let ended = eventually("the demo exits", Duration::from_secs(60), || demo.try_wait()?.context("it still runs"));
     if ended.is_err() {
         let _ = demo.kill();
         let _ = demo.wait();
         corten_testkit::sweep();
     }
     started?;
-    ensure!(ended?.code() == Some(1), "another end than expected");
+    ensure!(ended?.code() == Some(1), "unexpected exit status");
     for place in [folder, std::path::Path::new("/run/netns").join(&name)] {
-        ensure!(!place.exists(), "{} is left", place.display());
+        ensure!(!place.exists(), "{} was not removed", place.display());
     }
     Ok(())
 }

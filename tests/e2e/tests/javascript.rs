@@ -1,4 +1,4 @@
-//! Kubernetes' own JavaScript client against a real cluster: the suites of `js/`, all in one cluster.
+//! Runs the suites in `js/` with the official Kubernetes JavaScript client, all against one cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use corten_testkit::Sandbox;
 
-/// Tests that the suites have at least, so that a suite that is not found does not pass.
+/// Minimum number of tests, so that a missing suite fails.
 const TESTS: usize = 16;
 
 #[test]
@@ -37,7 +37,7 @@ fn suites(sandbox: &Sandbox, modules: &Path) -> Result<()> {
         .output()?;
     ensure!(output.code == 0, "{}", output.all());
     let passed = output.stdout.lines().rev().find_map(|line| line.strip_prefix("# pass ")?.parse::<usize>().ok());
-    let passed = passed.context("node did not say how many tests passed")?;
+    let passed = passed.context("no pass count in node's output")?;
     ensure!(passed >= TESTS, "{passed} tests passed, fewer than {TESTS}:\n{}", output.all());
     Ok(())
 }

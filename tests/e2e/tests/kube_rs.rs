@@ -1,4 +1,4 @@
-//! A program written with kube-rs, as its users write them: over TLS to a cluster with real containers.
+//! Typical kube-rs usage, over TLS against a cluster with real containers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use kube::{Api, Client, Config, Resource, ResourceExt};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// As long as anything may take on a busy machine.
+/// Timeout sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -30,14 +30,14 @@ fn a_program_written_with_kube_rs() {
     }
 }
 
-/// On this thread alone, since other threads are not in the sandbox's network namespace.
+/// Uses a current-thread runtime, because other threads are not in the sandbox's network namespace.
 fn on_this_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     runtime.block_on(work)
 }
 
 async fn in_time<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(PATIENCE, work).await.with_context(|| format!("{what}: not in time"))?.context(what.to_owned())
+    tokio::time::timeout(PATIENCE, work).await.with_context(|| format!("{what}: timed out"))?.context(what.to_owned())
 }
 
 async fn everything(sandbox: &Sandbox) -> Result<()> {
@@ -123,7 +123,7 @@ async fn watches(client: Client) -> Result<()> {
     }
     let expired = maps.watch(&WatchParams::default(), "1").await?.boxed().try_next().await?;
     let gone = |event: &WatchEvent<ConfigMap>| matches!(event, WatchEvent::Error(status) if status.code == 410);
-    // A young cluster may still know its first revision.
+    // A new cluster may not have compacted its first revision yet.
     ensure!(expired.as_ref().is_none_or(|event| gone(event) || matches!(event, WatchEvent::Added(_))), "{expired:?}");
     maps.delete("watched", &DeleteParams::default()).await?;
     Ok(())
@@ -151,7 +151,7 @@ async fn reflected(client: Client) -> Result<()> {
     Ok(())
 }
 
-/// A controller that keeps a Secret for every ConfigMap of the suite, by server-side apply.
+/// Runs a controller that maintains a Secret for each of the suite's ConfigMaps with server-side apply.
 async fn controlled(client: Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let secrets: Api<Secret> = Api::default_namespaced(client);
@@ -178,7 +178,7 @@ async fn controlled(client: Client) -> Result<()> {
     await_condition(secrets.clone(), "kept", there).await?;
     task.abort();
     let uid = secrets.get("kept").await?.uid().context("no uid")?;
-    // Its owner gone, the garbage collector takes it.
+    // The garbage collector deletes the Secret once its owner is gone.
     maps.delete("kept", &DeleteParams::default()).await?;
     await_condition(secrets, "kept", conditions::is_deleted(&uid)).await?;
     Ok(())
@@ -200,10 +200,10 @@ async fn pod(client: Client) -> Result<()> {
     let mut said = String::new();
     attached.stdout().context("no stdout")?.read_to_string(&mut said).await?;
     ensure!(said == "typed", "{said:?}");
-    let status = attached.take_status().context("no status")?.await.context("no status came")?;
+    let status = attached.take_status().context("no status")?.await.context("no exit status received")?;
     ensure!(status.status.as_deref() == Some("Success"), "{status:?}");
     let failed = pods.exec("pod", ["/testbox", "exit", "3"], &AttachParams::default()).await?;
-    let status = { failed }.take_status().context("no status")?.await.context("no status came")?;
+    let status = { failed }.take_status().context("no status")?.await.context("no exit status received")?;
     ensure!(status.reason.as_deref() == Some("NonZeroExitCode"), "{status:?}");
 
     let log = pods.logs("pod", &LogParams::default()).await?;

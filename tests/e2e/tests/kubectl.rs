@@ -1,5 +1,5 @@
-//! Three unmodified kubectls, from the oldest that Debian has to the newest, through the sessions of `kubectl/`: every
-//! command says what it says to a Kubernetes cluster.
+//! Runs the sessions in `kubectl/` with three unmodified kubectl versions, from Debian's oldest to the newest. Each
+//! command must print what it prints against upstream Kubernetes.
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use corten_e2e::golden::{self, Session};
 use corten_testkit::Sandbox;
 
-/// Commands that a version runs at least.
+/// Minimum number of commands per version.
 const COMMANDS: usize = 120;
 
 #[test]
@@ -80,7 +80,7 @@ fn sessions(sandbox: &Sandbox, client: &str, kubectl: &Path) -> Result<()> {
     eprintln!("kubectl {client}: {ran} commands, {pending} of them pending");
     ensure!(
         wrong.is_empty(),
-        "{} of {ran} commands of kubectl {client} are wrong; all that was said is in {}\n\n{}",
+        "{} of {ran} commands of kubectl {client} failed; the full transcript is in {}\n\n{}",
         wrong.len(),
         said.display(),
         wrong.join("\n\n")

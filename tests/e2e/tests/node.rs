@@ -1,4 +1,4 @@
-//! What a node does by itself: it runs the pods of its own files, and ends all of them before the machine goes off.
+//! Static pods and graceful node shutdown.
 
 use std::fs;
 
@@ -44,21 +44,21 @@ spec:
 ";
     fs::write(folder.join("own.yaml"), manifest)?;
     let ready = ["wait", "--for=condition=Ready", "pod/own-node-1", "--timeout=5s"];
-    eventually("its mirror is ready", PATIENCE, || sandbox.kubectl(ready).run())?;
+    eventually("the mirror pod is ready", PATIENCE, || sandbox.kubectl(ready).run())?;
     let before = container(&pod(sandbox, "own-node-1")?)?;
-    ensure!(!before.is_empty(), "nothing runs");
+    ensure!(!before.is_empty(), "the container has no process");
     sandbox.kubectl(["delete", "pod", "own-node-1"]).run()?;
-    eventually("there is another mirror", PATIENCE, || sandbox.kubectl(ready).run())?;
+    eventually("the mirror pod is recreated", PATIENCE, || sandbox.kubectl(ready).run())?;
     sandbox.kubectl(["logs", "own-node-1"]).run()?;
     sandbox.kubectl(["exec", "own-node-1", "--", "/testbox", "id"]).run()?;
     sandbox.kill()?;
     sandbox.start()?;
-    eventually("the next corten shows it", PATIENCE, || sandbox.kubectl(ready).run())?;
-    ensure!(container(&pod(sandbox, "own-node-1")?)? == before, "it was started again");
+    eventually("the mirror pod is ready after a restart", PATIENCE, || sandbox.kubectl(ready).run())?;
+    ensure!(container(&pod(sandbox, "own-node-1")?)? == before, "the container was restarted");
 
     let plain = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "plain"}, "spec": {
         "containers": [{"name": "main", "image": "localhost/testbox:v1"}]}});
-    eventually("it is let in", PATIENCE, || sandbox.kubectl(["create", "-f", "-"]).input(plain.to_string()).run())?;
+    eventually("the pod is admitted", PATIENCE, || sandbox.kubectl(["create", "-f", "-"]).input(plain.to_string()).run())?;
     sandbox.kubectl(["wait", "--for=condition=Ready", "pod/plain", "--timeout=30s"]).run()?;
     let said = sandbox.corten("shutdown", NONE).run()?;
     ensure!(said.trim() == "all pods have ended", "{said}");
@@ -66,14 +66,14 @@ spec:
     sandbox.start()?;
     let status = &pod(sandbox, "plain")?["status"];
     ensure!(status["phase"] == "Failed" && status["reason"] == "Terminated", "{status:#}");
-    eventually("the machine's own pod runs again", PATIENCE, || sandbox.kubectl(ready).run())?;
+    eventually("the static pod runs again", PATIENCE, || sandbox.kubectl(ready).run())?;
     fs::remove_file(folder.join("own.yaml"))?;
     fs::remove_dir(&folder)?;
-    eventually("it goes with its file", PATIENCE, || sandbox.kubectl(["get", "pod", "own-node-1"]).fail())?;
+    eventually("the pod is deleted with its manifest", PATIENCE, || sandbox.kubectl(["get", "pod", "own-node-1"]).fail())?;
     Ok(())
 }
 
-/// Whether it is more than the supervisor of a pod.
+/// Returns whether the process belongs to a container, not a shim.
 fn is_container(pid: i32) -> bool {
     fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|words| words.starts_with(b"/testbox"))
 }

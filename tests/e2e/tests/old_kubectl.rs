@@ -1,4 +1,4 @@
-//! kubectl 1.20 of Debian 12: it speaks SPDY where today's kubectl speaks WebSocket, and asks for older APIs.
+//! kubectl 1.20 from Debian 12, which uses SPDY instead of WebSocket and requests older APIs.
 
 use std::fs;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn exec(sandbox: &Sandbox) -> Result<()> {
     ensure!(output.code == 7, "exit code {}, not 7: {}", output.code, output.all());
     let piped = sandbox.kubectl(["-n", "demo", "exec", "-i", "client", "--", "/testbox", "cat-stdin"]);
     let text = "x".repeat(200_000);
-    ensure!(piped.input(text.clone()).run()? == text, "200 kB through cat do not come back");
+    ensure!(piped.input(text.clone()).run()? == text, "200 kB piped through cat came back changed");
     let missing = sandbox.kubectl(["-n", "demo", "exec", "client", "--", "/nothing"]).timeout(Duration::from_secs(20));
     missing.fail().map(drop)
 }
@@ -49,7 +49,7 @@ fn exec(sandbox: &Sandbox) -> Result<()> {
 fn port_forward(sandbox: &Sandbox) -> Result<()> {
     let file = sandbox.folder().join("port-forward");
     let _forward = sandbox.kubectl_in_background(["-n", "demo", "port-forward", "service/web", "18080:80"], &file)?;
-    let answer = eventually("the forwarded port answers", PATIENCE, || {
+    let answer = eventually("the forwarded port responds", PATIENCE, || {
         sandbox.testbox(["get", "http://127.0.0.1:18080/through", "5"]).run()
     })
     .with_context(|| fs::read_to_string(&file).unwrap_or_default())?;

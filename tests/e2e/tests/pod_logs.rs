@@ -69,7 +69,7 @@ fn start(sandbox: &Sandbox, log: &Path) -> Result<()> {
     create_collector(sandbox, log)
 }
 
-/// A pod that mounts the sandbox's `/var/log` as a collector does.
+/// Creates a pod that mounts the sandbox's `/var/log`, like a log collector.
 fn create_collector(sandbox: &Sandbox, log: &Path) -> Result<()> {
     create_pod(
         sandbox,

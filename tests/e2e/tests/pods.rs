@@ -1,5 +1,5 @@
-//! The life of a pod where a kernel is involved: hooks, host ports, debugging and resizing real containers, and what holds
-//! them.
+//! Pod features that need a real kernel: lifecycle hooks, host ports, ephemeral containers, in-place resize and
+//! security settings.
 
 use std::fs;
 
@@ -35,14 +35,14 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     }});
     let file = sandbox.folder().join("life.json");
     fs::write(&file, pod.to_string())?;
-    eventually("the namespace lets it in", PATIENCE, || {
+    eventually("the pod is admitted", PATIENCE, || {
         kubectl(sandbox, &["apply", "-f", file.to_str().context("a path")?])
     })?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/life", "--timeout=30s"])?;
-    ensure!(fs::read_to_string(shared.join("hello"))?.contains("hello"), "postStart comes before Ready");
+    ensure!(fs::read_to_string(shared.join("hello"))?.contains("hello"), "postStart must run before the pod is Ready");
 
     let url = format!("http://{}:18080/hostname", sandbox.address());
-    let answer = eventually("the node's port leads to it", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
+    let answer = eventually("the host port reaches the pod", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
     ensure!(answer.trim() == "life", "{answer}");
 
     let debug = ["debug", "life", "--image=localhost/testbox:v1", "--target=main", "-c", "look", "--profile=general"];
@@ -55,7 +55,7 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
 
     let change = r#"{"spec":{"containers":[{"name":"main","resources":{"limits":{"cpu":"200m"}}}]}}"#;
     kubectl(sandbox, &["patch", "pod", "life", "--subresource=resize", "-p", change])?;
-    eventually("it may use more", PATIENCE, || {
+    eventually("the new CPU limit is applied", PATIENCE, || {
         let status = &get(sandbox, &["pod/life"])?["status"]["containerStatuses"][0];
         ensure!(status["resources"]["limits"]["cpu"] == "200m" && status["restartCount"] == 0, "{status}");
         let id = status["containerID"].as_str().and_then(|id| id.split_once("://")).context("an id")?.1;
@@ -65,11 +65,11 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     })?;
 
     kubectl(sandbox, &["delete", "pod", "life"])?;
-    ensure!(fs::read_to_string(shared.join("bye"))?.contains("bye"), "preStop comes before the end");
+    ensure!(fs::read_to_string(shared.join("bye"))?.contains("bye"), "preStop must run before termination");
     Ok(())
 }
 
-/// Microseconds of CPU that a container may use in 100 ms, as the kernel has it.
+/// Returns a container's CFS quota from its cgroup, in microseconds per 100 ms.
 fn quota(container: &str) -> Result<String> {
     let pid = *corten_e2e::cluster::processes(container)?.first().context("it has no process")?;
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
@@ -134,7 +134,7 @@ fn confine(sandbox: &Sandbox) -> Result<()> {
     ];
     let file = sandbox.folder().join("confined.json");
     fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string())?;
-    eventually("the namespace lets them in", PATIENCE, || {
+    eventually("the pods are admitted", PATIENCE, || {
         kubectl(sandbox, &["apply", "-f", file.to_str().context("a path")?])
     })?;
     let statuses = eventually("one container runs and the other cannot", PATIENCE, || {
@@ -151,11 +151,11 @@ fn confine(sandbox: &Sandbox) -> Result<()> {
     let inside = |words: &[&str]| kubectl(sandbox, &[&["exec", "own", "-c", "main", "--", "/testbox"], words].concat());
     ensure!(inside(&["ls", "/tools"])?.contains("testbox"), "the image's files");
     let ids = inside(&["cat", "/proc/self/uid_map"])?;
-    ensure!(ids.split_whitespace().nth(1) != Some("0"), "root is nobody on the machine: {ids}");
+    ensure!(ids.split_whitespace().nth(1) != Some("0"), "root must map to an unprivileged host user: {ids}");
     let port = inside(&["cat", "/proc/sys/net/ipv4/ip_unprivileged_port_start"])?;
     ensure!(port.trim() == "1000", "{port}");
 
-    eventually("what is not safe is refused", PATIENCE, || {
+    eventually("the unsafe sysctl is rejected", PATIENCE, || {
         let status = get(sandbox, &["pod/greedy"])?["status"].clone();
         ensure!(status["phase"] == "Failed" && status["reason"] == "SysctlForbidden", "{status}");
         Ok(())
@@ -169,7 +169,7 @@ fn a_pod_is_told_of_its_surroundings_and_its_node_tells_of_it() -> Result<()> {
     sandbox.start()?;
     kubectl(sandbox, &["create", "namespace", "demo"])?;
     let apply = sandbox.kubectl(["-n", "demo", "apply", "-f"]).args([manifest("surroundings.yaml")]);
-    eventually("the namespace lets them in", PATIENCE, || apply.run())?;
+    eventually("the pods are admitted", PATIENCE, || apply.run())?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/told", "--timeout=30s"])?;
     let says = |words: &[&str], expected: &str| {
         eventually(expected, PATIENCE, || {

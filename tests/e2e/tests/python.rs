@@ -1,4 +1,4 @@
-//! Kubernetes' own Python client against a real cluster: the suites of `python/`, all in one cluster.
+//! Runs the suites in `python/` with the official Kubernetes Python client, all against one cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use corten_testkit::Sandbox;
 
-/// Tests that the suites have at least, so that a suite that is not found does not pass.
+/// Minimum number of tests, so that a missing suite fails.
 const TESTS: usize = 80;
 
 #[test]
@@ -34,7 +34,7 @@ fn suites(sandbox: &Sandbox, python: &Path) -> Result<()> {
     ensure!(output.code == 0, "{}", output.all());
     let count =
         output.stderr.lines().find_map(|line| line.strip_prefix("Ran ")?.split(' ').next()?.parse::<usize>().ok());
-    let count = count.context("unittest did not say how many tests ran")?;
+    let count = count.context("no test count in unittest's output")?;
     eprintln!("python: {}", output.stderr.lines().rev().take(3).collect::<Vec<_>>().join(" "));
     ensure!(count >= TESTS, "{count} tests ran, fewer than {TESTS}:\n{}", output.all());
     Ok(())

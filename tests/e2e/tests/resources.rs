@@ -1,4 +1,4 @@
-//! What a pod has of its node for itself: devices and processors; and how much of it is left for all.
+//! Node resources: device plugins, exclusive CPUs and log size limits.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,9 +21,9 @@ fn devices_and_processors_have_one_user_at_a_time() {
     }
 }
 
-/// The node and its cluster, whose first processor is everybody's.
+/// Starts the cluster with the static CPU manager policy and the first CPU reserved.
 fn start(sandbox: &Sandbox) -> Result<()> {
-    let first = allowed("self")?.first().context("there are no processors")?.to_string();
+    let first = allowed("self")?.first().context("no CPUs are allowed")?.to_string();
     let settings = ["--cpu-manager-policy", "static", "--reserved-cpus", &first, "--system-reserved", "memory=1Gi"];
     let logs = ["--container-log-max-size", "64Ki", "--container-log-max-files", "2"];
     sandbox.up().args(["--detach"]).args(settings).args(logs).timeout(PATIENCE * 3).run().map(drop)
@@ -37,7 +37,7 @@ fn pod(name: &str, limits: &Value) -> Value {
 
 fn create(sandbox: &Sandbox, pod: &Value) -> Result<()> {
     let apply = || sandbox.kubectl(["apply", "-f", "-"]).input(pod.to_string()).run();
-    eventually("the namespace lets it in", PATIENCE, apply).map(drop)
+    eventually("the pod is admitted", PATIENCE, apply).map(drop)
 }
 
 fn ready(sandbox: &Sandbox, name: &str) -> Result<()> {
@@ -50,12 +50,12 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     kubectl(sandbox, &["create", "namespace", "demo"])?;
     devices(sandbox).context("devices")?;
     logs(sandbox).context("logs")?;
-    processors(sandbox).context("processors")
+    processors(sandbox).context("CPUs")
 }
 
-/// How many widgets the node has, and how many it gives out.
+/// Waits until the node reports this capacity and allocatable count of widgets.
 fn widgets(sandbox: &Sandbox, all: &str, well: &str) -> Result<()> {
-    eventually("the node tells of its widgets", PATIENCE, || {
+    eventually("the node reports its widgets", PATIENCE, || {
         let status = get(sandbox, &["node/node-1"])?["status"].clone();
         let told = (&status["capacity"][WIDGET], &status["allocatable"][WIDGET]);
         ensure!(told == (&json!(all), &json!(well)), "{told:?}");
@@ -63,13 +63,13 @@ fn widgets(sandbox: &Sandbox, all: &str, well: &str) -> Result<()> {
     })
 }
 
-/// What monitors are told of a pod.
+/// Queries the pod resources API for a pod.
 fn monitored(sandbox: &Sandbox, name: &str) -> Result<PodResources> {
     let socket = sandbox.data_dir().join("agent/pod-resources/kubelet.sock");
     let request = GetPodResourcesRequest { pod_name: name.to_owned(), pod_namespace: "demo".to_owned() };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let answer = PodResourcesListerClient::new(corten_grpc::connect(&socket)).get(request).await?;
-        answer.into_inner().pod_resources.context("there is nothing in the answer")
+        answer.into_inner().pod_resources.context("empty response")
     })
 }
 
@@ -88,25 +88,25 @@ fn devices(sandbox: &Sandbox) -> Result<()> {
     let inside = |words: &[&str]| kubectl(sandbox, &[&["exec", "first", "--", "/testbox"], words].concat());
     ensure!(inside(&["env"])?.contains("DEVICES=widget1"), "the environment");
     ensure!(inside(&["ls", "/dev"])?.contains("widget1"), "the device");
-    inside(&["cat", "/dev/widget1"]).context("it may be read")?;
+    inside(&["cat", "/dev/widget1"]).context("the device must be readable")?;
     let write = ["exec", "first", "--", "/testbox", "write", "/dev/widget1", "x"];
-    let said = sandbox.kubectl(["-n", "demo"]).args(write).fail().context("it may not be written")?;
+    let said = sandbox.kubectl(["-n", "demo"]).args(write).fail().context("the device must not be writable")?;
     ensure!(said.contains("Operation not permitted"), "{said}");
     ensure!(plugin.calls() == ["allocate widget1", "prepare widget1"], "{:?}", plugin.calls());
     let told = monitored(sandbox, "first")?;
     ensure!(told.containers[0].devices[0].device_ids == ["widget1"], "{told:?}");
 
     create(sandbox, &pod("second", &one))?;
-    eventually("there is none for the second", PATIENCE, || {
+    eventually("the second pod is unschedulable", PATIENCE, || {
         let conditions = get(sandbox, &["pod/second"])?["status"]["conditions"].to_string();
         ensure!(conditions.contains("Insufficient example.com/widget"), "{conditions}");
         Ok(())
     })?;
-    // Whoever goes past the scheduler is refused.
+    // A pod that bypasses the scheduler fails kubelet admission.
     let mut pushy = pod("pushy", &one);
     pushy["spec"]["nodeName"] = "node-1".into();
     create(sandbox, &pushy)?;
-    eventually("it is refused", PATIENCE, || {
+    eventually("the pod is rejected", PATIENCE, || {
         let status = get(sandbox, &["pod/pushy"])?["status"].clone();
         ensure!(status["phase"] == "Failed" && status["reason"] == "UnexpectedAdmissionError", "{status}");
         Ok(())
@@ -115,7 +115,7 @@ fn devices(sandbox: &Sandbox) -> Result<()> {
     sandbox.kill()?;
     start(sandbox)?;
     widgets(sandbox, "2", "1")?;
-    ensure!(get(sandbox, &["pod/second"])?["spec"]["nodeName"].is_null(), "the device was given twice");
+    ensure!(get(sandbox, &["pod/second"])?["spec"]["nodeName"].is_null(), "the device was allocated twice");
     kubectl(sandbox, &["delete", "pod", "first", "pushy"])?;
     ready(sandbox, "second")?;
     kubectl(sandbox, &["delete", "pod", "second"])?;
@@ -123,7 +123,7 @@ fn devices(sandbox: &Sandbox) -> Result<()> {
     widgets(sandbox, "2", "0")
 }
 
-/// Logs are as large as the node was told.
+/// Log rotation follows the configured size and file count.
 fn logs(sandbox: &Sandbox) -> Result<()> {
     let mut noisy = pod("noisy", &json!({}));
     noisy["spec"]["restartPolicy"] = "Never".into();
@@ -142,7 +142,7 @@ fn logs(sandbox: &Sandbox) -> Result<()> {
     kubectl(sandbox, &["delete", "pod", "noisy"]).map(drop)
 }
 
-/// The processors that a process may run on, as the kernel has it.
+/// Returns the CPUs that a process may run on, from `/proc`.
 fn allowed(pid: &str) -> Result<BTreeSet<u32>> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let list = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).context("no list")?;
@@ -154,7 +154,7 @@ fn allowed(pid: &str) -> Result<BTreeSet<u32>> {
     Ok(all)
 }
 
-/// The same of a pod's container.
+/// Returns the CPUs that a pod's container may run on.
 fn place(sandbox: &Sandbox, name: &str) -> Result<BTreeSet<u32>> {
     let status = get(sandbox, &[&format!("pod/{name}")])?["status"].clone();
     let id = status["containerStatuses"][0]["containerID"].as_str().and_then(|id| id.split_once("://"));
@@ -165,11 +165,11 @@ fn place(sandbox: &Sandbox, name: &str) -> Result<BTreeSet<u32>> {
 fn processors(sandbox: &Sandbox) -> Result<()> {
     let all = allowed("self")?;
     if all.len() < 2 {
-        eprintln!("not tested: this machine has one processor, and that is everybody's");
+        eprintln!("not tested: this machine has only one CPU, which is reserved");
         return Ok(());
     }
     let is = |name: &str, wanted: &BTreeSet<u32>| {
-        eventually("it is where it belongs", PATIENCE, || {
+        eventually("the cpuset is applied", PATIENCE, || {
             let cpus = place(sandbox, name)?;
             ensure!(cpus == *wanted, "{name} runs on {cpus:?}, not on {wanted:?}");
             Ok(())

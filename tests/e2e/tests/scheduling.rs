@@ -1,4 +1,4 @@
-//! Where pods go on a cluster with real containers, and what is said of it.
+//! Scheduling, preemption and `corten explain-scheduling` on a cluster with real containers.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
-/// As long as anything may take on a busy machine.
+/// Timeout sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -17,7 +17,7 @@ fn an_important_pod_takes_the_room_of_others_and_its_place_is_explained() {
     }
 }
 
-/// A pod that takes most of the machine's CPU.
+/// Returns a pod that requests `cpu` millicores.
 fn pod(name: &str, cpu: u64, class: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
     "priorityClassName": class, "terminationGracePeriodSeconds": 1, "containers": [{
@@ -44,7 +44,7 @@ fn preempt(sandbox: &Sandbox) -> Result<()> {
     apply(sandbox, &pod("lesser", most, "low"))?;
     sandbox.kubectl(["wait", "--for=condition=Ready", "pod/lesser", "--timeout=30s"]).run()?;
     apply(sandbox, &pod("waiting", most, "low"))?;
-    eventually("the second is explained", PATIENCE, || {
+    eventually("the pending pod is explained", PATIENCE, || {
         let said = sandbox.corten("explain-scheduling", ["waiting"]).output()?.all();
         ensure!(said.contains("default/waiting fits nowhere: 0/1 nodes are available: 1 Insufficient cpu."), "{said}");
         ensure!(said.contains("NodeResourcesFit: Insufficient cpu"), "{said}");
@@ -80,10 +80,10 @@ fn the_profiles_of_the_documentation_place_pods_as_it_says() -> Result<()> {
     let placed = |pod| sandbox.kubectl(["wait", "--for=condition=PodScheduled", pod, "--timeout=30s"]).run().map(drop);
     let mut batch = pod("batch", 1, "");
     batch["spec"]["schedulerName"] = "batch".into();
-    eventually("pods are taken", PATIENCE, || apply(&sandbox, &pod("usual", 1, "")))?;
+    eventually("pods are admitted", PATIENCE, || apply(&sandbox, &pod("usual", 1, "")))?;
     placed("pod/usual")?;
     apply(&sandbox, &batch)?;
-    eventually("the node is not for it", PATIENCE, || {
+    eventually("the node does not match the profile", PATIENCE, || {
         let said = sandbox.corten("explain-scheduling", ["batch"]).output()?.all();
         ensure!(said.contains("fits nowhere") && said.contains("NodeAffinity"), "{said}");
         Ok(())

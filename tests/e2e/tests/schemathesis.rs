@@ -1,4 +1,4 @@
-//! Whatever schemathesis makes of our own OpenAPI document, the API server answers it without a 5xx.
+//! Fuzzes the API server with schemathesis, using its own OpenAPI document. No request may produce a 5xx.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use corten_testkit::Sandbox;
 
-/// How long requests are made. The same on every machine: a slow one makes fewer.
+/// Fuzzing duration. It is fixed, so a slow machine sends fewer requests.
 const SECONDS: u64 = 60;
-/// Where it begins. The same always, so that a change is judged and not luck; other seeds are for a person to try.
+/// Fixed seed, so that results depend on the code and not on chance. Try other seeds manually.
 const SEED: u64 = 36;
-/// Requests that a slow machine makes at least.
+/// Minimum number of requests, even on a slow machine.
 const REQUESTS: u64 = 100;
 
 #[test]
@@ -35,7 +35,7 @@ fn fuzz(sandbox: &Sandbox, python: &Path) -> Result<()> {
         .run()?;
     eprintln!("{}", said.trim_end());
     let requests = said.split(", ").find_map(|part| part.split_once(" requests")?.0.parse::<u64>().ok());
-    ensure!(requests.context("it does not say how many requests it made")? >= REQUESTS, "too few requests: {said}");
+    ensure!(requests.context("no request count in the output")? >= REQUESTS, "too few requests: {said}");
     let log = sandbox.log();
     ensure!(!log.contains("panicked"), "the server panicked:\n{log}");
     Ok(())

@@ -1,4 +1,4 @@
-//! What needs a whole server with systemd, huge pages and NFS, and changes it: for the machine of `cargo xtask vm` alone.
+//! Tests that need and modify a full host with systemd, huge pages and NFS. They run only under `cargo xtask vm`.
 
 use std::fs;
 
@@ -21,13 +21,13 @@ fn start_pod(sandbox: &Sandbox, resources: &Value, volume: &Value) -> Result<()>
         "containers": [{"name": "main", "image": "localhost/testbox:v1", "resources": resources,
             "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
     }});
-    eventually("the API answers", PATIENCE, || kubectl(sandbox, &["create", "namespace", "demo"]))?;
-    eventually("it is let in", PATIENCE, || sandbox.kubectl(["create", "-f", "-"]).input(pod.to_string()).run())?;
+    eventually("the API responds", PATIENCE, || kubectl(sandbox, &["create", "namespace", "demo"]))?;
+    eventually("the pod is admitted", PATIENCE, || sandbox.kubectl(["create", "-f", "-"]).input(pod.to_string()).run())?;
     let ready = kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/one", "--timeout=30s"]);
     ready.map(drop).with_context(|| kubectl(sandbox, &["describe", "pod/one"]).unwrap_or_default())
 }
 
-/// A file as the pod sees it.
+/// Reads a file inside the pod.
 fn read(sandbox: &Sandbox, file: &str) -> Result<String> {
     Ok(kubectl(sandbox, &["exec", "one", "--", "/testbox", "cat", file])?.trim().to_owned())
 }
@@ -52,7 +52,7 @@ fn containers_and_their_limits_outlive_the_service() {
 
         systemctl(&["daemon-reload"])?;
         systemctl(&["restart", &service])?;
-        let quota = eventually("the pod is reached again", PATIENCE, || read(sandbox, "/sys/fs/cgroup/cpu.max"))?;
+        let quota = eventually("the pod is reachable again", PATIENCE, || read(sandbox, "/sys/fs/cgroup/cpu.max"))?;
         ensure!(quota == "50000 100000", "{quota}");
         ensure!(processes(id)? == before, "the container was restarted");
         for (file, mebibytes) in [("memory.low", 32), ("memory.high", 48), ("memory.max", 64)] {
@@ -61,10 +61,10 @@ fn containers_and_their_limits_outlive_the_service() {
         }
         ensure!(read(sandbox, "/sys/fs/cgroup/memory.oom.group")? == "1");
         let kept: u64 = systemctl(&["show", "--value", "--property=MemoryLow", &scope])?.trim().parse()?;
-        ensure!(kept == 32 << 20, "systemd keeps {kept} bytes for all pods");
+        ensure!(kept == 32 << 20, "the scope's MemoryLow is {kept} bytes");
 
         sandbox.corten("down", [""; 0]).run()?;
-        ensure!(systemctl(&["is-active", &scope]).is_err(), "the scope stays");
+        ensure!(systemctl(&["is-active", &scope]).is_err(), "the scope is still active");
         Ok(())
     });
 }
@@ -88,7 +88,7 @@ fn what_a_pod_writes_over_nfs_stays_on_the_server() {
     check(|sandbox| {
         let export = sandbox.folder().join("export");
         fs::create_dir(&export)?;
-        // The kernel has a server for each network namespace, which is told what to do through mounts made there.
+        // The kernel runs one NFS server per network namespace, controlled through an nfsd mount created there.
         let serve = "mount -t nfsd nfsd /proc/fs/nfsd && exportfs -o rw,no_root_squash,fsid=0 \"*:$0\" \
                      && rpc.nfsd -N 3 --grace-time 10 1 && exec rpc.mountd --foreground -N 3";
         let serve = sandbox.inside(["unshare", "--mount", "sh", "-c", serve]).args([&export]);

@@ -1,4 +1,4 @@
-//! Services that are reached from outside of the cluster, and their names.
+//! External access to Services, and cluster DNS.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +8,7 @@ use corten_e2e::cluster::{PATIENCE, apply, kubectl, ready_pods};
 use corten_testkit::{Background, Program, Sandbox, eventually};
 use serde_json::json;
 
-/// The address of the machine outside.
+/// Address of the external client.
 const CLIENT: &str = "172.30.0.2";
 
 #[test]
@@ -58,7 +58,7 @@ fn names_resolve_without_the_daemon_until_the_cluster_is_down() -> Result<()> {
     Ok(())
 }
 
-/// A machine at the other end of the node's wire. It lasts as long as its process.
+/// An external client: a network namespace at the peer end of the node's veth. It exists as long as its process.
 struct Outside<'a> {
     sandbox: &'a Sandbox,
     process: Background,
@@ -70,7 +70,7 @@ impl<'a> Outside<'a> {
         let process = sandbox.in_background(&program, &sandbox.folder().join("outside.log"))?;
         let outside = Self { sandbox, process };
         let namespace = |path: &str| fs::metadata(path).map(|meta| meta.ino()).with_context(|| path.to_owned());
-        eventually("it has a network of its own", PATIENCE, || {
+        eventually("the client has its own network namespace", PATIENCE, || {
             ensure!(namespace(&outside.namespace())? != namespace("/proc/self/ns/net")?);
             Ok(())
         })?;
@@ -89,7 +89,7 @@ impl<'a> Outside<'a> {
         Program::new(["nsenter", &format!("--net={}", self.namespace())]).args(words)
     }
 
-    /// The name of the pod that answers at the node's port 80.
+    /// Returns the name of the pod that responds on the node's port 80.
     fn ask(&self) -> Result<String> {
         let url = format!("http://{}/hostname", self.sandbox.address());
         let program = self.sandbox.testbox_program();
@@ -100,7 +100,7 @@ impl<'a> Outside<'a> {
 
     fn is_refused(&self, why: &str) -> Result<()> {
         eventually(why, PATIENCE, || {
-            ensure!(self.ask().is_err(), "it answers");
+            ensure!(self.ask().is_err(), "the Service still responds");
             Ok(())
         })
     }
@@ -126,11 +126,11 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     };
     expose("public")?;
     shows("public", sandbox.address())?;
-    eventually("it answers outside", PATIENCE, || outside.ask())?;
+    eventually("the Service responds externally", PATIENCE, || outside.ask())?;
 
-    eventually("it answers on localhost", PATIENCE, || sandbox.testbox(["get", "http://127.0.0.1/hostname"]).run())?;
+    eventually("the Service responds on localhost", PATIENCE, || sandbox.testbox(["get", "http://127.0.0.1/hostname"]).run())?;
     sandbox.inside(["nft", "flush", "ruleset"]).run()?;
-    eventually("it answers after a flush", PATIENCE, || outside.ask())?;
+    eventually("the Service responds after a flush", PATIENCE, || outside.ask())?;
 
     let admit = |range: &str| {
         let patch = json!({"spec": {"loadBalancerSourceRanges": [range]}}).to_string();
@@ -142,7 +142,7 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     eventually("the client is inside of the range", PATIENCE, || outside.ask())?;
 
     expose("second")?;
-    eventually("the second says why it waits", PATIENCE, || {
+    eventually("the second Service reports the port conflict", PATIENCE, || {
         let text = kubectl(sandbox, &["describe", "service", "second"])?;
         ensure!(text.contains("port 80/TCP") && text.contains("taken by service demo/public"), "{text}");
         Ok(())
@@ -150,10 +150,10 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     shows("second", "<pending>")?;
     kubectl(sandbox, &["delete", "service", "public"])?;
     shows("second", sandbox.address())?;
-    eventually("the second answers", PATIENCE, || outside.ask())?;
+    eventually("the second Service responds", PATIENCE, || outside.ask())?;
     kubectl(sandbox, &["delete", "service", "second"])?;
-    outside.is_refused("nothing is left of them")?;
-    // It helps itself by writing all anew, but then this is not how rules should change.
-    ensure!(!sandbox.log().contains("cannot update the service rules"), "the kernel refused a change of rules");
+    outside.is_refused("the deleted Services are unreachable")?;
+    // A failed incremental update falls back to a full rewrite, which would hide the bug.
+    ensure!(!sandbox.log().contains("cannot update the service rules"), "the kernel rejected a rule update");
     Ok(())
 }

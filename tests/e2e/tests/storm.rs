@@ -1,4 +1,4 @@
-//! Whatever is killed at whatever moment, nothing is lost and nothing is left.
+//! Chaos test: random kills neither lose pods nor leak resources.
 
 use corten_base::Random;
 use corten_e2e::storm::rage;

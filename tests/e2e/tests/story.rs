@@ -1,4 +1,4 @@
-//! The chapters of the story, each on a cluster of its own.
+//! Runs each chapter of the acceptance scenario on a separate cluster.
 
 use corten_e2e::story::{self, Chapter, tell};
 use corten_testkit::Sandbox;

@@ -1,4 +1,5 @@
-//! What real containers use is measured, and what follows from it: `kubectl top`, autoscaling, full logs, eviction.
+//! Resource usage of real containers and the features built on it: `kubectl top`, autoscaling, log rotation and
+//! eviction.
 
 use std::fs;
 use std::time::Duration;
@@ -8,11 +9,11 @@ use corten_e2e::cluster::{PATIENCE, apply, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
-/// An autoscaler looks every 15 seconds, and believes what it has seen for as long.
+/// The autoscaler syncs every 15 seconds, and its metrics can be as old again.
 const SCALING: Duration = Duration::from_secs(120);
 /// Disk usage is cached for 30 s and checked every 10 s, so an eviction may begin 40 s after the write.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// They must all fit into the files that are kept: 40 MB.
+/// Must fit into the 40 MB that log rotation keeps.
 const LINES: usize = 250_000;
 
 #[test]
@@ -33,7 +34,7 @@ fn load(sandbox: &Sandbox, old: &std::path::Path) -> Result<()> {
         let words: Vec<&str> = said.split_whitespace().collect();
         ensure!(words.len() >= 4 && words[0].starts_with("load-") && words[1] == "burner", "{said}");
         let cpu: u64 = words[2].trim_end_matches('m').parse()?;
-        // It may use 200m; the machine may have less for it.
+        // The limit is 200m, but a busy machine may provide less.
         ensure!((10..=260).contains(&cpu) && words[3].ends_with("Mi"), "{said}");
         Ok(())
     })?;
@@ -64,11 +65,11 @@ fn pod(name: &str, container: &Value, volumes: &Value) -> Value {
     }})
 }
 
-/// A log of several files reads like one.
+/// A log rotated over several files is read as one.
 fn long_log(sandbox: &Sandbox) -> Result<()> {
     let noisy = pod("noisy", &json!({"args": ["log", LINES.to_string(), "100"]}), &json!([]));
     sandbox.kubectl(["apply", "-f", "-"]).input(noisy.to_string()).run()?;
-    eventually("it is done", PATIENCE, || {
+    eventually("the pod succeeds", PATIENCE, || {
         let status = get(sandbox, &["pod/noisy"])?["status"].clone();
         ensure!(status["phase"] == "Succeeded", "{status}");
         Ok(())
@@ -86,7 +87,7 @@ fn long_log(sandbox: &Sandbox) -> Result<()> {
     kubectl(sandbox, &["delete", "pod", "noisy"]).map(drop)
 }
 
-/// A pod that takes more of the disk than it may has to go.
+/// A pod that exceeds its emptyDir size limit is evicted.
 fn greedy(sandbox: &Sandbox) -> Result<()> {
     let container = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let greedy = pod("greedy", &container, &json!([{"name": "data", "emptyDir": {"sizeLimit": "32Ki"}}]));
@@ -102,7 +103,7 @@ fn greedy(sandbox: &Sandbox) -> Result<()> {
     })
 }
 
-/// The page for users shows what is tested here.
+/// The documentation shows the manifest tested here.
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/autoscaling.md"))?;

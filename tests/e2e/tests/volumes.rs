@@ -1,4 +1,4 @@
-//! Claims on real containers: what one pod writes the next one reads, and it goes with the claim.
+//! PersistentVolumeClaims with real containers: data outlives pods and is deleted with the claim.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -32,7 +32,7 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     phase(sandbox, "pvc/reader-cache", "Bound")?;
     kubectl(sandbox, &["delete", "pod", "reader"])?;
     kubectl(sandbox, &["delete", "pvc", "data"])?;
-    eventually("nothing is left of the claims", PATIENCE, || {
+    eventually("the volumes are deleted", PATIENCE, || {
         let volumes = sandbox.kubectl(["get", "pv", "-o", "name"]).run()?;
         let left = folders(sandbox)?;
         ensure!(volumes.is_empty() && left.is_empty(), "{volumes} {left:?}");
@@ -40,7 +40,7 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     })
 }
 
-/// The page for users shows what is tested here.
+/// The documentation shows the manifests tested here.
 #[test]
 fn the_documentation_is_tested() -> Result<()> {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/storage.md"))?;

@@ -1,7 +1,8 @@
-//! The examples of docs/workloads.md and docs/services.md: a section each, on a cluster of its own, with real containers.
+//! Runs the examples in docs/workloads.md and docs/services.md with real containers, each section on a separate
+//! cluster.
 //!
-//! A yaml block is a file, named in its first line; a console block holds commands and what they say. What only looks is
-//! tried again for a while: things take their time.
+//! A `yaml` block is a file, named on its first line. A `console` block holds commands and their expected output.
+//! Read-only commands are retried until they match or time out.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,10 @@ use anyhow::{Context, Result, bail, ensure};
 use corten_e2e::golden::{Session, Step, plain};
 use corten_testkit::Sandbox;
 
-/// How long what a command says may take to come true.
+/// How long a read-only command is retried.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A section's heading begins with these words.
+/// Runs the section whose heading starts with `heading`.
 fn check(heading: &str) {
     let Some(sandbox) = Sandbox::new() else { return };
     if let Err(error) = run(&sandbox, heading) {
@@ -78,14 +79,14 @@ fn load_balancers() {
     check("Load balancers");
 }
 
-/// A part of a page.
+/// A section of a documentation page.
 #[derive(Debug, Default)]
 struct Section {
     files: BTreeMap<String, String>,
     console: String,
 }
 
-/// The sections that have something to run, by heading.
+/// Returns the sections that contain code blocks, by heading.
 fn sections() -> Result<BTreeMap<String, Section>> {
     let read = |name: &str| {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
@@ -135,7 +136,7 @@ fn run(sandbox: &Sandbox, heading: &str) -> Result<()> {
     for (name, content) in &section.files {
         fs::write(folder.join(name), content)?;
     }
-    // The commands of the page find their kubectl as a reader's do.
+    // Put kubectl on the PATH, as a reader would have it.
     let kubectl = env::var_os("CORTEN_KUBECTL").map(PathBuf::from).unwrap_or_default();
     let mut path = kubectl.parent().unwrap_or(&folder).as_os_str().to_owned();
     path.push(":");
@@ -163,7 +164,7 @@ fn run(sandbox: &Sandbox, heading: &str) -> Result<()> {
                 break;
             }
             if !only_looks(&step.command) || start.elapsed() > PATIENCE {
-                bail!("$ {}\n--- wanted\n{wanted}\n--- said\n{said}", step.command);
+                bail!("$ {}\n--- expected\n{wanted}\n--- actual\n{said}", step.command);
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -176,7 +177,7 @@ fn only_looks(command: &str) -> bool {
     looks.iter().any(|look| command.starts_with(look))
 }
 
-/// No example is left out.
+/// Guards against untested examples.
 #[test]
 fn every_section_with_commands_has_a_test() {
     let source = include_str!("workloads.rs");

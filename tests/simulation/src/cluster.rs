@@ -1,4 +1,4 @@
-//! The cluster that is simulated: a control plane whose parts stop and start, and machines that fail.
+//! The simulated cluster: a control plane with restartable components, and machines that can fail.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,27 +16,27 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::observer::Observer;
 
-/// When time begins.
+/// Start of virtual time.
 const EPOCH: &str = "2026-01-01T00:00:00Z";
 const MACHINES: u8 = 4;
-/// After this a cluster that has just started is quiet.
+/// Time for a newly started cluster to become idle.
 const QUIET: Duration = Duration::from_secs(30);
 
-/// A machine, its clock and its wire.
+/// A machine with its clock and its link to the API server.
 pub(crate) struct Place {
     pub(crate) machine: Arc<Machine>,
     pub(crate) clock: Clock,
     pub(crate) wire: Wire,
 }
 
-/// A part of the control plane that can be stopped.
+/// A running control plane component.
 struct Running {
     cancel: DropGuard,
     task: JoinHandle<()>,
 }
 
 impl Running {
-    /// As if its process had been killed.
+    /// Stops the component abruptly, as if its process were killed.
     async fn kill(self) {
         self.task.abort();
         drop(self.cancel);
@@ -44,22 +44,22 @@ impl Running {
     }
 }
 
-/// A cluster.
+/// The simulated cluster.
 pub(crate) struct Cluster {
     pub(crate) plane: Arc<ControlPlane>,
-    /// People's client, with nothing in its way.
+    /// Admin client of the workload, not subject to faults.
     pub(crate) user: Client,
-    /// All randomness of the cluster and of what is done to it.
+    /// Source of all randomness in the cluster, the workload and the faults.
     pub(crate) random: Random,
     pub(crate) machines: Vec<Place>,
     pub(crate) observer: Observer,
-    /// The controllers' way to the API server, and the scheduler's.
+    /// Links to the API server of the controllers and of the scheduler.
     pub(crate) wires: [Wire; 2],
     parts: [Option<Running>; 2],
 }
 
 impl Cluster {
-    /// A cluster whose nodes are Ready.
+    /// Starts a cluster and waits until its nodes are Ready.
     pub(crate) async fn start() -> Result<Self> {
         let epoch: Timestamp = EPOCH.parse()?;
         let random = Random::seeded(1);
@@ -88,7 +88,7 @@ impl Cluster {
         clock.jump(self.plane.clock().now().as_second() - epoch.as_second());
         let (plane, user) = (Arc::clone(&self.plane), Identity::node(&name));
         let client = wire.connect(move || plane.service(user.clone()));
-        // Relative, so that each seed has its own.
+        // A relative path, so that each seed has a separate directory.
         let folder = PathBuf::from(&name);
         let machine = Machine::new(Options {
             address: Ipv4Addr::new(172, 30, 0, number),
@@ -104,7 +104,7 @@ impl Cluster {
         (client.clone(), Informers::new(client, cancel.clone()), cancel)
     }
 
-    /// Ends the controllers, if they run, and starts them with empty caches.
+    /// Kills the controllers, if running, and starts them with empty caches.
     pub(crate) async fn restart_controllers(&mut self) {
         if let Some(running) = self.parts[0].take() {
             running.kill().await;
@@ -114,7 +114,7 @@ impl Cluster {
         self.parts[0] = Some(Running { cancel: cancel.drop_guard(), task });
     }
 
-    /// Ends the scheduler, if it runs, and starts it with empty caches.
+    /// Kills the scheduler, if running, and starts it with empty caches.
     pub(crate) async fn restart_scheduler(&mut self) {
         if let Some(running) = self.parts[1].take() {
             running.kill().await;
@@ -124,7 +124,7 @@ impl Cluster {
         self.parts[1] = Some(Running { cancel: cancel.drop_guard(), task });
     }
 
-    /// Whether controllers and scheduler run.
+    /// Returns whether the controllers and the scheduler are still running.
     pub(crate) fn lives(&self) -> bool {
         self.parts.iter().flatten().all(|running| !running.task.is_finished())
     }

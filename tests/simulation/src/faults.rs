@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Fault injection.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,51 +9,51 @@ use corten_testkit::Trouble;
 use crate::cluster::Cluster;
 use crate::world::Weather;
 
-/// Farthest that a clock is set, in seconds.
+/// Largest clock jump in seconds.
 const FARTHEST: usize = 120;
 
-/// Something that goes wrong. Machines are named by their place in the list.
+/// An injectable fault. Machines are identified by index.
 pub(crate) enum Fault {
     RestartControllers,
     RestartScheduler,
     RestartServer,
     RestartAgent(usize),
-    /// Power goes, or comes back.
+    /// Turns a machine off, or back on.
     Power(usize),
-    /// The wire is cut, or mended.
+    /// Cuts or restores a machine's link.
     Cut(usize),
     Clock(Option<usize>, i64),
-    /// The wire of the controllers, the scheduler, or a machine.
+    /// Sets or clears the faults on the link of the controllers, the scheduler or a machine.
     Disturb(usize, Option<Trouble>),
-    /// A container of a machine ends by itself.
+    /// A container on a machine exits with an error.
     End(usize),
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::RestartControllers => write!(f, "the controllers are killed and started"),
-            Self::RestartScheduler => write!(f, "the scheduler is killed and started"),
-            Self::RestartServer => write!(f, "the API server is ended and started"),
-            Self::RestartAgent(at) => write!(f, "the agent of machine {at} is killed and started"),
-            Self::Power(at) => write!(f, "machine {at} loses power, or gets it back"),
-            Self::Cut(at) => write!(f, "the wire of machine {at} is cut, or mended"),
-            Self::Clock(None, seconds) => write!(f, "the control plane's clock is set by {seconds} s"),
-            Self::Clock(Some(at), seconds) => write!(f, "the clock of machine {at} is set by {seconds} s"),
-            Self::Disturb(wire, None) => write!(f, "all is well on wire {wire}"),
+            Self::RestartControllers => write!(f, "the controllers are killed and restarted"),
+            Self::RestartScheduler => write!(f, "the scheduler is killed and restarted"),
+            Self::RestartServer => write!(f, "the API server is restarted"),
+            Self::RestartAgent(at) => write!(f, "the agent of machine {at} is killed and restarted"),
+            Self::Power(at) => write!(f, "machine {at} is powered off or on"),
+            Self::Cut(at) => write!(f, "the link of machine {at} is cut or restored"),
+            Self::Clock(None, seconds) => write!(f, "the control plane's clock jumps by {seconds} s"),
+            Self::Clock(Some(at), seconds) => write!(f, "the clock of machine {at} jumps by {seconds} s"),
+            Self::Disturb(wire, None) => write!(f, "faults are cleared on link {wire}"),
             Self::Disturb(wire, Some(trouble)) => {
                 let Trouble { delay, unanswered, repeated, lost, .. } = trouble;
                 write!(
                     f,
-                    "wire {wire}: delay {delay:?}, of 1000 {unanswered} unanswered, {repeated} twice, {lost} lost"
+                    "link {wire}: delay {delay:?}; per 1000: {unanswered} lost responses, {repeated} duplicate events, {lost} broken watches"
                 )
             }
-            Self::End(at) => write!(f, "a container of machine {at} ends with 1"),
+            Self::End(at) => write!(f, "a container of machine {at} exits with code 1"),
         }
     }
 }
 
-/// Trouble of this weather.
+/// Returns random link faults that the profile allows.
 fn trouble(random: &Random, weather: Weather) -> Trouble {
     let slow = if weather.watches_are_slow { 30_000 } else { 500 };
     Trouble {
@@ -66,7 +66,7 @@ fn trouble(random: &Random, weather: Weather) -> Trouble {
 }
 
 impl Fault {
-    /// One that this weather allows.
+    /// Picks a random fault that the profile allows.
     pub(crate) fn choose(cluster: &Cluster, weather: Weather) -> Self {
         let random = &cluster.random;
         let machine = random.below(cluster.machines.len());
@@ -88,7 +88,7 @@ impl Fault {
         }
     }
 
-    /// Has it happen.
+    /// Injects the fault.
     pub(crate) async fn strike(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         match self {
             Self::RestartControllers => cluster.restart_controllers().await,
@@ -132,7 +132,7 @@ impl Fault {
     }
 }
 
-/// Ends all trouble.
+/// Clears all faults.
 pub(crate) fn heal(cluster: &Cluster) {
     cluster.wires.iter().for_each(|wire| wire.disturb(None));
     for place in &cluster.machines {

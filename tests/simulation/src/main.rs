@@ -1,10 +1,10 @@
-//! The whole control plane with hollow nodes, on paused time, from one seed.
+//! Deterministic simulation of the whole control plane with hollow nodes, on paused time, driven by one seed.
 //!
-//! The cluster starts once; then the process forks for each seed, so that a seed costs only what happens in it and always
-//! begins in the same state. What happens is chosen by `workload` and `faults`, what must hold is in `invariants`, one
-//! promise a file. docs/simulation.md tells more.
+//! The cluster starts once and the process then forks for each seed, so every seed begins in the same state and pays no
+//! startup cost. `workload` and `faults` choose what happens; `invariants` holds the checks, one per file. See
+//! docs/simulation.md.
 //!
-//! Architecture invariant: one thread, no real time, and no randomness but that of the seed (`randomness`).
+//! Architecture invariant: one thread, no real time, and no randomness other than the seed's (`randomness`).
 
 mod cluster;
 mod faults;
@@ -26,28 +26,28 @@ use cluster::Cluster;
 use pool::Pool;
 use report::Report;
 
-/// With this the cluster starts, whatever the seeds.
+/// Seed for cluster startup, shared by all runs.
 const START: u64 = 0x00c0_ffee;
 
-/// Simulate a cluster and hold it to its promises
+/// Simulate a cluster under faults and check its invariants
 #[derive(Parser)]
 struct Arguments {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them
+    /// First seed
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Run this seed alone
+    /// Run only this seed
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     seed: Option<u64>,
-    /// Print everything that happens
+    /// Print every step and object change
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Print each seed with the hash of all that was written
+    /// Print each seed with a hash of all its writes
     #[arg(long)]
     hashes: bool,
-    /// Seeds that run at the same time [default: one for each processor]
+    /// Number of seeds to run in parallel [default: number of CPUs]
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -55,7 +55,7 @@ struct Arguments {
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     randomness::seed(START);
-    // No I/O: there is none, and what a fork shares with its parent would be in its way.
+    // No I/O driver: none is needed, and forked processes would share its file descriptors.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     runtime.block_on(Box::pin(simulate(&arguments)))
 }

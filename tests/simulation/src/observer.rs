@@ -1,4 +1,4 @@
-//! Looks at every commit of the store, and holds it against the promises.
+//! Checks every store commit against the invariants.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
@@ -13,12 +13,12 @@ use crate::invariants::{INVARIANTS, Invariant};
 use crate::report::{Report, Violation};
 use crate::world::{Change, Object, Weather, World};
 
-/// Lines that a violation is told with.
+/// Number of recent trace lines included in a violation.
 const REMEMBERED: usize = 40;
-/// Objects that come and go without anybody's doing.
+/// Kinds that change constantly and are left out of the trace.
 const UNTOLD: [&str; 2] = ["Event", "Lease"];
 
-/// An observer. Clones share it.
+/// Store observer. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Observer(Arc<Mutex<State>>);
 
@@ -37,7 +37,7 @@ struct State {
 }
 
 impl Observer {
-    /// Follows a store from its beginning.
+    /// Watches a store from its first revision.
     pub(crate) fn start(store: &Store) -> Result<Self> {
         let own = Self(Arc::new(Mutex::new(State {
             start: Instant::now(),
@@ -57,7 +57,7 @@ impl Observer {
             while let Ok(events) = watch.next().await {
                 observer.state().commit(&events);
             }
-            observer.state().violated("the store's history lasts as long as a seed", "the observer fell behind".into());
+            observer.state().violated("the store's history covers the whole run", "the observer fell behind".into());
         });
         Ok(own)
     }
@@ -66,12 +66,12 @@ impl Observer {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The machines whose containers count.
+    /// Sets the machines whose containers are tracked.
     pub(crate) fn look_at(&self, machines: Vec<Arc<Machine>>) {
         self.state().machines = machines;
     }
 
-    /// Counts anew, for this seed.
+    /// Resets the counters for a new seed.
     pub(crate) fn begin(&self, seed: u64, weather: Weather, trace: bool) {
         let mut state = self.state();
         (state.seed, state.trace, state.world.weather) = (seed, trace, weather);
@@ -79,7 +79,7 @@ impl Observer {
         state.lines.clear();
     }
 
-    /// Notes what is done to the cluster.
+    /// Records a workload or fault step.
     pub(crate) fn step(&self, what: &str) {
         let mut state = self.state();
         state.steps += 1;
@@ -87,39 +87,39 @@ impl Observer {
         state.tell(line);
     }
 
-    /// Notes an answer to what was asked.
+    /// Records the response to a request.
     pub(crate) fn answer(&self, what: String) {
         self.state().tell(what);
     }
 
-    /// Something that must not be, whatever the store says.
+    /// Records a violation that was detected outside the store.
     pub(crate) fn violated(&self, promise: &str, what: String) {
         self.state().violated(promise, what);
     }
 
-    /// Whether a promise has been broken.
+    /// Returns whether an invariant was violated.
     pub(crate) fn is_over(&self) -> bool {
         self.state().violation.is_some()
     }
 
-    /// Whether nothing is to happen from now on.
+    /// Sets whether the cluster is expected to be idle.
     pub(crate) fn expect_idle(&self, idle: bool) {
         self.state().world.idle = idle;
     }
 
-    /// What is not yet as it should be once everything has come to rest: the promise and why.
+    /// Returns the first invariant whose steady-state check fails, with the reason.
     pub(crate) fn unsettled(&self) -> Option<(&'static str, String)> {
         let state = &mut *self.state();
         let world = &state.world;
         state.invariants.iter().find_map(|own| own.settled(world).err().map(|why| (own.promise(), why)))
     }
 
-    /// Lets others look at the objects.
+    /// Calls `inspect` with the current objects.
     pub(crate) fn with<T>(&self, look: impl FnOnce(&World) -> T) -> T {
         look(&self.state().world)
     }
 
-    /// How it went.
+    /// Returns the result of the run.
     pub(crate) fn report(&self) -> Report {
         let mut state = self.state();
         let violation = state.violation.take();
@@ -153,8 +153,8 @@ impl State {
         let object = change.object();
         if !UNTOLD.contains(&&*object.kind) {
             let what = match (&change.before, &change.after) {
-                (_, None) => "is gone",
-                (None, _) => "is new",
+                (_, None) => "deleted",
+                (None, _) => "created",
                 _ => "",
             };
             self.tell(format!("{} {what}", object.summary()));
@@ -181,7 +181,7 @@ impl State {
         self.lines.push_back(line);
     }
 
-    /// Keeps the first one, with what came before it.
+    /// Keeps only the first violation, with the preceding trace lines.
     fn violated(&mut self, promise: &str, what: String) {
         if self.violation.is_none() {
             let mut violation = Violation::new(self.seed, self.steps, promise, what);
@@ -191,7 +191,7 @@ impl State {
     }
 }
 
-/// What runs on the machines.
+/// Returns the UIDs of pods with running containers, by namespace and name.
 fn running(machines: &[Arc<Machine>]) -> BTreeMap<(String, String), std::collections::BTreeSet<String>> {
     let mut running: BTreeMap<_, std::collections::BTreeSet<String>> = BTreeMap::new();
     for pod in machines.iter().flat_map(|machine| machine.runtime.pods()) {

@@ -1,4 +1,4 @@
-//! A process for each seed, forked from the one that started the cluster.
+//! Process pool: one process per seed, forked from the one that started the cluster.
 
 #![expect(unsafe_code, reason = "forks")]
 
@@ -13,40 +13,40 @@ use tempfile::TempDir;
 
 use crate::report::{Report, Violation};
 
-/// Seconds of processor time after which a seed is taken to run in circles; debug builds are slow.
+/// CPU time limit, after which a seed is assumed to be in an endless loop. Debug builds are slower.
 const MOST_SECONDS: u64 = if cfg!(debug_assertions) { 120 } else { 20 };
 
 /// Processes that run seeds.
 pub(crate) struct Pool {
     most: usize,
     running: HashMap<Pid, (u64, File)>,
-    /// In memory where that can be had: hollow nodes write files.
+    /// On tmpfs if available, because hollow nodes write files.
     folder: TempDir,
-    /// In a process that runs a seed: where its report goes.
+    /// In a child process, the file to write its report to.
     own: Option<File>,
 }
 
 impl Pool {
-    /// A pool of so many processes at a time.
+    /// Creates a pool that runs up to `max_jobs` processes at a time.
     pub(crate) fn new(most: usize) -> Result<Self> {
         let memory = Path::new("/dev/shm");
         let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
         let folder = tempfile::Builder::new().prefix("corten-simulation-").tempdir_in(place);
-        let folder = folder.context("cannot make a folder for the simulation")?;
+        let folder = folder.context("cannot create a directory for the simulation")?;
         Ok(Self { most: most.max(1), running: HashMap::new(), folder, own: None })
     }
 
-    /// Where all files are.
+    /// Returns the simulation's working directory.
     pub(crate) fn folder(&self) -> PathBuf {
         self.folder.path().to_owned()
     }
 
-    /// Returns once another process may start, with the reports of those that have ended.
+    /// Waits until another process may start. Returns the reports of those that exited.
     pub(crate) fn make_room(&mut self) -> Result<Vec<Report>> {
         self.reap(self.most - 1)
     }
 
-    /// Waits for all.
+    /// Waits for all processes.
     pub(crate) fn wait(&mut self) -> Result<Vec<Report>> {
         self.reap(0)
     }
@@ -59,42 +59,42 @@ impl Pool {
             let mut text = String::new();
             file.rewind().and_then(|()| file.read_to_string(&mut text)).context("cannot read a report")?;
             reports.push(serde_json::from_str(&text).unwrap_or_else(|_| {
-                let why = format!("its process ended without a report: {status:?}");
-                Report { violation: Some(Violation::new(seed, 0, "every seed ends", why)), ..Report::new(seed) }
+                let why = format!("the process exited without a report: {status:?}");
+                Report { violation: Some(Violation::new(seed, 0, "every seed terminates", why)), ..Report::new(seed) }
             }));
             let _ = fs::remove_dir_all(self.folder.path().join(seed.to_string()));
         }
         Ok(reports)
     }
 
-    /// Forks. Whether this is the new process, which runs the seed and then calls `end`.
+    /// Forks. Returns `true` in the child, which must run the seed and then call `exit`.
     pub(crate) fn fork(&mut self, seed: u64) -> Result<bool> {
-        let report = tempfile::tempfile_in(self.folder.path()).context("cannot make a report")?;
+        let report = tempfile::tempfile_in(self.folder.path()).context("cannot create a report file")?;
         let folder = self.folder.path().join(seed.to_string());
-        fs::create_dir(&folder).context("cannot make a folder for a seed")?;
-        // SAFETY: this process has one thread, so that the copy is whole.
+        fs::create_dir(&folder).context("cannot create a directory for a seed")?;
+        // SAFETY: this process is single-threaded, so the child's state is consistent.
         match unsafe { libc::fork() } {
             -1 => bail!("cannot fork: {}", std::io::Error::last_os_error()),
             0 => {
                 std::env::set_current_dir(&folder).context("cannot enter a seed's folder")?;
                 let most = Rlimit { current: Some(MOST_SECONDS), maximum: Some(MOST_SECONDS) };
-                setrlimit(Resource::Cpu, most).context("cannot limit a seed's time")?;
+                setrlimit(Resource::Cpu, most).context("cannot limit a seed's CPU time")?;
                 self.own = Some(report);
                 Ok(true)
             }
             pid => {
-                let pid = Pid::from_raw(pid).context("the new process has no number")?;
+                let pid = Pid::from_raw(pid).context("fork returned an invalid PID")?;
                 self.running.insert(pid, (seed, report));
                 Ok(false)
             }
         }
     }
 
-    /// Ends a process that has run its seed.
+    /// Writes the report and exits the child process.
     pub(crate) fn end(&mut self, report: &Report) -> ! {
         let text = serde_json::to_vec(report).unwrap_or_default();
         let written = self.own.take().map(|mut file| file.write_all(&text));
-        // SAFETY: nothing of the parent's, such as its folder, is to be cleaned up here.
+        // SAFETY: `_exit` skips destructors, so the parent's resources, such as its directory, are not cleaned up.
         unsafe { libc::_exit(i32::from(!matches!(written, Some(Ok(()))))) }
     }
 }

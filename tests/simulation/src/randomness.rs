@@ -1,7 +1,7 @@
-//! The system's randomness, as the seed has it.
+//! Replaces system randomness with a seeded stream.
 //!
-//! The keys of std's hash maps and the order in which tokio's `select!` looks at its branches come from `getrandom`.
-//! This program defines that function itself, and the linker prefers it to the C library's.
+//! The keys of std's hash maps and the branch order of tokio's `select!` come from `getrandom`. This binary defines
+//! that function, and the linker prefers it to the C library's.
 
 #![expect(unsafe_code, reason = "the C library's function is replaced")]
 
@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use libc::{c_uint, c_void, size_t, ssize_t};
 
-/// 0: the system's own randomness.
+/// Generator state; 0 means real system randomness.
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// All randomness follows from this from now on.
+/// Seeds all further randomness.
 pub(crate) fn seed(seed: u64) {
     STATE.store(seed.wrapping_mul(2).wrapping_add(1), Ordering::Relaxed);
-    // It would take its own from the real time. kube draws from it how long a broken watch waits.
+    // fastrand would otherwise seed itself from the clock. kube uses it for watch backoff jitter.
     fastrand::seed(seed);
 }
 
@@ -34,7 +34,7 @@ fn next() -> u64 {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
     if STATE.load(Ordering::Relaxed) == 0 {
-        // SAFETY: the caller's promise is the kernel's demand.
+        // SAFETY: the caller guarantees what the system call requires.
         return ssize_t::try_from(unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) }).unwrap_or(-1);
     }
     let mut at = buffer.cast::<u8>();
@@ -42,7 +42,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
     while left > 0 {
         let word = next().to_ne_bytes();
         let part = left.min(word.len());
-        // SAFETY: `at` has `left` bytes to write, of which these are the first.
+        // SAFETY: `at` is valid for `left` bytes, and `part <= left`.
         unsafe {
             std::ptr::copy_nonoverlapping(word.as_ptr(), at, part);
             at = at.add(part);

@@ -1,17 +1,17 @@
-//! What a seed has to say.
+//! Results of simulation runs.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How a seed went.
+/// Result of one seed.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) steps: usize,
-    /// Revisions of the store.
+    /// Number of store commits.
     pub(crate) commits: usize,
-    /// Of everything that was written, in order.
+    /// Hash of all writes, in order.
     pub(crate) hash: u64,
     pub(crate) violation: Option<Violation>,
 }
@@ -22,14 +22,14 @@ impl Report {
     }
 }
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Violation {
     seed: u64,
     step: usize,
     promise: String,
     what: String,
-    /// What happened last.
+    /// The trace lines before the violation.
     pub(crate) before: Vec<String>,
 }
 
@@ -42,8 +42,8 @@ impl Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, step, promise, what, before } = self;
-        writeln!(f, "seed {seed}, step {step}: not kept: {promise}\n    {what}")?;
+        writeln!(f, "seed {seed}, step {step}: invariant violated: {promise}\n    {what}")?;
         before.iter().try_for_each(|line| writeln!(f, "      {line}"))?;
-        write!(f, "    again: cargo xtask sim --seed {seed} --trace")
+        write!(f, "    reproduce: cargo xtask sim --seed {seed} --trace")
     }
 }

@@ -1,4 +1,4 @@
-//! One seed.
+//! Runs one seed.
 
 use std::hash::RandomState;
 use std::sync::{Mutex, PoisonError};
@@ -13,16 +13,16 @@ use crate::report::Report;
 use crate::workload::Ask;
 use crate::world::Weather;
 
-/// How long the cluster may take to come to rest: a Job's retries and the eviction of a lost node's pods take minutes.
+/// Time allowed for convergence. Job retries and eviction from a lost node take minutes.
 const PATIENCE: Duration = Duration::from_secs(45 * 60);
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// Between steps.
+/// Possible pauses between steps, in milliseconds.
 const PAUSES: [u64; 8] = [0, 0, 5, 100, 1_000, 3_000, 15_000, 60_000];
-/// Of so many seeds one stays idle, for so long: most of what it costs is leases.
+/// One seed in this many also runs an idle phase, whose cost is mostly lease renewals.
 const IDLE_ONE_OF: u64 = 4;
 const IDLE: Duration = Duration::from_secs(330);
 
-/// What a part of the cluster said when it panicked.
+/// The first panic message of any component.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 /// Runs a seed on a cluster that has just started.
@@ -45,16 +45,16 @@ pub(crate) async fn seed(cluster: &mut Cluster, seed: u64, trace: bool) -> Repor
             return cluster.observer.report();
         }
     }
-    cluster.observer.step("all trouble ends");
+    cluster.observer.step("all faults are cleared");
     heal(cluster);
-    // The observer has yet to see the last step.
+    // Let the observer see the last step.
     sleep(Duration::from_millis(1)).await;
     for ask in cluster.observer.with(Ask::resume) {
         send(cluster, &ask).await;
     }
     settle(cluster).await;
     if seed.is_multiple_of(IDLE_ONE_OF) && !is_over(cluster) {
-        cluster.observer.step("nothing");
+        cluster.observer.step("idle");
         sleep(IDLE / 2).await;
         cluster.observer.expect_idle(true);
         sleep(IDLE).await;
@@ -63,8 +63,7 @@ pub(crate) async fn seed(cluster: &mut Cluster, seed: u64, trace: bool) -> Repor
     cluster.observer.report()
 }
 
-/// Hash maps and `select!` have drawn from the system's randomness when the cluster started; what they draw from now on
-/// is to differ from seed to seed.
+/// Hash maps and `select!` were seeded at cluster startup. Advances their generators so that they differ between seeds.
 async fn shuffle(seed: u64) {
     for _ in 0..seed % 251 {
         drop(RandomState::new());
@@ -75,7 +74,7 @@ async fn shuffle(seed: u64) {
     }
 }
 
-/// Somebody asks for something, or something goes wrong.
+/// Sends a random request or injects a random fault.
 async fn step(cluster: &mut Cluster, weather: Weather) {
     if cluster.random.below(3) > 0 {
         let ask = cluster.observer.with(|world| Ask::choose(&cluster.random, world));
@@ -85,7 +84,7 @@ async fn step(cluster: &mut Cluster, weather: Weather) {
     let fault = Fault::choose(cluster, weather);
     cluster.observer.step(&fault.to_string());
     if let Err(error) = fault.strike(cluster).await {
-        cluster.observer.violated("parts start again", format!("{error:#}"));
+        cluster.observer.violated("components restart", format!("{error:#}"));
     }
 }
 
@@ -93,30 +92,30 @@ async fn send(cluster: &Cluster, ask: &Ask) {
     let (answer, is_wrong) = ask.send(&cluster.user).await;
     cluster.observer.answer(format!("  {answer}"));
     if is_wrong {
-        cluster.observer.violated("requests are answered", format!("{ask}: {answer}"));
+        cluster.observer.violated("requests cause no server errors", format!("{ask}: {answer}"));
     }
 }
 
-/// Waits until everything is as it should be.
+/// Waits until all steady-state checks pass.
 async fn settle(cluster: &Cluster) {
     let mut waited = Duration::ZERO;
     while !is_over(cluster) {
         let Some((promise, why)) = cluster.observer.unsettled() else { return };
         if waited > PATIENCE {
-            return cluster.observer.violated(promise, format!("still not after {PATIENCE:?}: {why}"));
+            return cluster.observer.violated(promise, format!("not converged after {PATIENCE:?}: {why}"));
         }
         sleep(LOOK_AGAIN).await;
         waited += LOOK_AGAIN;
     }
 }
 
-/// Whether a promise was broken, or a part of the cluster.
+/// Returns whether an invariant was violated, or a component panicked or exited.
 fn is_over(cluster: &Cluster) -> bool {
     if let Some(panic) = PANIC.lock().unwrap_or_else(PoisonError::into_inner).take() {
         cluster.observer.violated("nothing panics", panic);
     }
     if !cluster.lives() {
-        cluster.observer.violated("nothing ends by itself", "the controllers or the scheduler have ended".to_owned());
+        cluster.observer.violated("no component exits", "the controllers or the scheduler exited".to_owned());
     }
     cluster.observer.is_over()
 }

@@ -1,4 +1,4 @@
-//! What people ask of the cluster.
+//! Random user requests.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::world::{Object, World};
 
-/// Where the requests for these kinds go.
+/// Collection path of each kind.
 const PATHS: [(&str, &str); 8] = [
     ("ConfigMap", "/api/v1/namespaces/default/configmaps"),
     ("Pod", "/api/v1/namespaces/default/pods"),
@@ -19,12 +19,12 @@ const PATHS: [(&str, &str); 8] = [
     ("Job", "/apis/batch/v1/namespaces/default/jobs"),
     ("PodDisruptionBudget", "/apis/policy/v1/namespaces/default/poddisruptionbudgets"),
 ];
-/// Kinds that people change.
+/// Kinds that the workload modifies.
 const CHANGED: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "Job"];
-/// The application of a pod that was taken from its owner.
+/// `app` label that makes a pod stop matching its owner's selector.
 const STRAY: &str = "stray";
 
-/// A request.
+/// An API request.
 #[derive(Clone)]
 pub(crate) struct Ask {
     method: &'static str,
@@ -38,7 +38,7 @@ impl fmt::Display for Ask {
     }
 }
 
-/// One of several.
+/// Picks a random element.
 pub(crate) fn one_of<'a, T>(random: &Random, all: &'a [T]) -> Option<&'a T> {
     all.get(random.below(all.len()))
 }
@@ -63,7 +63,7 @@ fn delete(random: &Random, object: &Object) -> Ask {
 }
 
 impl Ask {
-    /// Something that people may want of this cluster.
+    /// Picks a random request that fits the current objects.
     pub(crate) fn choose(random: &Random, world: &World) -> Self {
         let objects = |kinds: &[&str]| -> Vec<&Object> {
             let ours = world.objects.values().filter(|own| own.metadata.namespace == "default");
@@ -86,7 +86,7 @@ impl Ask {
             11 if world.weather.pods_are_lost => one_of(random, &pods).map_or_else(
                 || job(random),
                 |pod| {
-                    // Its owner lets go of it, and makes another one.
+                    // The owner releases the pod and creates a replacement.
                     patch(pod, json!({"metadata": {"labels": {"app": STRAY}}}))
                 },
             ),
@@ -104,22 +104,22 @@ impl Ask {
         }
     }
 
-    /// What ends all that keeps the cluster from coming to rest.
+    /// Returns the requests that remove all obstacles to convergence.
     pub(crate) fn resume(world: &World) -> Vec<Self> {
         let (paused, suspended) = (json!({"spec": {"paused": false}}), json!({"spec": {"suspend": false}}));
         let of = |kind, body: &Value| world.of_kind(kind).map(|own| patch(own, body.clone())).collect::<Vec<_>>();
-        // A StatefulSet waits for the name of a pod that was taken from it, as upstream.
+        // A StatefulSet cannot replace a released pod while that pod holds the name, as upstream.
         let strays = world.of_kind("Pod").filter(|pod| pod.metadata.labels.get("app").is_some_and(|app| app == STRAY));
         let strays = strays.map(|pod| Self { method: "DELETE", ..patch(pod, json!({})) });
         [of("Deployment", &paused), of("Job", &suspended), strays.collect()].concat()
     }
 
-    /// Asks; what the API server says to it, and whether that is its own fault.
+    /// Sends the request. Returns a summary of the response and whether it is a server or transport error.
     pub(crate) async fn send(&self, client: &Client) -> (String, bool) {
         let kind = if self.method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         let request = http::Request::builder().method(self.method).uri(&self.path).header("content-type", kind);
         let Ok(request) = request.body(self.body.to_string().into_bytes()) else {
-            return ("no request".to_owned(), true);
+            return ("invalid request".to_owned(), true);
         };
         match client.request::<Value>(request).await {
             Ok(_) => ("done".to_owned(), false),
@@ -149,7 +149,7 @@ fn evict(pod: &Object) -> Ask {
     Ask { method: "POST", path: format!("{}/{name}/eviction", path("Pod")), body }
 }
 
-/// A template whose containers do what `command` says (corten-hollow's runtime).
+/// Returns a pod template. corten-hollow's runtime interprets `command`.
 fn template(app: &str, command: &[&str]) -> Value {
     json!({"metadata": {"labels": {"app": app}}, "spec": {
         "terminationGracePeriodSeconds": 3, "automountServiceAccountToken": false,

@@ -1,4 +1,4 @@
-//! What the store holds, as far as promises speak of it.
+//! The subset of the store's contents that the invariants use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(crate) struct Object {
     pub(crate) status: Status,
 }
 
-/// Who an object is.
+/// Object metadata.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Metadata {
@@ -29,7 +29,7 @@ pub(crate) struct Metadata {
     pub(crate) owner_references: Vec<Owner>,
 }
 
-/// An owner.
+/// An owner reference.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Owner {
@@ -38,7 +38,7 @@ pub(crate) struct Owner {
     pub(crate) controller: bool,
 }
 
-/// What is wanted.
+/// Spec fields of all parsed kinds.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Spec {
@@ -53,7 +53,7 @@ pub(crate) struct Spec {
     pub(crate) selector: Value,
 }
 
-/// How a Deployment goes from one template to the next.
+/// Update strategy of a Deployment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Strategy {
@@ -62,7 +62,7 @@ pub(crate) struct Strategy {
     pub(crate) rolling_update: RollingUpdate,
 }
 
-/// Numbers, or percents as text.
+/// Each value is a number or a percentage string.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RollingUpdate {
@@ -70,7 +70,7 @@ pub(crate) struct RollingUpdate {
     pub(crate) max_unavailable: Value,
 }
 
-/// What is there.
+/// Status fields of all parsed kinds.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Status {
@@ -107,10 +107,10 @@ pub(crate) struct Uncounted {
     pub(crate) failed: BTreeSet<String>,
 }
 
-/// The kinds of which more is read than who they are.
+/// Kinds whose spec and status are parsed. Other kinds have metadata only.
 const READ: [&str; 7] = ["Pod", "ReplicaSet", "Deployment", "StatefulSet", "DaemonSet", "Job", "PodDisruptionBudget"];
 
-/// What every object has.
+/// Fields common to all objects.
 #[derive(Deserialize)]
 struct Head {
     #[serde(default)]
@@ -120,15 +120,15 @@ struct Head {
 }
 
 impl Object {
-    /// An object from its JSON; `None` if it is none, such as a claim of a port.
+    /// Parses a store value. Returns `None` if it is not an API object, such as a port allocation.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let Head { kind, metadata } = serde_json::from_slice(bytes).ok()?;
         if metadata.uid.is_empty() {
             return None;
         }
         if READ.contains(&kind.as_str()) {
-            // What cannot be read must not be passed over: this is a mistake of the simulation's own.
-            return Some(serde_json::from_slice(bytes).expect("the fields of World fit the kinds that are READ"));
+            // A parse error here is a bug in the simulation and must not be ignored.
+            return Some(serde_json::from_slice(bytes).expect("Object's fields match all PARSED_KINDS"));
         }
         Some(Self { kind, metadata, ..Self::default() })
     }
@@ -141,22 +141,22 @@ impl Object {
         self.metadata.deletion_timestamp.is_some()
     }
 
-    /// A pod whose containers have ended for good.
+    /// Returns whether the pod is in a terminal phase.
     pub(crate) fn has_ended(&self) -> bool {
         ["Succeeded", "Failed"].contains(&self.status.phase.as_str())
     }
 
-    /// A pod that counts for its owner.
+    /// Returns whether the pod counts as a replica of its owner.
     pub(crate) fn is_active(&self) -> bool {
         !self.has_ended() && !self.is_leaving()
     }
 
-    /// A pod that serves.
+    /// Returns whether the pod is active and ready.
     pub(crate) fn is_healthy(&self) -> bool {
         self.is("Ready") && self.is_active()
     }
 
-    /// The owner that manages it.
+    /// Returns the controller owner reference.
     pub(crate) fn controller(&self) -> Option<&Owner> {
         self.metadata.owner_references.iter().find(|owner| owner.controller)
     }
@@ -165,12 +165,12 @@ impl Object {
         self.controller().is_some_and(|own| own.uid == owner.metadata.uid)
     }
 
-    /// As people name it.
+    /// Returns the kind and name.
     pub(crate) fn title(&self) -> String {
         format!("{} {}", self.kind, self.metadata.name)
     }
 
-    /// What matters about it, on one line.
+    /// Returns a one-line summary for the trace.
     pub(crate) fn summary(&self) -> String {
         let Self { spec, status, .. } = self;
         let mut text = self.title();
@@ -180,7 +180,7 @@ impl Object {
                 format!(" on {:?} {} {ready}", spec.node_name, status.phase)
             }
             "Deployment" | "ReplicaSet" | "StatefulSet" => format!(
-                " wants {} has {} ready {} updated {} available {} seen {}/{}",
+                " desired {} current {} ready {} updated {} available {} observed {}/{}",
                 spec.replicas,
                 status.replicas,
                 status.ready_replicas,
@@ -196,7 +196,7 @@ impl Object {
             _ => String::new(),
         };
         if self.is_leaving() {
-            text += " (leaving)";
+            text += " (terminating)";
         }
         text
     }
@@ -210,12 +210,12 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// The object as it is, or was last.
+    /// Returns the new object, or the last state of a deleted one.
     pub(crate) fn object(&self) -> &Object {
         self.after.as_ref().or(self.before.as_ref()).expect("a change is of an object")
     }
 
-    /// The object, if it was not there before.
+    /// Returns the object if this change created it.
     pub(crate) fn created(&self) -> Option<&Object> {
         self.after
             .as_ref()
@@ -223,28 +223,28 @@ impl Change {
     }
 }
 
-/// What a seed may do, which decides how strictly promises can be held against it.
+/// Fault classes enabled for a seed. They determine how strictly the invariants apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Weather {
-    /// Machines fail, and people delete pods and take them from their owners.
+    /// Machines fail, and users delete pods or release them from their owners.
     pub(crate) pods_are_lost: bool,
-    /// Writers may not hear of what they wrote.
+    /// Responses to writes can be lost.
     pub(crate) answers_are_lost: bool,
-    /// Controllers may hear of changes half a minute late.
+    /// Watch events can be up to 30 seconds late.
     pub(crate) watches_are_slow: bool,
 }
 
-/// All objects, and what runs.
+/// All objects, and the pods that are actually running.
 #[derive(Default)]
 pub(crate) struct World {
-    /// By their keys in the store.
+    /// Objects by store key.
     pub(crate) objects: BTreeMap<String, Object>,
     pub(crate) weather: Weather,
     /// Seconds since the cluster started.
     pub(crate) now: u64,
-    /// Nothing is to happen any more.
+    /// Whether the cluster is expected to be idle.
     pub(crate) idle: bool,
-    /// UIDs of pods with running containers, by namespace and name: what machines do, whatever the store says.
+    /// UIDs of pods with running containers, by namespace and name. Taken from the machines, not from the store.
     pub(crate) running: BTreeMap<(String, String), BTreeSet<String>>,
 }
 

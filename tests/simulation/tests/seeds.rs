@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// Runs seeds; the hash of all that each wrote.
+/// Runs the simulation and returns each seed's hash of all writes.
 fn simulate(words: &[&str]) -> BTreeMap<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corten-simulation"));
     let output = command.arg("--hashes").args(words).output().expect("the simulation runs");

@@ -22,14 +22,14 @@ use crate::hollow::Hollow;
 use crate::machine::Machine;
 use crate::wire::Wire;
 
-/// How much of the test's time a condition may take to come true.
+/// Timeout of [`Cluster::eventually`], in cluster time.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// When time begins.
+/// Start of virtual time.
 const EPOCH: &str = "2026-01-01T00:00:00Z";
 
-/// A cluster without machines. Use it under `#[tokio::test(start_paused = true)]`: then its clock stands still while
-/// anything works, and jumps to the next timer when nothing does.
+/// An in-process cluster. Use it under `#[tokio::test(start_paused = true)]`, so that its clock stands still while any
+/// task is runnable and jumps to the next timer otherwise.
 pub struct Cluster {
     plane: Arc<ControlPlane>,
     cancel: CancellationToken,
@@ -38,13 +38,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with so many hollow nodes, `node-1` and on, all Ready.
+    /// Starts a cluster with `nodes` Ready hollow nodes, named from `node-1`.
     pub async fn in_process(nodes: u8) -> Result<Self> {
         let clock = Clock::virtual_from(EPOCH.parse::<Timestamp>()?);
         Self::with_nodes(ControlPlane::start(None, clock, Random::seeded(1)).await?, nodes).await
     }
 
-    /// The same in real time, with its log in this folder: for benchmarks.
+    /// Like [`Cluster::in_process`], but in real time and with the store's log in this directory. For benchmarks.
     pub async fn lasting(folder: &Path, nodes: u8) -> Result<Self> {
         let plane = ControlPlane::start(Some(folder.to_owned()), Clock::system(), Random::system()).await?;
         Self::with_nodes(plane, nodes).await
@@ -61,7 +61,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// An API server alone, in real time, with its log in this folder: for benchmarks.
+    /// Starts only an API server, in real time and with the store's log in this directory. For benchmarks.
     pub async fn bare(folder: &Path) -> Result<Self> {
         Ok(Self::of(ControlPlane::start(Some(folder.to_owned()), Clock::system(), Random::system()).await?))
     }
@@ -72,7 +72,7 @@ impl Cluster {
         Self { plane: Arc::new(plane), cancel, nodes: Mutex::default(), _stop: stop }
     }
 
-    /// Caches of all objects, for those who share them.
+    /// Returns a new set of shared informers.
     #[must_use]
     pub fn informers(&self) -> Informers {
         Informers::new(self.client_of(Identity::controller_manager()), self.cancel.clone())
@@ -95,7 +95,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Adds a machine with the real agent on it, over fakes. Its node is Ready when this returns.
+    /// Adds a machine that runs the real node agent over fakes, and waits until its node is Ready.
     pub async fn add_machine(&self, name: &str) -> Result<Machine> {
         let wire = Wire::default();
         let (plane, user) = (Arc::clone(&self.plane), Identity::node(name));
@@ -105,14 +105,14 @@ impl Cluster {
         Ok(machine)
     }
 
-    /// The node falls silent for good.
+    /// Stops a hollow node permanently, so that it sends no more heartbeats.
     pub fn kill_node(&self, name: &str) {
         if let Some(life) = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(name) {
             life.cancel();
         }
     }
 
-    /// A client of the controllers over a wire that can be cut.
+    /// Returns a controller manager client that connects over `link`.
     #[must_use]
     pub fn connect(&self, wire: &Wire) -> Client {
         let plane = Arc::clone(&self.plane);
@@ -123,7 +123,7 @@ impl Cluster {
         self.plane.client(user)
     }
 
-    /// The administrator's client.
+    /// Returns an admin client.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client_of(Identity::admin())
@@ -135,13 +135,13 @@ impl Cluster {
         self.plane.clock()
     }
 
-    /// Time of day in the cluster.
+    /// Returns the cluster's current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.plane.clock().now()
     }
 
-    /// Objects of a kind in a namespace.
+    /// Returns the API of a kind in a namespace.
     pub fn api<K>(&self, namespace: &str) -> Api<K>
     where
         K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
@@ -159,7 +159,7 @@ impl Cluster {
         Ok(self.api(namespace).create(&PostParams::default(), &object).await?)
     }
 
-    /// Changes an object by a merge patch.
+    /// Applies a merge patch to an object.
     pub async fn patch<K>(&self, namespace: &str, name: &str, patch: Value) -> Result<K>
     where
         K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
@@ -167,7 +167,7 @@ impl Cluster {
         Ok(self.api(namespace).patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?)
     }
 
-    /// All objects of a kind in a namespace.
+    /// Lists the objects of a kind in a namespace.
     pub async fn list<K>(&self, namespace: &str) -> Result<Vec<K>>
     where
         K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
@@ -175,19 +175,19 @@ impl Cluster {
         Ok(self.api(namespace).list(&ListParams::default()).await?.items)
     }
 
-    /// Lets so much time pass.
+    /// Advances cluster time.
     pub async fn advance(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
 
-    /// Waits until `look` gives a value. After a minute of the cluster's time: an error with what it said last.
+    /// Polls `check` until it succeeds. Fails with its last error after a minute of cluster time.
     pub async fn eventually<T>(&self, what: &str, mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let start = self.now();
         loop {
             match look().await {
                 Ok(value) => return Ok(value),
                 Err(error) if self.plane.clock().since(start) > PATIENCE => {
-                    bail!("{what}: not within {PATIENCE:?}: {error:#}");
+                    bail!("{what}: timed out after {PATIENCE:?}: {error:#}");
                 }
                 Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
             }

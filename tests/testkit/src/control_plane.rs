@@ -1,4 +1,4 @@
-//! A control plane in this process, of parts that can be started alone and again.
+//! An in-process control plane whose components can be started and restarted individually.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,11 +22,11 @@ struct NoKubelets;
 #[async_trait]
 impl NodeDialer for NoKubelets {
     async fn dial(&self, _node: &Node) -> io::Result<Box<dyn NodeStream>> {
-        Err(io::Error::other("hollow nodes cannot be asked"))
+        Err(io::Error::other("hollow nodes have no kubelet API"))
     }
 }
 
-/// A store with an API server before it. Controllers and scheduler are started when they are wanted.
+/// A store and an API server. Controllers and scheduler are started on demand.
 pub struct ControlPlane {
     store: Store,
     pki: Arc<Pki>,
@@ -36,7 +36,7 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts an API server over a store in this folder, or in memory.
+    /// Starts an API server with a store in `dir`, or in memory.
     pub async fn start(dir: Option<PathBuf>, clock: Clock, random: Random) -> Result<Self> {
         let options =
             Options { dir, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
@@ -52,25 +52,25 @@ impl ControlPlane {
         Ok(Self { store, pki, clock, random, server })
     }
 
-    /// What the API server keeps.
+    /// Returns the API server's store.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Time of day.
+    /// Returns the control plane's clock.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
 
-    /// The API server of now.
+    /// Returns the current API server instance.
     #[must_use]
     pub fn server(&self) -> Arc<Server> {
         Arc::clone(&self.server.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Ends the API server and starts another one over the same store.
+    /// Stops the API server and starts a new one on the same store.
     pub async fn restart_server(&self) -> Result<()> {
         self.server().stop();
         let server = Server::new(config(&self.store, &self.pki, &self.clock, &self.random)).await?;
@@ -78,13 +78,13 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// The API as this user.
+    /// Returns the API service, authenticated as `user`.
     #[must_use]
     pub fn service(&self, user: Identity) -> Service {
         self.server().service(user)
     }
 
-    /// A client of the API server of now.
+    /// Returns a client of the current API server instance.
     #[must_use]
     pub fn client(&self, user: Identity) -> Client {
         Client::new(self.service(user), "default")

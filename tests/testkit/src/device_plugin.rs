@@ -1,4 +1,4 @@
-//! A device plugin as vendors write them: it registers, tells of its devices, and says what a container needs of them.
+//! Test device plugin: registers with the node, advertises devices and handles allocation.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -24,12 +24,13 @@ use tokio_util::sync::CancellationToken;
 const SOCKET: &str = "testkit.sock";
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Whether each device is well, by id.
+/// Health of each device, by ID.
 type Health = BTreeMap<String, bool>;
 
-/// A plugin that runs until it is dropped, and registers again whenever its node has started anew.
+/// A plugin that runs until dropped and re-registers whenever the node agent restarts.
 ///
-/// A container gets the device itself as `/dev/ID`, to read, and the ids in `$DEVICES`. It prefers to give the last ones.
+/// A container gets each device read-only as `/dev/ID`, and the IDs in `$DEVICES`. The preferred allocation is the last
+/// devices.
 pub struct DevicePlugin {
     health: watch::Sender<Health>,
     calls: Arc<Mutex<Vec<String>>>,
@@ -38,7 +39,7 @@ pub struct DevicePlugin {
 }
 
 impl DevicePlugin {
-    /// Starts one for the node whose plugins register in this folder. `devices` are nodes of the machine, by id.
+    /// Starts a plugin that registers in this directory. `devices` maps IDs to host device nodes.
     pub fn start(folder: &Path, resource: &str, devices: BTreeMap<String, PathBuf>) -> Result<Self> {
         let health = watch::Sender::new(devices.keys().map(|id| (id.clone(), true)).collect());
         let (calls, stop) = (Arc::default(), CancellationToken::new());
@@ -51,14 +52,14 @@ impl DevicePlugin {
         Ok(Self { health, calls, stop, thread: Some(thread) })
     }
 
-    /// A device breaks, or is well again.
+    /// Marks a device healthy or unhealthy.
     pub fn set_health(&self, id: &str, is_well: bool) {
         self.health.send_modify(|health| {
             health.insert(id.to_owned(), is_well);
         });
     }
 
-    /// What it was asked so far: `allocate ID…` and `prepare ID…`.
+    /// Returns the calls received so far: `allocate ID…` and `prepare ID…`.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -74,7 +75,7 @@ impl Drop for DevicePlugin {
     }
 }
 
-/// Serves; begins anew whenever the socket is gone, by which a node says that it has started.
+/// Serves the plugin, and restarts whenever the socket is removed, which signals a node agent restart.
 async fn serve(folder: &Path, resource: &str, vendor: Vendor) {
     let socket = folder.join(SOCKET);
     loop {
@@ -89,14 +90,14 @@ async fn serve(folder: &Path, resource: &str, vendor: Vendor) {
     }
 }
 
-/// Registers, and returns when that is worth nothing any more.
+/// Registers the plugin and returns once its socket is removed.
 async fn register(folder: &Path, resource: &str, socket: &Path) {
     let mut node = RegistrationClient::new(corten_grpc::connect(&folder.join("kubelet.sock")));
     let request = RegisterRequest {
         version: "v1beta1".to_owned(),
         endpoint: SOCKET.to_owned(),
         resource_name: resource.to_owned(),
-        // The node is to ask.
+        // Makes the node agent call `GetDevicePluginOptions`.
         options: None,
     };
     while socket.exists() && node.register(request.clone()).await.is_err() {

@@ -1,6 +1,6 @@
-//! A node without containers: it registers, renews its lease, and says that pods run.
+//! A minimal hollow node: registers, renews its lease and reports its pods as running.
 //!
-//! Pods whose first image ends in `:broken` never become ready; all others are ready at once.
+//! Pods with an image ending in `:broken` never become ready; all others are ready immediately.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const RENEWAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Hollow {
     pub(crate) name: String,
-    /// Tells its pods' addresses from those of others.
+    /// Node number, which distinguishes its pod IPs from those of other nodes.
     pub(crate) number: u8,
     pub(crate) client: Client,
     pub(crate) clock: Clock,
@@ -68,7 +68,7 @@ impl Hollow {
         Ok(())
     }
 
-    /// Lives until `cancel` fires; then it is dead: silent, its pods as they were.
+    /// Runs until `cancel` fires. The node then stops its heartbeats and leaves its pods unchanged.
     pub(crate) async fn run(self, cancel: CancellationToken) {
         let informers = Informers::new(self.client.clone(), cancel.clone());
         let pods: Informer<Pod> = informers.filtered(&format!("spec.nodeName={}", self.name));
@@ -136,12 +136,12 @@ impl Hollow {
     }
 }
 
-/// Kubernetes' form of times with fractions.
+/// Formats the current time as a Kubernetes `MicroTime`.
 fn micro(clock: &Clock) -> String {
     format!("{:.6}", clock.now())
 }
 
-/// A hollow node has no log but the test's.
+/// Logs to the test's stderr.
 fn warn(error: &anyhow::Error) {
     eprintln!("a hollow node cannot renew its lease: {error:#}");
 }

@@ -1,12 +1,12 @@
 //! Clusters for tests.
 //!
-//! - [`Cluster`]: API server, controllers and scheduler in this process, on an in-memory store, with hollow nodes and
-//!   time that the test advances: milliseconds a test.
-//! - [`ControlPlane`]: its parts, for those who stop and start them alone.
-//! - [`Machine`]: a machine of such a cluster with the real node agent on it, over fake containers, images and links.
-//! - [`Sandbox`]: the real program with real containers, in a network namespace of its own without a route out.
-//!   Everything it makes carries its name, is removed when it is dropped, and is swept later if even that failed.
-//! - [`DevicePlugin`]: devices of a vendor for a node of either kind.
+//! - [`Cluster`]: API server, controllers and scheduler in this process, with an in-memory store, hollow nodes and
+//!   virtual time. A test takes milliseconds.
+//! - [`ControlPlane`]: the same components, to be started and stopped individually.
+//! - [`Machine`]: a node of such a cluster that runs the real node agent with a fake runtime, images and network.
+//! - [`Sandbox`]: the real binary with real containers, in an isolated network namespace. All its resources carry its
+//!   name and are removed on drop, or swept later if that fails.
+//! - [`DevicePlugin`]: a device plugin for either kind of node.
 
 mod cluster;
 mod control_plane;

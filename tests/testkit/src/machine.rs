@@ -1,4 +1,4 @@
-//! A machine of a cluster in process, with the real node agent on it.
+//! A machine of an in-process cluster, running the real node agent.
 
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -15,24 +15,24 @@ use crate::wire::Wire;
 
 const MANIFESTS: &str = "manifests";
 
-/// A hollow machine, the wire that it hangs on, and its disk.
+/// A hollow machine with its link to the API server and its disk.
 pub struct Machine {
     hollow: corten_hollow::Machine,
-    /// Its way to the API server.
+    /// Link to the API server.
     pub wire: Wire,
     disk: TempDir,
 }
 
 impl Machine {
     pub(crate) fn new(name: &str, client: Client, wire: Wire, plane: Arc<ControlPlane>) -> Result<Self> {
-        let disk = tempfile::tempdir().context("cannot make a folder for a machine")?;
+        let disk = tempfile::tempdir().context("cannot create a directory for a machine")?;
         let mut options = Options::new(name, client, plane.clock().clone(), Random::seeded(2), disk.path().to_owned());
         let read = Arc::new(move |text: &[u8]| plane.server().static_pod(text));
         options.manifests = Some(Manifests { folder: disk.path().join(MANIFESTS), read });
         Ok(Self { hollow: corten_hollow::Machine::new(options), wire, disk })
     }
 
-    /// The folder of its static pods, which is not there yet.
+    /// Returns the static pod directory, which does not exist initially.
     #[must_use]
     pub fn manifests(&self) -> PathBuf {
         self.disk.path().join(MANIFESTS)

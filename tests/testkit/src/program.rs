@@ -1,4 +1,4 @@
-//! Running a program with a time limit, and saying everything about it when it fails.
+//! Runs subprocesses with a timeout and includes their output in errors.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{Read, Write};
@@ -12,10 +12,10 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a program said and how it ended.
+/// Output and exit code of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// Exit code; 128 + signal if a signal ended it.
+    /// Exit code, or 128 + signal if a signal killed it.
     pub code: i32,
     /// Standard output.
     pub stdout: String,
@@ -24,7 +24,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Both streams.
+    /// Returns stdout followed by stderr.
     #[must_use]
     pub fn all(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
@@ -40,47 +40,47 @@ pub struct Program {
 }
 
 impl Program {
-    /// A program and its arguments.
+    /// Creates a program from its name and arguments.
     pub fn new<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> Self {
         let words = words.into_iter().map(|word| word.as_ref().to_owned()).collect();
         Self { words, environment: Vec::new(), input: None, timeout: TIMEOUT }
     }
 
-    /// More arguments.
+    /// Appends arguments.
     #[must_use]
     pub fn args<W: AsRef<OsStr>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
         self.words.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
         self
     }
 
-    /// Run by another program, which takes it as its last arguments.
+    /// Prefixes the command line with a wrapper command.
     #[must_use]
     pub fn under<W: AsRef<OsStr>>(self, words: impl IntoIterator<Item = W>) -> Self {
         Self { words: Self::new(words).args(&self.words).words, ..self }
     }
 
-    /// An environment variable.
+    /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.environment.push((name.to_owned(), value.as_ref().to_owned()));
         self
     }
 
-    /// What it reads from standard input.
+    /// Sets the standard input.
     #[must_use]
     pub fn input(mut self, text: impl Into<String>) -> Self {
         self.input = Some(text.into());
         self
     }
 
-    /// How long it may take; a minute unless told otherwise.
+    /// Sets the timeout. The default is one minute.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The same program in a terminal, such as a person has; `script` of util-linux makes it.
+    /// Runs the program in a pseudo-terminal, using `script` from util-linux.
     #[must_use]
     pub fn in_terminal(mut self) -> Self {
         let quoted: Vec<String> =
@@ -89,12 +89,12 @@ impl Program {
         self
     }
 
-    /// Its words, for people.
+    /// Returns the command line for messages.
     pub(crate) fn text(&self) -> String {
         self.words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 
-    /// Starts it in the background with its streams as they are set up by `prepare`.
+    /// Spawns the program, with its streams configured by `prepare`.
     pub fn spawn(&self, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
         let (program, args) = self.words.split_first().context("there is no program to run")?;
         let mut command = Command::new(program);
@@ -103,7 +103,7 @@ impl Program {
         command.spawn().with_context(|| format!("cannot run {}", self.text()))
     }
 
-    /// Runs it to its end, whatever that is. A program that does not end in time is killed: an error.
+    /// Runs the program and returns its output, whatever the exit code. On timeout, kills it and fails.
     pub fn output(&self) -> Result<Output> {
         let mut child = self.spawn(|command| {
             let stdin = if self.input.is_some() { Stdio::piped() } else { Stdio::null() };
@@ -119,8 +119,8 @@ impl Program {
         }
         let status = child.wait().with_context(|| format!("cannot wait for {}", self.text()))?;
         if !ended {
-            // Its children may still hold the streams, so that they would never end.
-            bail!("{} did not end within {:?}", self.text(), self.timeout);
+            // Do not wait for the streams: its children may still hold them open.
+            bail!("{} timed out after {:?}", self.text(), self.timeout);
         }
         let said = |stream: Option<JoinHandle<String>>| stream.and_then(|all| all.join().ok()).unwrap_or_default();
         use std::os::unix::process::ExitStatusExt;
@@ -128,20 +128,20 @@ impl Program {
         Ok(Output { code, stdout: said(stdout), stderr: said(stderr) })
     }
 
-    /// Runs it; what it printed, or an error with everything it said.
+    /// Runs the program and returns its stdout. On a non-zero exit code, fails with all its output.
     pub fn run(&self) -> Result<String> {
         let output = self.output()?;
         if output.code != 0 {
-            bail!("{} ended with {}:\n{}", self.text(), output.code, output.all().trim_end());
+            bail!("{} exited with {}:\n{}", self.text(), output.code, output.all().trim_end());
         }
         Ok(output.stdout)
     }
 
-    /// Runs it; an error unless it fails. What it said on both streams.
+    /// Runs a program that is expected to fail, and returns its stdout and stderr.
     pub fn fail(&self) -> Result<String> {
         let output = self.output()?;
         if output.code == 0 {
-            bail!("{} should have failed, but said:\n{}", self.text(), output.all().trim_end());
+            bail!("{} should have failed, but succeeded with output:\n{}", self.text(), output.all().trim_end());
         }
         Ok(output.all())
     }
@@ -155,11 +155,11 @@ fn collect(mut stream: impl Read + Send + 'static) -> JoinHandle<String> {
     })
 }
 
-/// Whether the process ended in time.
+/// Returns whether the process exits within the timeout.
 pub(crate) fn ends_within(child: &Child, timeout: Duration) -> Result<bool> {
-    let pidfd = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).context("cannot follow a process")?;
+    let pidfd = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).context("cannot open a pidfd")?;
     let mut fds = [PollFd::new(&pidfd, PollFlags::IN)];
-    let timeout = Timespec::try_from(timeout).context("too long a time limit")?;
+    let timeout = Timespec::try_from(timeout).context("timeout is too large")?;
     Ok(poll(&mut fds, Some(&timeout)).context("cannot wait for a process")? > 0)
 }
 
@@ -172,8 +172,8 @@ mod tests {
         let said = Program::new(["cat"]).input("hello").run().expect("it runs");
         assert_eq!(said, "hello");
         let error = Program::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).run().expect_err("it fails");
-        assert!(error.to_string().ends_with("ended with 3:\nout\nerr"), "{error}");
+        assert!(error.to_string().ends_with("exited with 3:\nout\nerr"), "{error}");
         let error = Program::new(["sleep", "60"]).timeout(Duration::from_millis(50)).run().expect_err("too slow");
-        assert!(error.to_string().contains("did not end within 50ms"), "{error}");
+        assert!(error.to_string().contains("timed out after 50ms"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The way from a machine, or a part of the control plane, to the API server.
+//! Simulated network link from a machine or a control plane component to the API server.
 
 use std::convert::Infallible;
 use std::io;
@@ -16,7 +16,8 @@ use kube::client::Body;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-/// A connection that a test can cut, mend and disturb, and that remembers what was written over it. Clones share it.
+/// A link that a test can cut, restore or inject faults into, and that records the writes sent over it. Clones share
+/// state.
 #[derive(Clone, Default)]
 pub struct Wire(Arc<Inner>);
 
@@ -27,18 +28,18 @@ struct Inner {
     trouble: Mutex<Option<Trouble>>,
 }
 
-/// What goes wrong on a wire, as `random` has it. Chances are out of a thousand.
+/// Random faults on a link. Probabilities are per thousand.
 #[derive(Clone)]
 pub struct Trouble {
-    /// Decides.
+    /// Source of randomness.
     pub random: Random,
-    /// Longest delay of a request, and of each piece of a watch.
+    /// Maximum delay of a request, and of each watch frame.
     pub delay: Duration,
-    /// A write is carried out, but whoever asked for it hears of a broken connection only.
+    /// Probability that a write is applied but the client gets a connection error.
     pub unanswered: usize,
-    /// The last event of a piece of a watch comes twice.
+    /// Probability that the last event of a watch frame is delivered twice.
     pub repeated: usize,
-    /// A piece of a watch is lost, and the watch breaks off with it.
+    /// Probability that a watch frame is dropped and the watch ends.
     pub lost: usize,
 }
 
@@ -58,7 +59,7 @@ impl Trouble {
 type Frames = BoxStream<'static, Result<Frame<bytes::Bytes>, Infallible>>;
 
 impl Wire {
-    /// A client whose requests go over this wire, each to the service of its moment.
+    /// Returns a client that uses this link. `service` is called for each request, so it follows server restarts.
     pub fn connect(&self, service: impl Fn() -> corten_apiserver::Service + Send + Sync + 'static) -> Client {
         let (inner, service) = (Arc::clone(&self.0), Arc::new(service));
         let call = tower::service_fn(move |request: Request<Body>| {
@@ -70,7 +71,7 @@ impl Wire {
                 }
                 let mut cut = inner.cut.subscribe();
                 if *cut.borrow_and_update() {
-                    return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the wire is cut"));
+                    return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the link is cut"));
                 }
                 let writes = request.method() != Method::GET;
                 if writes {
@@ -80,9 +81,9 @@ impl Wire {
                 let watches = request.uri().query().is_some_and(|query| query.contains("watch="));
                 let response = service().oneshot(request).await.map_err(io::Error::other)?;
                 if writes && trouble.is_some_and(|trouble| trouble.strikes(trouble.unanswered)) {
-                    return Err(io::Error::new(io::ErrorKind::ConnectionReset, "the wire broke"));
+                    return Err(io::Error::new(io::ErrorKind::ConnectionReset, "the link dropped the response"));
                 }
-                // Watches end when the wire is cut.
+                // Watches end when the link is cut.
                 let gone = async move { drop(cut.wait_for(|cut| *cut).await) };
                 Ok(response.map(|body| {
                     let frames = BodyStream::new(body).take_until(Box::pin(gone)).boxed();
@@ -93,28 +94,28 @@ impl Wire {
         Client::new(call, "default")
     }
 
-    /// Nothing gets through any more, and what was open breaks off.
+    /// Fails all new requests and ends open watches.
     pub fn cut(&self) {
         self.0.cut.send_replace(true);
     }
 
-    /// As if nothing had been.
+    /// Restores a cut link.
     pub fn mend(&self) {
         self.0.cut.send_replace(false);
     }
 
-    /// Whether it is cut.
+    /// Returns whether the link is cut.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         *self.0.cut.borrow()
     }
 
-    /// What goes wrong from now on.
+    /// Sets or clears the injected faults.
     pub fn disturb(&self, trouble: Option<Trouble>) {
         *lock(&self.0.trouble) = trouble;
     }
 
-    /// Method and path of every write since the last call.
+    /// Returns the method and path of every write since the last call.
     #[must_use]
     pub fn take_writes(&self) -> Vec<String> {
         std::mem::take(&mut *lock(&self.0.writes))
@@ -125,7 +126,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A watch on a wire with trouble.
+/// Injects the link's faults into a watch stream.
 fn troubled(frames: Frames, inner: Arc<Inner>) -> Frames {
     let state = (frames, None, inner);
     let next = |(mut frames, again, inner): (Frames, Option<bytes::Bytes>, Arc<Inner>)| async move {
@@ -146,7 +147,7 @@ fn troubled(frames: Frames, inner: Arc<Inner>) -> Frames {
     futures::stream::unfold(state, next).boxed()
 }
 
-/// The last line of a piece, if it is whole.
+/// Returns the last line of a chunk, if it is complete.
 fn last_event(piece: &bytes::Bytes) -> Option<bytes::Bytes> {
     let line = piece.strip_suffix(b"\n")?;
     let start = line.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);

@@ -1,4 +1,4 @@
-//! What the API server carries: writes, reads, lists, watches, and what objects cost in memory.
+//! API server benchmark: writes, reads, lists, watches and memory per object.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,24 +29,24 @@ const WATCH_MANY: Figure = Figure::at_least(7, "1,000 watchers x 500 updates, ev
 const PODS: Figure = Figure::at_most(8, "memory (PSS) with 100,000 pods of 3 KiB", "MiB", 700.0);
 
 const CLIENTS: usize = 64;
-/// ConfigMaps that are listed.
+/// Number of ConfigMaps in the list benchmark.
 const LISTED: usize = 5000;
 const CREATED: usize = 20_000;
 const GOT: usize = 60_000;
 const UPDATES: usize = 500;
 const JSON: &str = "application/json";
 const AS_TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-/// How long a step may take on a busy machine.
+/// Timeout of a step, sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Runs it so often, each time with a fresh cluster; a Markdown table.
+/// Runs the benchmark `runs` times, each on a fresh cluster. Returns a Markdown table.
 pub fn api(runs: usize, pods: usize, protocol: Protocol) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
         let sandbox = Sandbox::new().context("the benchmark cannot run here")?;
         let process = sandbox.start_in_foreground()?;
         let measured = sandbox.enter(|| {
-            // Threads that the runtime starts are in the sandbox as this one is.
+            // The runtime's threads inherit this thread's namespaces.
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
             runtime.block_on(measure(&sandbox, &process, pods, protocol, &mut figures))
         });
@@ -100,7 +100,7 @@ async fn measure(
     if pods > 0 {
         const PODS_HERE: &str = "/api/v1/namespaces/pods/pods";
         let size = one.size(Method::POST, PODS_HERE, JSON, pod(pods).into()).await?;
-        ensure!((2900..3300).contains(&size), "the pods are of {size} bytes, not of 3 KiB");
+        ensure!((2900..3300).contains(&size), "pod size is {size} bytes, expected about 3 KiB");
         fill(&target, PODS_HERE, pods, pod).await?;
         tokio::time::sleep(Duration::from_secs(5)).await;
         figures.add(PODS, machine::pss(process.pid())? * (100_000.0 / pods as f64).max(1.0));
@@ -112,10 +112,10 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-/// What a load took.
+/// Timings of a load run.
 struct Load {
     elapsed: Duration,
-    /// Milliseconds of each request.
+    /// Latency of each request in milliseconds.
     times: Vec<f64>,
 }
 
@@ -125,7 +125,7 @@ impl Load {
     }
 }
 
-/// `count` requests by all clients, each on its own connection.
+/// Sends `count` requests, spread over all clients, each with a separate connection.
 async fn load(
     target: &Target,
     count: usize,
@@ -157,7 +157,7 @@ async fn load(
     Ok(Load { elapsed: begun.elapsed(), times })
 }
 
-/// Creates so many objects.
+/// Creates `count` objects.
 async fn fill(target: &Target, path: &'static str, count: usize, object: fn(usize) -> String) -> Result<Load> {
     load(target, count, move |number| (Method::POST, path.to_owned(), object(number).into())).await
 }
@@ -166,7 +166,7 @@ fn config_map(number: usize) -> String {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("object-{number}")}, "data": {"key": "x".repeat(1000)}}).to_string()
 }
 
-/// A pod that no node ever gets, of about 3 KiB as it is stored, with its managers.
+/// Returns a pod that is never scheduled. Its stored size is about 3 KiB, including `managedFields`.
 fn pod(number: usize) -> String {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("object-{number}"), "labels": {"app": format!("app-{}", number % 100)}},
         "spec": {"schedulingGates": [{"name": "bench.corten.dev/never"}], "containers": [{
@@ -183,8 +183,8 @@ fn numbered(name: &str, number: usize) -> Bytes {
     json!({"metadata": {"name": name}, "data": data}).to_string().into()
 }
 
-/// Events delivered per second while four clients update an object each as fast as they can, with so many watches on
-/// all.
+/// Returns the events delivered per second to `watchers` watches while four clients each update one object as fast as
+/// possible.
 async fn watched(target: &Target, watchers: usize) -> Result<f64> {
     const OBJECTS: &str = "/api/v1/namespaces/watch/configmaps";
     const WATCHES: &str = "/api/v1/namespaces/watch/configmaps?watch=true&resourceVersion=0&timeoutSeconds=300";

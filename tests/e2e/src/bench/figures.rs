@@ -2,38 +2,38 @@
 
 use std::collections::BTreeMap;
 
-/// A figure that is measured.
+/// A benchmark metric.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Figure {
-    /// Its place in the table.
+    /// Row in the results table.
     place: usize,
-    /// What it is.
+    /// Label in the results table.
     name: &'static str,
     unit: &'static str,
     goal: Goal,
 }
 
-/// What a figure is meant to be.
+/// Target value of a figure.
 #[derive(Clone, Copy, Debug)]
 enum Goal {
     AtMost(f64),
     AtLeast(f64),
-    /// It is there to compare others with.
+    /// No target; the figure is a baseline for others.
     Nothing,
 }
 
 impl Figure {
-    /// A figure that is the better the smaller.
+    /// Creates a figure where lower is better.
     pub(super) const fn at_most(place: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
         Self { place, name, unit, goal: Goal::AtMost(goal) }
     }
 
-    /// A figure that is the better the larger.
+    /// Creates a figure where higher is better.
     pub(super) const fn at_least(place: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
         Self { place, name, unit, goal: Goal::AtLeast(goal) }
     }
 
-    /// A figure without a goal.
+    /// Creates a figure without a goal.
     pub(super) const fn plain(place: usize, name: &'static str, unit: &'static str) -> Self {
         Self { place, name, unit, goal: Goal::Nothing }
     }
@@ -48,7 +48,7 @@ impl Figures {
         self.0.entry(figure.place).or_insert_with(|| (figure, Vec::new())).1.push(value);
     }
 
-    /// A Markdown table of medians.
+    /// Renders the medians as a Markdown table.
     pub(super) fn table(&self) -> String {
         let mut text = "| figure | goal | median | all runs |\n|---|---|---|---|\n".to_owned();
         for (Figure { name, unit, goal, .. }, values) in self.0.values() {
@@ -66,7 +66,7 @@ impl Figures {
     }
 }
 
-/// The value that so many percent of all do not exceed; 0 of none.
+/// Returns the nearest-rank percentile, or 0 for an empty slice.
 pub(super) fn percentile(values: &[f64], percent: usize) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

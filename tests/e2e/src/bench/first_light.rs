@@ -1,4 +1,4 @@
-//! From nothing to pods that serve, and what it costs to keep them.
+//! Startup benchmark: time to the first serving pod, pod start latency, and idle memory and CPU.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs it so often, each time in a fresh sandbox; a Markdown table.
+/// Runs the benchmark `runs` times, each in a fresh sandbox. Returns a Markdown table.
 pub fn first_light(runs: usize) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
@@ -72,7 +72,7 @@ async fn measure(sandbox: &Sandbox, process: &Background, start: Instant, figure
         let posted = Instant::now();
         pods.create(&name).await?;
         let ready = pods.ready(std::slice::from_ref(&name)).await?;
-        times.push(milliseconds(posted, ready.get(&name).copied().context("nobody saw it become Ready")?));
+        times.push(milliseconds(posted, ready.get(&name).copied().context("no Ready event for the pod")?));
     }
     figures.add(POD, percentile(&times, 50));
     figures.add(SLOWEST, percentile(&times, 99));
@@ -102,7 +102,7 @@ async fn measure(sandbox: &Sandbox, process: &Background, start: Instant, figure
     Ok(())
 }
 
-/// Waits until the API says that it is ready.
+/// Waits until `/readyz` succeeds and returns a client.
 pub(super) async fn serving(sandbox: &Sandbox) -> Result<Client> {
     let attempt = async {
         loop {
@@ -112,7 +112,7 @@ pub(super) async fn serving(sandbox: &Sandbox) -> Result<Client> {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, attempt).await.context("the API does not become ready")
+    tokio::time::timeout(PATIENCE, attempt).await.context("timed out waiting for the API server to be ready")
 }
 
 async fn connect(sandbox: &Sandbox) -> Result<Client> {

@@ -1,4 +1,4 @@
-//! A client that makes load: one TLS connection, one request after the other, bytes left as they come.
+//! Load-generating client: one TLS connection, sequential requests, response bodies not parsed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Bytes that are read at a time.
+/// Read buffer size in bytes.
 const READ: usize = 64 << 10;
 
-/// How requests travel.
+/// HTTP version of the load clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protocol {
-    /// One request at a time on a connection.
+    /// HTTP/1.1, one request at a time per connection.
     Http1,
-    /// As client-go does.
+    /// HTTP/2, as used by client-go.
     Http2,
 }
 
-/// Where the API of a sandbox is, and as whom to speak to it.
+/// Address and client credentials of a sandbox's API server.
 #[derive(Clone)]
 pub(super) struct Target {
     address: SocketAddr,
@@ -41,22 +41,22 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// The administrator of the sandbox's cluster.
+    /// Reads the sandbox's admin kubeconfig.
     pub(super) async fn of(sandbox: &Sandbox, protocol: Protocol) -> Result<Self> {
         let file = Kubeconfig::read_from(sandbox.kubeconfig())?;
         let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-        let host = config.cluster_url.host().context("the kubeconfig names no host")?.to_owned();
+        let host = config.cluster_url.host().context("the kubeconfig has no server host")?.to_owned();
         let port = config.cluster_url.port_u16().unwrap_or(443);
         let mut tls = config.rustls_client_config()?;
         tls.alpn_protocols = vec![match protocol {
             Protocol::Http1 => b"http/1.1".to_vec(),
             Protocol::Http2 => b"h2".to_vec(),
         }];
-        let address = SocketAddr::new(host.parse().context("the kubeconfig names no address")?, port);
+        let address = SocketAddr::new(host.parse().context("the kubeconfig's server is not an IP address")?, port);
         Ok(Self { address, host, tls: TlsConnector::from(Arc::new(tls)), protocol })
     }
 
-    /// A connection of its own.
+    /// Opens a new connection.
     pub(super) async fn connect(&self) -> Result<Connection> {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
@@ -86,7 +86,7 @@ enum Sender {
     Http2(http2::SendRequest<Full<Bytes>>),
 }
 
-/// A connection.
+/// A connection to the API server.
 pub(super) struct Connection {
     sender: Sender,
     authority: String,
@@ -94,7 +94,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Sends a request; the body of its answer, which must be a success.
+    /// Sends a request and returns the response body. Fails unless the status is 2xx.
     pub(super) async fn send(&mut self, method: Method, path: &str, accept: &str, body: Bytes) -> Result<Incoming> {
         let uri = match self.protocol {
             Protocol::Http1 => path.to_owned(),
@@ -120,14 +120,14 @@ impl Connection {
         Ok(answer.into_body())
     }
 
-    /// Sends a request and reads its whole answer; its size.
+    /// Sends a request, reads the whole response body and returns its size.
     pub(super) async fn size(&mut self, method: Method, path: &str, accept: &str, body: Bytes) -> Result<usize> {
         let mut incoming = self.send(method, path, accept, body).await?;
         let mut size = 0;
         while let Some(frame) = incoming.frame().await {
             size += frame?.data_ref().map_or(0, Bytes::len);
         }
-        ensure!(size > 0, "{path}: an empty answer");
+        ensure!(size > 0, "{path}: empty response");
         Ok(size)
     }
 }

@@ -1,4 +1,4 @@
-//! What a process costs, according to the kernel.
+//! Process resource usage, read from `/proc`.
 
 use std::fs;
 use std::time::Duration;
@@ -10,19 +10,19 @@ pub(super) fn pss(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss line")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("no number")?;
+    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("invalid Pss value")?;
     Ok(kib / 1024.0)
 }
 
-/// Processor time used so far.
+/// Returns the CPU time used so far.
 pub(super) fn cpu(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    // After the name, which may hold anything, the fields are numbers; user and system time are the 14th and 15th.
-    let fields = text.rsplit_once(')').map(|(_, rest)| rest.split_whitespace()).context("no such line")?;
+    // The command name can contain any character, so skip past it. `utime` and `stime` are fields 14 and 15.
+    let fields = text.rsplit_once(')').map(|(_, rest)| rest.split_whitespace()).context("malformed stat line")?;
     let ticks: u64 = fields.skip(11).take(2).map(|field| field.parse::<u64>().unwrap_or(0)).sum();
     let per_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_secs(1) * u32::try_from(ticks).context("too much")? / u32::try_from(per_second)?)
+    Ok(Duration::from_secs(1) * u32::try_from(ticks).context("tick count overflows")? / u32::try_from(per_second)?)
 }
 
 /// Shims whose run directory is below `folder`.

@@ -1,4 +1,4 @@
-//! How fast and how small: the figures of benches/README.md.
+//! Speed and memory benchmarks, which produce the figures in benches/README.md.
 
 mod api;
 mod figures;

@@ -1,4 +1,4 @@
-//! What a node is worth: how soon pods come and go on it, what each costs, how fast commands and logs are.
+//! Node benchmark: pod start and deletion latency, per-pod overhead, exec latency and log throughput.
 
 use std::time::{Duration, Instant};
 
@@ -17,33 +17,33 @@ use super::first_light::{milliseconds, serving};
 use super::machine;
 use super::watch::{Pods, serving_pod};
 
-const GONE: Figure = Figure::at_most(0, "DELETE of a pod that ends at once to gone, median of 30", "ms", 60.0);
+const GONE: Figure = Figure::at_most(0, "pod deletion latency, container exits immediately, median of 30", "ms", 60.0);
 const AT_ONCE: Figure = Figure::at_most(1, "50 pods at once to all Ready", "ms", 1000.0);
 const DEPLOYMENT: Figure = Figure::at_most(2, "a Deployment to 30 Ready replicas", "ms", 800.0);
-const EXEC: Figure = Figure::at_most(3, "a command in a container, there and back, median of 50", "ms", 25.0);
-const LOGS: Figure = Figure::at_least(4, "log of a container, without loss", "MB/s", 200.0);
+const EXEC: Figure = Figure::at_most(3, "exec round trip, median of 50", "ms", 25.0);
+const LOGS: Figure = Figure::at_least(4, "container log throughput, no lines lost", "MB/s", 200.0);
 const CPU: Figure = Figure::at_most(5, "CPU of corten at 100 idle pods with 10 s probes, of a core", "%", 1.0);
 const OVERHEAD: Figure =
-    Figure::at_most(6, "memory of a pod besides its own, shim and growth of corten (PSS)", "MiB", 2.0);
+    Figure::at_most(6, "memory overhead per pod: shim and growth of corten (PSS)", "MiB", 2.0);
 
 const DELETED: usize = 30;
 const MANY: usize = 50;
 const REPLICAS: usize = 30;
 const COMMANDS: usize = 50;
-/// 1 GB, of which 40 MB are kept.
+/// 1 GB in total, of which log rotation keeps 40 MB.
 const LINES: usize = 10_000_000;
 const LINE_BYTES: usize = 100;
 /// Lines that are read back.
 const TAIL: usize = 200_000;
 const IDLE_PODS: usize = 100;
-/// Pods that are deleted are gone by then.
+/// Timeout for pod deletion.
 const PATIENCE: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(30);
-/// Besides those that are measured.
+/// Headroom in `--max-pods` beyond the measured pods.
 const SPARE: usize = 20;
 
-/// Runs it so often, each time in fresh sandboxes; a Markdown table.
+/// Runs the benchmark `runs` times, each in fresh sandboxes. Returns a Markdown table.
 pub fn node(runs: usize, pods: usize) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
@@ -100,7 +100,7 @@ async fn speed(sandbox: &Sandbox, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Milliseconds until all replicas are Ready. Returns when they are gone.
+/// Returns the milliseconds until all replicas are Ready, after deleting the Deployment and its pods.
 async fn deployment(client: &Client, pods: &mut Pods) -> Result<f64> {
     let api: Api<Deployment> = Api::default_namespaced(client.clone());
     let mut template = serving_pod("", 30);
@@ -113,7 +113,7 @@ async fn deployment(client: &Client, pods: &mut Pods) -> Result<f64> {
     pods.ready_so_many("web-", REPLICAS).await?;
     let time = milliseconds(begun, Instant::now());
     drop(api.delete("web", &DeleteParams::background()).await?);
-    // They go with their ReplicaSet, which would replace those that go before it.
+    // Leave the pods to garbage collection: the ReplicaSet would replace any deleted before it.
     let (all, own) = (Api::<Pod>::default_namespaced(client.clone()), ListParams::default().labels("app=web"));
     let gone = async {
         while !all.list(&own).await?.items.is_empty() {
@@ -121,7 +121,7 @@ async fn deployment(client: &Client, pods: &mut Pods) -> Result<f64> {
         }
         Ok::<_, anyhow::Error>(())
     };
-    tokio::time::timeout(PATIENCE, gone).await.context("the pods of the Deployment do not go away")??;
+    tokio::time::timeout(PATIENCE, gone).await.context("timed out waiting for the Deployment's pods to be deleted")??;
     Ok(time)
 }
 
@@ -131,14 +131,14 @@ async fn commands(client: &Client) -> Result<Vec<f64>> {
     for _ in 0..COMMANDS {
         let begun = Instant::now();
         let mut command = api.exec("first", ["/testbox", "exit", "0"], &AttachParams::default()).await?;
-        let status = command.take_status().context("no status")?.await.context("no status came")?;
+        let status = command.take_status().context("no status")?.await.context("no exit status received")?;
         ensure!(status.status.as_deref() == Some("Success"), "{status:?}");
         times.push(milliseconds(begun, Instant::now()));
     }
     Ok(times)
 }
 
-/// MB that a container says in a second.
+/// Returns the container log throughput in MB/s.
 async fn logs(client: &Client, pods: &mut Pods) -> Result<f64> {
     let api: Api<Pod> = Api::default_namespaced(client.clone());
     let args = ["log".to_owned(), LINES.to_string(), LINE_BYTES.to_string()];

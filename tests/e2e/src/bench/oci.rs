@@ -1,4 +1,4 @@
-//! Runtimes of others, by the command line that all of them share: `create`, `start`, `delete`.
+//! Drives other OCI runtimes through their common command line: `create`, `start`, `delete`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
 use serde_json::{Value, json};
 
-/// What containerd and Docker give a container that asks for nothing.
+/// Default capabilities of containerd and Docker.
 const CAPABILITIES: [&str; 14] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -29,36 +29,36 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
 ];
 
-/// Where version 2's cgroups are on a machine that has both.
+/// Mount point of cgroup v2 on a hybrid host.
 const UNIFIED: &str = "/sys/fs/cgroup/unified";
 
-/// A container of a pod that is there already.
+/// A container that joins an existing pod sandbox.
 pub(super) struct Container<'a> {
-    /// Process whose network, IPC and host name it shares.
+    /// PID whose network, IPC and UTS namespaces the container joins.
     pub(super) pod: i32,
     pub(super) args: &'a [&'a str],
-    /// Files of the machine, and where they are in the container.
+    /// Bind mounts: host path and container path.
     pub(super) files: &'a [(PathBuf, &'a str)],
     /// Parent of its cgroup.
     pub(super) cgroup: &'a Path,
-    /// A seccomp profile as Debian's engines have it.
+    /// Seccomp profile in the format shipped with Debian's container engines.
     pub(super) seccomp: &'a Path,
 }
 
-/// Lives of a container under another runtime, one after the other.
+/// Arguments for running container lifecycles in sequence under another runtime.
 #[derive(clap::Args)]
 pub struct Lives {
-    /// The runtime
+    /// Path of the runtime binary
     program: PathBuf,
-    /// Holds `bundle/config.json`
+    /// Directory that contains `bundle/config.json`
     folder: PathBuf,
     /// The image's only layer
     layer: PathBuf,
-    /// How many
+    /// Number of containers to run
     count: usize,
 }
 
-/// Makes the folder of a runtime's containers.
+/// Writes the OCI bundle for a runtime's containers.
 pub(super) fn prepare(folder: &Path, container: &Container<'_>) -> Result<()> {
     let profile = fs::read(container.seccomp).context("cannot read the seccomp profile")?;
     let profile = seccomp(&serde_json::from_slice(&profile)?);
@@ -67,25 +67,26 @@ pub(super) fn prepare(folder: &Path, container: &Container<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Times lives in a process of their own, which has mounts and children of its own: milliseconds each.
+/// Runs `count` lifecycles in a subprocess, which isolates their mounts and child processes. Returns the milliseconds
+/// each took.
 pub(super) fn time(program: &Path, folder: &Path, layer: &Path, count: usize) -> Result<Vec<f64>> {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private"]);
     if program.ends_with("crun") && Path::new(UNIFIED).exists() {
-        // It does not take a machine with both versions of cgroups, so it sees one.
+        // crun rejects hybrid cgroup hosts, so hide the v2 hierarchy.
         command.args(["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\"", UNIFIED]);
     }
     command.arg(std::env::current_exe()?).arg("lives").args([program, folder, layer]).arg(count.to_string());
     let output = command.stderr(Stdio::inherit()).output().context("cannot run unshare")?;
-    ensure!(output.status.success(), "{} does not run containers here", program.display());
+    ensure!(output.status.success(), "{} cannot run containers on this host", program.display());
     let said = String::from_utf8(output.stdout)?;
-    said.lines().map(|line| line.parse().with_context(|| format!("{line:?} is no time"))).collect()
+    said.lines().map(|line| line.parse().with_context(|| format!("{line:?} is not a duration"))).collect()
 }
 
-/// What that process does: it prints a line each.
+/// Entry point of the subprocess. Prints one duration per lifecycle.
 pub fn lives(lives: &Lives) -> Result<()> {
-    // Containers are children of `create`, which ends before they do.
-    set_child_subreaper(Some(getpid())).context("cannot adopt processes")?;
+    // Containers are children of `create`, which exits before they do.
+    set_child_subreaper(Some(getpid())).context("cannot become a child subreaper")?;
     for number in 0..lives.count {
         let begun = Instant::now();
         life(lives, &format!("life-{number}"))?;
@@ -109,7 +110,7 @@ fn life(lives: &Lives, id: &str) -> Result<()> {
     let run = |words: &[&str]| -> Result<()> {
         let mut command = Command::new(program);
         command.arg("--root").arg(folder.join("state")).args(words).stdin(Stdio::null()).stdout(Stdio::null());
-        ensure!(command.status()?.success(), "{} {} fails", program.display(), words.join(" "));
+        ensure!(command.status()?.success(), "{} {} failed", program.display(), words.join(" "));
         Ok(())
     };
     run(&["create", "--bundle", &of(&bundle), "--pid-file", &of(&pid_file), id])?;
@@ -121,7 +122,7 @@ fn life(lives: &Lives, id: &str) -> Result<()> {
     Ok(fs::remove_dir_all(&own)?)
 }
 
-/// The container as the OCI runtime specification has it.
+/// Returns the container's OCI runtime configuration.
 fn config(container: &Container<'_>, seccomp: &Value) -> Value {
     let mount = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
     let mut mounts = vec![
@@ -159,7 +160,7 @@ fn config(container: &Container<'_>, seccomp: &Value) -> Value {
     })
 }
 
-/// What a profile with conditions comes to for such a container on this architecture.
+/// Resolves the conditional rules of a seccomp profile for the default capabilities on amd64.
 fn seccomp(profile: &Value) -> Value {
     let any = |list: &Value, own: &[&str]| {
         list.as_array().into_iter().flatten().any(|name| name.as_str().is_some_and(|name| own.contains(&name)))

@@ -1,5 +1,5 @@
-//! The life of a container that does nothing: made with all that a pod's container has, started, waited for, removed. By
-//! our runtime and by others, in turns.
+//! Container lifecycle benchmark: create a no-op container with a pod container's full configuration, start it, wait
+//! for it and remove it. Alternates between Corten's runtime, runc and crun.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,30 +14,31 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::figures::{Figure, Figures, percentile};
 use super::{machine, oci};
 
-const OWN: Figure = Figure::plain(0, "life of a container by Corten", "ms");
-const POD: Figure = Figure::plain(1, "a pod made by Corten, without its network", "ms");
+const OWN: Figure = Figure::plain(0, "container lifecycle, Corten", "ms");
+const POD: Figure = Figure::plain(1, "pod sandbox creation, Corten, without network setup", "ms");
 const SHIM: Figure = Figure::at_most(2, "memory of the pod's shim (PSS)", "MiB", 1.5);
-/// Variables of the environment that name the others, their lives, and ours as a part of theirs.
+/// For each other runtime: the environment variable with its path, its lifecycle time, and Corten's time relative to
+/// it.
 const OTHERS: [(&str, Figure, Figure); 2] = [
     (
         "CORTEN_RUNC",
-        Figure::plain(3, "the same life by runc", "ms"),
-        Figure::at_most(5, "Corten's time, of runc's", "%", 40.0),
+        Figure::plain(3, "container lifecycle, runc", "ms"),
+        Figure::at_most(5, "Corten's time relative to runc", "%", 40.0),
     ),
     (
         "CORTEN_CRUN",
-        Figure::plain(4, "the same life by crun", "ms"),
-        Figure::at_most(6, "Corten's time, of crun's", "%", 80.0),
+        Figure::plain(4, "container lifecycle, crun", "ms"),
+        Figure::at_most(6, "Corten's time relative to crun", "%", 80.0),
     ),
 ];
 
 const LIVES: usize = 30;
 const ARGS: [&str; 3] = ["/testbox", "exit", "0"];
-/// What a kubelet mounts into every container.
+/// Files that the kubelet mounts into every container.
 const FILES: [&str; 4] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/termination-log"];
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs it so often; a Markdown table of medians, each run's being that of 30 lives.
+/// Runs the benchmark `runs` times and returns a Markdown table. Each run reports the median of 30 lifecycles.
 pub fn runtime(runs: usize) -> Result<String> {
     let folder = tempfile::Builder::new().prefix("corten-bench-").tempdir()?;
     let config = EngineConfig {
@@ -121,7 +122,7 @@ async fn measure(folder: &Path, config: &EngineConfig, runs: usize) -> Result<St
     Ok(figures.table())
 }
 
-/// One life, in milliseconds.
+/// Runs one container lifecycle and returns its duration in milliseconds.
 async fn life(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: ContainerSpec) -> Result<f64> {
     let id = spec.id.clone();
     let begun = Instant::now();
@@ -134,11 +135,11 @@ async fn life(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: Cont
                 Event::PodLost { pod_uid } => bail!("{pod_uid} is lost"),
             }
         }
-        bail!("the engine is gone")
+        bail!("the engine's event stream closed")
     };
-    let code = tokio::time::timeout(PATIENCE, end).await.context("a container does not end")??;
+    let code = tokio::time::timeout(PATIENCE, end).await.context("timed out waiting for the container to exit")??;
     engine.remove_container("pod", &id).await?;
-    anyhow::ensure!(code == 0, "the container ended with {code}");
+    anyhow::ensure!(code == 0, "the container exited with {code}");
     Ok(milliseconds(begun))
 }
 

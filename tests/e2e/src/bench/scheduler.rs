@@ -1,7 +1,8 @@
-//! How many pods get a node per second, and how long each waits for it.
+//! Scheduler benchmark: throughput and latency.
 //!
-//! API server and scheduler run in this process as they do in `corten`, with a log on disk; nodes are objects alone,
-//! and there are no controllers. Pods are made before the scheduler starts, so that nothing else takes its time.
+//! The API server and scheduler run in this process as they do in `corten`, with the store's log on disk. Nodes are API
+//! objects only and no controllers run. Pods are created before the scheduler starts, so that it does not compete for
+//! CPU.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -21,23 +22,23 @@ use tokio::sync::watch;
 
 use super::figures::{Figure, Figures, percentile};
 
-const PLAIN: Figure = Figure::at_least(0, "pods without constraints, placed", "/s", 3000.0);
-const SPREAD: Figure = Figure::at_least(1, "pods with topology spread and anti-affinity, placed", "/s", 1000.0);
-const MEDIAN: Figure = Figure::at_most(2, "created to placed at 500 pods/s, median", "ms", 10.0);
-const SLOWEST: Figure = Figure::at_most(3, "created to placed at 500 pods/s, p99", "ms", 20.0);
+const PLAIN: Figure = Figure::at_least(0, "pods without constraints, scheduled", "/s", 3000.0);
+const SPREAD: Figure = Figure::at_least(1, "pods with topology spread and anti-affinity, scheduled", "/s", 1000.0);
+const MEDIAN: Figure = Figure::at_most(2, "created to scheduled at 500 pods/s, median", "ms", 10.0);
+const SLOWEST: Figure = Figure::at_most(3, "created to scheduled at 500 pods/s, p99", "ms", 20.0);
 
 const NAMESPACE: &str = "bench";
 const CLIENTS: usize = 64;
 const ZONES: usize = 10;
-/// Pods of one application.
+/// Pods per application.
 const REPLICAS: usize = 300;
-/// How long a step may take on a busy machine.
+/// Timeout of a step, sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// The steady load: so many pods a second for so long.
+/// Steady load: pods per second, and pods in total.
 const RATE: u32 = 500;
 const STEADY: usize = 10_000;
 
-/// Runs it so often, each time with a fresh control plane; a Markdown table.
+/// Runs the benchmark `runs` times, each on a fresh control plane. Returns a Markdown table.
 pub fn scheduler(runs: usize, nodes: usize, pods: usize) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
@@ -59,7 +60,7 @@ fn plain(number: usize) -> Value {
         "name": "main", "image": "registry.local/web:1", "resources": {"requests": {"cpu": "100m", "memory": "200Mi"}}}]}})
 }
 
-/// A pod that is spread over zones and wants no other of its application on its node.
+/// A pod with a zone spread constraint and hostname anti-affinity to its own application.
 fn spread(number: usize) -> Value {
     let mut pod = plain(number);
     let selector = json!({"matchLabels": {"app": app(number)}});
@@ -74,7 +75,7 @@ fn app(number: usize) -> String {
     format!("app-{}", number / REPLICAS)
 }
 
-/// A control plane with so many nodes.
+/// Starts a control plane with `nodes` nodes.
 async fn control_plane(folder: &tempfile::TempDir, nodes: usize) -> Result<Cluster> {
     let cluster = Cluster::bare(folder.path()).await?;
     let client = cluster.client();
@@ -93,7 +94,7 @@ async fn control_plane(folder: &tempfile::TempDir, nodes: usize) -> Result<Clust
             let status = json!({"status": {"capacity": has, "allocatable": has,
                 "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady", "message": ""}]}});
             api.patch_status(&name, &PatchParams::default(), &Patch::Merge(status)).await?;
-            // Nobody is there who would remove the taint of a node that is not ready yet.
+            // No controller is running to remove the not-ready taint.
             api.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"spec": {"taints": null}}))).await?;
             Ok(())
         }
@@ -102,7 +103,7 @@ async fn control_plane(folder: &tempfile::TempDir, nodes: usize) -> Result<Clust
     Ok(cluster)
 }
 
-/// Does something for each number, many at a time.
+/// Runs `work` for each index in `0..count`, with bounded concurrency.
 pub(super) async fn each<F: Future<Output = Result<()>>>(count: usize, work: impl Fn(usize) -> F) -> Result<()> {
     stream::iter((0..count).map(work)).buffer_unordered(CLIENTS).try_collect::<Vec<()>>().await?;
     Ok(())
@@ -125,7 +126,7 @@ async fn fill(client: &Client, count: usize, pod: fn(usize) -> Value) -> Result<
     .await
 }
 
-/// When each pod was first seen with a node, and how many were.
+/// Records when each pod was first seen bound to a node, and how many are bound.
 #[derive(Clone)]
 struct Placed {
     times: Arc<Mutex<HashMap<String, Instant>>>,
@@ -152,12 +153,12 @@ impl Placed {
 
     async fn wait(&mut self, all: usize) -> Result<()> {
         let enough = tokio::time::timeout(PATIENCE, self.count.wait_for(|placed| *placed >= all)).await.is_ok();
-        ensure!(enough, "{} of {all} pods were placed", *self.count.borrow());
+        ensure!(enough, "{} of {all} pods were scheduled", *self.count.borrow());
         Ok(())
     }
 }
 
-/// Pods placed per second.
+/// Returns the pods scheduled per second.
 async fn throughput(nodes: usize, pods: usize, pod: fn(usize) -> Value) -> Result<f64> {
     let folder = tempfile::tempdir()?;
     let cluster = control_plane(&folder, nodes).await?;
@@ -172,14 +173,14 @@ async fn throughput(nodes: usize, pods: usize, pod: fn(usize) -> Value) -> Resul
     Ok(pods as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Milliseconds from the answer to a pod's creation until its node is seen, at a steady rate.
+/// Returns, for each pod under steady load, the milliseconds from the create response until its binding is observed.
 async fn latency(nodes: usize, pods: usize) -> Result<Vec<f64>> {
     let folder = tempfile::tempdir()?;
     let cluster = control_plane(&folder, nodes).await?;
     let informers = cluster.informers();
     let mut placed = Placed::watch(&informers);
     cluster.start_scheduler(informers);
-    // The first pod waits for all caches.
+    // The first pod absorbs the wait for the informer caches to sync.
     fill(&cluster.client(), 1, plain).await?;
     placed.wait(1).await?;
     let api: Api<Pod> = Api::namespaced(cluster.client(), NAMESPACE);
@@ -200,7 +201,7 @@ async fn latency(nodes: usize, pods: usize) -> Result<Vec<f64>> {
     }
     placed.wait(pods).await?;
     let times = placed.times.lock().unwrap_or_else(PoisonError::into_inner);
-    // A pod may be seen on its node before the answer to its creation is.
+    // The binding can be observed before the create response arrives.
     let wait = |(name, at): (&String, &Instant)| Some(times.get(name)?.saturating_duration_since(*at));
     Ok(since.iter().filter_map(wait).map(|time| time.as_secs_f64() * 1000.0).collect())
 }

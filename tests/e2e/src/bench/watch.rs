@@ -1,4 +1,4 @@
-//! When things happen, seen by a watch as any client would see them.
+//! Times pod and node events as a client observes them through a watch.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -18,18 +18,18 @@ type Events = std::pin::Pin<Box<dyn Stream<Item = kube::Result<WatchEvent<Pod>>>
 pub(super) struct Pods {
     api: Api<Pod>,
     events: Events,
-    /// Seconds that its pods have to end.
+    /// `terminationGracePeriodSeconds` of the created pods.
     grace: u32,
 }
 
-/// A pod that serves, and ends as soon as it is asked to.
+/// Returns a pod that serves HTTP and exits immediately on SIGTERM.
 pub(super) fn serving_pod(name: &str, grace: u32) -> Value {
     json!({"metadata": {"name": name}, "spec": {
         "terminationGracePeriodSeconds": grace,
         "containers": [{
             "name": "c", "image": "localhost/testbox:v1", "args": ["serve"],
             "readinessProbe": {"httpGet": {"path": "/ready", "port": 8080}},
-            // Ends at once when it is asked to.
+            // Exit immediately on SIGTERM.
             "env": [{"name": "DRAIN_SECONDS", "value": "0"}],
         }],
     }})
@@ -62,7 +62,7 @@ pub(super) async fn node_ready(client: &Client) -> Result<()> {
         }
         bail!("the watch ended")
     };
-    tokio::time::timeout(PATIENCE, wait).await.context("the node does not become Ready")?
+    tokio::time::timeout(PATIENCE, wait).await.context("timed out waiting for the node to be Ready")?
 }
 
 impl Pods {
@@ -73,7 +73,7 @@ impl Pods {
         Ok(Self { api, events, grace })
     }
 
-    /// Creates a pod; as soon as that is allowed, if the namespace is not ready for it yet.
+    /// Creates a pod, retrying while the namespace does not yet admit pods.
     pub(super) async fn create(&self, name: &str) -> Result<()> {
         let pod: Pod = serde_json::from_value(serving_pod(name, self.grace))?;
         let start = Instant::now();
@@ -88,7 +88,7 @@ impl Pods {
         }
     }
 
-    /// Waits until these pods have become Ready; when each did. What happens to others does not count.
+    /// Waits until the named pods are Ready and returns when each became so. Other pods are ignored.
     pub(super) async fn ready(&mut self, names: &[String]) -> Result<HashMap<String, Instant>> {
         let mut waiting = Waiting::new(names);
         let wait = async {
@@ -106,11 +106,11 @@ impl Pods {
             Ok::<_, anyhow::Error>(())
         };
         let result = tokio::time::timeout(PATIENCE, wait).await;
-        result.with_context(|| format!("pods do not become Ready: {:?}", waiting.left))??;
+        result.with_context(|| format!("timed out waiting for pods to be Ready: {:?}", waiting.left))??;
         Ok(waiting.seen)
     }
 
-    /// Waits until so many pods whose names begin like this have become Ready.
+    /// Waits until `count` pods with this name prefix have become Ready.
     pub(super) async fn ready_so_many(&mut self, prefix: &str, count: usize) -> Result<()> {
         let mut seen = BTreeSet::new();
         while seen.len() < count {
@@ -120,14 +120,14 @@ impl Pods {
         Ok(())
     }
 
-    /// Waits until a pod is in this phase; when it was.
+    /// Waits until a pod reaches this phase and returns the time.
     pub(super) async fn phase(&mut self, name: &str, phase: &str) -> Result<Instant> {
         let is_there = |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some(phase));
         self.next(|pod| pod.name_any() == name && is_there(pod)).await?;
         Ok(Instant::now())
     }
 
-    /// The next pod that comes or changes so that it is wanted.
+    /// Returns the next added or modified pod that matches the predicate.
     async fn next(&mut self, is_wanted: impl Fn(&Pod) -> bool) -> Result<Pod> {
         let wait = async {
             loop {
@@ -137,7 +137,7 @@ impl Pods {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.context("what is waited for does not happen to any pod")?
+        tokio::time::timeout(PATIENCE, wait).await.context("timed out waiting for a matching pod event")?
     }
 
     /// Deletes a pod and waits until it is gone.
@@ -145,7 +145,7 @@ impl Pods {
         self.delete_all(&[name.to_owned()]).await
     }
 
-    /// Deletes all pods but `kept` and waits until they are gone.
+    /// Deletes all pods except `keep` and waits until they are gone.
     pub(super) async fn clear(&mut self, kept: &str) -> Result<()> {
         let all = self.api.list(&ListParams::default()).await?;
         let names: Vec<String> = all.iter().map(ResourceExt::name_any).filter(|name| name != kept).collect();
@@ -156,7 +156,7 @@ impl Pods {
         let mut waiting = Waiting::new(names);
         for name in names {
             match self.api.delete(name, &DeleteParams::default()).await {
-                // Its owner was faster; the watch tells of it all the same.
+                // Already deleted by its owner; the watch still delivers the event.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 result => drop(result?),
             }
@@ -170,11 +170,11 @@ impl Pods {
             Ok::<_, anyhow::Error>(())
         };
         let result = tokio::time::timeout(PATIENCE, wait).await;
-        result.with_context(|| format!("pods do not go away: {:?}", waiting.left))?
+        result.with_context(|| format!("timed out waiting for pods to be deleted: {:?}", waiting.left))?
     }
 }
 
-/// What has not happened yet, and when the rest did.
+/// Tracks which pods an event is still pending for, and when it was seen for the others.
 struct Waiting {
     left: BTreeSet<String>,
     seen: HashMap<String, Instant>,

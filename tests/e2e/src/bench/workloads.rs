@@ -1,6 +1,6 @@
-//! How long a large Deployment takes, and the collection of many dependants.
+//! Controller benchmark: rollout of a large Deployment and garbage collection of many dependents.
 //!
-//! The whole control plane runs in this process as it does in `corten`, with a log on disk and hollow nodes.
+//! The whole control plane runs in this process as it does in `corten`, with the store's log on disk and hollow nodes.
 
 use std::time::{Duration, Instant};
 
@@ -18,15 +18,15 @@ use super::scheduler::{create, each};
 
 const CREATED: Figure = Figure::at_most(0, "Deployment applied to all its pods created", "s", 2.0);
 const RUNNING: Figure = Figure::at_most(1, "Deployment applied to all its pods Running on 20 hollow nodes", "s", 5.0);
-const BACKGROUND: Figure = Figure::at_most(2, "owner deleted in the background to all dependants gone", "s", 10.0);
-const FOREGROUND: Figure = Figure::at_most(3, "owner deleted in the foreground to all dependants gone", "s", 10.0);
+const BACKGROUND: Figure = Figure::at_most(2, "background deletion of an owner to all dependents deleted", "s", 10.0);
+const FOREGROUND: Figure = Figure::at_most(3, "foreground deletion of an owner to all dependents deleted", "s", 10.0);
 
 const NAMESPACE: &str = "default";
 const NODES: u8 = 20;
-/// How long a step may take on a busy machine.
+/// Timeout of a step, sized for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Runs it so often, each time with fresh control planes; a Markdown table.
+/// Runs the benchmark `runs` times, each on fresh control planes. Returns a Markdown table.
 pub fn workloads(runs: usize, replicas: usize, dependants: usize) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
@@ -42,22 +42,22 @@ pub fn workloads(runs: usize, replicas: usize, dependants: usize) -> Result<Stri
     Ok(figures.table())
 }
 
-/// Waits until a count is there; seconds since `start`.
+/// Waits until the counts satisfy `predicate` and returns the seconds since `start`.
 async fn reached<T>(counts: &mut watch::Receiver<T>, start: Instant, enough: impl FnMut(&T) -> bool) -> Result<f64> {
     let waited = tokio::time::timeout(PATIENCE, counts.wait_for(enough)).await;
-    drop(waited.context("it takes too long")??);
+    drop(waited.context("timed out")??);
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// A control plane in which pods can be made.
+/// Starts a control plane and waits until the namespace admits pods.
 async fn control_plane(folder: &tempfile::TempDir, nodes: u8) -> Result<Cluster> {
     let cluster = Cluster::lasting(folder.path(), nodes).await?;
     let accounts = cluster.api::<ServiceAccount>(NAMESPACE);
-    cluster.eventually("the namespace has an account", async || Ok(accounts.get("default").await?)).await?;
+    cluster.eventually("the default ServiceAccount exists", async || Ok(accounts.get("default").await?)).await?;
     Ok(cluster)
 }
 
-/// Seconds until all pods of a Deployment are there, and until all are Running.
+/// Returns the seconds until all pods of a Deployment are created, and until all are Running.
 async fn deployment(replicas: usize) -> Result<(f64, f64)> {
     let folder = tempfile::tempdir()?;
     let cluster = control_plane(&folder, NODES).await?;
@@ -84,7 +84,7 @@ async fn deployment(replicas: usize) -> Result<(f64, f64)> {
     Ok((created, reached(&mut counts, start, |(_, running)| *running >= replicas).await?))
 }
 
-/// Seconds from the deletion of an owner until it and all its dependants are gone.
+/// Returns the seconds from deleting an owner until it and all its dependents are gone.
 async fn collection(dependants: usize, params: &DeleteParams) -> Result<f64> {
     let folder = tempfile::tempdir()?;
     let cluster = control_plane(&folder, 0).await?;
@@ -107,7 +107,7 @@ async fn collection(dependants: usize, params: &DeleteParams) -> Result<f64> {
     })
     .await?;
     reached(&mut left, Instant::now(), |left| *left > dependants).await?;
-    // The collector has a watch of its own.
+    // Let the garbage collector's own watch catch up.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     drop(api.delete("owner", params).await?);

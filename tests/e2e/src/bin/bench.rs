@@ -1,4 +1,4 @@
-//! Benchmarks against the real program. `cargo xtask bench first-light` builds all it needs.
+//! Benchmarks against the real binary. `cargo xtask bench first-light` builds the prerequisites.
 
 use std::process::ExitCode;
 
@@ -14,64 +14,64 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Start of the cluster, start of pods, memory and CPU at rest
+    /// Cluster startup, pod startup, and idle memory and CPU
     FirstLight {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// Writes, reads, lists and watches of many clients, and the memory that objects take
+    /// Concurrent writes, reads, lists and watches, and memory per object
     Api {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5)]
         runs: usize,
-        /// Pods whose memory is measured; 0 leaves that out
+        /// Number of pods for the memory measurement; 0 skips it
         #[arg(long, default_value_t = 100_000)]
         pods: usize,
-        /// How the clients speak
+        /// HTTP version of the clients
         #[arg(long, value_enum, default_value_t = Protocol::Http2)]
         protocol: Protocol,
     },
-    /// Pods placed per second, and how long each waits, with nodes that are objects alone
+    /// Scheduling throughput and latency, with nodes that are API objects only
     Scheduler {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5)]
         runs: usize,
-        /// Nodes
+        /// Number of nodes
         #[arg(long, default_value_t = 5000)]
         nodes: usize,
-        /// Pods
+        /// Number of pods
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
     },
-    /// A large Deployment until its pods run, and an owner of many until all are collected
+    /// Rollout of a large Deployment, and garbage collection of many dependents
     Workloads {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5)]
         runs: usize,
         /// Replicas of the Deployment
         #[arg(long, default_value_t = 1000)]
         replicas: usize,
-        /// Dependants of the owner
+        /// Number of dependents of the deleted owner
         #[arg(long, default_value_t = 10_000)]
         dependants: usize,
     },
-    /// The life of a container, by our runtime, runc and crun
+    /// Container lifecycle time of Corten's runtime, runc and crun
     Runtime {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// Ends of pods, many at once, what each costs, commands and logs
+    /// Pod deletion, burst startup, per-pod overhead, exec and logs
     Node {
-        /// How often; medians are printed
+        /// Number of runs; medians are printed
         #[arg(long, default_value_t = 3)]
         runs: usize,
-        /// Pods whose memory is measured
+        /// Number of pods for the memory measurement
         #[arg(long, default_value_t = 200)]
         pods: usize,
     },
-    /// What `runtime` runs for each of the others
+    /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(Lives),
 }

@@ -1,8 +1,12 @@
-//! A small CSI driver for tests: a real one, which runs in a pod as others do. Its volumes are folders, or disks of the machine
-//! that a volume's attribute `device` names.
+//! Minimal CSI driver for tests, which runs in a pod like any other. A volume is a directory, or the host block device
+//! named by its `device` attribute.
 //!
-//! In its state folder, `volumes/<id>` holds what volumes hold, `calls` a line for each call that changes something, `told`
-//! what came with the last publication. A file `fail` there makes it refuse to publish, with the file's text; a file `hang` makes it never answer.
+//! Files in the state directory:
+//! - `volumes/<id>`: volume contents
+//! - `calls`: one line per mutating call
+//! - `told`: secrets and volume context of the last `NodePublishVolume` request
+//! - `fail`: if present, publishing fails with the file's text
+//! - `hang`: publishing blocks while it is present
 
 use std::fs;
 use std::io::Write;
@@ -25,13 +29,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// Serves volumes until it is told to end.
+/// Serves volumes until SIGTERM.
 #[derive(Parser)]
 struct Arguments {
     /// Name of the driver
     #[arg(long)]
     name: String,
-    /// Folder of its volumes
+    /// Directory for volumes and other state
     #[arg(long)]
     state: PathBuf,
 }
@@ -86,7 +90,7 @@ impl Driver {
             return Ok(());
         }
         fs::create_dir_all(target).map_err(failed)?;
-        // What is not staged is one pod's alone.
+        // Inline volumes are not staged; they belong to a single pod.
         let staged = Some(PathBuf::from(&asked.staging_target_path)).filter(|path| !path.as_os_str().is_empty());
         bind(&staged.map_or_else(|| self.volume(&asked.volume_id), Ok)?, target)?;
         if asked.readonly {
@@ -101,7 +105,7 @@ fn is_mounted(path: &Path) -> bool {
     table.lines().filter_map(|line| line.split(' ').nth(4)).any(|place| Path::new(place) == path)
 }
 
-/// Where a folder of this driver is mounted beside its staging place.
+/// Returns a mount point of the volume other than its staging path, if there is one.
 fn in_use(folder: &Path, staged: &str) -> Option<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let own = format!("{}/", Path::new("volumes").join(folder.file_name()?).display());
@@ -113,7 +117,7 @@ fn bind(source: &Path, target: &Path) -> Result<(), Status> {
     if is_mounted(target) { Ok(()) } else { mount_bind(source, target).map_err(failed) }
 }
 
-/// Takes away what is mounted on a path, and then the path itself.
+/// Unmounts everything at a path, then removes the path.
 fn clear(path: &str) -> Result<(), Status> {
     let path = Path::new(path);
     while is_mounted(path) {
@@ -146,14 +150,14 @@ impl Node for Driver {
         let asked = asked.into_inner();
         self.note("unstage", &asked.volume_id, "")?;
         if let Some(place) = in_use(&self.state.join("volumes").join(&asked.volume_id), &asked.staging_target_path) {
-            return Err(Status::failed_precondition(format!("a pod still has it at {place}")));
+            return Err(Status::failed_precondition(format!("volume is still published at {place}")));
         }
         clear(&asked.staging_target_path)?;
         Ok(Response::new(NodeUnstageVolumeResponse {}))
     }
 
     async fn node_publish_volume(&self, asked: Request<NodePublishVolumeRequest>) -> Answer<NodePublishVolumeResponse> {
-        // As with most drivers, what has begun goes on when nobody waits for it any more.
+        // As in most drivers, the operation continues after the caller cancels.
         let (driver, asked) = (self.clone(), asked.into_inner());
         tokio::spawn(async move { driver.publish(asked).await }).await.map_err(failed)??;
         Ok(Response::new(NodePublishVolumeResponse {}))
@@ -166,7 +170,7 @@ impl Node for Driver {
         let asked = asked.into_inner();
         self.note("unpublish", &asked.volume_id, "")?;
         clear(&asked.target_path)?;
-        // By this the node's name for inline volumes is known.
+        // The node agent gives inline volumes IDs with this prefix.
         if asked.volume_id.starts_with("csi-") {
             fs::remove_dir_all(self.volume(&asked.volume_id)?).map_err(failed)?;
         }
@@ -223,7 +227,7 @@ impl Registration for Driver {
 async fn main() -> Result<()> {
     let Arguments { name, state } = Arguments::parse();
     let folder = Path::new(KUBELET).join("plugins").join(&name);
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let (service, registration) =
         (folder.join("csi.sock"), Path::new(KUBELET).join("plugins_registry").join(format!("{name}-reg.sock")));
     let driver = Arc::new(Driver { name, state, endpoint: service.display().to_string() });

@@ -1,4 +1,4 @@
-//! Runs the whole story in a sandbox and prints its timeline. `cargo xtask demo` builds all it needs.
+//! Runs the acceptance scenario in a sandbox and prints its timeline. `cargo xtask demo` builds the prerequisites.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -23,18 +23,18 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        // From before anything is made, so that there is no moment at which a signal leaves something behind.
+        // Install the handlers before creating anything, so that a signal never leaks resources.
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         let sandbox = Arc::new(Sandbox::new().context("the demo cannot run here")?);
-        println!("A cluster in the network namespace {}, which has no way out:", sandbox.name());
+        println!("Running a cluster in the isolated network namespace {}:", sandbox.name());
         let (done, result) = oneshot::channel();
         let own = Arc::clone(&sandbox);
         let teller = thread::spawn(move || drop(done.send(tell(&own, &STORY))));
         tokio::select! {
             told = result => {
                 let _ = teller.join();
-                told.context("the story ended without an end")??;
-                println!("That was the whole story; nothing is left of it.");
+                told.context("the scenario thread exited without a result")??;
+                println!("All steps passed and the cluster was removed.");
                 Ok(())
             }
             // The thread ends with the process.
@@ -45,7 +45,7 @@ fn run() -> Result<()> {
 }
 
 fn stop(sandbox: &Sandbox) -> Result<()> {
-    eprintln!("stopping: what was made is removed");
+    eprintln!("stopping: cleaning up the sandbox");
     sandbox.clear();
     bail!("interrupted")
 }

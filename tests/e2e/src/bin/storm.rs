@@ -1,4 +1,4 @@
-//! A long storm of `kill -9` on a real cluster. `cargo xtask storm` builds all it needs.
+//! Long-running chaos test on a real cluster. `cargo xtask storm` builds the prerequisites.
 
 use std::process::ExitCode;
 
@@ -8,13 +8,13 @@ use corten_base::Random;
 use corten_e2e::storm::rage;
 use corten_testkit::Sandbox;
 
-/// Kills corten, supervisors of pods and containers at random, and looks at what becomes of it.
+/// Kills corten, shims and containers at random and checks that the cluster recovers.
 #[derive(Parser)]
 struct Arguments {
-    /// How often
+    /// Number of kills
     #[arg(long, default_value_t = 200)]
     kills: usize,
-    /// Who is killed and when [default: another one each time]
+    /// Seed for the victims and the timing [default: random]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -36,5 +36,5 @@ fn main() -> ExitCode {
 }
 
 fn storm(kills: usize, seed: u64) -> Result<String> {
-    rage(&Sandbox::new().context("no cluster can be made here")?, kills, seed)
+    rage(&Sandbox::new().context("cannot create a sandbox")?, kills, seed)
 }

@@ -1,24 +1,24 @@
-//! Sessions of a person at a shell, with what the commands must say.
+//! Golden tests: shell sessions with the expected output of each command.
 //!
 //! A session is a text file:
 //!
 //! ```text
-//! # What a paragraph is about.
+//! # A comment.
 //! $ kubectl create namespace golden
 //! namespace/golden created
 //! @1.32 new                          (only these clients run the next command)
-//! @pending: what has to land first   (the next command does not yet say this; an error once it does)
+//! @pending: what has to land first   (the next command is expected to mismatch; a match is an error)
 //! @pending new: why                  (the same for one client)
 //! $ kubectl get pods -n golden
 //! > a line for standard input
-//! [1.20]                             (what follows is what this client says, until the next bracket)
+//! [1.20]                             (expected output for this client, until the next bracket)
 //! No resources found.
 //! [*]                                (any other client)
 //! No resources found in golden namespace.
 //! exit 1                             (an exit code other than 0)
 //! ```
 //!
-//! Ages, addresses, ids, times and generated names are replaced on both sides (see [`plain`]) before they are compared.
+//! Ages, addresses, IDs, times and generated names are replaced on both sides (see [`normalize`]) before comparison.
 
 mod parse;
 mod plain;
@@ -32,23 +32,23 @@ use corten_testkit::Program;
 pub use parse::{Session, Step};
 pub use plain::plain;
 
-/// As long as a command may take.
+/// Timeout of one command.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What came of a session.
+/// Result of running a session.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Commands that ran.
+    /// Number of commands run.
     pub ran: usize,
-    /// Those that are marked pending and did not say what they should.
+    /// Number of commands marked pending whose output did not match.
     pub pending: usize,
-    /// What was wrong, a paragraph each.
+    /// One message per failure.
     pub wrong: Vec<String>,
-    /// Everything that was said, in the form of a session.
+    /// Actual output of all commands, in session format.
     pub transcript: String,
 }
 
-/// Runs every command of a session as `client`. `shell` makes the program of a command.
+/// Runs every command of a session as `client`. `shell` builds the process for a command line.
 pub fn run(session: &Session, client: &str, shell: impl Fn(&str) -> Program) -> Result<Outcome> {
     let mut outcome = Outcome::default();
     for step in session.steps.iter().filter(|step| step.runs_with(client)) {
@@ -72,7 +72,7 @@ pub fn run(session: &Session, client: &str, shell: impl Fn(&str) -> Program) -> 
             (Some(_), false) => outcome.pending += 1,
             (Some(why), true) => outcome.wrong.push(format!("{place}: no longer pending ({why}): {}", step.command)),
             (None, false) => {
-                outcome.wrong.push(format!("{place}: $ {}\n--- wanted\n{wanted}\n--- said\n{said}", step.command));
+                outcome.wrong.push(format!("{place}: $ {}\n--- expected\n{wanted}\n--- actual\n{said}", step.command));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Reading a session.
+//! Parser for session files.
 
 use anyhow::{Context, Result, bail};
 
@@ -11,18 +11,18 @@ pub struct Session {
     pub steps: Vec<Step>,
 }
 
-/// A command and what it must say.
+/// A command and its expected output.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// Line of the file.
+    /// Line number in the file.
     pub line: usize,
-    /// What the shell is given.
+    /// Shell command line.
     pub command: String,
     /// Standard input.
     pub input: Option<String>,
     clients: Vec<String>,
     pending: Vec<Pending>,
-    /// Clients (none: all) and what they say.
+    /// Expected output by client. An empty client list matches all clients.
     wanted: Vec<(Vec<String>, String)>,
 }
 
@@ -43,13 +43,13 @@ impl Step {
         among(&self.clients, client)
     }
 
-    /// Why the command does not yet say what it should.
+    /// Returns the reason why the command is marked pending for this client.
     #[must_use]
     pub fn pending(&self, client: &str) -> Option<&str> {
         self.pending.iter().find(|pending| among(&pending.clients, client)).map(|pending| pending.why.as_str())
     }
 
-    /// What it must say to this client.
+    /// Returns the expected output for this client.
     #[must_use]
     pub fn wanted(&self, client: &str) -> &str {
         self.wanted.iter().find(|(clients, _)| among(clients, client)).map_or("", |(_, text)| text.as_str())
@@ -57,14 +57,14 @@ impl Step {
 }
 
 impl Session {
-    /// Reads a session; an error names the line.
+    /// Parses a session. Errors include the line number.
     pub fn parse(name: &str, text: &str) -> Result<Self> {
         let mut reader = Reader::default();
         for (number, line) in text.lines().enumerate() {
             reader.line(number + 1, line).with_context(|| format!("{name}:{}: {line}", number + 1))?;
         }
         if reader.next.is_some() {
-            bail!("{name}: it ends with marks but no command");
+            bail!("{name}: directive at end of file without a command");
         }
         Ok(Self { name: name.to_owned(), steps: reader.steps })
     }
@@ -73,7 +73,7 @@ impl Session {
 #[derive(Default)]
 struct Reader {
     steps: Vec<Step>,
-    /// Marks for the next command.
+    /// The next command, holding the directives read so far.
     next: Option<Step>,
 }
 
@@ -92,7 +92,7 @@ impl Reader {
             return Ok(());
         }
         let Some(step) = self.steps.last_mut() else {
-            if line.is_empty() { return Ok(()) } else { bail!("it belongs to no command") }
+            if line.is_empty() { return Ok(()) } else { bail!("output before the first command") }
         };
         if let Some(words) =
             line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).filter(|words| are_names(words))
@@ -128,7 +128,7 @@ impl Reader {
     }
 }
 
-/// Whether a bracket names clients, and is no list that a command printed.
+/// Returns whether bracketed text is a list of clients rather than command output.
 fn are_names(words: &str) -> bool {
     let letter = |letter: char| letter.is_ascii_alphanumeric() || "*. ".contains(letter);
     !words.is_empty() && words.chars().all(letter)

@@ -1,21 +1,21 @@
-//! Text without what differs from run to run.
+//! Normalizes command output that differs between runs.
 
-/// What random names are made of: no vowels, nothing that looks like one.
+/// Alphabet of generated names: no vowels and no digits that resemble them.
 const RANDOM: &str = "bcdfghjklmnpqrstvwxz2456789";
 
-/// The text with ages, addresses, ids, times, versions and generated names replaced, columns two spaces apart, and
-/// neither trailing spaces nor empty lines at its end.
+/// Replaces ages, addresses, IDs, times, resource versions and generated names with placeholders, collapses column
+/// padding to two spaces, and trims trailing whitespace.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    // The server's first message, which is empty, may come before kubectl has made the stream that it is for: upstream's
-    // does so, too, and nothing is lost.
+    // The server's empty first message can arrive before kubectl has created its stream. This also happens upstream,
+    // and no data is lost.
     let is_harmless = |line: &&str| line.ends_with("Unknown stream id 1, discarding message");
     let lines = text.lines().filter(|line| !is_harmless(line)).map(|line| columns(&words(line)));
     let lines: Vec<String> = lines.collect();
     lines.join("\n").trim_end().to_owned()
 }
 
-/// Runs of spaces that are not at the line's beginning as two.
+/// Collapses runs of spaces to at most two, except for indentation.
 fn columns(line: &str) -> String {
     let indent = line.len() - line.trim_start().len();
     let (indent, line) = line.split_at(indent);
@@ -49,7 +49,7 @@ fn words(line: &str) -> String {
     new
 }
 
-/// What stands for a word after the part of the line before it.
+/// Returns the replacement for `word`. `before` is the preceding part of the line.
 fn replaced(word: &str, before: &str) -> String {
     if word.is_empty() {
         return String::new();
@@ -104,14 +104,14 @@ fn is_age(word: &str) -> bool {
     number.is_empty() && parts > 0
 }
 
-/// What follows an IPv4 address that the word begins with, such as a port.
+/// If the word starts with an IPv4 address, returns the rest, such as a port.
 fn address(word: &str) -> Option<&str> {
     let (host, port) = word.split_once(':').map_or((word, ""), |(host, _)| (host, &word[host.len()..]));
     let numbers: Vec<&str> = host.split('.').collect();
     (numbers.len() == 4 && numbers.iter().all(|number| number.parse::<u8>().is_ok())).then_some(port)
 }
 
-/// A name with what a generator added as `<hash>` (a template's) or `<id>`.
+/// Replaces the generated parts of a name with `<hash>` (pod template hash) or `<id>` (random suffix).
 fn generated(word: &str) -> String {
     let random = |part: &str| part.chars().all(|letter| RANDOM.contains(letter));
     let mut parts: Vec<&str> = word.split('-').collect();

@@ -1,4 +1,4 @@
-//! An empty machine becomes a cluster with an application.
+//! Starts a cluster and deploys an application.
 
 use anyhow::{Result, ensure};
 use corten_testkit::Sandbox;
@@ -37,7 +37,7 @@ pub(super) fn rollout(sandbox: &Sandbox) -> Result<String> {
 
 pub(super) fn apply_again(sandbox: &Sandbox) -> Result<String> {
     let said = cluster::apply(sandbox, "web.yaml")?;
-    // Write-only `stringData` is never read back, so kubectl cannot know: the same with upstream.
+    // `stringData` is write-only, so kubectl always sees a change. Upstream behaves the same.
     let changed: Vec<&str> = said.lines().filter(|line| !line.ends_with(" unchanged")).collect();
     ensure!(changed == ["secret/web configured"], "{said}");
     let resources = sandbox.kubectl(["api-resources", "-o", "name"]).run()?;

@@ -1,4 +1,4 @@
-//! Nothing is left.
+//! Stops and removes the cluster.
 
 use anyhow::{Result, ensure};
 use corten_testkit::Sandbox;

@@ -1,4 +1,4 @@
-//! Everything that people look at first.
+//! Inspects the application with common kubectl commands.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -56,13 +56,13 @@ pub(super) fn service(sandbox: &Sandbox) -> Result<String> {
     said.lines().for_each(|name| *answers.entry(name).or_default() += 1);
     for pod in &pods {
         let count = answers.get(pod.name.as_str()).copied().unwrap_or(0);
-        ensure!((10..=50).contains(&count), "{} answered {count} of 90: {answers:?}", pod.name);
+        ensure!((10..=50).contains(&count), "{} served {count} of 90: {answers:?}", pod.name);
     }
     ensure!(answers.len() == 3, "{answers:?}");
     let address = get(sandbox, &["service", "web"])?["spec"]["clusterIP"].as_str().unwrap_or_default().to_owned();
     let resolved = from_client(sandbox, &["resolve", "web"])?;
-    ensure!(resolved.contains(&address), "DNS says {resolved}, the service has {address}");
-    // The node itself reaches it as well.
+    ensure!(resolved.contains(&address), "DNS returned {resolved}, the service has {address}");
+    // The Service is also reachable from the node.
     sandbox.testbox(["get", &format!("http://{address}/")]).run()?;
     let counts: Vec<String> = answers.iter().map(|(name, count)| format!("{name}: {count}")).collect();
     Ok(format!("web.demo.svc.cluster.local is {address}; 90 requests went to {}", counts.join(", ")))
@@ -78,7 +78,7 @@ pub(super) fn logs(sandbox: &Sandbox) -> Result<String> {
         ensure!(text.contains(&format!("testbox v1 on {} serves", pod.name)), "{text}");
         Ok(text)
     })?;
-    // The stream goes on while the container does, and ends with it.
+    // The stream stays open until the container exits.
     kubectl(sandbox, &["delete", "pod", &pod.name])?;
     ensure!(following.wait(PATIENCE)? == 0, "kubectl logs -f failed: {}", read()?);
     let text = read()?;
@@ -88,7 +88,7 @@ pub(super) fn logs(sandbox: &Sandbox) -> Result<String> {
 }
 
 pub(super) fn exec(sandbox: &Sandbox) -> Result<String> {
-    // `script` gives kubectl the terminal that a person has.
+    // `script` gives kubectl a terminal.
     let program = sandbox.kubectl(["-n", "demo", "exec", "-it", "client", "--", "/testbox", "shell"]).in_terminal();
     let output = program.input("tty\nhostname\nexit 7\n").output()?;
     ensure!(output.stdout.contains("a terminal") && output.stdout.contains("client"), "{}", output.all());
@@ -96,17 +96,17 @@ pub(super) fn exec(sandbox: &Sandbox) -> Result<String> {
     let missing = sandbox.kubectl(["-n", "demo", "exec", "client", "--", "/nothing"]).fail()?;
     let piped = sandbox.kubectl(["-n", "demo", "exec", "-i", "client", "--", "/testbox", "cat-stdin"]);
     let text = "x".repeat(200_000);
-    ensure!(piped.input(text.clone()).run()? == text, "200 kB through cat do not come back");
+    ensure!(piped.input(text.clone()).run()? == text, "200 kB piped through cat came back changed");
     let words = ["-n", "demo", "run", "cat", "-i", "--rm", "--restart=Never", "--image=localhost/testbox:v1"];
     let once = sandbox.kubectl(words).args(["--", "cat-stdin"]).input("to the end\n").run()?;
-    ensure!(once.contains("to the end\n"), "kubectl run -i says {once:?}");
+    ensure!(once.contains("to the end\n"), "kubectl run -i printed {once:?}");
     Ok(format!("a terminal, its exit code 7, 200 kB through stdin and stdout; and: {}", missing.trim()))
 }
 
 pub(super) fn port_forward(sandbox: &Sandbox) -> Result<String> {
     let file = sandbox.folder().join("port-forward");
     let _forward = sandbox.kubectl_in_background(["-n", "demo", "port-forward", "service/web", "18080:80"], &file)?;
-    let answer = eventually("the forwarded port answers", PATIENCE, || {
+    let answer = eventually("the forwarded port responds", PATIENCE, || {
         sandbox.testbox(["get", "http://127.0.0.1:18080/through", "5"]).run()
     })
     .with_context(|| fs::read_to_string(&file).unwrap_or_default())?;

@@ -1,4 +1,4 @@
-//! Bad input and bad luck.
+//! Invalid manifests and failing pods.
 
 use anyhow::{Result, ensure};
 use corten_testkit::{Sandbox, eventually};
@@ -23,7 +23,8 @@ pub(super) fn manifest(sandbox: &Sandbox) -> Result<String> {
     Ok(format!("{}\n{}", unknown.trim(), wrong.trim()))
 }
 
-/// Waits until the pod's row has shown each of these in its columns READY and STATUS, then `describe` must contain all of those.
+/// Waits for the pod's READY and STATUS columns to show each of `states` in turn, then for `describe` to contain all of
+/// `described`. Deletes the pod afterwards.
 fn shows(sandbox: &Sandbox, pod: &str, states: &[&str], described: &[&str]) -> Result<String> {
     for state in states {
         eventually(state, PATIENCE * 2, || {

@@ -1,4 +1,4 @@
-//! Things break and are mended.
+//! Injects failures and checks recovery.
 
 use std::time::Instant;
 
@@ -48,8 +48,8 @@ pub(super) fn delete_stubborn(sandbox: &Sandbox) -> Result<String> {
     let start = Instant::now();
     kubectl(sandbox, &["delete", "pod", "stubborn"])?;
     let took = start.elapsed().as_secs_f64();
-    ensure!((1.5..8.0).contains(&took), "it took {took:.1} s to end a pod with a grace of 2 s");
-    Ok(format!("gone after {took:.1} s of a grace of 2 s"))
+    ensure!((1.5..8.0).contains(&took), "it took {took:.1} s to terminate a pod with a grace period of 2 s");
+    Ok(format!("gone after {took:.1} s with a grace period of 2 s"))
 }
 
 pub(super) fn fail_readiness(sandbox: &Sandbox) -> Result<String> {
@@ -57,7 +57,7 @@ pub(super) fn fail_readiness(sandbox: &Sandbox) -> Result<String> {
     let switch = |to: &str| {
         kubectl(sandbox, &["exec", &pod.name, "--", "/testbox", "get", &format!("http://127.0.0.1:8080/ready/{to}")])
     };
-    eventually("all are endpoints", PATIENCE, || {
+    eventually("all pods are endpoints", PATIENCE, || {
         let all = endpoints(sandbox)?;
         ensure!(all.len() == 3 && all.contains(&pod.ip), "{all:?}");
         Ok(())

@@ -1,4 +1,4 @@
-//! The cluster's own process dies.
+//! Kills and restarts corten.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ pub(super) fn kill_corten(sandbox: &Sandbox) -> Result<String> {
         sandbox.kubectl(["-n", "demo", "create", "-f", "-"]).input(object.to_string()).run()?;
     }
     sandbox.kill()?;
-    // Meanwhile the application goes on, without anybody to look after it.
+    // The application keeps serving while corten is down.
     let pod = &before[0];
     sandbox.testbox(["get", &format!("http://{}:8080/", pod.ip)]).run()?;
     ensure!(pids(&before)? == processes_before, "containers died with corten");
@@ -35,12 +35,12 @@ pub(super) fn kill_corten(sandbox: &Sandbox) -> Result<String> {
     for number in 0..20 {
         get(sandbox, &["configmap", &format!("acknowledged-{number}")])?;
     }
-    // The cluster goes on: something new, something old, and an exec into an adopted container.
+    // The cluster still works: scale up, scale down, and exec into an adopted container.
     kubectl(sandbox, &["scale", "deployment/web", "--replicas=4"])?;
     ready_pods(sandbox, 4)?;
     kubectl(sandbox, &["scale", "deployment/web", "--replicas=3"])?;
     ready_pods(sandbox, 3)?;
-    eventually("the service answers from an adopted pod", PATIENCE, || from_client(sandbox, &["get", "http://web/"]))?;
+    eventually("the Service responds from an adopted pod", PATIENCE, || from_client(sandbox, &["get", "http://web/"]))?;
     Ok(format!(
         "ready again after {took} ms: the same container processes {processes_before:?}, no restart, all 20 acknowledged objects"
     ))

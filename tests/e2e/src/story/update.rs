@@ -1,4 +1,4 @@
-//! A new version, and back.
+//! Rolling update and rollback.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use corten_testkit::{Sandbox, eventually};
 
 use crate::cluster::{PATIENCE, from_client, kubectl, ready_pods};
 
-/// So long the load lasts: longer than any rollout should.
+/// Duration of the load, longer than any rollout should take.
 const LOAD_SECONDS: &str = "20";
-/// With fewer requests nothing is shown.
+/// Minimum number of requests for the result to be meaningful.
 const LEAST: u32 = 100;
 
-/// How many requests were served; nothing if one failed.
+/// Returns the number of successful requests, or `None` if any failed.
 fn all_served(said: &str) -> Option<u32> {
     said.lines().last()?.strip_suffix(" ok, 0 failed")?.parse().ok()
 }
@@ -36,9 +36,9 @@ pub(super) fn roll(sandbox: &Sandbox) -> Result<String> {
     let took = start.elapsed().as_secs_f64();
     ensure!(load.runs()?, "the load ended before the rollout, which took {took:.1} s");
     let code = load.wait(PATIENCE)?;
-    let said = std::fs::read_to_string(&file).context("the load said nothing")?;
+    let said = std::fs::read_to_string(&file).context("cannot read the load generator's output")?;
     let served = all_served(&said).with_context(|| format!("requests failed during the update:\n{said}"))?;
-    ensure!(code == 0 && served >= LEAST, "{served} requests are no load:\n{said}");
+    ensure!(code == 0 && served >= LEAST, "the load generator failed or sent too few requests ({served}):\n{said}");
     ready_pods(sandbox, 3)?;
     serves(sandbox, "v2")?;
     Ok(format!("rolled out in {took:.1} s while a client counted: {}", said.trim()))
@@ -52,7 +52,7 @@ pub(super) fn undo(sandbox: &Sandbox) -> Result<String> {
     ensure!(first.contains("localhost/testbox:v1"), "{first}");
     kubectl(sandbox, &["rollout", "undo", "deployment/web"])?;
     kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"])?;
-    eventually("the old version answers", PATIENCE, || serves(sandbox, "v1"))?;
+    eventually("the old version is served", PATIENCE, || serves(sandbox, "v1"))?;
     ready_pods(sandbox, 3)?;
     Ok(history.trim().to_owned())
 }

@@ -1,5 +1,5 @@
-//! The Container Runtime Interface from both sides: a node whose containers are run by containerd from Debian, in the same
-//! sandbox, and one that answers as crictl would ask.
+//! Both sides of the Container Runtime Interface: the node agent as a client of Debian's containerd in the same
+//! sandbox, and Corten as a CRI server receiving crictl's requests.
 
 #[cfg(target_arch = "x86_64")]
 mod containerd_parity;
@@ -31,13 +31,13 @@ use corten_testkit::{Background, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// How long an answer may take.
+/// Read timeout for a response.
 const SOON: Duration = Duration::from_secs(10);
 
-/// A containerd with folders, socket and network of its own.
+/// A containerd with separate directories, socket and network.
 struct Containerd<'a> {
     sandbox: &'a Sandbox,
-    /// `bin` and `cni`, as xtask has fetched them.
+    /// Directory with `bin` and `cni`, fetched by xtask.
     programs: PathBuf,
     folder: PathBuf,
     process: Option<Background>,
@@ -88,7 +88,7 @@ Root = "{place}/corten"
         let program = self.sandbox.inside([self.programs.join("bin/containerd")]).env("PATH", path);
         let program = program.args([Path::new("-c"), &self.folder.join("config.toml")]);
         self.process = Some(self.sandbox.in_background(&program, &self.folder.join("log"))?);
-        eventually("containerd answers", PATIENCE, || self.ctr(&["version"])).map(drop)
+        eventually("containerd responds", PATIENCE, || self.ctr(&["version"])).map(drop)
     }
 
     fn endpoint(&self) -> String {
@@ -139,15 +139,15 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
         Ok(after)
     })?;
     let previous = kubectl(sandbox, &["logs", "web", "-c", "main", "--previous"])?;
-    ensure!(previous.contains("serves http"), "the log of the attempt before: {previous:?}");
+    ensure!(previous.contains("serves http"), "log of the previous attempt: {previous:?}");
 
-    // Both are away for a while; nothing happens to the pods.
+    // Restart both corten and containerd; the pods must be unaffected.
     sandbox.kill()?;
     drop(containerd.process.take());
     containerd.start()?;
     start(sandbox, containerd)?;
-    eventually("the pod is known again", PATIENCE, || look_inside(sandbox))?;
-    ensure!(container(sandbox)? == after, "the container went on");
+    eventually("the pod is adopted", PATIENCE, || look_inside(sandbox))?;
+    ensure!(container(sandbox)? == after, "the container must keep running");
     reach(sandbox)?;
 
     kubectl(sandbox, &["delete", "pod", "web", "client", "--timeout=60s"])?;
@@ -160,7 +160,7 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
     let pods = links.lines().filter(|line| line.starts_with("corten") && !line.starts_with("corten-")).count();
     ensure!(pods == 0, "{links}");
 
-    // containerd has corten run the last one, in the place of runc. What runs when the cluster is taken down goes with it.
+    // containerd runs the last pod with corten instead of runc. `corten down` must remove pods that are still running.
     let class = |name: &str, handler: &str| json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": name}, "handler": handler});
     let of_class = |name: &str, class: &str| {
         let talker =
@@ -174,7 +174,7 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/last", "--timeout=60s"])?;
     let said = kubectl(sandbox, &["exec", "last", "-c", "main", "--", "/testbox", "echo", "from", "inside"])?;
     ensure!(said == "from inside\n", "{said:?}");
-    eventually("containerd has no walls, and the pod does not run without", PATIENCE, || {
+    eventually("the pod with an unknown runtime handler is reported", PATIENCE, || {
         let events = kubectl(sandbox, &["get", "events", "--field-selector=involvedObject.name=walled"])?;
         ensure!(events.contains(r#"no runtime for "kata" is configured"#), "{events}");
         Ok(())
@@ -182,7 +182,7 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
     sandbox.corten("down", [] as [&str; 0]).run()?;
     let left = containerd.ctr(&["containers", "ls", "-q"])?;
     let plugins = fs::read_dir(containerd.folder.join("cni/net.d"))?.count();
-    ensure!(left.trim().is_empty() && plugins == 0, "{plugins} settings of plugins, and {left}");
+    ensure!(left.trim().is_empty() && plugins == 0, "{plugins} CNI configuration files remain, and these containers: {left}");
     Ok(())
 }
 
@@ -196,7 +196,7 @@ fn containerd_has_corten_run_its_containers() {
     }
 }
 
-/// What containerd's client does with containers, with corten in the place of runc.
+/// Runs common `ctr` operations with corten instead of runc.
 fn run_by_corten(sandbox: &Sandbox, containerd: &Containerd<'_>) -> Result<()> {
     const IMAGE: &str = "localhost/testbox:v1";
     let (program, root) = (containerd.folder.join("corten-runc"), containerd.folder.join("corten"));
@@ -229,7 +229,7 @@ fn run_by_corten(sandbox: &Sandbox, containerd: &Containerd<'_>) -> Result<()> {
     containerd.ctr(&["task", "rm", "long"])?;
     containerd.ctr(&["containers", "rm", "long"])?;
     let left = fs::read_dir(Path::new(root).join("k8s.io"))?.count();
-    ensure!(left == 0, "{left} records of containers are left");
+    ensure!(left == 0, "{left} container state entries remain");
     Ok(())
 }
 
@@ -241,7 +241,7 @@ fn apply(sandbox: &Sandbox, items: &Value) -> Result<()> {
     let file = sandbox.folder().join("objects.json");
     fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
     let file = file.to_str().context("a path")?;
-    eventually("the namespace lets them in", PATIENCE, || kubectl(sandbox, &["apply", "-f", file])).map(drop)
+    eventually("the objects are admitted", PATIENCE, || kubectl(sandbox, &["apply", "-f", file])).map(drop)
 }
 
 fn pod(name: &str, containers: Value) -> Value {
@@ -268,7 +268,7 @@ fn web() -> Value {
     json!([service, pod("web", json!([main, talker])), pod("client", client)])
 }
 
-/// Id, restarts and whether it is ready, of the container that serves.
+/// Returns the ID, restart count and readiness of the `main` container.
 fn container(sandbox: &Sandbox) -> Result<(String, u64, bool)> {
     let pod = get(sandbox, &["pod/web"])?;
     let all = pod["status"]["containerStatuses"].as_array().context("no statuses")?;
@@ -277,7 +277,7 @@ fn container(sandbox: &Sandbox) -> Result<(String, u64, bool)> {
     Ok((id.to_owned(), own["restartCount"].as_u64().unwrap_or(0), own["ready"] == true))
 }
 
-/// Commands, their input and exit codes, logs and figures.
+/// Checks exec (stdin and exit codes) and container stats.
 fn look_inside(sandbox: &Sandbox) -> Result<()> {
     let exec = |words: &[&str]| {
         let program = sandbox.kubectl(["-n", "demo", "exec", "-i", "web", "-c", "main", "--", "/testbox"]);
@@ -294,20 +294,20 @@ fn look_inside(sandbox: &Sandbox) -> Result<()> {
     let path = "/api/v1/nodes/node-1/proxy/stats/summary";
     let summary: Value = serde_json::from_str(&sandbox.kubectl(["get", "--raw", path]).run()?)?;
     let pods = summary["pods"].as_array().context("no pods")?;
-    let web = pods.iter().find(|pod| pod["podRef"]["name"] == "web").context("no figures of the pod")?;
+    let web = pods.iter().find(|pod| pod["podRef"]["name"] == "web").context("no stats for the pod")?;
     let containers = web["containers"].as_array().context("no containers")?;
     let used = |own: &Value| own["memory"]["workingSetBytes"].as_u64().unwrap_or(0) > 0;
     ensure!(containers.len() == 2 && containers.iter().all(used), "{web}");
     Ok(())
 }
 
-/// By name and service from another pod, and by the node's port.
+/// Checks that the pod is reachable by Service name from another pod, and through its host port.
 fn reach(sandbox: &Sandbox) -> Result<()> {
     let client = ["exec", "client", "--", "/testbox", "get", "http://web/hostname"];
-    let answer = eventually("the service leads to the pod", PATIENCE, || kubectl(sandbox, &client))?;
+    let answer = eventually("the Service reaches the pod", PATIENCE, || kubectl(sandbox, &client))?;
     ensure!(answer.trim() == "web", "{answer}");
     let url = format!("http://{}:18080/hostname", sandbox.address());
-    let answer = eventually("the node's port leads to it", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
+    let answer = eventually("the host port reaches the pod", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
     ensure!(answer.trim() == "web", "{answer}");
     Ok(())
 }
@@ -332,7 +332,7 @@ fn ask(sandbox: &Sandbox) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stream = runtime.block_on(as_crictl(&socket, &id, &ip))?;
 
-    // The address of a stream is good once, and on the node alone.
+    // A streaming URL is valid only once, and only on the node.
     let (server, path) = stream.strip_prefix("http://").and_then(|rest| rest.split_once('/')).context("no address")?;
     let request = format!(
         "POST /{path} HTTP/1.1\r\nHost: {server}\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\
@@ -351,7 +351,8 @@ fn ask(sandbox: &Sandbox) -> Result<()> {
     Ok(())
 }
 
-/// What `crictl pods`, `ps`, `inspectp`, `logs`, `exec`, `stats`, `images` and `rmi` ask; the address of a stream.
+/// Sends the requests of `crictl pods`, `ps`, `inspectp`, `logs`, `exec`, `stats`, `images` and `rmi`. Returns an exec
+/// streaming URL.
 async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
     let channel = corten_grpc::connect(socket);
     let (mut runtime, mut images) = (RuntimeServiceClient::new(channel.clone()), ImageServiceClient::new(channel));
@@ -359,7 +360,7 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
     let names: Vec<&str> = pods.iter().filter_map(|pod| Some(pod.metadata.as_ref()?.name.as_str())).collect();
     ensure!(names.len() == 2 && names.contains(&"web") && names.contains(&"client"), "{names:?}");
 
-    // As people type it.
+    // A short ID prefix, as users type it.
     let filter = Some(ContainerFilter { id: id[..13].to_owned(), ..ContainerFilter::default() });
     let found = runtime.list_containers(ListContainersRequest { filter }).await?.into_inner().containers;
     ensure!(found.len() == 1 && found[0].id == id, "{found:?}");
@@ -369,7 +370,7 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
 
     let request = ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
     let log = runtime.container_status(request).await?.into_inner().status.context("no status")?.log_path;
-    eventually("the log is where it is said to be", PATIENCE, || {
+    eventually("the log is at the reported path", PATIENCE, || {
         let said = fs::read_to_string(&log).with_context(|| format!("cannot read the log {log:?}"))?;
         ensure!(said.contains("serves http"), "{said:?}");
         Ok(())
@@ -389,11 +390,11 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
     let listed = images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     ensure!(listed.iter().any(|image| image.repo_tags.contains(&name)), "{listed:?}");
     let request = RemoveImageRequest { image: Some(ImageSpec { image: name, ..ImageSpec::default() }) };
-    let refused = images.remove_image(request).await.err().context("containers run it")?;
+    let refused = images.remove_image(request).await.err().context("an image in use was removed")?;
     ensure!(refused.code() == Code::FailedPrecondition, "{refused}");
 
     let request = StopPodSandboxRequest { pod_sandbox_id: found[0].pod_sandbox_id.clone() };
-    let refused = runtime.stop_pod_sandbox(request).await.err().context("it is the agent's")?;
+    let refused = runtime.stop_pod_sandbox(request).await.err().context("a pod managed by the agent was stopped")?;
     ensure!(refused.code() == Code::PermissionDenied && refused.message().contains("demo/web"), "{refused}");
     let cmd = words(&["/testbox", "cat-stdin"]);
     let request = ExecRequest { container_id: id.to_owned(), cmd, stdin: true, stdout: true, stderr: true, tty: false };
@@ -424,12 +425,12 @@ fn by_hand(sandbox: &Sandbox) -> Result<()> {
         }
         Ok(())
     };
-    eventually("the pod answers", PATIENCE, reach)?;
+    eventually("the pod responds", PATIENCE, reach)?;
 
-    // The next process finds it, and its agent leaves it alone.
+    // The restarted process adopts the pod, and the agent does not touch it.
     sandbox.kill()?;
     up()?;
-    eventually("the pod answers again", PATIENCE, reach)?;
+    eventually("the pod responds again", PATIENCE, reach)?;
     runtime.block_on(unmake(&socket, &made))?;
     runtime.block_on(abandon(&socket, &sandbox.folder().join("logs")))?;
     let links = sandbox.inside(["ip", "-br", "link"]).run()?;
@@ -437,14 +438,14 @@ fn by_hand(sandbox: &Sandbox) -> Result<()> {
     ensure!(pods == 0, "{links}");
 
     runtime.block_on(hang_up(&socket));
-    eventually("what was begun is finished", PATIENCE, || runtime.block_on(all_are_ready(&socket)))?;
+    eventually("the cancelled calls complete", PATIENCE, || runtime.block_on(all_are_ready(&socket)))?;
     runtime.block_on(make(&socket, &sandbox.folder().join("logs")))?;
     let said = sandbox.corten("shutdown", [] as [&str; 0]).run()?;
     ensure!(said.trim() == "all pods have ended", "{said}");
     Ok(())
 }
 
-/// Asks for pods, and is gone before they are there: some of the calls end in the middle.
+/// Sends `RunPodSandbox` requests with short timeouts, so that some are cancelled midway.
 async fn hang_up(socket: &Path) {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
     for patience in 0..20 {
@@ -463,7 +464,7 @@ async fn all_are_ready(socket: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A pod with one container.
+/// IDs and IP of a pod with one container, created through the CRI.
 struct Made {
     pod: String,
     container: String,
@@ -479,7 +480,7 @@ fn image(version: &str) -> ImageSpec {
     ImageSpec { image: format!("localhost/testbox:{version}"), ..ImageSpec::default() }
 }
 
-/// `crictl runp`, `create`, `start`, `logs` and `exec`, with as little said as people say.
+/// Sends the requests of `crictl runp`, `create`, `start`, `logs` and `exec`, with minimal configuration.
 async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
     let metadata = PodSandboxMetadata { name: "web".to_owned(), namespace: "by-hand".to_owned(), ..Default::default() };
@@ -492,7 +493,7 @@ async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     };
     let request = RunPodSandboxRequest { config: Some(config.clone()), runtime_handler: String::new() };
     let pod = runtime.run_pod_sandbox(request.clone()).await?.into_inner().pod_sandbox_id;
-    let refused = runtime.run_pod_sandbox(request).await.err().context("its name is taken")?;
+    let refused = runtime.run_pod_sandbox(request).await.err().context("a duplicate pod name was accepted")?;
     ensure!(refused.code() == Code::AlreadyExists, "{refused}");
     let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: false };
     let told = runtime.pod_sandbox_status(request).await?.into_inner().status.context("no status")?;
@@ -514,7 +515,7 @@ async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     runtime.start_container(StartContainerRequest { container_id: id.clone() }).await?;
     let running = status(&mut runtime, &id).await?;
     ensure!(running.state() == ContainerState::ContainerRunning, "{running:?}");
-    eventually("the log is where it was asked for", PATIENCE, || {
+    eventually("the log is at the requested path", PATIENCE, || {
         let said = fs::read_to_string(logs.join("main/0.log"))?;
         ensure!(said.contains("stdout F") && said.contains("serves http"), "{said:?}");
         Ok(())
@@ -525,12 +526,13 @@ async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     Ok(Made { pod, container: id, ip: told.network.context("no network")?.ip })
 }
 
-/// `crictl stats`, `update`, `stop`, `rm`, `stopp` and `rmp`; whatever ends something may be said twice.
+/// Sends the requests of `crictl stats`, `update`, `stop`, `rm`, `stopp` and `rmp`. Stop and remove calls must be
+/// idempotent.
 async fn unmake(socket: &Path, made: &Made) -> Result<()> {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
     let (container_id, pod_sandbox_id) = (made.container.clone(), made.pod.clone());
     let request = ContainerStatsRequest { container_id: container_id.clone() };
-    let stats = runtime.container_stats(request).await?.into_inner().stats.context("no figures")?;
+    let stats = runtime.container_stats(request).await?.into_inner().stats.context("no stats")?;
     ensure!(stats.memory.and_then(|own| own.working_set_bytes).is_some_and(|bytes| bytes.value > 0), "it uses memory");
     let linux = LinuxContainerResources { memory_limit_in_bytes: 1 << 30, ..LinuxContainerResources::default() };
     let request = UpdateContainerResourcesRequest {
@@ -542,7 +544,7 @@ async fn unmake(socket: &Path, made: &Made) -> Result<()> {
     runtime.reopen_container_log(ReopenContainerLogRequest { container_id: container_id.clone() }).await?;
     let request = RemoveImageRequest { image: Some(image("v2")) };
     let refused = ImageServiceClient::new(corten_grpc::connect(socket)).remove_image(request).await;
-    let refused = refused.err().context("the container has it as a volume")?;
+    let refused = refused.err().context("an image mounted as a volume was removed")?;
     ensure!(refused.code() == Code::FailedPrecondition, "{refused}");
 
     for _ in 0..2 {
@@ -570,7 +572,7 @@ async fn unmake(socket: &Path, made: &Made) -> Result<()> {
     Ok(())
 }
 
-/// Of a pod whose supervisor has died, containers may run on: whoever stops the pod ends them.
+/// Containers can outlive their pod's shim. `StopPodSandbox` must still kill them.
 async fn abandon(socket: &Path, logs: &Path) -> Result<()> {
     let made = Box::pin(make(socket, logs)).await?;
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
@@ -583,7 +585,7 @@ async fn abandon(socket: &Path, logs: &Path) -> Result<()> {
     let told: Value = serde_json::from_str(told.get("info").context("no details")?)?;
     let supervisor = told["netns"].as_str().and_then(|path| path.split('/').nth(2)).context("no network")?;
 
-    // One that has ended has no command line, even if nobody has noticed yet.
+    // An exited process has no command line, even before it is reaped.
     let runs = |pid: &str| !fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default().is_empty();
     let ended = |what: &str, pid: &str| {
         eventually(what, PATIENCE, || {
@@ -592,8 +594,8 @@ async fn abandon(socket: &Path, logs: &Path) -> Result<()> {
         })
     };
     kill_process(Pid::from_raw(supervisor.parse()?).context("no process")?, Signal::KILL)?;
-    ended("the supervisor is dead", supervisor)?;
-    ensure!(runs(&container), "the container went with it, so that this proves nothing");
+    ended("the shim is dead", supervisor)?;
+    ensure!(runs(&container), "the container died with the shim, so the test is inconclusive");
     runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: made.pod.clone() }).await?;
     ended("the container has ended", &container)?;
     runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: made.pod }).await?;

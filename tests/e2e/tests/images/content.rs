@@ -40,7 +40,7 @@ impl Content {
         self.image_with(tag, layers, &json!({}))
     }
 
-    /// The same, with `fields` added to its config.
+    /// Like `image`, with `fields` added to the config.
     pub(crate) fn image_with(&mut self, tag: &str, layers: &[Vec<u8>], fields: &Value) -> Image {
         let diff_ids: Vec<_> = layers.iter().map(|layer| digest(layer)).collect();
         let mut config = json!({"architecture": ARCHITECTURE, "os": "linux", "author": tag,

@@ -1,4 +1,4 @@
-//! A registry that records requests and injects faults, which a real one cannot be told to do.
+//! A mock registry that records requests and injects faults.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,12 +1,12 @@
-//! An eviction never takes a pod that its budget needs.
+//! An eviction never violates a PodDisruptionBudget.
 
 use std::collections::HashMap;
 
 use super::Invariant;
 use crate::world::{Change, Object, World};
 
-/// Seconds in which a budget's status may not know yet of pods that went by other ways: rollouts and people ask no
-/// budget, and its controller hears of them by a watch, as upstream.
+/// Seconds for which a budget's status may miss pods lost by other means. Rollouts and deletions bypass the budget, and
+/// its controller learns of them through a watch, as upstream.
 const LATE: u64 = 2;
 
 /// When pods stopped being healthy other than by eviction, by UID.

@@ -1,4 +1,4 @@
-//! In the end there is what was asked for.
+//! Every workload eventually reaches its desired state.
 
 use super::Invariant;
 use crate::world::{Object, World};
@@ -35,7 +35,7 @@ impl Invariant for CountsConverge {
                 "Pod" => !object.is_leaving(),
                 _ => true,
             };
-            // The controllers of these say what they have seen.
+            // These kinds report `observedGeneration`.
             let seen = !["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet"].contains(&&*object.kind)
                 || status.observed_generation == object.metadata.generation;
             if object.is_leaving() || !good || !seen {
@@ -60,10 +60,10 @@ mod tests {
         let mut own = set("s", 1, "d");
         own["status"] = json!({"replicas": 1, "readyReplicas": 1, "availableReplicas": 1, "observedGeneration": 1});
         history.keeps(own);
-        history.is_unsettled("ReplicaSet s wants 1 has 1 ready 1 updated 0 available 1 seen 1/1");
+        history.is_unsettled("ReplicaSet s desired 1 current 1 ready 1 updated 0 available 1 observed 1/1");
         history.keeps(pod("a", "s", "Running"));
         history.is_settled();
         history.keeps(gone(pod("a", "s", "Running")));
-        history.is_unsettled("ReplicaSet s wants 1 has 1 ready 1 updated 0 available 1 seen 1/1");
+        history.is_unsettled("ReplicaSet s desired 1 current 1 ready 1 updated 0 available 1 observed 1/1");
     }
 }

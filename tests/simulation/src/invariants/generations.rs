@@ -1,6 +1,6 @@
-//! What a controller may still be acting by.
+//! Tracks the spec generations that a controller may still be acting on.
 //!
-//! Between a change of a spec and the controller's word that it has seen it, both the old and the new one are right.
+//! Until `observedGeneration` catches up with a spec change, both the old and the new spec are valid.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use crate::world::{Change, Object};
 
-/// What is wanted of a Deployment or ReplicaSet.
+/// Replica bounds of a Deployment or ReplicaSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) replicas: i64,
-    /// Pods beyond that in the middle of a rollout.
+    /// Extra pods allowed during a rollout.
     pub(super) surge: i64,
-    /// Pods that may be missing in the middle of a rollout.
+    /// Pods that may be unavailable during a rollout.
     pub(super) unavailable: i64,
 }
 
@@ -25,7 +25,7 @@ impl Wanted {
             "RollingUpdate" => {
                 let surge = amount(&strategy.rolling_update.max_surge, replicas, 99);
                 let unavailable = amount(&strategy.rolling_update.max_unavailable, replicas, 0);
-                // As upstream's ResolveFenceposts: something must move.
+                // As in upstream's `ResolveFenceposts`: if both are 0, the rollout could not progress.
                 Self { replicas, surge, unavailable: unavailable.max(i64::from(surge == 0)) }
             }
             _ => Self { replicas, surge: 0, unavailable: replicas },
@@ -33,7 +33,7 @@ impl Wanted {
     }
 }
 
-/// A number, or a percentage of `whole` to which so many hundredths are added before it is cut.
+/// Resolves a number or a percentage of `total`. `rounding` is 99 to round up and 0 to round down.
 fn amount(value: &Value, whole: i64, rounding: i64) -> i64 {
     let percent = value.as_str().and_then(|text| text.strip_suffix('%')?.parse::<i64>().ok());
     percent.map_or(value.as_i64().unwrap_or(0), |percent| (whole * percent + rounding) / 100)
@@ -44,7 +44,7 @@ fn amount(value: &Value, whole: i64, rounding: i64) -> i64 {
 pub(super) struct Generations(HashMap<String, BTreeMap<i64, Wanted>>);
 
 impl Generations {
-    /// Notes what a change says.
+    /// Records a change.
     pub(super) fn note(&mut self, change: &Change) {
         let uid = &change.object().metadata.uid;
         match &change.after {
@@ -52,13 +52,13 @@ impl Generations {
             Some(after) => {
                 let known = self.0.entry(uid.clone()).or_default();
                 known.insert(after.metadata.generation, Wanted::of(after));
-                // What came before that which was seen is over.
+                // Generations before the observed one no longer apply.
                 *known = known.split_off(&after.status.observed_generation);
             }
         }
     }
 
-    /// All that an object's controller may act by.
+    /// Returns the bounds of every generation that the object's controller may be acting on.
     pub(super) fn of(&self, object: &Object) -> impl Iterator<Item = Wanted> {
         self.0.get(&object.metadata.uid).into_iter().flat_map(|known| known.values().copied())
     }

@@ -3,8 +3,8 @@
 use super::Invariant;
 use crate::world::{Change, World};
 
-/// The store cannot hold two pods of one name; what may be left is a container of the one before, on a machine that
-/// nobody hears of.
+/// The store cannot hold two pods with one name, but the previous pod's container may still run on an unreachable
+/// machine.
 pub(super) struct IdentityIsUnique;
 
 impl Invariant for IdentityIsUnique {
@@ -21,7 +21,7 @@ impl Invariant for IdentityIsUnique {
         let others = world.running.get(&place).into_iter().flatten().filter(|uid| **uid != pod.metadata.uid);
         match others.count() {
             0 => Ok(()),
-            _ => Err(format!("{} is made while the one before it still runs", pod.title())),
+            _ => Err(format!("{} was created while its predecessor is still running", pod.title())),
         }
     }
 }
@@ -41,6 +41,6 @@ mod tests {
         history.keeps(first.clone());
         history.keeps(gone(first));
         history.world.running.insert(("default".to_owned(), "db-0".to_owned()), ["uid-db-0".to_owned()].into());
-        history.breaks(second, "Pod db-0 is made while the one before it still runs");
+        history.breaks(second, "Pod db-0 was created while its predecessor is still running");
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster to which nothing happens writes leases, and the nodes' status every few minutes.
+//! An idle cluster writes only leases, and node status every few minutes.
 
 use super::Invariant;
 use crate::world::{Change, World};
@@ -7,18 +7,18 @@ pub(super) struct IdleIsIdle;
 
 impl Invariant for IdleIsIdle {
     fn promise(&self) -> &'static str {
-        "an idle cluster makes no writes but leases"
+        "an idle cluster writes only leases and node status"
     }
 
     fn changed(&mut self, world: &World, change: &Change) -> Result<(), String> {
         let object = change.object();
         let expected = match &*object.kind {
             "Lease" | "Node" => change.before.is_some() && change.after.is_some(),
-            // Their time is over.
+            // Events expire.
             "Event" => change.after.is_none(),
             _ => false,
         };
-        if world.idle && !expected { Err(format!("a write: {}", object.summary())) } else { Ok(()) }
+        if world.idle && !expected { Err(format!("unexpected write: {}", object.summary())) } else { Ok(()) }
     }
 }
 
@@ -37,6 +37,6 @@ mod tests {
         history.keeps(pod("a", "s", "Running"));
         history.world.idle = true;
         history.keeps(lease);
-        history.breaks(pod("a", "s", "Running"), "a write: Pod a on \"\" Running ready");
+        history.breaks(pod("a", "s", "Running"), "unexpected write: Pod a on \"\" Running ready");
     }
 }

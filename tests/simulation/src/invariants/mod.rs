@@ -1,4 +1,4 @@
-//! The promises, one a file.
+//! The invariants, one per file.
 
 mod budgets_hold_under_evictions;
 mod counts_converge;
@@ -17,23 +17,23 @@ mod testing;
 
 use crate::world::{Change, World};
 
-/// A promise, and what is remembered to hold the cluster to it.
+/// An invariant, with any state needed to check it.
 pub(crate) trait Invariant: Send {
-    /// In words.
+    /// Returns the invariant as a sentence.
     fn promise(&self) -> &'static str;
 
-    /// After each change: why the promise is broken. `world` is as the change left it.
+    /// Checks a change. `world` is the state after it. The error explains the violation.
     fn changed(&mut self, _world: &World, _change: &Change) -> Result<(), String> {
         Ok(())
     }
 
-    /// Once nothing is done to the cluster any more: what is not yet as it should be in the end.
+    /// Checks the steady state after workload and faults have stopped. The error says what has not converged.
     fn settled(&self, _world: &World) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// All promises.
+/// Constructors of all invariants.
 pub(crate) const INVARIANTS: &[fn() -> Box<dyn Invariant>] = &[
     || Box::new(counts_converge::CountsConverge),
     || Box::<no_pod_is_counted_twice::NoPodIsCountedTwice>::default(),

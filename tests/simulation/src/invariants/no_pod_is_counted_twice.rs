@@ -1,11 +1,11 @@
-//! What a status says of pods is true of as many pods.
+//! Pod counts in a status never exceed the actual number of pods.
 
 use std::collections::{HashMap, HashSet};
 
 use super::Invariant;
 use crate::world::{Change, World};
 
-/// Pods that ended, by the UID of the Job that they worked for; those that are gone stay counted.
+/// UIDs of finished pods, by Job UID. Deleted pods stay counted.
 #[derive(Default)]
 pub(super) struct NoPodIsCountedTwice {
     succeeded: HashMap<String, HashSet<String>>,
@@ -23,7 +23,7 @@ impl Invariant for NoPodIsCountedTwice {
         match (&*object.kind, object.controller()) {
             ("Pod", Some(owner)) if owner.kind == "Job" => {
                 let succeeded = object.status.phase == "Succeeded";
-                // One that is told to leave counts as failed, unless the Job has heard that it ended well.
+                // A terminating pod counts as failed, unless the Job saw it succeed.
                 let failed = object.status.phase == "Failed" || object.is_leaving() || change.after.is_none();
                 for (is, ends) in [
                     (succeeded, &mut self.succeeded),

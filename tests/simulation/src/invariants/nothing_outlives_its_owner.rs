@@ -1,4 +1,4 @@
-//! What has owners goes with the last of them.
+//! An object is garbage collected once all its owners are gone.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ impl Invariant for NothingOutlivesItsOwner {
             let owners = &object.metadata.owner_references;
             !owners.is_empty() && owners.iter().all(|owner| !all.contains(&*owner.uid))
         });
-        orphan.map_or(Ok(()), |orphan| Err(format!("{} is still there, its owners are gone", orphan.title())))
+        orphan.map_or(Ok(()), |orphan| Err(format!("{} still exists, but its owners are gone", orphan.title())))
     }
 }
 
@@ -35,6 +35,6 @@ mod tests {
         history.keeps(pod("a", "s", "Running"));
         history.is_settled();
         history.keeps(gone(set("s", 1, "d")));
-        history.is_unsettled("Pod a is still there, its owners are gone");
+        history.is_unsettled("Pod a still exists, but its owners are gone");
     }
 }

@@ -6,14 +6,15 @@ use super::Invariant;
 use super::generations::Generations;
 use crate::world::{Change, World};
 
-/// Where machines fail or people delete pods, nobody can promise it. What was never reached cannot be kept either: the
-/// promise begins when enough pods are available, and the Deployment knows it.
+/// Not checked when machines fail or users delete pods. The check starts only once enough pods are available and the
+/// Deployment's status reflects it.
 #[derive(Default)]
 pub(super) struct RolloutsKeepEnough {
     generations: Generations,
-    /// The most that a Deployment has been held to since it had so many, by UID.
+    /// Minimum availability that each Deployment has reached and must keep, by UID.
     reached: HashMap<String, i64>,
-    /// Whether a node was taken for lost, as when the controllers hear of its lease too late: its pods count as unready then.
+    /// Whether a node was marked not ready, for example because its lease renewal was seen late. Its pods then count as
+    /// unready.
     node_was_lost: bool,
 }
 

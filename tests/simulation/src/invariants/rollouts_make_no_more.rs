@@ -1,4 +1,4 @@
-//! A rollout never wants more pods than `maxSurge` allows.
+//! A rollout never requests more replicas than `maxSurge` allows.
 
 use super::Invariant;
 use super::generations::Generations;
@@ -10,14 +10,14 @@ pub(super) struct RolloutsMakeNoMore(Generations);
 
 impl Invariant for RolloutsMakeNoMore {
     fn promise(&self) -> &'static str {
-        "a rollout never wants more pods than maxSurge allows"
+        "a rollout never requests more pods than maxSurge allows"
     }
 
     fn changed(&mut self, world: &World, change: &Change) -> Result<(), String> {
         let object = change.object();
         match &*object.kind {
             "Deployment" => self.0.note(change),
-            // Less is always allowed.
+            // Scaling down is always allowed.
             "ReplicaSet" if change.after.is_some() => {
                 let before = change.before.as_ref().map_or(0, |before| before.spec.replicas);
                 let owner = object.controller().and_then(|owner| world.by_uid(&owner.uid));
@@ -26,7 +26,7 @@ impl Invariant for RolloutsMakeNoMore {
                 let most = self.0.of(deployment).map(|wanted| wanted.replicas + wanted.surge).max().unwrap_or(i64::MAX);
                 if total > most {
                     let (title, set) = (deployment.title(), object.title());
-                    return Err(format!("{title} may have {most} pods, but with {set} its sets want {total}"));
+                    return Err(format!("{title} may have {most} pods, but with {set} its ReplicaSets request {total}"));
                 }
             }
             _ => {}
@@ -50,6 +50,6 @@ mod tests {
         history.keeps(deployment("d", 3, 1, 0));
         history.keeps(set("old", 3));
         history.keeps(set("new", 1));
-        history.breaks(set("new", 2), "Deployment d may have 4 pods, but with ReplicaSet new its sets want 5");
+        history.breaks(set("new", 2), "Deployment d may have 4 pods, but with ReplicaSet new its ReplicaSets request 5");
     }
 }

@@ -1,14 +1,14 @@
-//! A ReplicaSet never makes a pod that nobody asked it for.
+//! A ReplicaSet never creates more pods than `replicas`.
 
 use super::Invariant;
 use crate::world::{Change, World};
 
-/// A write of which its writer does not hear may be done twice: then this holds in the end only, as upstream.
+/// A create whose response is lost may be repeated. In that case this holds only eventually, as upstream.
 pub(super) struct SetsMakeNoMore;
 
 impl Invariant for SetsMakeNoMore {
     fn promise(&self) -> &'static str {
-        "a ReplicaSet makes no more pods than it is asked for"
+        "a ReplicaSet creates no more pods than its replica count"
     }
 
     fn changed(&mut self, world: &World, change: &Change) -> Result<(), String> {
@@ -16,14 +16,14 @@ impl Invariant for SetsMakeNoMore {
             return Ok(());
         };
         let Some(set) = pod.controller().and_then(|owner| world.by_uid(&owner.uid)) else { return Ok(()) };
-        // It may not have seen yet that it is to have fewer.
+        // The controller may not have observed a scale-down yet.
         if set.kind != "ReplicaSet" || set.status.observed_generation < set.metadata.generation {
             return Ok(());
         }
         let active = world.controlled_by(set, "Pod").filter(|pod| pod.is_active()).count();
         if i64::try_from(active).unwrap_or(i64::MAX) > set.spec.replicas {
             return Err(format!(
-                "{} wants {} pods and made its {active}th: {}",
+                "{} has {} desired replicas, but created pod number {active}: {}",
                 set.title(),
                 set.spec.replicas,
                 pod.title()
@@ -45,6 +45,6 @@ mod tests {
         history.keeps(pod("a", "s", "Running"));
         history.keeps(pod("b", "s", "Failed"));
         history.keeps(pod("c", "s", "Pending"));
-        history.breaks(pod("d", "s", "Pending"), "ReplicaSet s wants 2 pods and made its 3th: Pod d");
+        history.breaks(pod("d", "s", "Pending"), "ReplicaSet s has 2 desired replicas, but created pod number 3: Pod d");
     }
 }

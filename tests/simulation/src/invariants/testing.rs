@@ -1,17 +1,17 @@
-//! Histories that a test makes up, good and bad.
+//! Helpers for testing invariants against scripted histories.
 
 use serde_json::{Value, json};
 
 use super::Invariant;
 use crate::world::{Change, Object, World};
 
-/// A world that changes as the test says, and one promise.
+/// A world changed by the test, and the invariant under test.
 pub(super) struct History<I> {
     pub(super) world: World,
     invariant: I,
 }
 
-/// Marks an object that is deleted.
+/// JSON key that marks an object as deleted.
 const GONE: &str = "gone";
 
 impl<I: Invariant> History<I> {
@@ -49,7 +49,7 @@ impl<I: Invariant> History<I> {
     }
 }
 
-/// An object with a name and a UID made of it.
+/// Sets an object's name and a UID derived from it.
 pub(super) fn named(mut object: Value, name: &str) -> Value {
     object["metadata"]["name"] = name.into();
     object["metadata"]["namespace"] = "default".into();
@@ -58,7 +58,7 @@ pub(super) fn named(mut object: Value, name: &str) -> Value {
     object
 }
 
-/// An object that the object named `owner` controls.
+/// Like `named`, with a controller reference to the object named `owner`.
 pub(super) fn owned(object: Value, name: &str, owner: &str) -> Value {
     let mut object = named(object, name);
     let kind = if object["kind"] == "Pod" { "ReplicaSet" } else { "Deployment" };
@@ -77,7 +77,7 @@ pub(super) fn set(name: &str, replicas: i64, owner: &str) -> Value {
     owned(json!({"kind": "ReplicaSet", "spec": {"replicas": replicas}, "status": status}), name, owner)
 }
 
-/// A pod; one that runs is ready.
+/// Returns a pod, which is ready if its phase is Running.
 pub(super) fn pod(name: &str, owner: &str, phase: &str) -> Value {
     let ready = if phase == "Running" { "True" } else { "False" };
     let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
@@ -86,7 +86,7 @@ pub(super) fn pod(name: &str, owner: &str, phase: &str) -> Value {
     pod
 }
 
-/// The deletion of an object.
+/// Marks an object as deleted.
 pub(super) fn gone(mut object: Value) -> Value {
     object[GONE] = true.into();
     object

@@ -1,4 +1,4 @@
-//! Programs that run beside a test.
+//! Background processes of a test.
 
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -24,15 +24,15 @@ impl Background {
         self.child.id()
     }
 
-    /// Whether it has not ended yet.
+    /// Returns whether the process is still running.
     pub fn runs(&self) -> Result<bool> {
         Ok(!ends_within(&self.child, Duration::ZERO)?)
     }
 
-    /// Waits until it ends by itself, which it must within `patience`; its exit code.
+    /// Waits up to `timeout` for the process to exit and returns its exit code.
     pub fn wait(mut self, patience: Duration) -> Result<i32> {
         if !ends_within(&self.child, patience)? {
-            bail!("{} did not end within {patience:?}", self.what);
+            bail!("{} timed out after {patience:?}", self.what);
         }
         Ok(self.child.wait().context("cannot wait")?.code().unwrap_or(-1))
     }
@@ -55,7 +55,7 @@ mod tests {
         let slow = start("60");
         assert!(slow.runs().expect("known"));
         let error = slow.wait(Duration::from_millis(50)).expect_err("too slow");
-        assert_eq!(error.to_string(), "sleep 60 did not end within 50ms");
+        assert_eq!(error.to_string(), "sleep 60 timed out after 50ms");
         assert_eq!(start("0").wait(Duration::from_secs(10)).expect("it ends"), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! A place of its own for a real cluster: network namespace, folders, cgroup.
+//! Isolated environment for a real cluster: network namespace, directories and cgroup.
 
 mod background;
 mod remains;
@@ -17,13 +17,13 @@ use crate::program::Program;
 pub use background::Background;
 pub use remains::sweep;
 
-/// Where the network namespaces' names are.
+/// Directory of named network namespaces.
 const NETNS: &str = "/run/netns";
-/// The node's address in every sandbox: each is a world of its own.
+/// Node address. It is the same in every sandbox, since they are isolated.
 const ADDRESS: &str = "172.30.0.1";
 const RESET_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A sandbox. Nothing in it reaches anything outside.
+/// A test sandbox with no network access to the outside.
 pub struct Sandbox {
     name: String,
     corten: PathBuf,
@@ -31,28 +31,28 @@ pub struct Sandbox {
     testbox: PathBuf,
 }
 
-/// What the environment names, as `cargo xtask` sets it.
+/// Reads a path from an environment variable set by `cargo xtask`.
 fn given(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from)
 }
 
-/// No sandbox: the test that wanted it returns. `cargo xtask test` leaves such a test out instead, so that it does not
-/// count as passed, and where the machine can make sandboxes it says that none may skip itself.
+/// Reports a skipped test, which then returns early. `cargo xtask test` filters such tests out instead, so that they do
+/// not count as passed, and sets `CORTEN_MUST_RUN` to forbid skipping where sandboxes work.
 fn skip<T>(why: &str) -> Result<Option<T>> {
     if given("CORTEN_MUST_RUN").is_some() {
-        bail!("this machine has all that tests need, but the test {why}");
+        bail!("CORTEN_MUST_RUN forbids skipping this test: {why}");
     }
     eprintln!("skipped: {why}");
     Ok(None)
 }
 
 impl Sandbox {
-    /// A sandbox, or `None` where none can be made; then it says why the caller's test counts as skipped.
+    /// Creates a sandbox. Returns `None`, and prints why the test is skipped, if this machine cannot provide one.
     pub fn new() -> Option<Self> {
         match Self::make() {
             Ok(sandbox) => sandbox,
-            // The machine can do it, so this is a failure, not a reason to skip.
-            Err(error) => panic!("cannot make a sandbox: {error:#}"),
+            // The machine supports sandboxes, so this is a failure and not a reason to skip.
+            Err(error) => panic!("cannot create a sandbox: {error:#}"),
         }
     }
 
@@ -67,7 +67,7 @@ impl Sandbox {
         Some(sandbox)
     }
 
-    /// The path that a variable of the environment names, for a client that only some tests need; `None` as in
+    /// Returns the path in an environment variable, for a tool that only some tests need; `None` as in
     /// [`Sandbox::new`].
     pub fn client(variable: &str) -> Option<PathBuf> {
         match given(variable) {
@@ -88,7 +88,7 @@ impl Sandbox {
         };
         let probe = Program::new(["unshare", "--net", "--mount", "true"]).output();
         if !probe.is_ok_and(|output| output.code == 0) {
-            return skip("this machine cannot make namespaces");
+            return skip("this machine cannot create namespaces");
         }
         static SWEPT: std::sync::Once = std::sync::Once::new();
         SWEPT.call_once(sweep);
@@ -109,7 +109,7 @@ impl Sandbox {
         Ok(Some(sandbox))
     }
 
-    /// Name of its network namespace, its cgroups and its folder below /tmp.
+    /// Returns the name of its network namespace, its cgroups and its directory under /tmp.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -121,13 +121,13 @@ impl Sandbox {
         ADDRESS
     }
 
-    /// Holds everything.
+    /// Returns the sandbox's root directory.
     #[must_use]
     pub fn folder(&self) -> PathBuf {
         remains::folder(&self.name)
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.folder().join("data")
@@ -145,13 +145,13 @@ impl Sandbox {
         self.folder().join("admin.conf")
     }
 
-    /// The archive of the test application's image of this version: `v1` or `v2`.
+    /// Returns the image archive of the test application, version `v1` or `v2`.
     #[must_use]
     pub fn image(&self, version: &str) -> PathBuf {
         self.testbox.join(format!("testbox-{version}.tar"))
     }
 
-    /// The test application itself.
+    /// Returns the path of the test application.
     #[must_use]
     pub fn testbox_program(&self) -> PathBuf {
         self.testbox.join("testbox")
@@ -173,7 +173,7 @@ impl Sandbox {
         &self.corten
     }
 
-    /// `corten VERB …` with this sandbox's folders.
+    /// `corten VERB …` with this sandbox's directories.
     pub fn corten<W: AsRef<OsStr>>(&self, verb: &str, words: impl IntoIterator<Item = W>) -> Program {
         let (data, run) = (self.data_dir(), self.run_dir());
         self.inside([&self.corten])
@@ -193,7 +193,7 @@ impl Sandbox {
         self.corten_image(["import"]).args([file.as_os_str(), OsStr::new("--data-dir"), data.as_os_str()]).run()
     }
 
-    /// `corten up` with all that keeps it inside this sandbox.
+    /// `corten up` with the options that confine it to this sandbox.
     pub fn up(&self) -> Program {
         self.up_with_logs(&self.folder().join("log/pods"))
     }
@@ -211,35 +211,35 @@ impl Sandbox {
         self.up().args(["--detach"]).timeout(Duration::from_secs(90)).run().map(drop)
     }
 
-    /// Process id of the running cluster.
+    /// Returns the PID of the running cluster.
     pub fn pid(&self) -> Result<i32> {
         let path = self.run_dir().join("corten.pid");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        text.trim().parse().with_context(|| format!("{} holds no process id", path.display()))
+        text.trim().parse().with_context(|| format!("{} does not contain a PID", path.display()))
     }
 
-    /// `kill -9` of the cluster's process. Returns when it is gone.
+    /// Sends SIGKILL to the cluster's process and waits for it to exit.
     pub fn kill(&self) -> Result<()> {
         let pid = rustix::process::Pid::from_raw(self.pid()?).context("no process id")?;
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).context("cannot kill corten")?;
-        eventually("corten ends", Duration::from_secs(5), || {
+        eventually("corten exits", Duration::from_secs(5), || {
             if Path::new(&format!("/proc/{}/ns/net", pid.as_raw_nonzero())).exists() {
-                bail!("it is there")
+                bail!("the process still exists")
             } else {
                 Ok(())
             }
         })
     }
 
-    /// Starts the cluster in the foreground, its output in `run.log` of the folder.
+    /// Starts the cluster without `--detach`, with its output in `run.log` in the sandbox directory.
     pub fn start_in_foreground(&self) -> Result<Background> {
         self.in_background(&self.up(), &self.folder().join("run.log"))
     }
 
-    /// A program in the background, its output in a file.
+    /// Starts a program in the background, with its output in a file.
     pub fn in_background(&self, program: &Program, output: &Path) -> Result<Background> {
-        let file = fs::File::create(output).with_context(|| format!("cannot make {}", output.display()))?;
-        let other = file.try_clone().context("cannot share a file")?;
+        let file = fs::File::create(output).with_context(|| format!("cannot create {}", output.display()))?;
+        let other = file.try_clone().context("cannot duplicate a file descriptor")?;
         let prepare = move |command: &mut Command| {
             command.stdin(std::process::Stdio::null()).stdout(file).stderr(other);
         };
@@ -255,7 +255,7 @@ impl Sandbox {
             .args(words)
     }
 
-    /// kubectl in the background, its output in a file.
+    /// Starts kubectl in the background, with its output in a file.
     pub fn kubectl_in_background<W: AsRef<OsStr>>(
         &self,
         words: impl IntoIterator<Item = W>,
@@ -279,13 +279,13 @@ impl Sandbox {
         })
     }
 
-    /// The log of the cluster's process.
+    /// Returns the log of the cluster's process.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.run_dir().join("corten.log")).unwrap_or_default()
     }
 
-    /// What is left of the cluster on the machine: processes, mounts, cgroups, links, rules, files.
+    /// Lists the cluster's remaining resources on the host: processes, mounts, cgroups, links, rules and files.
     #[must_use]
     pub fn leftovers(&self) -> Vec<String> {
         remains::find(&self.name)
@@ -317,14 +317,14 @@ impl Drop for Sandbox {
     }
 }
 
-/// Tries until it succeeds; after `patience` the last error.
+/// Retries until success. Returns the last error after `timeout`.
 pub fn eventually<T>(what: &str, patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
             Err(error) if start.elapsed() > patience => {
-                return Err(error).with_context(|| format!("{what}: not within {patience:?}"));
+                return Err(error).with_context(|| format!("{what}: timed out after {patience:?}"));
             }
             Err(_) => thread::sleep(Duration::from_millis(20)),
         }

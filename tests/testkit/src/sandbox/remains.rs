@@ -1,4 +1,4 @@
-//! What a sandbox leaves on the machine, found and removed by its exact name.
+//! Finds and removes a sandbox's resources on the host, by its exact name.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use crate::program::Program;
 
 use super::NETNS;
 
-/// Links that the sandbox itself has.
+/// Network interfaces that belong to the sandbox itself.
 const OWN_LINKS: [&str; 3] = ["lo", "eth0", "eth0-peer"];
 
 /// The sandbox's counterpart of `/run`, and corten's run directory in it.
@@ -24,7 +24,7 @@ pub(super) const RUN_DIR: &str = "run/corten";
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// A name that nothing has, with its folder, which only root can look into.
+/// Picks an unused sandbox name and creates its directory, accessible only to root.
 pub(super) fn fresh() -> Result<String> {
     loop {
         let name = format!("corten-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -34,12 +34,13 @@ pub(super) fn fresh() -> Result<String> {
     }
 }
 
-/// Whether it made the folder. Anybody can guess its name in /tmp, so that one that is there already is never used.
+/// Creates the directory; returns `false` if it exists. Names in /tmp are predictable, so an existing directory is
+/// never reused.
 fn make(folder: &Path) -> Result<bool> {
     match fs::DirBuilder::new().mode(0o700).create(folder) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("cannot make {}", folder.display())),
+        Err(error) => Err(error).with_context(|| format!("cannot create {}", folder.display())),
     }
 }
 
@@ -56,7 +57,7 @@ pub(super) fn mount_run(name: &str) -> Result<()> {
         .with_context(|| format!("cannot mount {}", target.display()))
 }
 
-/// Everything that carries the name, but the namespace itself and the sandbox's folder.
+/// Lists all resources with this name, except the network namespace and the sandbox directory themselves.
 pub(super) fn find(name: &str) -> Vec<String> {
     let mut found: Vec<String> = processes(name).iter().map(|(pid, what)| format!("process {pid}: {what}")).collect();
     let run = folder(name).join(RUN_MOUNT);
@@ -71,7 +72,7 @@ pub(super) fn find(name: &str) -> Vec<String> {
     found
 }
 
-/// Processes in its cgroups, in its network namespace, or of its folder.
+/// Returns the processes in the sandbox's cgroups or network namespace, or associated with its directory.
 fn processes(name: &str) -> Vec<(i32, String)> {
     let namespace = fs::metadata(Path::new(NETNS).join(name)).map(|meta| meta.ino()).ok();
     let place = folder(name);
@@ -90,7 +91,7 @@ fn processes(name: &str) -> Vec<(i32, String)> {
             .lines()
             .filter_map(|line| line.splitn(3, ':').nth(2))
             .any(|path| path.split('/').any(|part| without_scope(part) == name));
-        // One that has ended and waits for init to notice is gone.
+        // Skip zombies.
         let stat = fs::read_to_string(path.join("stat")).unwrap_or_default();
         if stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('Z')) {
             continue;
@@ -103,8 +104,8 @@ fn processes(name: &str) -> Vec<(i32, String)> {
     found
 }
 
-/// Whether a process is one of this folder: its program lies in it, or it is a corten that was given a place in it. An
-/// editor or a shell that has a file of it open is somebody's own.
+/// Returns whether a process belongs to this directory: its executable is inside, or it is a corten with a path inside
+/// as an argument. An editor or shell that merely has a file open does not count.
 fn is_of(folder: &Path, program: &Path, words: &[&str]) -> bool {
     let inside = |path: &Path| path.starts_with(folder) && path != folder;
     let corten = program.file_name().is_some_and(|name| name == "corten" || name == "corten (deleted)");
@@ -128,18 +129,18 @@ fn mounts(name: &str) -> Vec<PathBuf> {
 fn cgroups(name: &str) -> Vec<PathBuf> {
     let hierarchies = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten();
     let mut places: Vec<PathBuf> = hierarchies.map(|entry| entry.path().join(name)).collect();
-    // On a machine with version 2 alone, ours or given by systemd.
+    // On cgroup v2-only hosts, created by corten or delegated by systemd.
     places.extend([name.to_owned(), format!("{name}.scope")].map(|name| Path::new("/sys/fs/cgroup").join(name)));
     places.retain(|place| place.is_dir());
     places
 }
 
-/// The name of a cgroup as corten was given it.
+/// Strips systemd's `.scope` suffix from a cgroup name.
 fn without_scope(name: &str) -> &str {
     name.strip_suffix(".scope").unwrap_or(name)
 }
 
-/// What a program lists; if it cannot, that is a line as well, so that nobody takes it for nothing.
+/// Returns a program's output lines. A failure is returned as a line too, so that it is not mistaken for an empty list.
 fn listed(what: &str, program: &Program) -> Vec<String> {
     match program.run() {
         Ok(text) => text.lines().map(str::to_owned).collect(),
@@ -155,7 +156,7 @@ fn links(name: &str) -> Vec<String> {
     lines.into_iter().filter(|line| !OWN_LINKS.contains(&link_name(line))).collect()
 }
 
-/// The first word of a line, without the other end's name.
+/// Returns the interface name in a line of `ip -br link`, without the peer suffix.
 fn link_name(line: &str) -> &str {
     line.split([' ', '@']).next().unwrap_or_default()
 }
@@ -197,7 +198,7 @@ pub(super) fn remove(name: &str) {
     if Path::new(NETNS).join(name).exists() {
         let _ = Program::new(["ip", "netns", "del", name]).run();
     }
-    // Never through a mount: then the folder stays, and the next sweep tries again.
+    // Never delete through a mount. Keep the directory and let the next sweep retry.
     if mounts(name).is_empty() {
         let _ = fs::remove_dir_all(folder(name));
     }
@@ -212,7 +213,7 @@ fn remove_cgroup(place: &Path) {
     let _ = fs::remove_dir(place);
 }
 
-/// Removes what sandboxes of processes that no longer exist have left.
+/// Removes the leftovers of sandboxes whose process no longer exists.
 pub fn sweep() {
     let mut names: Vec<String> = Vec::new();
     for place in [NETNS, "/tmp", "/sys/fs/cgroup/memory", "/sys/fs/cgroup/unified", "/sys/fs/cgroup"] {
@@ -225,7 +226,7 @@ pub fn sweep() {
     names.iter().for_each(|name| remove(name));
 }
 
-/// Whether it is the name of a sandbox (`corten-<pid>-<number>`) whose maker is gone.
+/// Returns whether this is a sandbox name (`corten-<pid>-<number>`) whose process has exited.
 fn is_dead(name: &str) -> bool {
     let number =
         |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u32>().ok()).flatten();
@@ -250,7 +251,7 @@ mod tests {
     #[test]
     fn a_tool_that_fails_hides_nothing() {
         let said = listed("rules", &Program::new(["sh", "-c", "echo no; exit 3"]));
-        assert_eq!(said, ["rules that cannot be listed: sh -c echo no; exit 3 ended with 3:\nno"]);
+        assert_eq!(said, ["rules that cannot be listed: sh -c echo no; exit 3 exited with 3:\nno"]);
         let said = listed("links", &Program::new(["/no/such/tool"])).join("");
         assert!(said.starts_with("links that cannot be listed: cannot run /no/such/tool"), "{said}");
         assert!(listed("links", &Program::new(["true"])).is_empty());

@@ -1,4 +1,4 @@
-//! Claims on a machine with the real agent: data outlives the pod and goes with the claim.
+//! Local persistent volumes with the real agent: data outlives the pod and is deleted with the claim.
 
 use anyhow::{Result, bail, ensure};
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -22,7 +22,7 @@ async fn claim(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The folder of the only volume.
+/// Returns the directory of the only volume.
 async fn folder(cluster: &Cluster) -> Result<std::path::PathBuf> {
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
     let all = volumes.list(&Default::default()).await?.items;
@@ -58,7 +58,7 @@ async fn running(cluster: &Cluster) -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn data_outlives_its_pod_and_goes_with_its_claim() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
-    // The pod may be first: it waits for its claim.
+    // A pod created before its claim waits for it.
     create(&cluster, with_claim()).await?;
     reach(&cluster, "Pending c=ContainerCreating/0").await?;
     claim(&cluster).await?;
@@ -87,7 +87,7 @@ async fn a_node_that_was_away_cleans_up_when_it_is_back() -> Result<()> {
     machine.stop_agent().await;
     cluster.api::<PersistentVolumeClaim>("default").delete("data", &Default::default()).await?;
     cluster.advance(seconds(120)).await;
-    ensure!(folder.join("kept").exists(), "nobody else removes it");
+    ensure!(folder.join("kept").exists(), "only the agent removes the data");
     machine.start_agent().await;
     no_volumes(&cluster).await?;
     ensure!(!folder.exists(), "the data is gone");

@@ -1,4 +1,4 @@
-//! How pods end when somebody wants them to.
+//! Pod deletion and graceful termination.
 
 use anyhow::Result;
 use corten_api::api::core::v1::Pod;
@@ -21,7 +21,7 @@ async fn a_deleted_pod_ends_by_itself_and_then_it_is_gone() -> Result<()> {
     reach(&cluster, "Running c=running+/0").await?;
     delete(&cluster, None).await?;
     cluster.advance(seconds(2)).await;
-    assert_eq!(show(&get(&cluster).await?), "Running c=running+/0", "it is still ending");
+    assert_eq!(show(&get(&cluster).await?), "Running c=running+/0", "it is still terminating");
     gone(&cluster).await?;
     assert_eq!(journal(&machine), ["create web", "start web/c 0", "signal web/c 15", "remove web"]);
     assert!(machine.network.links().is_empty() && !machine.has_files_of(&uid));
@@ -65,7 +65,7 @@ async fn a_forced_deletion_leaves_nothing_behind() -> Result<()> {
     reach(&cluster, "Running c=running+/0").await?;
     delete(&cluster, Some(0)).await?;
     gone(&cluster).await?;
-    // As upstream: the process still gets the time that the pod asked for.
+    // As upstream, the process still gets the grace period from the pod spec.
     cluster.advance(seconds(21)).await;
     assert_eq!(journal(&machine)[2..], ["signal web/c 15", "kill web/c", "remove web"]);
     assert!(machine.network.links().is_empty() && !machine.has_files_of(&uid));
@@ -116,7 +116,7 @@ async fn a_pod_that_cannot_be_removed_is_tried_again() -> Result<()> {
     cluster.advance(seconds(600)).await;
     get(&cluster).await?;
     let told = crate::objects::events(&cluster, "FailedKillPod").await?;
-    assert!((2..60).contains(&told), "told {told} times");
+    assert!((2..60).contains(&told), "{told} events");
     machine.runtime.cling(None);
     gone(&cluster).await
 }

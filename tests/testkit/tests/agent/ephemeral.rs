@@ -1,4 +1,4 @@
-//! Containers that are added to look into a running pod.
+//! Ephemeral containers.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::Pod;

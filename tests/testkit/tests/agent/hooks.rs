@@ -1,4 +1,4 @@
-//! What containers are told after their start and before their end.
+//! Lifecycle hooks (`postStart`, `preStop`) and container restart rules.
 
 use anyhow::Result;
 use corten_api::api::core::v1::Pod;
@@ -56,7 +56,7 @@ async fn a_pre_stop_hook_comes_before_the_signal_and_has_the_same_time() -> Resu
         let waited = signals.last().map_or(0, |at| at.duration_since(start).as_secs());
         assert_eq!(waited, waits, "sleep {sleep}, grace {grace}");
     }
-    // The first is killed when its time is over; the second, whose hook took all, gets two seconds more.
+    // The first is killed when its grace period ends. The second, whose hook used all of it, gets two more seconds.
     assert_eq!(gaps(&machine, |line| line.starts_with("signal") || line.starts_with("kill"))[0], 23);
     assert_eq!(gaps(&machine, |line| line.starts_with("signal") || line.starts_with("kill"))[2], 2);
     Ok(())

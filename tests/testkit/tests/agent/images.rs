@@ -1,4 +1,4 @@
-//! Images that are not here.
+//! Image pulls, pull backoff and pull secrets.
 
 use anyhow::Result;
 use corten_api::api::core::v1::{Event, Pod, Secret};
@@ -122,7 +122,7 @@ async fn an_image_that_took_a_password_is_for_those_who_have_one() -> Result<()>
     };
     create(&cluster, with_password("IfNotPresent")).await?;
     reach(&cluster, "Running c=running+/0").await?;
-    assert_eq!(machine.images.pulls("web:1").len(), 2, "one password after the other");
+    assert_eq!(machine.images.pulls("web:1").len(), 2, "the pull secrets are tried in order");
     create_named(&cluster, "next", with_password("Never")).await?;
     create_named(&cluster, "nobody", running("serve")).await?;
     cluster.advance(seconds(60)).await;

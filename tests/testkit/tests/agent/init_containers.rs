@@ -1,4 +1,4 @@
-//! What runs before and beside the main containers.
+//! Init containers and sidecars.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ async fn a_sidecar_comes_first_is_kept_up_and_goes_last() -> Result<()> {
     reach(&cluster, "Running side=running+/0 b=Completed(0)+/0 c=running+/0").await?;
     machine.runtime.answer("ready", 1);
     let pod = reach(&cluster, "Running side=running/0 b=Completed(0)+/0 c=running+/0").await?;
-    assert_eq!(condition(&pod, "Ready"), "False", "a sidecar counts");
+    assert_eq!(condition(&pod, "Ready"), "False", "sidecar readiness affects the pod");
     assert_eq!(condition(&pod, "Initialized"), "True", "it has started");
     machine.runtime.answer("ready", 0);
     machine.runtime.end("web", "side", 1)?;

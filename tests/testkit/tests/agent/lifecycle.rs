@@ -1,4 +1,4 @@
-//! From a pod's creation to its end by itself.
+//! Pod lifecycle, from admission to completion.
 
 use anyhow::{Result, ensure};
 use corten_api::api::apps::v1::ReplicaSet;
@@ -39,11 +39,11 @@ async fn a_pod_that_is_done_keeps_its_status_and_gives_back_the_rest() -> Result
     assert_eq!(journal(&machine), ["create web", "start web/c 0", "remove web"]);
     assert!(machine.network.links().is_empty() && !machine.has_files_of(&uid));
     let pod = get(&cluster).await?;
-    assert!(pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()).is_some(), "its address stays known");
+    assert!(pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()).is_some(), "the pod IP stays in the status");
     assert_eq!(condition(&pod, "Ready"), "False");
     assert_eq!(condition(&pod, "Initialized"), "True");
 
-    // Another agent knows of it only what the API says, and changes nothing.
+    // A restarted agent knows the pod only from the API and leaves it unchanged.
     let before = pod.metadata.resource_version;
     machine.stop_agent().await;
     machine.start_agent().await;
@@ -71,7 +71,7 @@ async fn a_failure_is_tried_again_or_not_as_the_policy_says() -> Result<()> {
         shown.push(show(&cluster.api::<Pod>("default").get(name).await?));
     }
     assert_eq!(shown, ["Failed c=Error(3)/0", "Running c=CrashLoopBackOff/2", "Succeeded c=Completed(0)/0"]);
-    assert_eq!(machine.runtime.pods().len(), 1, "what is done is removed");
+    assert_eq!(machine.runtime.pods().len(), 1, "sandboxes of finished pods are removed");
     Ok(())
 }
 
@@ -114,7 +114,7 @@ async fn a_missing_config_map_holds_up_the_container_until_it_appears() -> Resul
     let statuses = pod.status.and_then(|status| status.container_statuses).unwrap_or_default();
     let message = statuses[0].state.as_ref().and_then(|state| state.waiting.as_ref()?.message.clone());
     assert_eq!(message.as_deref(), Some("configmap \"cfg\" not found"));
-    // However long it has been missing.
+    // Recovery is prompt however long it was missing.
     cluster.advance(seconds(1000)).await;
     cluster.create::<ConfigMap>("default", json!({"metadata": {"name": "cfg"}, "data": {"A": "1"}})).await?;
     cluster.advance(seconds(2)).await;
@@ -133,7 +133,7 @@ async fn a_path_of_an_annotation_holds_up_the_container_until_it_is_right() -> R
     spec["containers"][0]["volumeMounts"] = json!([{"name": "cfg", "mountPath": "/a", "subPathExpr": "$(FOLDER)/a"}]);
     create(&cluster, spec).await?;
     reach(&cluster, "Pending c=CreateContainerConfigError/0").await?;
-    // However long it has been wrong.
+    // Recovery is prompt however long it was invalid.
     cluster.advance(seconds(1000)).await;
     let patch = kube::api::Patch::Merge(json!({"metadata": {"annotations": {"folder": "."}}}));
     cluster.api::<Pod>("default").patch("web", &Default::default(), &patch).await?;
@@ -266,7 +266,7 @@ async fn a_pod_that_goes_past_the_scheduler_to_a_taken_port_is_refused() -> Resu
     assert_eq!(machine.network.host_ports(), ["TCP 8080 -> 80"]);
     cluster.api::<Pod>("default").delete("web", &Default::default()).await?;
     cluster
-        .eventually("it goes when it is deleted", async || {
+        .eventually("the rejected pod can be deleted", async || {
             ensure!(cluster.api::<Pod>("default").get_opt("web").await?.is_none());
             Ok(())
         })
@@ -303,7 +303,7 @@ async fn a_pod_for_another_runtime_does_not_run_in_this_one() -> Result<()> {
         create_named(&cluster, if name == "usual" { "other" } else { "web" }, spec).await?;
     }
     cluster
-        .eventually("the pod is held up", async || {
+        .eventually("sandbox creation fails", async || {
             ensure!(events(&cluster, "FailedCreatePodSandBox").await? > 0 && journal(&machine).len() == 2);
             Ok(())
         })

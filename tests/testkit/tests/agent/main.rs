@@ -1,4 +1,4 @@
-//! The real node agent over fake containers, images and links, in a cluster of this process, on paused time.
+//! Tests of the real node agent with a fake runtime, images and network, in an in-process cluster on paused time.
 
 mod claims;
 mod deletion;

@@ -1,4 +1,4 @@
-//! The node itself.
+//! Node registration, status and lease.
 
 use anyhow::{Result, ensure};
 use corten_api::api::coordination::v1::Lease;
@@ -30,16 +30,16 @@ async fn a_node_that_was_out_of_reach_is_back_in_seconds() -> Result<()> {
     machine.wire.cut();
     cluster.advance(seconds(70)).await;
     let away = node(&cluster).await?;
-    // Where all nodes are out of reach, it is the network: nothing is placed there, and nothing is evicted.
+    // If all nodes are unreachable, the network is assumed to be at fault: scheduling stops, but nothing is evicted.
     assert_eq!((ready(&away).as_str(), taints(&away)), ("Unknown", 1));
     assert_eq!(condition(&get(&cluster).await?, "Ready"), "False");
     machine.wire.mend();
     cluster.advance(seconds(10)).await;
     let back = node(&cluster).await?;
     assert_eq!((ready(&back).as_str(), taints(&back)), ("True", 0));
-    // A watch that broke is tried again within a minute.
+    // A broken watch is retried within a minute.
     cluster
-        .eventually("the pod is in service again", async || {
+        .eventually("the pod is ready again", async || {
             ensure!(condition(&get(&cluster).await?, "Ready") == "True");
             Ok(())
         })
@@ -67,7 +67,7 @@ async fn a_node_deleted_by_hand_registers_again() -> Result<()> {
     let owner = lease.owner_references().first().map(|owner| owner.uid.clone());
     assert_eq!(owner, back.uid(), "the lease is the new node's");
     assert_eq!(ready(&node(&cluster).await?), "True");
-    // Its pods belonged to the node that is gone; new ones run.
+    // Its pods belonged to the deleted node; new pods run.
     crate::objects::create_named(&cluster, "next", running("serve")).await?;
     cluster
         .eventually("a new pod", async || {
@@ -92,7 +92,7 @@ async fn an_idle_agent_writes_nothing_but_its_lease() -> Result<()> {
     let leases = writes.iter().filter(|line| line.contains("/leases/")).count();
     assert!((355..=362).contains(&leases), "{leases}");
     writes.retain(|line| !line.contains("/leases/"));
-    // As upstream, an unchanged node status every five minutes, and a new token for the pod before the hour is over.
+    // As upstream: an unchanged node status every five minutes, and a token refresh within the hour.
     let status = writes.iter().filter(|line| *line == "PATCH /api/v1/nodes/node-1/status").count();
     assert!(status <= 12, "{status}");
     writes.retain(|line| {
@@ -110,7 +110,7 @@ async fn a_resource_that_somebody_gave_a_node_is_given_out_and_taken_back() -> R
         let patch = serde_json::json!({"status": {"capacity": {"example.com/device": amount}}});
         api.patch_status("node-1", &kube::api::PatchParams::default(), &kube::api::Patch::Merge(patch)).await?;
         cluster
-            .eventually("it is told", async || {
+            .eventually("allocatable is updated", async || {
                 let status = node(&cluster).await?.status.unwrap_or_default();
                 let gives = status.allocatable.unwrap_or_default().get("example.com/device").map(|own| own.0.clone());
                 ensure!(gives.as_deref() == amount, "{gives:?}");
@@ -126,7 +126,7 @@ async fn what_only_a_node_can_know_is_put_right_when_others_write_over_it() -> R
     let (cluster, _machine) = one_machine().await?;
     let told = |node: Node| node.status.map(|status| (status.node_info, status.daemon_endpoints));
     let before = told(node(&cluster).await?);
-    // Clients in Go do this that send a whole node to change one amount.
+    // Go clients do this when they send a whole node to change one quantity.
     let patch = serde_json::json!({"status": {
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
         "nodeInfo": {"kubeletVersion": "", "osImage": ""},

@@ -1,4 +1,4 @@
-//! What the scenarios make, and how they look at it.
+//! Shared helpers to create and inspect pods.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use corten_api::api::core::v1::{ContainerState, Event, Pod};
 use corten_testkit::{Cluster, Machine};
 use serde_json::{Value, json};
 
-/// A cluster of one machine.
+/// Starts a cluster with one machine.
 pub(crate) async fn one_machine() -> Result<(Cluster, Machine)> {
     let cluster = Cluster::in_process(0).await?;
     let machine = cluster.add_machine("node-1").await?;
@@ -29,17 +29,17 @@ pub(crate) async fn create(cluster: &Cluster, spec: Value) -> Result<Pod> {
     create_named(cluster, "web", spec).await
 }
 
-/// Creates a pod, once its namespace lets it in.
+/// Creates a pod, retrying until the namespace admits it.
 pub(crate) async fn create_named(cluster: &Cluster, name: &str, spec: Value) -> Result<Pod> {
     let object = json!({"metadata": {"name": name, "labels": {"app": "web"}}, "spec": spec});
-    cluster.eventually("the pod is let in", async || cluster.create::<Pod>("default", object.clone()).await).await
+    cluster.eventually("the pod is admitted", async || cluster.create::<Pod>("default", object.clone()).await).await
 }
 
 pub(crate) async fn get(cluster: &Cluster) -> Result<Pod> {
     Ok(cluster.api::<Pod>("default").get("web").await?)
 }
 
-/// A pod in a line: phase, then each container's state, `+` if it is ready, and its restarts.
+/// Summarizes a pod: its phase, then each container's state, `+` if it is ready, and its restart count.
 pub(crate) fn show(pod: &Pod) -> String {
     let status = pod.status.clone().unwrap_or_default();
     let mut text = status.phase.unwrap_or_default();
@@ -50,7 +50,7 @@ pub(crate) fn show(pod: &Pod) -> String {
     text
 }
 
-/// A state in a word.
+/// Summarizes a container state in one word.
 pub(crate) fn state(state: Option<&ContainerState>) -> String {
     let Some(state) = state else { return "none".to_owned() };
     match (&state.waiting, &state.running, &state.terminated) {
@@ -61,7 +61,7 @@ pub(crate) fn state(state: Option<&ContainerState>) -> String {
     }
 }
 
-/// Waits until the pod `web` looks like this.
+/// Waits until [`show`] of the pod `web` equals `expected`.
 pub(crate) async fn reach(cluster: &Cluster, expected: &str) -> Result<Pod> {
     cluster
         .eventually(expected, async || {
@@ -73,7 +73,7 @@ pub(crate) async fn reach(cluster: &Cluster, expected: &str) -> Result<Pod> {
         .await
 }
 
-/// Waits until the pod `web` is gone.
+/// Waits until the pod `web` is deleted.
 pub(crate) async fn gone(cluster: &Cluster) -> Result<()> {
     cluster
         .eventually("the pod is gone", async || {
@@ -91,7 +91,7 @@ pub(crate) fn condition(pod: &Pod, kind: &str) -> String {
     own.map(|own| own.status.clone()).unwrap_or_default()
 }
 
-/// How often an event with this reason about the pod `web` was told.
+/// Returns the total count of events with this reason for the pod `web`.
 pub(crate) async fn events(cluster: &Cluster, reason: &str) -> Result<i32> {
     let all = cluster.list::<Event>("default").await?;
     let own = |event: &&Event| {
@@ -100,7 +100,7 @@ pub(crate) async fn events(cluster: &Cluster, reason: &str) -> Result<i32> {
     Ok(all.iter().filter(own).map(|event| event.count.unwrap_or(1)).sum())
 }
 
-/// Whole seconds between a line of the machine's journal and the one after it, for all of these lines.
+/// Returns the seconds, rounded up, between consecutive matching lines of the machine's journal.
 pub(crate) fn gaps(machine: &Machine, lines: impl Fn(&str) -> bool) -> Vec<u64> {
     let journal = machine.runtime.journal();
     let times: Vec<_> = journal.into_iter().filter(|(_, line)| lines(line)).map(|(at, _)| at).collect();

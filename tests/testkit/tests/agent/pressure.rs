@@ -1,4 +1,4 @@
-//! A machine that runs out of something.
+//! Node pressure conditions and eviction.
 
 use anyhow::{Context, Result, ensure};
 use corten_api::api::core::v1::{Node, Pod};
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::objects::{condition, container, create, create_named, events, get, one_machine, reach, running, seconds};
 
-/// Whether the node is under this pressure, and its taints.
+/// Returns the status of a pressure condition and the node's taints.
 async fn node(cluster: &Cluster, kind: &str) -> Result<(String, Vec<String>)> {
     let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
     let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
@@ -44,7 +44,7 @@ async fn the_pod_that_uses_more_than_it_asked_for_goes_and_the_node_recovers() -
     let modest = cluster.api::<Pod>("default").get("modest").await?;
     assert_eq!(modest.status.and_then(|status| status.phase).as_deref(), Some("Running"));
     cluster
-        .eventually("the node says so and takes no more", async || {
+        .eventually("the node has the condition and the taint", async || {
             let (status, taints) = node(&cluster, "MemoryPressure").await?;
             ensure!(status == "True" && taints == ["node.kubernetes.io/memory-pressure"], "{status} {taints:?}");
             Ok(())
@@ -52,7 +52,7 @@ async fn the_pod_that_uses_more_than_it_asked_for_goes_and_the_node_recovers() -
         .await?;
     cluster.advance(seconds(310)).await;
     cluster
-        .eventually("it is over", async || {
+        .eventually("the pressure is cleared", async || {
             let (status, taints) = node(&cluster, "MemoryPressure").await?;
             ensure!(status == "False" && taints.is_empty(), "{status} {taints:?}");
             Ok(())
@@ -66,7 +66,7 @@ async fn a_full_disk_is_told_although_nobody_can_help_it() -> Result<()> {
     assert_eq!(node(&cluster, "DiskPressure").await?.0, "False");
     machine.runtime.set_free_disk(1 << 30);
     cluster
-        .eventually("the node says so", async || {
+        .eventually("the node has the condition and the taint", async || {
             let (status, taints) = node(&cluster, "DiskPressure").await?;
             ensure!(status == "True" && taints == ["node.kubernetes.io/disk-pressure"], "{status} {taints:?}");
             Ok(())

@@ -1,4 +1,4 @@
-//! What probes lead to.
+//! Liveness, readiness and startup probes.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::{Endpoints, Service};
@@ -74,7 +74,7 @@ async fn a_slow_start_is_waited_for_and_one_that_is_too_slow_is_not() -> Result<
     create(&cluster, spec).await?;
     reach(&cluster, "Running c=running/0").await?;
     cluster.advance(seconds(45)).await;
-    assert_eq!(show(&get(&cluster).await?), "Running c=running/0", "liveness is not asked yet");
+    assert_eq!(show(&get(&cluster).await?), "Running c=running/0", "liveness is not probed yet");
     cluster.advance(seconds(20)).await;
     reach(&cluster, "Running c=running/1").await?;
     machine.runtime.answer("alive", 0);

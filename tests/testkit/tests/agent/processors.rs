@@ -1,4 +1,4 @@
-//! Processors that containers have for themselves.
+//! Exclusive CPUs under the static CPU manager policy.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::Pod;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::objects::{create, create_named, get, one_machine, reach, running, seconds};
 
-/// A machine of four processors, the first of which is everybody's.
+/// Starts a machine with the static policy and four CPUs, the first of which is reserved.
 async fn giving_machine() -> Result<(Cluster, Machine)> {
     let (cluster, machine) = one_machine().await?;
     restart(&machine, true).await;
@@ -32,10 +32,10 @@ fn guaranteed(cpu: &str) -> Value {
     spec
 }
 
-/// Waits until the containers of these pods are where they belong.
+/// Waits until each pod's container has the expected cpuset.
 async fn run_on(cluster: &Cluster, machine: &Machine, places: &[(&str, &str)]) -> Result<()> {
     cluster
-        .eventually("all run where they belong", async || {
+        .eventually("the cpusets are applied", async || {
             for (pod, wanted) in places {
                 let cpus = machine.runtime.limits(pod, Some("c"))?.cpuset;
                 ensure!(cpus.as_deref() == Some(*wanted), "{pod} runs on {cpus:?}, not on {wanted}");
@@ -54,11 +54,11 @@ async fn they_have_one_user_who_keeps_them_over_restarts_and_gives_them_back() -
     create(&cluster, guaranteed("2")).await?;
     run_on(&cluster, &machine, &apart).await?;
     for part in [None, Some("c")] {
-        assert_eq!(machine.runtime.limits("web", part)?.cpu_quota, None, "nothing holds it up there");
+        assert_eq!(machine.runtime.limits("web", part)?.cpu_quota, None, "exclusive CPUs have no quota");
     }
     restart(&machine, true).await;
     run_on(&cluster, &machine, &apart).await?;
-    // The next agent gives nobody his own.
+    // Without the static policy, all containers share all CPUs.
     restart(&machine, false).await;
     run_on(&cluster, &machine, &together).await?;
     restart(&machine, true).await;
@@ -93,7 +93,7 @@ async fn their_number_does_not_change_while_a_pod_runs() -> Result<()> {
     let api = cluster.api::<Pod>("default");
     api.patch_subresource("resize", "web", &PatchParams::default(), &Patch::Strategic(change)).await?;
     cluster
-        .eventually("it is told that this cannot be", async || {
+        .eventually("the resize is infeasible", async || {
             let conditions = get(&cluster).await?.status.and_then(|status| status.conditions).unwrap_or_default();
             let own = conditions.into_iter().find(|own| own.type_ == "PodResizePending");
             ensure!(own.as_ref().and_then(|own| own.reason.as_deref()) == Some("Infeasible"), "{own:?}");

@@ -1,4 +1,4 @@
-//! Other amounts of CPU and memory for a running pod.
+//! In-place pod resize.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::Pod;
@@ -23,7 +23,7 @@ async fn resize(cluster: &Cluster, requests: Value) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the status tells this request for a CPU, and no resize is going on.
+/// Waits until the status shows this CPU request and no resize is pending or in progress.
 async fn runs_with(cluster: &Cluster, cpu: &str) -> Result<Pod> {
     cluster
         .eventually("the resize is done", async || {
@@ -83,7 +83,7 @@ async fn what_the_node_lacks_is_waited_for_or_refused() -> Result<()> {
     pending("Infeasible").await?;
     resize(&cluster, json!({"cpu": "500m"})).await?;
     pending("Deferred").await?;
-    // An agent that starts again knows what was granted.
+    // A restarted agent remembers the allocated resources.
     machine.stop_agent().await;
     machine.start_agent().await;
     pending("Deferred").await?;
@@ -100,7 +100,7 @@ async fn what_could_not_be_done_is_told_and_tried_again() -> Result<()> {
     machine.runtime.stiffen(Some("too little memory"));
     resize(&cluster, json!({"cpu": "200m"})).await?;
     cluster
-        .eventually("the trouble is told", async || {
+        .eventually("the failure is reported", async || {
             ensure!(condition(&get(&cluster).await?, "PodResizeInProgress") == "True");
             Ok(())
         })

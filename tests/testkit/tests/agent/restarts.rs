@@ -1,4 +1,4 @@
-//! Containers that keep ending.
+//! Container restarts and backoff.
 
 use anyhow::Result;
 use serde_json::json;
@@ -71,7 +71,7 @@ async fn a_pod_that_cannot_be_connected_is_tried_again_and_does_not_flood_the_ev
     reach(&cluster, "Pending c=ContainerCreating/0").await?;
     cluster.advance(seconds(3600)).await;
     let told = events(&cluster, "FailedCreatePodSandBox").await?;
-    assert!((10..60).contains(&told), "told {told} times in an hour");
+    assert!((10..60).contains(&told), "{told} events in an hour");
     machine.network.refuse(None);
     cluster.advance(seconds(20)).await;
     assert_eq!(show(&get(&cluster).await?), "Running c=running+/0");

@@ -1,4 +1,4 @@
-//! A machine that is about to go off.
+//! Graceful node shutdown.
 
 use anyhow::{Context, Result, ensure};
 use corten_api::api::core::v1::{Node, Pod};
@@ -23,7 +23,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
     reach(&cluster, "Running c=running+/0").await?;
     let other = async |name: &str| cluster.api::<Pod>("default").get(name).await;
     cluster
-        .eventually("the others are where they should be", async || {
+        .eventually("the other pods reach their phases", async || {
             let (vital, done) = (show(&other("vital").await?), show(&other("done").await?));
             ensure!(vital == "Running c=running+/0" && done == "Succeeded c=Completed(0)/0", "{vital} {done}");
             Ok(())
@@ -34,7 +34,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
     let ends = |line: &str| line.starts_with("signal") || line.starts_with("kill");
     let order: Vec<String> = journal(&machine).into_iter().filter(|line| ends(line)).collect();
     assert_eq!(order, ["signal web/c 15", "kill web/c", "signal vital/c 15"]);
-    assert_eq!(gaps(&machine, ends)[0], 20, "the time of its priority, not its own 30 s");
+    assert_eq!(gaps(&machine, ends)[0], 20, "the grace period of its priority, not the pod's 30 s");
     for name in ["web", "vital"] {
         let pod = other(name).await?;
         assert_eq!(condition(&pod, "DisruptionTarget"), "True");
@@ -58,7 +58,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
     let ready = conditions.iter().find(|own| own.type_ == "Ready").context("a condition")?;
     assert_eq!((ready.status.as_str(), ready.message.as_deref()), ("False", Some("node is shutting down")));
 
-    // The machine is on again: what has failed stays so.
+    // Failed pods stay failed after the reboot.
     machine.reboot().await;
     assert!(show(&get(&cluster).await?).starts_with("Failed"));
     Ok(())

@@ -1,4 +1,4 @@
-//! Pods that a node runs because a file says so.
+//! Static pods and their mirror pods.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn write(machine: &Machine, name: &str, spec: Value) -> Result<()> {
     Ok(fs::write(machine.manifests().join(format!("{name}.yaml")), pod.to_string())?)
 }
 
-/// Waits until the mirror looks like this.
+/// Waits until the mirror pod's summary equals `expected`.
 async fn reach(cluster: &Cluster, expected: &str) -> Result<Pod> {
     cluster
         .eventually(expected, async || {
@@ -40,10 +40,10 @@ async fn a_file_is_a_pod_that_the_api_shows() -> Result<()> {
         assert_eq!(mirror.annotations()[&format!("kubernetes.io/config.{annotation}")], value);
     }
     assert_eq!(mirror.owner_references()[0].name, "node-1");
-    // Whoever deletes the image does not touch what runs.
+    // Deleting the mirror pod does not affect the containers.
     cluster.api::<Pod>("default").delete(NAME, &Default::default()).await?;
     cluster
-        .eventually("whoever waits for its end sees it", async || {
+        .eventually("the deletion is observable", async || {
             ensure!(cluster.api::<Pod>("default").get_opt(NAME).await?.is_none());
             Ok(())
         })
@@ -51,7 +51,7 @@ async fn a_file_is_a_pod_that_the_api_shows() -> Result<()> {
     let again = reach(&cluster, "Running c=running+/0").await?;
     assert_ne!(again.uid(), mirror.uid());
     assert_eq!(journal(&machine), [format!("create {NAME}"), format!("start {NAME}/c 0")]);
-    // It is looked after as any other.
+    // It is restarted like any other pod.
     machine.runtime.end(NAME, "c", 1)?;
     reach(&cluster, "Running c=running+/1").await?;
     fs::remove_file(machine.manifests().join("web.yaml"))?;
@@ -103,13 +103,13 @@ async fn static_pods_need_no_api_server() -> Result<()> {
     machine.wire.mend();
     cluster.advance(seconds(30)).await;
     let mirror = reach(&cluster, "Running c=running+/1").await?;
-    // The next agent finds it, and has nothing to tell.
+    // A restarted agent adopts the pod and writes no status update.
     machine.stop_agent().await;
     machine.start_agent().await;
     cluster.advance(seconds(30)).await;
     assert_eq!(reach(&cluster, "Running c=running+/1").await?.resource_version(), mirror.resource_version());
     assert_eq!(journal(&machine).len(), 3);
-    // What changes while no agent looks is not run twice.
+    // A manifest changed while the agent is down does not result in two pods.
     machine.stop_agent().await;
     write(&machine, "web", running("stubborn"))?;
     machine.start_agent().await;
@@ -130,7 +130,7 @@ async fn a_bad_manifest_is_told_of_and_harms_no_other() -> Result<()> {
     write(&machine, "web", running("serve"))?;
     reach(&cluster, "Running c=running+/0").await?;
     let said = cluster
-        .eventually("both are told of", async || {
+        .eventually("both are reported", async || {
             let mut events = cluster.list::<Event>("default").await?;
             events.retain(|event| event.reason.as_deref() == Some("InvalidStaticPod"));
             ensure!(events.len() == 2, "{events:?}");

@@ -1,4 +1,4 @@
-//! What outlives what.
+//! Recovery from agent restarts, shim loss, reboots and API server outages.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::Pod;
@@ -26,7 +26,7 @@ async fn another_agent_takes_over_what_runs() -> Result<()> {
     assert_eq!(show(&after), "Running c=running+/0");
     assert_eq!(after.metadata.resource_version, before.metadata.resource_version, "there was nothing to write");
     assert_eq!(machine.runtime.container("web", "c")?.id, id);
-    // And it is looked after.
+    // The adopted container is restarted as usual.
     machine.runtime.end("web", "c", 1)?;
     reach(&cluster, "Running c=running+/1").await?;
     Ok(())
@@ -60,7 +60,7 @@ async fn an_end_just_before_the_takeover_is_not_missed() -> Result<()> {
         cluster.advance(seconds(700)).await;
         machine.stop_agent().await;
         let agent = machine.start_agent_alone();
-        // While it starts, at another moment each time.
+        // Exit at a different point of the agent's startup each time.
         for _ in 0..attempt * 7 {
             tokio::task::yield_now().await;
         }
@@ -128,7 +128,7 @@ async fn a_worker_that_dies_does_not_take_its_pod_with_it() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, json!({"containers": [{"name": "c", "image": "web:1"}, {"name": "d", "image": "web:1"}]})).await?;
     reach(&cluster, "Running c=running+/0 d=running+/0").await?;
-    // A pod that is gone from the API and still ends keeps its link meanwhile.
+    // A force-deleted pod keeps its veth while it is still terminating.
     crate::objects::create_named(&cluster, "other", running("stubborn")).await?;
     cluster
         .eventually("the other pod", async || {

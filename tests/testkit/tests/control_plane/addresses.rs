@@ -1,4 +1,4 @@
-//! The addresses of services: their objects and the ranges that they come from.
+//! Service IP allocation: IPAddress and ServiceCIDR objects.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn service(name: &str, ip: Option<&str>) -> Value {
     json!({"metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}})
 }
 
-/// The IPAddresses, each with the service that has it.
+/// Lists the IPAddresses, each with its Service.
 async fn addresses(cluster: &Cluster) -> Result<Vec<String>> {
     let all = Api::<IPAddress>::all(cluster.client()).list(&Default::default()).await?;
     let shown = |address: IPAddress| {
@@ -51,11 +51,11 @@ async fn an_address_comes_and_goes_with_its_service_and_is_restored_meanwhile() 
         ensure!(all == [&with_web[..], &["255.255.255.255 /n"]].concat(), "{all:?}");
         Ok(())
     };
-    cluster.eventually("the address is restored, the orphan goes, others' stay", restored).await?;
+    cluster.eventually("the address is restored, the orphan deleted and the foreign one kept", restored).await?;
 
     cluster.api::<Service>("default").delete("web", &DeleteParams::default()).await?;
     ensure!(addresses(&cluster).await?.len() == 3, "{:?}", addresses(&cluster).await?);
-    // Whoever looks late must not bring it back.
+    // A repair pass with a stale cache must not recreate it.
     cluster.advance(Duration::from_secs(60)).await;
     ensure!(addresses(&cluster).await?.len() == 3, "{:?}", addresses(&cluster).await?);
     Ok(())
@@ -76,20 +76,20 @@ async fn another_range_gives_addresses_and_stays_while_they_are_used() -> Result
             ensure!(conditions.len() == 1 && conditions[0].status == wanted, "{conditions:?}");
             Ok(())
         };
-        cluster.eventually("the range says whether it is ready", look).await
+        cluster.eventually("the Ready condition is updated", look).await
     };
     ready("True").await?;
     cluster.create::<Service>("default", service("far", Some("203.0.113.10"))).await?;
     cidrs.delete("more", &DeleteParams::default()).await?;
     ready("False").await?;
     let next = cluster.create::<Service>("default", service("next", Some("203.0.113.11"))).await;
-    ensure!(next.is_err(), "a range that goes gives nothing");
+    ensure!(next.is_err(), "a terminating range must not allocate");
     cluster.api::<Service>("default").delete("far", &DeleteParams::default()).await?;
     let gone = async || {
         ensure!(cidrs.get_opt("more").await?.is_none(), "it is there");
         Ok(())
     };
-    cluster.eventually("the range goes", gone).await
+    cluster.eventually("the range is deleted", gone).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,6 +100,6 @@ async fn a_server_starts_while_its_range_is_being_deleted() -> Result<()> {
     let held = json!({"metadata": {"finalizers": ["networking.k8s.io/service-cidr-finalizer"]}});
     ranges.patch("kubernetes", &PatchParams::default(), &Patch::Merge(held)).await?;
     ranges.delete("kubernetes", &DeleteParams::default()).await?;
-    ensure!(ranges.get("kubernetes").await?.metadata.deletion_timestamp.is_some(), "it is held");
+    ensure!(ranges.get("kubernetes").await?.metadata.deletion_timestamp.is_some(), "the finalizer blocks deletion");
     plane.restart_server().await
 }

@@ -1,4 +1,4 @@
-//! Targets that follow their load.
+//! HorizontalPodAutoscalers.
 
 use anyhow::{Context, Result, ensure};
 use corten_api::api::apps::v1::Deployment;
@@ -20,7 +20,7 @@ async fn autoscalers_that_look_at_the_same_pods_say_so_and_do_nothing() -> Resul
     }
     for name in ["one", "two"] {
         cluster
-            .eventually("it says that it is not alone", async || {
+            .eventually("the ambiguous selector is reported", async || {
                 let own = cluster.api::<HorizontalPodAutoscaler>("default").get(name).await?;
                 let conditions = own.status.and_then(|status| status.conditions).unwrap_or_default();
                 let active = conditions.iter().find(|own| own.type_ == "ScalingActive").context("no ScalingActive")?;
@@ -56,7 +56,7 @@ async fn a_target_is_brought_within_its_bounds_and_stays_where_nothing_is_measur
         })
         .await?;
     cluster
-        .eventually("it says that it cannot measure", async || {
+        .eventually("the missing metric is reported", async || {
             let status = cluster.api::<HorizontalPodAutoscaler>("default").get("web").await?.status.unwrap_or_default();
             let all = status.conditions.unwrap_or_default();
             let active = all.iter().find(|own| own.type_ == "ScalingActive").context("no ScalingActive")?;

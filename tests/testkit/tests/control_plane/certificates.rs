@@ -1,4 +1,4 @@
-//! Requests for certificates.
+//! CertificateSigningRequests.
 
 use anyhow::{Result, ensure};
 use corten_api::api::certificates::v1::CertificateSigningRequest;
@@ -7,7 +7,7 @@ use kube::Api;
 use kube::api::Patch;
 use serde_json::json;
 
-/// A request for jane of the developers, in PEM and once more in base64.
+/// A base64-encoded PEM request for user `jane` in the developers group.
 const REQUEST: &str = include_str!("jane.csr.base64");
 
 #[tokio::test(start_paused = true)]

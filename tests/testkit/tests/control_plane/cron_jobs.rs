@@ -1,4 +1,4 @@
-//! Cron jobs, and jobs whose time is over.
+//! CronJobs, and the TTL of finished Jobs.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn cron(name: &str, spec: Value) -> Value {
     object
 }
 
-/// Names of the jobs, once there are so many.
+/// Waits until there are `count` Jobs and returns their names.
 async fn jobs(cluster: &Cluster, count: usize) -> Result<Vec<String>> {
     cluster
         .eventually(&format!("{count} jobs"), async || {
@@ -45,7 +45,7 @@ async fn jobs_are_made_in_time_and_the_last_ones_are_kept() -> Result<()> {
     for _ in 0..3 {
         cluster.advance(TEN_MINUTES).await;
         exit(&cluster, &running(&cluster, 1).await?[0], 0).await?;
-        // Time to end it, and to delete the one before.
+        // Allow time to complete this Job and delete the previous one.
         cluster.advance(Duration::from_secs(5)).await;
         last = jobs(&cluster, 1).await?;
     }
@@ -73,18 +73,18 @@ async fn a_job_that_still_runs_is_waited_for_or_replaced() -> Result<()> {
     cluster.advance(2 * TEN_MINUTES + Duration::from_secs(1)).await;
     let first = jobs(&cluster, 1).await?;
     assert!(reasons(&cluster, "wait").await?.contains(&"JobAlreadyActive".to_owned()));
-    // When it ends, the start that was missed is made up for.
+    // When it finishes, the missed run starts.
     exit(&cluster, &running(&cluster, 1).await?[0], 0).await?;
     jobs(&cluster, 2).await?;
     cluster.patch::<CronJob>("default", "wait", json!({"spec": {"concurrencyPolicy": "Replace"}})).await?;
     cluster.advance(TEN_MINUTES).await;
     let after = jobs(&cluster, 2).await?;
-    assert!(after.contains(&first[0]), "what ended is kept");
+    assert!(after.contains(&first[0]), "the finished Job is kept");
     let active = status(&cluster, "wait").await?.active.context("one is active")?;
     assert_eq!(active.len(), 1);
     assert!(active[0].name.as_ref().is_some_and(|name| after.contains(name)));
     running(&cluster, 1).await?;
-    // And none is made while it is suspended.
+    // No Job is created while the CronJob is suspended.
     cluster.patch::<CronJob>("default", "wait", json!({"spec": {"suspend": true}})).await?;
     cluster.advance(3 * TEN_MINUTES).await;
     jobs(&cluster, 2).await?;

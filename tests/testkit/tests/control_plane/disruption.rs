@@ -20,13 +20,13 @@ fn budget(spec: Value) -> Value {
     object
 }
 
-/// Waits until so many disruptions are allowed.
+/// Waits until `count` disruptions are allowed.
 async fn allowed(cluster: &Cluster, count: i32) -> Result<PodDisruptionBudgetStatus> {
     cluster
-        .eventually(&format!("{count} may go"), async || {
+        .eventually(&format!("{count} disruptions are allowed"), async || {
             let own = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
             let status = own.status.clone().unwrap_or_default();
-            ensure!(status.observed_generation == own.metadata.generation, "not seen yet");
+            ensure!(status.observed_generation == own.metadata.generation, "generation not observed yet");
             ensure!(status.disruptions_allowed == Some(count), "{status:?}");
             Ok(status)
         })
@@ -70,7 +70,7 @@ async fn pods_of_owners_that_cannot_be_scaled_are_told_of() -> Result<()> {
     crate::jobs::running(&cluster, 1).await?;
     cluster.create::<PodDisruptionBudget>("default", budget(json!({"maxUnavailable": 1}))).await?;
     cluster
-        .eventually("it says why it fails", async || {
+        .eventually("the failure is reported", async || {
             let own = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
             let told: Vec<_> = own.status.and_then(|status| status.conditions).into_iter().flatten().collect();
             let wanted = ("SyncFailed", "jobs.batch does not implement the scale subresource");

@@ -1,4 +1,4 @@
-//! Who leads, when leaders stop, die, are cut off or have wrong clocks.
+//! Leader election when leaders stop, crash, are partitioned or have skewed clocks.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 const LEASE: &str = "kube-scheduler";
 
-/// Who leads now; no two may.
+/// Records the current leader and panics if two lead at once.
 #[derive(Clone, Default)]
 struct Stage(Arc<Mutex<Option<String>>>);
 
-/// Somebody on the stage, until this is dropped.
+/// Marks a candidate as leader until dropped.
 struct Leading(Stage);
 
 impl Drop for Leading {
@@ -37,7 +37,7 @@ impl Stage {
         self.0.lock().expect("no panic").clone()
     }
 
-    /// How long it takes until somebody leads.
+    /// Waits until `name` leads and returns how long that took.
     async fn until(&self, name: &str) -> Duration {
         let start = tokio::time::Instant::now();
         while self.leader().as_deref() != Some(name) {
@@ -48,7 +48,7 @@ impl Stage {
     }
 }
 
-/// A process that would lead.
+/// A leader election candidate.
 struct Process {
     wire: Wire,
     cancel: CancellationToken,
@@ -77,7 +77,7 @@ const SHORT: Duration = Duration::from_millis(100);
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_stops_hands_over_at_once_and_one_that_dies_when_its_time_is_over() -> Result<()> {
     let (cluster, stage) = (Cluster::in_process(0).await?, Stage::default());
-    // Clocks that are a day apart change nothing.
+    // Clock skew of a day has no effect.
     let (early, late) = (clock("2026-01-01T00:00:00Z")?, clock("2026-01-02T00:00:00Z")?);
     let a = start(&cluster, &stage, "a", early.clone());
     ensure!(stage.until("a").await < SHORT);
@@ -87,12 +87,12 @@ async fn a_leader_that_stops_hands_over_at_once_and_one_that_dies_when_its_time_
         ensure!(stage.leader().as_deref() == Some("a"));
     }
     a.cancel.cancel();
-    ensure!(stage.until("b").await < SHORT, "it was given back");
+    ensure!(stage.until("b").await < SHORT, "the lease was released");
     a.task.await?;
     let lease = cluster.api::<Lease>("kube-system").get(LEASE).await?.spec.unwrap_or_default();
     ensure!((lease.holder_identity.as_deref(), lease.lease_transitions) == (Some("b"), Some(1)), "{lease:?}");
 
-    // Killed, it gives nothing back: it may itself have the lease at once, and others when its time is over.
+    // A killed leader does not release the lease. It can reacquire it immediately; others must wait for expiry.
     b.task.abort();
     let b = start(&cluster, &stage, "b", early.clone());
     ensure!(stage.until("b").await < SHORT, "its own lease");
@@ -112,18 +112,18 @@ async fn a_leader_that_is_cut_off_stops_before_another_one_begins() -> Result<()
     stage.until("a").await;
     let b = start(&cluster, &stage, "b", now);
     cluster.advance(Duration::from_secs(20)).await;
-    // A short cut is survived.
+    // A short partition does not cost the lease.
     a.wire.cut();
     cluster.advance(Duration::from_secs(4)).await;
     a.wire.mend();
     cluster.advance(Duration::from_secs(30)).await;
     ensure!(stage.leader().as_deref() == Some("a"));
     a.wire.cut();
-    // The stage itself sees to it that no two lead.
+    // The tracker asserts that there are never two leaders.
     ensure!(stage.until("b").await < Duration::from_secs(20));
     a.wire.mend();
     cluster.advance(Duration::from_secs(60)).await;
-    ensure!(stage.leader().as_deref() == Some("b"), "who comes back waits");
+    ensure!(stage.leader().as_deref() == Some("b"), "the former leader must wait");
     b.cancel.cancel();
     ensure!(stage.until("a").await < SHORT);
     Ok(())
@@ -141,7 +141,7 @@ async fn a_leader_whose_lease_is_deleted_makes_it_again() -> Result<()> {
     leases.delete(LEASE, &Default::default()).await?;
     cluster.advance(SHORT).await;
     let _c = start(&cluster, &stage, "c", now);
-    // The stage itself sees to it that no two lead.
+    // The tracker asserts that there are never two leaders.
     cluster.advance(Duration::from_secs(60)).await;
     ensure!(stage.leader().as_deref() == Some("a"));
     let lease = leases.get(LEASE).await?.spec.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Who stands behind services.
+//! Endpoints and EndpointSlices.
 
 use anyhow::{Result, ensure};
 use corten_api::api::core::v1::{Endpoints, Node, Pod, Service};

@@ -1,4 +1,4 @@
-//! Owners and what they own.
+//! Garbage collection through owner references.
 
 use anyhow::{Result, bail, ensure};
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
@@ -102,10 +102,10 @@ async fn an_owner_of_another_namespace_owns_nothing() -> Result<()> {
     let look = async || {
         let events = cluster.list::<Event>("default").await?;
         let mut reasons = events.iter().filter_map(|event| event.reason.as_deref());
-        ensure!(reasons.any(|reason| reason == "OwnerRefInvalidNamespace"), "nobody says why");
+        ensure!(reasons.any(|reason| reason == "OwnerRefInvalidNamespace"), "no OwnerRefInvalidNamespace event");
         Ok(())
     };
-    cluster.eventually("people are told", look).await
+    cluster.eventually("an event is recorded", look).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,7 +127,7 @@ async fn many_orphans_survive_their_owner() -> Result<()> {
     cluster.eventually("the owner is gone", look).await?;
     cluster.advance(std::time::Duration::from_secs(10)).await;
     let left = cluster.list::<ConfigMap>("default").await?.len();
-    ensure!(left == 201, "{left} of 200 orphans and the authority's map are left");
+    ensure!(left == 201, "{left} of 200 orphans and the root CA ConfigMap are left");
     Ok(())
 }
 
@@ -146,7 +146,7 @@ async fn who_waits_for_dependents_lets_those_go_that_another_keeps() -> Result<(
         ensure!(cluster.api::<ConfigMap>("default").get_opt("going").await?.is_none(), "it still waits");
         Ok(())
     };
-    cluster.eventually("the one is gone", look).await?;
+    cluster.eventually("the deleted owner is gone", look).await?;
     let shared = cluster.api::<ConfigMap>("default").get("shared").await?;
     let owners = shared.metadata.owner_references.unwrap_or_default();
     ensure!(owners.iter().map(|own| own.name.as_str()).eq(["staying"]), "{owners:?}");
@@ -162,7 +162,7 @@ async fn a_wrong_reference_does_no_harm_to_right_ones() -> Result<()> {
         ensure!(cluster.api::<ConfigMap>("kube-system").get_opt("stranger").await?.is_none(), "it is still there");
         Ok(())
     };
-    cluster.eventually("the stranger is gone", look).await?;
+    cluster.eventually("the cross-namespace dependent is gone", look).await?;
     cluster.create::<ConfigMap>("default", owned("dependent", Some(&owner))).await?;
     cluster.advance(std::time::Duration::from_secs(5)).await;
     ensure!(cluster.api::<ConfigMap>("default").get_opt("dependent").await?.is_some(), "its owner is there");

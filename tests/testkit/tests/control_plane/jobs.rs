@@ -38,7 +38,7 @@ pub(crate) async fn condition(cluster: &Cluster, name: &str, kind: &str) -> Resu
     cluster.eventually(&format!("{name} is {kind}"), look).await
 }
 
-/// Waits until so many pods run, none of them about to end.
+/// Waits until `count` pods are running and not terminating.
 pub(crate) async fn running(cluster: &Cluster, count: usize) -> Result<Vec<Pod>> {
     cluster
         .eventually(&format!("{count} pods run"), async || {
@@ -52,7 +52,7 @@ pub(crate) async fn running(cluster: &Cluster, count: usize) -> Result<Vec<Pod>>
         .await
 }
 
-/// The pod's container exits.
+/// Reports that the pod's container exited with `code`.
 pub(crate) async fn exit(cluster: &Cluster, pod: &Pod, code: i32) -> Result<()> {
     let now = corten_base::Timestamp::from_second(cluster.now().as_second())?;
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
@@ -102,12 +102,12 @@ async fn a_job_runs_its_pods_to_completion_and_then_rests() -> Result<()> {
     assert!(end.completion_time >= end.start_time && end.start_time.is_some());
     assert_eq!(holds(&end, "SuccessCriteriaMet").as_deref(), Some("CompletionsReached"));
     let pods = cluster.list::<Pod>("default").await?;
-    assert_eq!(pods.len(), 3, "what ran is kept for its logs");
+    assert_eq!(pods.len(), 3, "finished pods are kept for their logs");
     assert!(pods.iter().all(|pod| pod.finalizers().is_empty()));
     cluster.advance(Duration::from_secs(5)).await;
     let before = newest(&cluster).await?;
     cluster.advance(Duration::from_secs(600)).await;
-    assert_eq!(newest(&cluster).await?, before, "a job that is over writes nothing");
+    assert_eq!(newest(&cluster).await?, before, "a finished Job causes no writes");
     let told = reasons(&cluster, "work").await?;
     assert_eq!(told.iter().filter(|reason| *reason == "SuccessfulCreate").count(), 3);
     assert_eq!(told.iter().filter(|reason| *reason == "Completed").count(), 1);
@@ -133,7 +133,7 @@ async fn pods_that_fail_are_replaced_later_each_time_until_they_are_too_many() -
     Ok(())
 }
 
-/// The only pod that there is.
+/// Returns the only pod.
 async fn only(cluster: &Cluster) -> Result<Pod> {
     let mut pods = cluster.list::<Pod>("default").await?;
     ensure!(pods.len() == 1, "there are {}", pods.len());
@@ -147,7 +147,7 @@ async fn a_pod_that_was_deleted_before_it_had_a_node_is_replaced() -> Result<()>
     let first = cluster.eventually("a pod waits for a node", async || only(&cluster).await).await?;
     cluster.api::<Pod>("default").delete(&first.name_any(), &DeleteParams::default()).await?;
     cluster
-        .eventually("another one takes its place", async || {
+        .eventually("the pod is replaced", async || {
             let pod = only(&cluster).await?;
             ensure!(pod.uid() != first.uid(), "it is still there: {:?}", pod.metadata);
             Ok(())
@@ -192,7 +192,7 @@ async fn indexes_are_counted_each_and_some_may_suffice() -> Result<()> {
     let hosts: Vec<_> = pods.iter().filter_map(|pod| pod.spec.as_ref()?.hostname.clone()).collect();
     assert_eq!(hosts, ["work-0", "work-1", "work-2", "work-3"]);
     assert!(pods[2].name_any().starts_with("work-2-"), "{}", pods[2].name_any());
-    // Index 0 fails twice and is given up; the others go on.
+    // Index 0 fails twice and is marked failed; the others continue.
     exit(&cluster, &pods[0], 1).await?;
     let again = running(&cluster, 4).await?;
     let second = again.iter().find(|pod| index(pod) == "0").context("index 0 again")?;
@@ -200,7 +200,7 @@ async fn indexes_are_counted_each_and_some_may_suffice() -> Result<()> {
     exit(&cluster, second, 1).await?;
     exit(&cluster, &pods[1], 0).await?;
     cluster
-        .eventually("one is done and one is lost", async || {
+        .eventually("one index is complete and one has failed", async || {
             let status = status(&cluster, "work").await?;
             let lists = (status.completed_indexes.as_deref(), status.failed_indexes.as_deref());
             ensure!(lists == (Some("1"), Some("0")), "{status:?}");
@@ -217,7 +217,7 @@ async fn indexes_are_counted_each_and_some_may_suffice() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn a_suspended_job_has_no_pods_and_goes_on_when_it_may() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
-    // What the job itself stops is no failure of which it could have too many.
+    // Pods stopped by suspension do not count towards the backoff limit.
     let spec = json!({"parallelism": 2, "completions": 2, "backoffLimit": 0});
     cluster.create::<Job>("default", job("work", spec)).await?;
     running(&cluster, 2).await?;
@@ -284,7 +284,7 @@ async fn pods_of_a_deleted_job_are_held_by_nothing() -> Result<()> {
             .eventually(&format!("{left} pods are left after {name}"), async || {
                 let pods = cluster.list::<Pod>("default").await?;
                 ensure!(pods.len() == left, "{} pods", pods.len());
-                ensure!(pods.iter().all(|pod| pod.finalizers().is_empty()), "held: {:?}", pods[0].metadata);
+                ensure!(pods.iter().all(|pod| pod.finalizers().is_empty()), "finalizers remain: {:?}", pods[0].metadata);
                 ensure!(cluster.list::<Job>("default").await?.is_empty(), "the job is still there");
                 Ok(())
             })

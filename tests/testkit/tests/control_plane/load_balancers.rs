@@ -1,4 +1,4 @@
-//! Services that are reached from outside.
+//! LoadBalancer Services.
 
 use std::time::Duration;
 
@@ -36,10 +36,10 @@ async fn a_service_gets_the_addresses_of_nodes_and_loses_them() -> Result<()> {
     let first = has(&cluster, "first", &nodes).await?;
     ensure!(first.finalizers() == ["service.kubernetes.io/load-balancer-cleanup"], "{:?}", first.finalizers());
 
-    // The port is taken: that is said once, and then nothing happens until it is free.
+    // The port conflict is reported once, and nothing is written until the port is free.
     cluster.create::<Service>("default", service("second")).await?;
     cluster
-        .eventually("the second knows why it waits", async || {
+        .eventually("the port conflict is reported", async || {
             let told = reasons(&cluster, "second").await?;
             ensure!(told == ["EnsuringLoadBalancer", "SyncLoadBalancerFailed"], "{told:?}");
             Ok(())
@@ -52,7 +52,7 @@ async fn a_service_gets_the_addresses_of_nodes_and_loses_them() -> Result<()> {
     cluster.patch::<Service>("default", "first", json!({"spec": {"type": "ClusterIP"}})).await?;
     has(&cluster, "second", &nodes).await?;
     cluster
-        .eventually("the first is let go", async || {
+        .eventually("the first loses its finalizer", async || {
             let first = cluster.api::<Service>("default").get("first").await?;
             ensure!(first.finalizers().is_empty(), "{:?}", first.finalizers());
             let told = reasons(&cluster, "first").await?;

@@ -1,4 +1,4 @@
-//! The control plane as a whole, on hollow nodes: what deployments, namespaces, nodes and owners promise.
+//! Tests of the whole control plane with hollow nodes.
 
 mod addresses;
 mod autoscaling;

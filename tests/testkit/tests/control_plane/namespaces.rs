@@ -50,12 +50,12 @@ async fn pods_go_before_the_rest_of_their_namespace() -> Result<()> {
     let pod = json!({"metadata": {"name": "p", "finalizers": ["example.com/wait"]}, "spec": {
         "containers": [{"name": "c", "image": "web:1"}],
     }});
-    cluster.eventually("the account of the pod", async || cluster.create::<Pod>("demo", pod.clone()).await).await?;
+    cluster.eventually("the pod is admitted", async || cluster.create::<Pod>("demo", pod.clone()).await).await?;
     cluster.create::<ConfigMap>("demo", json!({"metadata": {"name": "settings"}})).await?;
 
     namespaces.delete("demo", &Default::default()).await?;
     cluster
-        .eventually("the namespace says what it waits for", async || {
+        .eventually("the namespace reports remaining finalizers", async || {
             let told = namespaces.get("demo").await?.status.and_then(|status| status.conditions).unwrap_or_default();
             let held = told.iter().find(|own| own.type_ == "NamespaceFinalizersRemaining");
             ensure!(held.is_some_and(|own| own.status == "True"), "{told:?}");

@@ -1,4 +1,4 @@
-//! Nodes that die.
+//! Node failure, taint-based eviction and pod garbage collection.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ async fn pods_of_a_node_that_comes_back_stay() -> Result<()> {
     Ok(())
 }
 
-/// The pod's seconds until it is deleted, counted from now.
+/// Returns the seconds until the pod's deletion starts, or `None` after `max_seconds`.
 async fn leaves_after(cluster: &Cluster, name: &str, most: u64) -> Result<Option<i64>> {
     let start = cluster.now();
     for _ in 0..most {
@@ -116,7 +116,7 @@ async fn pods_stand_a_taint_for_as_long_as_they_say() -> Result<()> {
     taint(&cluster, "node-1", evicting.clone()).await?;
     assert_eq!(leaves_after(&cluster, "never", 5).await?.map(|seconds| seconds <= 1), Some(true));
     assert_eq!(leaves_after(&cluster, "brief", 20).await?.map(|seconds| (3..=6).contains(&seconds)), Some(true));
-    // The taint goes before the time of the other is over; then its time counts anew.
+    // Removing the taint cancels the eviction; adding it again restarts the timer.
     taint(&cluster, "node-1", json!([])).await?;
     assert_eq!(leaves_after(&cluster, "long", 90).await?, None);
     taint(&cluster, "node-1", evicting).await?;
@@ -154,7 +154,7 @@ async fn pods_of_a_node_that_is_out_of_service_end_at_once() -> Result<()> {
     cluster.advance(Duration::from_secs(60)).await;
     cluster.api::<Pod>("default").delete("bare", &Default::default()).await?;
     cluster.advance(Duration::from_secs(60)).await;
-    assert_eq!(cluster.list::<Pod>("default").await?.len(), 1, "nobody can end it");
+    assert_eq!(cluster.list::<Pod>("default").await?.len(), 1, "the dead node cannot finish the deletion");
     let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
     let mut taints = json!(node.spec.and_then(|spec| spec.taints).unwrap_or_default());
     let out = json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"});

@@ -1,4 +1,4 @@
-//! Objects that the tests make, and what they look at.
+//! Shared helpers to create and inspect Deployments.
 
 use anyhow::{Result, bail};
 use corten_api::api::apps::v1::Deployment;
@@ -6,7 +6,7 @@ use corten_api::api::core::v1::Pod;
 use corten_testkit::Cluster;
 use serde_json::{Value, json};
 
-/// A deployment of so many pods of an image.
+/// Returns a Deployment with `replicas` pods of an image.
 pub(crate) fn deployment(name: &str, replicas: u32, image: &str) -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
         "replicas": replicas,
@@ -27,7 +27,7 @@ pub(crate) fn image(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.containers[0].image.as_deref()).unwrap_or_default()
 }
 
-/// Waits until the deployment is complete: as many ready pods of the newest template as asked for, and no others.
+/// Waits until the rollout is complete: the desired number of ready pods of the newest template, and no others.
 pub(crate) async fn complete(cluster: &Cluster, namespace: &str, name: &str) -> Result<()> {
     cluster
         .eventually("the rollout is complete", async || {

@@ -1,4 +1,5 @@
-//! What controllers do for those who come in: sums of roles, the cluster's certificate, tokens of accounts.
+//! Authentication and authorization controllers: ClusterRole aggregation, the root CA publisher and ServiceAccount
+//! tokens.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ async fn a_role_that_aggregates_follows_those_that_it_selects() -> Result<()> {
         let rules = roles.get(role).await?.rules.unwrap_or_default();
         Ok(rules.iter().any(|rule| rule.resources.iter().flatten().any(|resource| resource == "things")))
     };
-    // `view` is part of `edit`, and that of `admin`.
+    // `view` aggregates into `edit`, and `edit` into `admin`.
     for role in ["view", "edit", "admin"] {
         let what = format!("{role} has it");
         let look = async || if has_things(role).await? { Ok(()) } else { bail!("not yet") };
@@ -57,9 +58,9 @@ async fn the_clusters_certificate_comes_back() -> Result<()> {
         if now == first { Ok(()) } else { bail!("{now:?}") }
     };
     maps.delete("kube-root-ca.crt", &Default::default()).await?;
-    cluster.eventually("it is made again", look).await?;
+    cluster.eventually("the ConfigMap is recreated", look).await?;
     cluster.patch::<ConfigMap>("default", "kube-root-ca.crt", json!({"data": {"ca.crt": "x", "more": "y"}})).await?;
-    cluster.eventually("it is set right", look).await
+    cluster.eventually("the ConfigMap is corrected", look).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +80,7 @@ async fn a_token_of_an_account_goes_with_it() -> Result<()> {
     cluster.create::<Secret>("default", secret("lost", "nobody")).await?;
     let gone =
         async |name: &str| if secrets.get_opt(name).await?.is_none() { Ok(()) } else { bail!("{name} is there") };
-    cluster.eventually("a secret of nobody is gone", async || gone("lost").await).await?;
+    cluster.eventually("the Secret without a ServiceAccount is gone", async || gone("lost").await).await?;
     ensure!(secrets.get_opt("s").await?.is_some());
     accounts.delete("robot", &Default::default()).await?;
     cluster.eventually("the secret is gone", async || gone("s").await).await

@@ -94,7 +94,7 @@ async fn a_broken_update_keeps_the_old_pods_and_is_reported_and_can_be_rolled_ba
     let update = |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}});
     cluster.patch::<Deployment>("default", "web", update("web:broken")).await?;
     cluster
-        .eventually("the deployment gives up", async || {
+        .eventually("the progress deadline is exceeded", async || {
             let status = cluster.api::<Deployment>("default").get("web").await?.status.unwrap_or_default();
             let reasons: Vec<_> = status.conditions.into_iter().flatten().filter_map(|own| own.reason).collect();
             ensure!(reasons.iter().any(|reason| reason == "ProgressDeadlineExceeded"), "{reasons:?}");
@@ -104,7 +104,7 @@ async fn a_broken_update_keeps_the_old_pods_and_is_reported_and_can_be_rolled_ba
     let old = cluster.list::<Pod>("default").await?.iter().filter(|pod| is_ready(pod) && image(pod) == "web:1").count();
     assert!(old >= 3, "only {old} old pods are left");
 
-    // What `kubectl rollout undo` does: the old template again, so the old ReplicaSet.
+    // Like `kubectl rollout undo`: restoring the old template reuses the old ReplicaSet.
     cluster.patch::<Deployment>("default", "web", update("web:1")).await?;
     complete(&cluster, "default", "web").await?;
     let sets = cluster.list::<ReplicaSet>("default").await?;
@@ -148,7 +148,7 @@ async fn conditions_of_others_stay_in_the_status() -> Result<()> {
     let mut own = deployments.get("web").await?;
     let conditions = own.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.push(serde_json::from_value(json!({"type": "Approved", "status": "True", "reason": "ByOthers"}))?);
-    // At once with a rollout, whose status is written again and again.
+    // Concurrently with a rollout, which writes the status repeatedly.
     let update = json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "web:2"}]}}}});
     deployments.replace_status("web", &Default::default(), &own).await?;
     cluster.patch::<Deployment>("default", "web", update).await?;

@@ -1,4 +1,4 @@
-//! Where pods go, and what is said if they can go nowhere.
+//! Scheduling, preemption and reporting of unschedulable pods.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ async fn a_pod_that_fits_nowhere_says_why_and_is_placed_when_it_fits() -> Result
         .eventually("the second pod is explained", async || {
             let pods = cluster.list::<Pod>("default").await?;
             let waiting = pods.iter().find(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()));
-            let status = waiting.context("all are placed")?.status.clone().unwrap_or_default();
+            let status = waiting.context("all pods are scheduled")?.status.clone().unwrap_or_default();
             let condition = status.conditions.into_iter().flatten().find(|own| own.type_ == "PodScheduled");
             let condition = condition.context("no condition")?;
             let message = condition.message.unwrap_or_default();
@@ -65,7 +65,7 @@ async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     Api::<PriorityClass>::all(cluster.client()).create(&PostParams::default(), &serde_json::from_value(class)?).await?;
     let mut low = pod("low", "3");
-    // As in upstream's test: the victim stays until somebody lets go of it.
+    // As in upstream's test, a finalizer keeps the victim around.
     low["metadata"]["finalizers"] = json!(["example.com/hold"]);
     cluster.create::<Pod>("default", low).await?;
     let placed = |name: &'static str| {
@@ -81,7 +81,7 @@ async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
     high["spec"]["priorityClassName"] = "high".into();
     cluster.create::<Pod>("default", high).await?;
     cluster
-        .eventually("the lesser pod is asked to leave", async || {
+        .eventually("the low-priority pod is preempted", async || {
             let low = cluster.api::<Pod>("default").get("low").await?;
             let target = condition(&low, "DisruptionTarget").context("no condition")?;
             ensure!(target.status == "True" && target.reason.as_deref() == Some("PreemptionByScheduler"));
@@ -105,7 +105,7 @@ async fn a_gated_pod_says_so_and_waits() -> Result<()> {
     gated["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
     cluster.create::<Pod>("default", gated).await?;
     cluster
-        .eventually("it says so", async || {
+        .eventually("the pod is reported as gated", async || {
             let pod = cluster.api::<Pod>("default").get("gated").await?;
             let own = condition(&pod, "PodScheduled").context("no condition")?;
             ensure!(own.status == "False" && own.reason.as_deref() == Some("SchedulingGated"), "{own:?}");
@@ -116,7 +116,7 @@ async fn a_gated_pod_says_so_and_waits() -> Result<()> {
     ensure!(node_of(&cluster.api::<Pod>("default").get("gated").await?).is_none());
     cluster.patch::<Pod>("default", "gated", json!({"spec": {"schedulingGates": null}})).await?;
     cluster
-        .eventually("it is placed", async || {
+        .eventually("the pod is scheduled", async || {
             let pod = cluster.api::<Pod>("default").get("gated").await?;
             ensure!(node_of(&pod).is_some());
             let events = cluster.list::<Event>("default").await?;
@@ -139,10 +139,10 @@ async fn pods_that_keep_apart_get_a_node_each_and_reasons_are_kept() -> Result<(
         cluster.create::<Pod>("default", apart).await?;
     }
     let left = cluster
-        .eventually("three are placed, one is not", async || {
+        .eventually("three are scheduled, one is not", async || {
             let pods = cluster.list::<Pod>("default").await?;
             let nodes: BTreeSet<&str> = pods.iter().filter_map(node_of).collect();
-            let left = pods.iter().find(|pod| node_of(pod).is_none()).context("all are placed")?;
+            let left = pods.iter().find(|pod| node_of(pod).is_none()).context("all pods are scheduled")?;
             ensure!(nodes.len() == 3, "{nodes:?}");
             let message = condition(left, "PodScheduled").and_then(|own| own.message.clone()).unwrap_or_default();
             ensure!(
@@ -174,7 +174,7 @@ async fn a_pod_that_waits_causes_no_writes() -> Result<()> {
         condition(&pod, "PodScheduled").and_then(|own| own.message.clone()).context("no message")?;
         pod.metadata.resource_version.context("no version")
     };
-    cluster.eventually("it is told", version).await?;
+    cluster.eventually("the pod is reported as unschedulable", version).await?;
     // Its node may only just have become ready, which gives another reason.
     cluster.advance(Duration::from_secs(10)).await;
     let told = version().await?;

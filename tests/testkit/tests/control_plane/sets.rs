@@ -29,7 +29,7 @@ fn to_image(image: &str) -> Value {
     json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}})
 }
 
-/// Name and image of every pod that is ready, in order.
+/// Returns the name and image of every pod in order, with `?` for those that are not ready.
 async fn serving(cluster: &Cluster) -> Result<String> {
     let pods = cluster.list::<Pod>("default").await?;
     let words = pods.iter().map(|pod| {
@@ -49,7 +49,7 @@ async fn settled(cluster: &Cluster, wanted: &str) -> Result<()> {
         .await
 }
 
-/// What happened to pods since a resourceVersion: `+name` made, `-name` gone.
+/// Returns the pod events since a resourceVersion: `+name` for created, `-name` for deleted.
 async fn story(cluster: &Cluster, since: &str) -> Result<String> {
     let mut events = cluster.api::<Pod>("default").watch(&WatchParams::default(), since).await?.boxed();
     let mut words = Vec::new();
@@ -104,9 +104,9 @@ async fn a_broken_stateful_set_stops_and_undoing_mends_it() -> Result<()> {
     cluster.patch::<StatefulSet>("default", "db", to_image("db:broken")).await?;
     settled(&cluster, "db-0=db:1 db-1=db:broken?").await?;
     cluster.advance(Duration::from_secs(60)).await;
-    assert_eq!(serving(&cluster).await?, "db-0=db:1 db-1=db:broken?", "it goes no further");
+    assert_eq!(serving(&cluster).await?, "db-0=db:1 db-1=db:broken?", "the rollout must not continue");
 
-    // What `kubectl rollout undo` does: the patch that the first revision keeps.
+    // Like `kubectl rollout undo`: apply the patch stored in the first revision.
     let mut revisions = cluster.list::<ControllerRevision>("default").await?;
     revisions.sort_by_key(|revision| revision.revision);
     assert_eq!(revisions.iter().map(|own| own.revision).collect::<Vec<_>>(), [1, 2]);
@@ -117,7 +117,7 @@ async fn a_broken_stateful_set_stops_and_undoing_mends_it() -> Result<()> {
     let mut numbers: Vec<(i64, String)> =
         cluster.list::<ControllerRevision>("default").await?.iter().map(|own| (own.revision, own.name_any())).collect();
     numbers.sort();
-    assert_eq!(numbers, [(2, revisions[1].name_any()), (3, revisions[0].name_any())], "no third one is made");
+    assert_eq!(numbers, [(2, revisions[1].name_any()), (3, revisions[0].name_any())], "no third revision is created");
     Ok(())
 }
 
@@ -202,7 +202,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     on(&[("node-1", "agent:2"), ("node-2", "agent:2"), ("node-3", "agent:2")]).await?;
 
     cluster
-        .eventually("the status says so", async || {
+        .eventually("the status is updated", async || {
             let set = cluster.api::<DaemonSet>("default").get("agent").await?;
             let status = set.status.unwrap_or_default();
             let numbers = [
@@ -218,7 +218,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     let mut revisions = cluster.list::<ControllerRevision>("default").await?;
     revisions.sort_by_key(|revision| revision.revision);
     assert_eq!(revisions.len(), 2);
-    // To the byte what Go makes of the template: clients compare it with their own.
+    // Must match Go's encoding of the template byte for byte, because clients compare it with their own.
     let kept = revisions[0].data.clone().map(|data| data.0.to_string()).unwrap_or_default();
     let wanted = concat!(
         r#"{"spec":{"template":{"$patch":"replace","metadata":{"labels":{"app":"x"}},"spec":{"affinity":{"nodeAffinity":"#,
@@ -230,7 +230,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     );
     assert_eq!(kept, wanted);
 
-    // A copy of the newest revision that somebody makes is the same one for the pods, which stay.
+    // A duplicate of the newest revision is treated as the same revision, so the pods are not replaced.
     let uids = async || -> Result<Vec<Option<String>>> {
         Ok(cluster.list::<Pod>("default").await?.iter().map(ResourceExt::uid).collect())
     };
@@ -240,7 +240,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     let metadata = json!({"name": "copy", "labels": labels, "ownerReferences": newest.owner_references()});
     let copy = json!({"metadata": metadata, "data": newest.data, "revision": newest.revision + 1});
     cluster.create::<ControllerRevision>("default", copy).await?;
-    // Nobody looks at a set because of its revisions.
+    // A revision change does not trigger a reconcile, so touch the DaemonSet.
     cluster.advance(Duration::from_secs(1)).await;
     cluster.patch::<DaemonSet>("default", "agent", json!({"metadata": {"labels": {"look": "again"}}})).await?;
     cluster

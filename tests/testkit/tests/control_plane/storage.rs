@@ -1,4 +1,4 @@
-//! Volumes and claims.
+//! PersistentVolumes and PersistentVolumeClaims.
 
 use std::time::Duration;
 
@@ -35,9 +35,9 @@ async fn a_claim_stays_as_long_as_a_pod_mounts_it() -> Result<()> {
         None => Ok(()),
         Some(claim) => bail!("{:?}", claim.metadata),
     };
-    cluster.eventually("the claim that nobody mounts is gone", async || gone("free").await).await?;
+    cluster.eventually("the unused claim is gone", async || gone("free").await).await?;
     let used = claims.get("used").await?;
-    ensure!(used.metadata.deletion_timestamp.is_some(), "it is marked");
+    ensure!(used.metadata.deletion_timestamp.is_some(), "it is terminating");
     cluster.api::<Pod>("default").delete("p", &Default::default()).await?;
     cluster.eventually("the other one is gone", async || gone("used").await).await
 }
@@ -88,14 +88,14 @@ async fn claim_is(cluster: &Cluster, namespace: &str, name: &str, expected: &str
 
 async fn told(cluster: &Cluster, object: &str, reason: &str) -> Result<String> {
     cluster
-        .eventually(&format!("{object} is told {reason}"), async || {
+        .eventually(&format!("{object} has the event {reason}"), async || {
             let events = cluster.list::<Event>("default").await?;
             let own = |event: &Event| {
                 event.involved_object.name.as_deref() == Some(object) && event.reason.as_deref() == Some(reason)
             };
             match events.into_iter().find(own) {
                 Some(event) => Ok(event.message.unwrap_or_default()),
-                None => bail!("it is not"),
+                None => bail!("no such event"),
             }
         })
         .await
@@ -138,7 +138,7 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() -> Result<()>
     volume_is(&cluster, "right", "Bound").await?;
     cluster.api::<PersistentVolumeClaim>("default").delete("c", &Default::default()).await?;
     volume_is(&cluster, "right", "Released").await?;
-    // A claim that came too early gets its volume when that comes, and many never get the same one.
+    // Pending claims bind when volumes appear, each to a different one.
     for name in ["one", "two", "three"] {
         cluster.create::<PersistentVolumeClaim>("default", claim_of(name, "late")).await?;
     }
@@ -176,11 +176,11 @@ async fn a_claim_of_the_default_class_gets_a_folder_of_its_first_pods_node() -> 
     ensure!(path == format!("/var/lib/corten/agent/volumes/{name}"), "{path}");
     let terms = spec.node_affinity.and_then(|affinity| affinity.required).unwrap_or_default().node_selector_terms;
     ensure!(serde_json::to_string(&terms)?.contains("node-2"), "{terms:?}");
-    // It grows when it is asked to.
+    // The volume can be expanded.
     let more = json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}});
     cluster.patch::<PersistentVolumeClaim>("default", "data", more).await?;
     cluster
-        .eventually("the claim has grown", async || {
+        .eventually("the claim is expanded", async || {
             let claim = cluster.api::<PersistentVolumeClaim>("default").get("data").await?;
             let capacity = claim.status.unwrap_or_default().capacity.unwrap_or_default();
             ensure!(capacity["storage"].0 == "3Gi", "{capacity:?}");
@@ -188,12 +188,12 @@ async fn a_claim_of_the_default_class_gets_a_folder_of_its_first_pods_node() -> 
         })
         .await?;
     ensure!(volumes.get(&name).await?.spec.unwrap_or_default().capacity.unwrap_or_default()["storage"].0 == "3Gi");
-    // Its node has the data: the volume waits for it, and gives up when the node is removed.
+    // Deletion waits for the node to remove the data, and stops waiting when the node is deleted.
     cluster.api::<Pod>("default").delete("p", &Default::default()).await?;
     cluster.api::<PersistentVolumeClaim>("default").delete("data", &Default::default()).await?;
     volume_is(&cluster, &name, "Released").await?;
     cluster.advance(Duration::from_secs(60)).await;
-    ensure!(volumes.get(&name).await?.metadata.deletion_timestamp.is_some(), "it is marked, and waits");
+    ensure!(volumes.get(&name).await?.metadata.deletion_timestamp.is_some(), "it is terminating");
     cluster.kill_node("node-2");
     Api::<Node>::all(cluster.client()).delete("node-2", &Default::default()).await?;
     volume_is(&cluster, &name, "gone").await
@@ -225,7 +225,7 @@ async fn an_ephemeral_volume_has_a_claim_that_lives_as_long_as_its_pod() -> Resu
         "nodeName": "node-1", "containers": [{"name": "c", "image": "web:1"}],
         "volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}],
     }});
-    // Whether the pod goes before its claim or after it.
+    // Both deletion orders: pod before claim, and claim before pod.
     for params in [DeleteParams::background(), DeleteParams::foreground()] {
         cluster.create::<Pod>("default", pod.clone()).await?;
         let made = claim_is(&cluster, "default", "p-v", "Bound").await?;
@@ -283,7 +283,7 @@ async fn the_scheduler_says_where_a_claim_gets_its_folder() -> Result<()> {
     let node = placed("first").await?;
     let claim = claim_is(&cluster, "default", "data", "Bound").await?;
     ensure!(claim.metadata.annotations.unwrap_or_default()["volume.kubernetes.io/selected-node"] == node);
-    // Whoever uses it later goes where it is.
+    // Later consumers are scheduled to the volume's node.
     for name in ["second", "third"] {
         cluster.create::<Pod>("default", user(name)).await?;
         ensure!(placed(name).await? == node);
@@ -320,7 +320,7 @@ async fn volumes_of_drivers_are_attached_to_one_node_after_the_other() -> Result
     let name = attached_to("node-1").await?;
     attachments.patch_status(&name, &Default::default(), &Patch::Merge(json!({"status": {"attached": true}}))).await?;
     cluster
-        .eventually("the node's status says so", async || {
+        .eventually("the node's status lists the volume", async || {
             let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
             let volumes = node.status.unwrap_or_default().volumes_attached.unwrap_or_default();
             ensure!(volumes.iter().any(|own| own.name == "kubernetes.io/csi/disks.example.com^d-1"), "{volumes:?}");

@@ -1,6 +1,7 @@
-//! What objects cost in memory, beside what they cost in the store. A program of its own, whose allocator counts.
+//! Memory overhead of cached objects beyond the store. A separate test binary, because it installs a counting
+//! allocator.
 
-#![expect(unsafe_code, reason = "an allocator is unsafe by its nature; this one hands everything on")]
+#![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait; this allocator only delegates")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,22 +12,22 @@ use corten_testkit::Cluster;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-/// Bytes that are allocated now.
+/// Bytes currently allocated.
 static USED: AtomicUsize = AtomicUsize::new(0);
 
 struct Counting;
 
-// SAFETY: the system's allocator does it all; counting touches no memory but its own.
+// SAFETY: delegates to the system allocator; counting touches only an atomic.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         USED.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: handed on as it came.
+        // SAFETY: the arguments are passed on unchanged.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
         USED.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: handed on as it came.
+        // SAFETY: the arguments are passed on unchanged.
         unsafe { System.dealloc(place, layout) }
     }
 }
@@ -34,7 +35,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// A pod as a deployment makes it, but for a gate that keeps it from any node.
+/// Returns a typical Deployment pod, with a scheduling gate so that it is never scheduled.
 fn pod(number: usize) -> Value {
     let settings: Vec<Value> =
         (0..20).map(|n| json!({"name": format!("SETTING_{n}"), "value": "of some length"})).collect();
@@ -48,7 +49,7 @@ fn pod(number: usize) -> Value {
     })
 }
 
-/// Makes pods; how many bytes they take together in JSON, and in the whole process once it is quiet.
+/// Creates pods. Returns their total JSON size, and the growth of the process's heap once the cluster is idle.
 async fn grow(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usize, usize) {
     let before = USED.load(Ordering::Relaxed);
     let mut encoded = 0;
@@ -61,18 +62,18 @@ async fn grow(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usize, usi
     (encoded, USED.load(Ordering::Relaxed).saturating_sub(before))
 }
 
-/// Issue 4's bound is three times. The store keeps each object once; its history, which holds the pod as it was before the
-/// scheduler wrote to it, counts as a cache here.
+/// The store holds each object once. Its history, which keeps the pod from before the scheduler's write, counts as
+/// cache here.
 #[tokio::test(start_paused = true)]
 async fn caches_take_no_more_than_three_times_the_text_of_what_they_hold() {
     let cluster = Cluster::in_process(1).await.expect("a cluster");
     cluster.advance(Duration::from_secs(60)).await;
-    // As many as caches keep typed, then some more, of which each costs less.
+    // First as many pods as the caches keep decoded, then more, each of which costs less.
     for (numbers, most) in [(0..1100, 3), (1100..1400, 2)] {
         let count = numbers.len();
         let (encoded, used) = grow(&cluster, numbers).await;
         let beside = used.saturating_sub(encoded);
-        println!("{count} pods: {} bytes of JSON each, {} beside the store", encoded / count, beside / count);
+        println!("{count} pods: {} bytes of JSON each, {} outside the store", encoded / count, beside / count);
         assert!(beside <= most * encoded, "{beside} bytes in caches for {encoded} bytes of JSON");
     }
 }
