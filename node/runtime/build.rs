@@ -1,4 +1,4 @@
-//! Builds the shim as a small static program and leaves it where `include_bytes!` finds it.
+//! Builds the shim as a small static binary for `include_bytes!` to embed.
 
 #[path = "build/settings.rs"]
 mod settings;
@@ -50,7 +50,8 @@ fn cargo(target: &str, target_dir: &Path) -> Command {
     cargo
 }
 
-/// Cargo tells a build script neither its options nor its working directory, which selects the configuration files.
+/// Cargo passes a build script neither its options nor its working directory, which selects the configuration files, so
+/// they are read from /proc.
 fn follow_parent(cargo: &mut Command) {
     let parent = PathBuf::from(format!("/proc/{}", std::os::unix::process::parent_id()));
     let (Ok(line), Ok(cwd)) = (fs::read_to_string(parent.join("cmdline")), fs::read_link(parent.join("cwd"))) else {

@@ -1,4 +1,4 @@
-//! Uses up CPU, memory, processes and log space, on purpose.
+//! Commands that deliberately consume CPU, memory, processes and log space.
 
 use std::io::Write;
 use std::process::Command;
@@ -19,7 +19,7 @@ pub(crate) fn cpu(seconds: u64) -> Result<u8> {
     Ok(0)
 }
 
-/// Takes memory, touching every page, and keeps it.
+/// Allocates memory, touches every page and holds it.
 pub(crate) fn memory(mib: usize) -> Result<u8> {
     let mut blocks: Vec<Vec<u8>> = Vec::new();
     for taken in 1..=mib {
@@ -34,16 +34,16 @@ pub(crate) fn memory(mib: usize) -> Result<u8> {
     }
 }
 
-/// Starts processes until there are enough, or the kernel gives no more. They go on when this one has ended.
+/// Starts up to `limit` sleeping processes, stopping when the kernel refuses. They outlive this process.
 pub(crate) fn processes(most: usize) -> Result<u8> {
     let started = (0..most).take_while(|_| Command::new("/proc/self/exe").arg("sleep").spawn().is_ok()).count();
     println!("{started} started");
     Ok(0)
 }
 
-/// Prints numbered lines, as fast as anybody can read them.
+/// Prints numbered lines as fast as the reader accepts them.
 pub(crate) fn log(count: u64, bytes: usize) -> Result<u8> {
-    // A pipe takes so much at a time.
+    // The capacity of a pipe.
     let mut out = std::io::BufWriter::with_capacity(64 << 10, std::io::stdout().lock());
     let mut line = vec![b'0'; bytes];
     line.push(b'\n');

@@ -12,7 +12,7 @@ pub(crate) fn resolve(name: &str, server: Option<&str>) -> Result<u8> {
     Ok(u8::from(addresses.is_empty()))
 }
 
-/// The addresses of a name; an error if no form of it exists.
+/// Resolves a name to its addresses. Fails if no candidate from the search list resolves.
 pub(crate) fn lookup(name: &str, server: Option<&str>) -> Result<Vec<Ipv4Addr>> {
     if let Some(address) = from_hosts_file(name) {
         return Ok(vec![address]);
@@ -52,7 +52,7 @@ fn from_hosts_file(name: &str) -> Option<Ipv4Addr> {
     })
 }
 
-/// One query; an empty list if the name does not exist or has no address.
+/// Sends one query. Returns an empty list if the name does not exist or has no address.
 fn query(name: &str, server: &str) -> Result<Vec<Ipv4Addr>> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -73,7 +73,7 @@ fn query(name: &str, server: &str) -> Result<Vec<Ipv4Addr>> {
     Err("no answer".into())
 }
 
-/// A records of an answer whose question section ends at `offset`.
+/// Parses the A records of a response whose question section ends at `offset`.
 fn parse(packet: &[u8], mut offset: usize) -> Option<Vec<Ipv4Addr>> {
     let count = u16::from_be_bytes([*packet.get(6)?, *packet.get(7)?]);
     let mut addresses = Vec::new();

@@ -8,7 +8,7 @@ use crate::{Result, dns};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fetches a URL `count` times, a connection each, and prints the bodies.
+/// Fetches a URL `count` times, each on a new connection, and prints the bodies.
 pub(crate) fn get(url: &str, count: usize) -> Result<u8> {
     let mut failed = false;
     for _ in 0..count {
@@ -19,7 +19,7 @@ pub(crate) fn get(url: &str, count: usize) -> Result<u8> {
     Ok(u8::from(failed))
 }
 
-/// Fetches a URL again and again for so many seconds and counts.
+/// Fetches a URL repeatedly for `seconds` and prints the success and failure counts.
 pub(crate) fn load(url: &str, seconds: u64, pause_ms: u64) -> Result<u8> {
     let start = Instant::now();
     let (mut good, mut bad) = (0_u64, 0_u64);
@@ -41,7 +41,7 @@ pub(crate) fn load(url: &str, seconds: u64, pause_ms: u64) -> Result<u8> {
     Ok(u8::from(bad > 0))
 }
 
-/// One GET: status code and body.
+/// Sends one GET request. Returns the status code and body.
 fn request(url: &str) -> Result<(u16, String)> {
     let rest = url.strip_prefix("http://").ok_or("only http:// is spoken here")?;
     let (host, path) = rest.split_once('/').map_or((rest, String::new()), |(host, path)| (host, path.to_owned()));
@@ -57,7 +57,7 @@ fn request(url: &str) -> Result<(u16, String)> {
     Ok((code, body.to_owned()))
 }
 
-/// Sends `text` over TCP and prints what comes back.
+/// Sends `text` over TCP and prints the response.
 pub(crate) fn tcp(target: &str, text: &str) -> Result<u8> {
     let mut stream = TcpStream::connect_timeout(&address(target, 7000)?, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -69,7 +69,7 @@ pub(crate) fn tcp(target: &str, text: &str) -> Result<u8> {
     Ok(0)
 }
 
-/// Sends `text` as one datagram and prints the answer.
+/// Sends `text` as one datagram and prints the response.
 pub(crate) fn udp(target: &str, text: &str) -> Result<u8> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(TIMEOUT))?;
@@ -80,7 +80,7 @@ pub(crate) fn udp(target: &str, text: &str) -> Result<u8> {
     Ok(0)
 }
 
-/// `HOST[:PORT]`, resolved by our own DNS client (a static glibc has no resolver).
+/// Resolves `HOST[:PORT]` with the built-in DNS client, because a static glibc has no resolver.
 fn address(target: &str, default_port: u16) -> Result<SocketAddr> {
     let (host, port) = match target.rsplit_once(':') {
         Some((host, port)) => (host, port.parse()?),

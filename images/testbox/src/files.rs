@@ -1,4 +1,4 @@
-//! Files, identity, and a tiny prompt.
+//! File commands, process identity and a minimal interactive prompt.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
@@ -42,7 +42,7 @@ pub(crate) fn write(path: &str, text: &str) -> Result<u8> {
     Ok(0)
 }
 
-/// The lines of /proc/self/status that say who this is and what it may.
+/// Prints the user, group, capability and seccomp lines of /proc/self/status.
 pub(crate) fn identity() -> Result<u8> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let wanted = ["Uid:", "Gid:", "Groups:", "CapEff:", "CapBnd:", "NoNewPrivs:", "Seccomp:"];

@@ -1,9 +1,9 @@
-//! The application that all tests run in containers: one static binary, many small programs.
+//! The application that all tests run in containers: one static binary with many small commands.
 //!
-//! Without arguments it serves until stopped. It uses nothing but the standard library (and `signal(2)`), so that
-//! a container of it needs no file but `/testbox` (and a link to it called `tar`, for `kubectl cp`).
+//! Without arguments it serves until stopped. It uses only the standard library and `signal(2)`, so its container needs
+//! no file other than `/testbox` (and a `tar` link to it, for `kubectl cp`).
 
-#![allow(unsafe_code, clippy::disallowed_methods, reason = "a test program that ends itself and asks its environment")]
+#![allow(unsafe_code, clippy::disallowed_methods, reason = "a test program that calls exit and reads its environment")]
 
 mod burn;
 mod dns;
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Errors end up as one line for a person.
+/// Errors are printed as one line.
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn run(words: &[&str]) -> Result<u8> {

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use crate::{Result, files, signals};
 
-/// What `/ready` answers; `/ready/off` and `/ready/on` change it.
+/// State of `/ready`; `/ready/off` and `/ready/on` change it.
 static READY: AtomicBool = AtomicBool::new(true);
-/// What `/healthz` answers; `/healthz/off` and `/healthz/on` change it.
+/// State of `/healthz`; `/healthz/off` and `/healthz/on` change it.
 static HEALTHY: AtomicBool = AtomicBool::new(true);
-/// Set by SIGTERM: the server answers what it is asked and goes.
+/// Set on SIGTERM or SIGINT: each connection is closed after its next response.
 static STOPPING: AtomicBool = AtomicBool::new(false);
 
-/// Serves until SIGTERM or SIGINT. Requests keep being answered for `$DRAIN_SECONDS` (1) after the signal.
+/// Serves until SIGTERM or SIGINT, then keeps serving for `$DRAIN_SECONDS` (default 1).
 pub(crate) fn run() -> Result<()> {
     let port =
         |name: &str, default: u16| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
@@ -53,7 +53,7 @@ fn version() -> String {
     std::env::var("TESTBOX_VERSION").unwrap_or_else(|_| "unknown".to_owned())
 }
 
-/// Reads requests off one connection and answers each.
+/// Serves the HTTP requests of one connection.
 fn answer(stream: TcpStream) -> std::io::Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
     let peer = stream.peer_addr()?;

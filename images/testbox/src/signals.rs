@@ -1,4 +1,4 @@
-//! Signals, by a pipe that the handler writes to.
+//! Signal handling through a self-pipe.
 
 use std::io::Read;
 use std::os::fd::{FromRawFd, IntoRawFd};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use crate::Result;
 
-/// Where the handler writes a signal's number.
+/// Write end of the pipe, to which the handler writes the signal number.
 static PIPE: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn note(signal: libc::c_int) {
@@ -19,7 +19,7 @@ fn catch(signals: &[i32]) -> Result<std::fs::File> {
     let (reader, writer) = std::io::pipe()?;
     PIPE.store(writer.into_raw_fd(), Ordering::Relaxed);
     for &signal in signals {
-        // SAFETY: `note` is a handler of the right type and only makes async-signal-safe calls.
+        // SAFETY: `on_signal` is a handler of the right type and only makes async-signal-safe calls.
         unsafe { libc::signal(signal, note as extern "C" fn(libc::c_int) as libc::sighandler_t) };
     }
     // SAFETY: the descriptor was just released by its owner.
@@ -37,13 +37,13 @@ fn next(pipe: &mut std::fs::File) -> Result<i32> {
     }
 }
 
-/// Waits for SIGTERM or SIGINT and names it.
+/// Waits for SIGTERM or SIGINT and returns its name.
 pub(crate) fn wait_for_end() -> Result<String> {
     let mut pipe = catch(&[libc::SIGTERM, libc::SIGINT])?;
     Ok(name(next(&mut pipe)?))
 }
 
-/// Prints every signal; only SIGKILL ends it.
+/// Prints every signal received. Only SIGKILL terminates the process.
 pub(crate) fn print_all() -> Result<u8> {
     let all: Vec<i32> =
         (1..=31).filter(|signal| ![libc::SIGKILL, libc::SIGSTOP, libc::SIGCHLD].contains(signal)).collect();
@@ -54,17 +54,17 @@ pub(crate) fn print_all() -> Result<u8> {
     }
 }
 
-/// Kills a process by its id, or this one's parent.
+/// Kills a process by PID, or the parent if `target` is `parent`.
 pub(crate) fn kill(who: &str) -> Result<u8> {
     let pid = if who == "parent" { std::os::unix::process::parent_id().try_into()? } else { who.parse()? };
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     match unsafe { libc::kill(pid, libc::SIGKILL) } {
         0 => Ok(0),
         _ => Err(std::io::Error::last_os_error().into()),
     }
 }
 
-/// Never ends by SIGTERM.
+/// Prints and ignores every SIGTERM.
 pub(crate) fn ignore_term() -> Result<u8> {
     let mut pipe = catch(&[libc::SIGTERM])?;
     loop {

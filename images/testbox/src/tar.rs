@@ -1,4 +1,4 @@
-//! As much of tar as `kubectl cp` needs of a container: files and folders, over standard input and output.
+//! The subset of tar that `kubectl cp` needs in a container: files and directories, over stdin and stdout.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -7,10 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use crate::Result;
 
 const BLOCK: usize = 512;
-/// Longest name that a header has room for without a prefix.
+/// Maximum name length in a header without a prefix.
 const LONGEST_NAME: usize = 100;
 
-/// `tar cf - PATH` and `tar xf - [-C FOLDER]`, with whatever other letters.
+/// Runs `tar cf - PATH` or `tar xf - [-C DIR]`. Other option letters are ignored.
 pub(crate) fn run(words: &[String]) -> Result<u8> {
     let letters = words.iter().find(|word| !word.starts_with("--")).map(String::as_str).unwrap_or_default();
     let after = |option: &str| words.iter().skip_while(|word| *word != option).nth(1);
@@ -30,7 +30,7 @@ pub(crate) fn run(words: &[String]) -> Result<u8> {
     Ok(0)
 }
 
-/// Writes a file, or a folder with all that is in it.
+/// Writes a file, or a directory recursively.
 fn add(out: &mut impl Write, path: &Path) -> Result<()> {
     let data = fs::metadata(path).map_err(|error| format!("tar: {}: {error}", path.display()))?;
     let name = path.to_string_lossy().trim_start_matches('/').to_owned();
@@ -79,7 +79,7 @@ fn extract(input: &mut impl Read, into: &Path) -> Result<()> {
             result => result?,
         }
         if header.iter().all(|byte| *byte == 0) {
-            // Whoever writes must not be cut off before the end.
+            // Drain the input, so that the writer does not get a broken pipe.
             io::copy(input, &mut io::sink())?;
             return Ok(());
         }
@@ -101,7 +101,7 @@ fn extract(input: &mut impl Read, into: &Path) -> Result<()> {
                 path.parent().map_or(Ok(()), fs::create_dir_all)?;
                 fs::write(&path, &bytes[..size])?;
             }
-            // Times, owners and longer names of other formats; links are not followed.
+            // Skip extended headers (times, owners, long names) and links.
             _ => {}
         }
     }
@@ -126,7 +126,7 @@ mod tests {
         extract(&mut packed.as_slice(), Path::new("to")).expect("unpacked");
         assert_eq!(fs::read("to/from/deep/note").expect("a file"), vec![7; 1000]);
         assert_eq!(fs::read("to/from/empty").expect("a file"), b"");
-        assert!(Path::new("to/escape").exists(), "what points outside comes in");
+        assert!(Path::new("to/escape").exists(), "an escaping path is extracted inside the target");
         fs::remove_dir_all(&folder).expect("gone");
     }
 }

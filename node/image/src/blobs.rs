@@ -23,7 +23,7 @@ pub(crate) struct Blobs {
 pub(crate) struct Written {
     /// `sha256:<hex>`.
     pub(crate) digest: String,
-    /// Bytes.
+    /// Size in bytes.
     pub(crate) size: u64,
     /// Whether the blob was not there before.
     pub(crate) new: bool,
@@ -36,7 +36,7 @@ impl Blobs {
         Ok(Self { folder, workplace })
     }
 
-    /// Where a blob is or would be.
+    /// Returns the path of a blob, whether or not it exists.
     pub(crate) fn path(&self, digest: &str) -> Result<PathBuf> {
         Ok(self.folder.join(digest_hex(digest)?.to_ascii_lowercase()))
     }
@@ -80,8 +80,8 @@ impl Blobs {
         Ok(Written { digest, size, new })
     }
 
-    /// Moves a complete file to its place; false if the blob was there. Its content must be on disk: what has a name is
-    /// taken for complete, also after power was lost.
+    /// Renames a complete file into the store. Returns false if the blob already existed. The content must be synced,
+    /// because a named blob is assumed to be complete even after a power loss.
     pub(crate) fn adopt(&self, complete: &Unfinished<'_>, digest: &str) -> Result<bool> {
         let target = self.path(digest)?;
         let new = !target.exists();
@@ -102,7 +102,7 @@ pub(crate) fn digest_of(content: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
 
-/// Hashes what passes through.
+/// A reader or writer that hashes the data passing through it.
 pub(crate) struct Hashing<T> {
     pub(crate) sink: T,
     pub(crate) hash: Sha256,

@@ -1,8 +1,9 @@
-//! Layers that may not be on disk yet.
+//! Tracks unpacked layers that may not be synced to disk yet.
 //!
-//! A layer is many small files: to wait for each would make a pull several times as long. But what has a name is taken for
-//! complete, and when power is lost, the kernel may have kept the names and not what the files say. So a layer has a mark from
-//! before it gets its name until all of it is on disk. Those whose mark is of an earlier boot are unpacked again.
+//! A layer has many small files, and syncing each would make a pull several times slower. But a named layer is assumed
+//! to be complete, and after a power loss the names may survive without the contents. So a marker file exists from
+//! before a layer is renamed into place until it is synced. Layers with a marker from an earlier boot are unpacked
+//! again.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,13 +16,13 @@ use std::time::Duration;
 use crate::temporary::locked;
 use crate::{Error, Result, layers};
 
-/// Another one each time the machine starts.
+/// Changes on every boot.
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The kernel writes unasked what has waited for half a minute: afterwards little is left to do.
+/// Delay before syncing. The kernel writes back dirty pages after 30 s, so little is left to do by then.
 const REST: Duration = Duration::from_secs(60);
 
-/// The marks of this boot.
+/// The markers of the current boot.
 #[derive(Clone, Debug)]
 pub(crate) struct Fresh {
     folder: PathBuf,
@@ -29,8 +30,8 @@ pub(crate) struct Fresh {
 }
 
 impl Fresh {
-    /// Removes the layers that were not on disk when the machine went off. Nobody uses them yet: whoever does opens the store
-    /// first.
+    /// Removes the layers that were unsynced at the last shutdown. They cannot be in use yet, because every user opens
+    /// the store first.
     pub(crate) fn open(root: &Path) -> Result<Self> {
         let boot = fs::read_to_string(BOOT).map_err(Error::io("read", BOOT))?;
         let all = root.join("fresh");
@@ -47,13 +48,13 @@ impl Fresh {
         Ok(Self { folder, is_settling: Arc::default() })
     }
 
-    /// Marks a layer that is complete and has no name yet.
+    /// Marks a fully unpacked layer as unsynced, before it is renamed into place.
     pub(crate) fn mark(&self, layer: &Path) -> Result<()> {
         let mark = self.folder.join(layer.file_name().unwrap_or_default());
         File::create(&mark).map(drop).map_err(Error::io("create", mark))
     }
 
-    /// Sees to it that all layers are on disk after a while, if any are not. Nobody waits for it.
+    /// Schedules a background sync after a delay, if any layer is unsynced.
     pub(crate) fn settle_later(&self) {
         let has_marks = fs::read_dir(&self.folder).is_ok_and(|mut marks| marks.next().is_some());
         if has_marks && !self.is_settling.swap(true, Ordering::Relaxed) {
@@ -61,14 +62,14 @@ impl Fresh {
             let settle = move || {
                 thread::sleep(REST);
                 own.is_settling.store(false, Ordering::Relaxed);
-                // If it fails, the marks stay, which costs time after the next boot and nothing else.
-                own.settle().unwrap_or_else(|error| tracing::debug!(%error, "cannot bring layers to disk"));
+                // On failure the markers remain, which only costs an extra unpack after the next boot.
+                own.settle().unwrap_or_else(|error| tracing::debug!(%error, "cannot sync layers to disk"));
             };
             let _ = thread::Builder::new().name("layers".to_owned()).spawn(settle);
         }
     }
 
-    /// Waits until all that is marked is on disk, and removes the marks.
+    /// Syncs the file system and removes the markers.
     pub(crate) fn settle(&self) -> io::Result<()> {
         let marks = fs::read_dir(&self.folder)?.collect::<io::Result<Vec<_>>>()?;
         rustix::fs::syncfs(File::open(&self.folder)?)?;
@@ -76,7 +77,7 @@ impl Fresh {
     }
 }
 
-/// Removes the layers that have a mark in a folder, and then that.
+/// Removes the layers that have a marker in `markers`, and then that directory.
 fn distrust(marks: &Path, layers: &Path) -> io::Result<()> {
     for mark in fs::read_dir(marks)? {
         match fs::remove_dir_all(layers.join(mark?.file_name())) {

@@ -1,18 +1,18 @@
 //! Images: a content store of blobs, references and unpacked layers, plus import and pull.
 //!
-//! Everything is plain files that are only ever added by rename, so any number of processes may read and
-//! write one store at a time: `corten image import` works beside a running node without talking to it.
+//! The store consists of plain files that are only added by rename, so any number of processes can use it concurrently:
+//! `corten image import` works next to a running node without contacting it.
 //!
 //! ```text
 //! <root>/blobs/sha256/<hex>      manifests, configs, compressed layers, as they were received
-//! <root>/refs/<escaped name>     JSON: which manifest and config a name stands for, and its origin
+//! <root>/refs/<escaped name>     JSON: the manifest and config that a name refers to, and its origin
 //! <root>/layers/chain-<hex>      one layer's files by chain ID, whiteouts in overlayfs' form
 //! <root>/layers/<hex of diffID>  the same from release 0.1.0; kept for running containers until the next boot
 //! <root>/empty/                  the lower directory of images without layers
 //! <root>/fresh/<boot>/<name>     an empty file for each layer that may not be on disk yet
-//! <root>/tmp/<number>/           what one user of the store is writing or removing; locked as long as it lives
-//! <root>/names.lock              held by whoever gives or takes names: what has one keeps its blobs and layers
-//! <root>/import.lock             held by whoever imports
+//! <root>/tmp/<number>/           temporary files of one store handle; locked while it is open
+//! <root>/names.lock              held while references change; referenced blobs and layers are not removed
+//! <root>/import.lock             held during an import
 //! <root>/pull.lock               shared by pulls, exclusive for a sweep
 //! <root>/use.lock                shared by starting containers, exclusive for a removal by the user
 //! ```
@@ -43,50 +43,50 @@ pub use store::{Image, ImageStore, Origin};
 
 use std::path::PathBuf;
 
-/// What can go wrong with images.
+/// An error from the image store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A name that is no image reference.
+    /// A name is not a valid image reference.
     #[error("invalid image name {name:?}: {why}")]
     InvalidName {
-        /// As given.
+        /// The name as given.
         name: String,
-        /// What is wrong with it.
+        /// The parse error.
         why: String,
     },
     /// A file operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was attempted, such as `write`.
+        /// The operation, such as `write`.
         action: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// Content that is not what its descriptor says, or not what the format demands.
+    /// Content does not match its descriptor or is malformed.
     #[error("{what} is not valid: {why}")]
     Invalid {
-        /// Which file, blob or entry.
+        /// The file, blob or entry.
         what: String,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
     /// An image that the user named cannot be removed.
     #[error("cannot remove {name}: {why}")]
     Remove {
-        /// As given.
+        /// The name as given.
         name: String,
-        /// The obstacle.
+        /// The reason.
         why: String,
     },
-    /// A registry did not deliver.
+    /// A pull failed.
     #[error("failed to pull and unpack image \"{reference}\": {why}")]
     Pull {
-        /// The image asked for.
+        /// The requested image.
         reference: String,
-        /// What the registry or the network said.
+        /// The registry or network error.
         why: String,
     },
 }

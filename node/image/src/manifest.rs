@@ -41,7 +41,7 @@ impl Manifest {
     }
 }
 
-/// A manifest or an index, told apart by content: `mediaType` is optional.
+/// A manifest or an index, distinguished by content because `mediaType` is optional.
 pub(crate) enum Document {
     Manifest(Box<Manifest>),
     Index(Vec<Descriptor>),

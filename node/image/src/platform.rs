@@ -37,8 +37,8 @@ pub(crate) struct Selected {
 
 /// Searches `roots` and the indexes nested in them, depth first.
 ///
-/// An entry without a platform ranks last and is judged by its config. A single manifest outside any index is taken
-/// whatever its platform: the machine may have an emulator for it.
+/// An entry without a platform ranks last and is checked against its config. A single manifest outside any index is
+/// accepted for any platform, because the host may have an emulator for it.
 pub(crate) async fn select<F>(name: &str, roots: Vec<Descriptor>, mut load: impl FnMut(Wanted) -> F) -> Result<Selected>
 where
     F: Future<Output = Result<Vec<u8>>>,

@@ -1,7 +1,7 @@
-//! Names of images: `web`, `localhost/testbox:v1`, `registry:5000/a/b@sha256:…`.
+//! Image references: `web`, `localhost/testbox:v1`, `registry:5000/a/b@sha256:…`.
 //!
-//! Grammar and completion: <https://github.com/distribution/reference>. As container runtimes have it, a name with tag and
-//! digest means its digest: the tag is for people.
+//! Grammar and normalization: <https://github.com/distribution/reference>. As in other runtimes, a name with both a tag
+//! and a digest resolves by digest, and the tag is ignored.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -10,13 +10,13 @@ use std::str::FromStr;
 use crate::{Error, Result};
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
-/// What Docker Hub was called before.
+/// Legacy name of Docker Hub.
 pub(crate) const DOCKER_INDEX: &str = "index.docker.io";
 const INVALID_FORMAT: &str = "invalid reference format";
 const MAX_REPOSITORY_BYTES: usize = 255;
 const MAX_TAG_BYTES: usize = 128;
 
-/// A parsed and completed image name: `web` is `docker.io/library/web:latest`.
+/// A parsed and normalized image reference: `web` is `docker.io/library/web:latest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageRef {
     registry: String,
@@ -39,13 +39,13 @@ impl ImageRef {
         &self.version
     }
 
-    /// `sha256:…`, if the name demands one content.
+    /// Returns `sha256:…` if the reference is pinned to a digest.
     #[must_use]
     pub fn digest(&self) -> Option<&str> {
         self.version.contains(':').then_some(&self.version)
     }
 
-    /// The name of one content in the same repository: `docker.io/library/web@sha256:…`.
+    /// Returns the reference to a digest in the same repository: `docker.io/library/web@sha256:…`.
     pub(crate) fn with_digest(&self, digest: &str) -> String {
         format!("{}/{}@{digest}", self.registry, self.repository)
     }
@@ -117,7 +117,7 @@ fn check_digest(digest: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The host that serves an image, and the rest of its name. Only what cannot be part of a path is taken for a host.
+/// Splits a name into registry host and remainder. The first component is a host only if it cannot be a path component.
 fn split(name: &str) -> (&str, &str) {
     match name.split_once('/') {
         Some((DOCKER_INDEX, rest)) => (DOCKER_HUB, rest),
@@ -130,7 +130,7 @@ fn split(name: &str) -> (&str, &str) {
     }
 }
 
-/// Whether it is a domain, or an address (IPv6 in brackets), with or without a port.
+/// Returns whether `text` is a domain or an IP address (IPv6 in brackets), with an optional port.
 pub(crate) fn is_host(text: &str) -> bool {
     let is_port = |text: &str| match text.strip_prefix(':') {
         Some(port) => !port.is_empty() && port.bytes().all(|own| own.is_ascii_digit()),

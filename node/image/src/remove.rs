@@ -79,7 +79,7 @@ impl ImageStore {
         let lock = self.lock()?;
         let mut gone = self.targets()?;
         gone.retain(is_meant);
-        // What they are made of is read before their names go.
+        // Collect their blobs and layers before the references are deleted.
         let parts = self.parts(&gone)?;
         for target in &gone {
             let path = self.reference_path(&target.name);
@@ -89,9 +89,8 @@ impl ImageStore {
         Ok(parts)
     }
 
-    /// Removes blobs and layers that belong to no image, or to one that is damaged. Such is what a pull fetched before it
-    /// failed; the next attempt would have used it. Does nothing while images are pulled or imported. No container may run
-    /// an image that is not listed.
+    /// Removes blobs and layers that belong to no image or to a damaged one, such as those left by a failed pull for
+    /// its next attempt. Does nothing during a pull or import. No container may be running an unlisted image.
     pub fn sweep(&self) -> Result<()> {
         let locks = [self.lock_file(import::LOCK)?, self.lock_file(pull::LOCK)?];
         if locks.iter().any(|lock| lock.try_lock().is_err()) {
@@ -107,12 +106,12 @@ impl ImageStore {
         self.discard(parts)
     }
 
-    /// Removes those of these blobs and layers that belong to no image.
+    /// Removes the given blobs and layers unless an image refers to them.
     fn discard(&self, parts: BTreeSet<PathBuf>) -> Result<()> {
         self.move_to_trash(parts).map(drop)
     }
 
-    /// The quick half of `discard`. The files are deleted when the result is dropped.
+    /// The fast half of `discard`. The files are deleted when the result is dropped.
     fn move_to_trash(&self, parts: BTreeSet<PathBuf>) -> Result<Vec<Unfinished<'_>>> {
         let lock = self.lock()?;
         let used = self.parts(&self.targets()?)?;
@@ -123,7 +122,7 @@ impl ImageStore {
             if part.as_ref().is_ok_and(|part| part.try_lock().is_err()) {
                 continue;
             }
-            // They lose their names at once, for what has one is complete, and go when others need not wait for it.
+            // Rename first, because a named part is assumed to be complete. It is deleted after the lock is released.
             let place = self.workplace.place();
             fs::rename(path, place.path()).or_else(unless_gone).map_err(Error::io("remove", path))?;
             gone.push(place);
@@ -132,7 +131,7 @@ impl ImageStore {
         Ok(gone)
     }
 
-    /// Blobs and layers of images, as far as these are not damaged.
+    /// Returns the paths of the images' blobs and layers, skipping damaged documents.
     pub(crate) fn parts(&self, targets: &[Target]) -> Result<BTreeSet<PathBuf>> {
         let mut parts = BTreeSet::new();
         for target in targets {
@@ -147,10 +146,10 @@ impl ImageStore {
         Ok(parts)
     }
 
-    /// Discards what did not become an image.
+    /// Discards the leftovers of a failed or partial import or pull. Errors are only logged.
     pub(crate) fn give_up(&self, parts: BTreeSet<PathBuf>) {
         if let Err(error) = self.discard(parts) {
-            tracing::warn!(error = %error, "cannot remove what belongs to no image");
+            tracing::warn!(error = %error, "cannot remove unreferenced blobs and layers");
         }
     }
 }
@@ -168,8 +167,8 @@ fn by_id_prefix<'a>(targets: &'a [Target], text: &str) -> Result<&'a String, Str
     }
 }
 
-/// What was read; `None` if it is damaged or not there. An error that may pass is one: with too many files open, an image
-/// must not look as if it had no layers.
+/// Maps a damaged or missing document to `None`. Transient errors stay errors: running out of descriptors must not make
+/// an image appear to have no layers.
 fn lasting<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(Error::Invalid { .. }) => Ok(None),
@@ -178,7 +177,7 @@ fn lasting<T>(read: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Whoever removes something does not mind that it is gone.
+/// Treats `NotFound` as success, for removals.
 fn unless_gone(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }

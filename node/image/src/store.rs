@@ -1,4 +1,4 @@
-//! Names, what they stand for, and the layers to mount for them.
+//! The image store: references, the images that they point to, and their layers.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,19 +17,19 @@ use crate::pull::KeyedMutex;
 use crate::temporary::Workplace;
 use crate::{Error, ImageRef, Result};
 
-/// Bytes that a file name may have.
+/// Maximum length of a file name in bytes.
 const LONGEST: usize = 255;
 
-/// An image and what it says about running it.
+/// An image and its run configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
-    /// Digest of its config: the image id.
+    /// Image ID: the digest of its config.
     pub id: String,
-    /// Names with tags that stand for it; none if all have moved on to newer images.
+    /// Tagged references. Empty if all tags have moved to newer images.
     pub tags: Vec<String>,
-    /// Names with digests: those of its manifests, and of the lists in which they were found.
+    /// Digest references of its manifests and of the indexes that contained them.
     pub digests: Vec<String>,
-    /// Bytes of its blobs.
+    /// Total size of its blobs in bytes.
     pub size: u64,
     /// Default program.
     pub entrypoint: Vec<String>,
@@ -41,7 +41,7 @@ pub struct Image {
     pub working_dir: String,
     /// `user[:group]`.
     pub user: String,
-    /// Signal that asks it to stop; empty for the default.
+    /// Stop signal; empty for the default.
     pub stop_signal: String,
     /// Paths declared with `VOLUME`, sorted.
     pub volumes: Vec<String>,
@@ -79,7 +79,7 @@ impl Target {
     }
 }
 
-/// The images of a machine. Clones are handles on the same folder.
+/// The host's image store. Clones share the same directory.
 #[derive(Clone, Debug)]
 pub struct ImageStore {
     root: PathBuf,
@@ -90,7 +90,7 @@ pub struct ImageStore {
 }
 
 impl ImageStore {
-    /// Opens the store in `root`, making it if it is not there.
+    /// Opens the store in `root`, creating it if necessary.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
         let workplace = Arc::new(Workplace::open(&root)?);
@@ -99,14 +99,14 @@ impl ImageStore {
             let path = root.join(folder);
             fs::create_dir_all(&path).map_err(Error::io("create", path))?;
         }
-        // Layers hold set-user-id programs and device nodes, which are not for users of the machine.
+        // Layers contain set-user-ID programs and device nodes, which host users must not reach.
         let layers = root.join("layers");
         fs::set_permissions(&layers, fs::Permissions::from_mode(0o700)).map_err(Error::io("chmod", layers))?;
         let fresh = Fresh::open(&root)?;
         Ok(Self { root, blobs, downloads: KeyedMutex::default(), workplace, fresh })
     }
 
-    /// The image that a name, or an image id, stands for.
+    /// Finds an image by name or image ID.
     pub fn find(&self, name: &str) -> Result<Option<Image>> {
         let mut targets = self.targets()?;
         let id = if name.starts_with("sha256:") {
@@ -116,17 +116,17 @@ impl ImageStore {
             let Some(target) = targets.iter().find(|target| target.matches(&reference)) else { return Ok(None) };
             target.config.clone()
         };
-        // Pods that start wait for this: the others need not be read.
+        // Pod startup waits for this, so skip reading the other images.
         targets.retain(|target| target.config == id);
         Ok(self.images(&targets).pop())
     }
 
-    /// All images, by id.
+    /// Returns all images, sorted by ID.
     pub fn list(&self) -> Result<Vec<Image>> {
         Ok(self.images(&self.targets()?))
     }
 
-    /// What these names stand for, by id.
+    /// Returns the images that these references point to, sorted by ID.
     fn images(&self, targets: &[Target]) -> Vec<Image> {
         let mut images: BTreeMap<String, Image> = BTreeMap::new();
         for target in targets {
@@ -151,7 +151,7 @@ impl ImageStore {
         images.into_values().collect()
     }
 
-    /// Folders with the image's files, topmost layer first: overlayfs' lower directories. Unpacks what is not unpacked yet.
+    /// Returns the image's overlayfs lower directories, topmost first, unpacking missing layers.
     pub fn layers(&self, id: &str) -> Result<Vec<PathBuf>> {
         let target = self
             .targets()?
@@ -170,7 +170,7 @@ impl ImageStore {
         Ok(folders)
     }
 
-    /// Nobody else, in no process, gives or takes names while this is held. Only for moments: pulls wait for it.
+    /// Takes the cross-process lock for changing references. Hold it briefly, because pulls wait for it.
     pub(crate) fn lock(&self) -> Result<File> {
         self.lock_exclusive("names.lock")
     }
@@ -191,13 +191,13 @@ impl ImageStore {
         File::options().append(true).create(true).mode(0o600).open(&path).map_err(Error::io("open", path))
     }
 
-    /// Unpacks images, and lets names stand for their manifests: all of them, or none. What a name stood for before is
-    /// known by its digest from then on. `None` if a blob is not here: another image that had it, too, may have been removed
-    /// since somebody looked.
+    /// Unpacks images and points the names at their manifests, all or none. An image that loses a name stays available
+    /// by digest. Returns `None` if a blob is missing, which happens when another image that shared it was removed
+    /// concurrently.
     pub(crate) fn tag(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Image>>> {
         let lock = self.lock()?;
         let Some(targets) = self.whole(named, origin)? else { return Ok(None) };
-        // Others need not wait for so long. What they remove meanwhile is missed below.
+        // Do not hold the lock while unpacking. Concurrent removals are detected below.
         drop(lock);
         let unpacked = targets.iter().try_for_each(|target| self.unpack(target).map(drop));
         let lock = self.lock()?;
@@ -206,14 +206,14 @@ impl ImageStore {
         }
         if let Err(error) = unpacked {
             drop(lock);
-            // It may be damaged, or too large for the disk.
+            // The image may be damaged, or too large for the disk.
             self.give_up(self.parts(&targets).unwrap_or_default());
             return Err(error);
         }
         let images = targets.iter().map(|target| self.describe(target)).collect::<Result<Vec<_>>>()?;
         for ((name, _), target) in named.iter().zip(&targets) {
             let before = self.targets()?.into_iter().find(|own| own.name == target.name);
-            // One that cannot be read would only be complained of.
+            // Do not keep a damaged image, which would only cause warnings.
             if let Some(before) = before.filter(|own| own.manifest != target.manifest && self.describe(own).is_ok()) {
                 self.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
             }
@@ -222,7 +222,7 @@ impl ImageStore {
         Ok(Some(images))
     }
 
-    /// What these names are to stand for; `None` if a blob of it is not here.
+    /// Builds the references for these names. Returns `None` if any blob is missing.
     fn whole(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Target>>> {
         let mut targets = Vec::new();
         for (name, digest) in named {
@@ -275,7 +275,7 @@ impl ImageStore {
         for entry in fs::read_dir(&folder).map_err(Error::io("read", &folder))? {
             let path = entry.map_err(Error::io("read", &folder))?.path();
             let bytes = match fs::read(&path) {
-                // Somebody has removed it since.
+                // Removed concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 read => read.map_err(Error::io("read", &path))?,
             };
@@ -326,7 +326,7 @@ impl ImageStore {
     }
 }
 
-/// A file name for an image name.
+/// Converts an image name to a file name.
 fn escape(name: &str) -> String {
     let escaped = name.replace('%', "%25").replace('/', "%2F");
     if escaped.len() <= LONGEST { escaped } else { hex::encode(Sha256::digest(name)) }

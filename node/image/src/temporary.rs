@@ -1,7 +1,7 @@
-//! What is being written or removed: `tmp/` of a store.
+//! Temporary files in a store's `tmp/` directory.
 //!
-//! Whoever opens a store gets a folder there, and holds a lock on it. The kernel lets go of the lock when the process ends,
-//! however it ends. So what nobody holds was left behind, whatever process has the old one's number by now.
+//! Each store handle gets a subdirectory and holds a lock on it. The kernel releases the lock when the process exits
+//! for any reason, so an unlocked directory is stale, regardless of PID reuse.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{Error, Result};
 
-/// A folder for what one user of the store writes; it goes with its owner.
+/// The temporary directory of one store handle, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Workplace {
     folder: PathBuf,
@@ -20,11 +20,11 @@ pub(crate) struct Workplace {
 }
 
 impl Workplace {
-    /// Removes what others left behind, and makes a new folder.
+    /// Removes stale directories and creates a new one.
     pub(crate) fn open(root: &Path) -> Result<Self> {
         let all = root.join("tmp");
         fs::create_dir_all(&all).map_err(Error::io("create", &all))?;
-        // One at a time: a folder that is not locked yet looks left behind.
+        // Serialize this, because a new directory looks stale until it is locked.
         let _turn = locked(&all)?;
         sweep(&all);
         let mut number = 0_u64;
@@ -32,12 +32,12 @@ impl Workplace {
             number += 1;
         }
         let folder = all.join(number.to_string());
-        // Half a layer, too, has set-user-id programs, which are not for users of the machine.
+        // A partially unpacked layer may also contain set-user-ID programs, which host users must not reach.
         DirBuilder::new().mode(0o700).create(&folder).map_err(Error::io("create", &folder))?;
         Ok(Self { _lock: locked(&folder)?, folder, taken: AtomicU64::new(0) })
     }
 
-    /// A place for one file or folder.
+    /// Allocates a path for a temporary file or directory.
     pub(crate) fn place(&self) -> Unfinished<'_> {
         let number = self.taken.fetch_add(1, Ordering::Relaxed);
         Unfinished { path: self.folder.join(number.to_string()), _place: self }
@@ -50,10 +50,10 @@ impl Drop for Workplace {
     }
 }
 
-/// A file or folder that is being written. It is removed unless it gets its own name, also if its writer is dropped midway.
+/// A temporary file or directory. It is removed on drop unless it was renamed, including when its writer is cancelled.
 pub(crate) struct Unfinished<'a> {
     path: PathBuf,
-    /// Without it the path could be another's.
+    /// Keeps the directory locked, so that no other handle reuses the path.
     _place: &'a Workplace,
 }
 
@@ -62,7 +62,7 @@ impl Unfinished<'_> {
         &self.path
     }
 
-    /// Makes a file of it. Not an asynchronous one: that could come to be after its writer was dropped.
+    /// Creates the file. This is synchronous, because an asynchronous create could complete after the drop.
     pub(crate) fn create(&self) -> Result<File> {
         File::create(&self.path).map_err(Error::io("create", &self.path))
     }
@@ -74,7 +74,7 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// Waits until nobody else has locked the folder.
+/// Takes an exclusive lock on a directory, blocking until it is free.
 pub(crate) fn locked(folder: &Path) -> Result<File> {
     File::open(folder).and_then(|own| own.lock().map(|()| own)).map_err(Error::io("lock", folder))
 }
@@ -88,14 +88,14 @@ fn sweep(all: &Path) {
     }
 }
 
-/// Removes what may have got another name by now.
+/// Removes a file or directory, unless it has been renamed away.
 fn remove(path: &Path) {
     let removed =
         fs::remove_file(path).or_else(|error| if path.is_dir() { fs::remove_dir_all(path) } else { Err(error) });
     if let Err(error) = removed
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "cannot remove what is half written");
+        tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file");
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
         let alive = Workplace::open(root.path()).expect("opened");
         let writing = alive.place();
         fs::write(writing.path(), "x").expect("written");
-        // As after the end of its process: the lock is gone, and nothing was cleared away.
+        // Simulate a crashed process: no lock, and no cleanup.
         let killed = root.path().join("tmp/1/0/etc");
         fs::create_dir_all(&killed).expect("made");
         fs::write(killed.join("passwd"), "x").expect("written");

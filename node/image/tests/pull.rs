@@ -1,4 +1,4 @@
-//! Pulling from a registry on this machine: the distribution API in a few lines.
+//! Pull tests against a minimal local implementation of the distribution API.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -17,15 +17,15 @@ fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
-/// What is served, with its type, by path.
+/// Content type and body, by request path.
 type Content = HashMap<String, (&'static str, Vec<u8>)>;
 
-/// Answers GET and HEAD of these paths until the test ends; the port.
+/// Serves GET and HEAD for these paths until the test ends. Returns the port.
 fn serve(content: Content) -> u16 {
     serve_after(content, |_| {})
 }
 
-/// The same, but first calls `before` with the path of each request.
+/// Like `serve`, but first calls `before` with the path of each request.
 fn serve_after(content: Content, before: impl Fn(&str) + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -68,12 +68,12 @@ fn serve_after(content: Content, before: impl Fn(&str) + Send + Sync + 'static) 
     port
 }
 
-/// The paths of an image `app:v1` with one file; `layer_as` is what the registry serves for its layer.
+/// Returns the content of a one-file image `app:v1`. `layer_as` transforms the layer that the registry serves.
 fn image(layer_as: impl Fn(&[u8]) -> Vec<u8>) -> Content {
     tagged("v1", layer_as)
 }
 
-/// The same with another tag. All have the same layer, and a config of their own.
+/// Like `image`, with another tag. All tags share the layer and have their own config.
 fn tagged(tag: &str, layer_as: impl Fn(&[u8]) -> Vec<u8>) -> Content {
     let mut tar = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -198,8 +198,8 @@ async fn what_a_pull_fetched_before_it_failed_is_for_the_next_one_until_it_is_sw
         if path == layer {
             asked.fetch_add(1, Ordering::Relaxed);
         } else if path.contains("/manifests/") {
-            // It does nothing during a pull.
-            own.sweep().expect("no trouble");
+            // A sweep does nothing during a pull.
+            own.sweep().expect("swept");
         }
     });
     let [whole, broken] =
@@ -226,7 +226,7 @@ async fn a_layer_of_two_images_is_fetched_once() {
     let port = serve_after(content, move |path| {
         if path == layer {
             count.fetch_add(1, Ordering::Relaxed);
-            // Long enough for the other pull to want it, too.
+            // Long enough for the other pull to need the layer too.
             std::thread::sleep(Duration::from_millis(200));
         }
     });
@@ -285,7 +285,7 @@ async fn what_a_registry_does_not_deliver_is_an_error_and_leaves_nothing() {
     let wrong = message(wrong);
     assert!(wrong.contains("sha256:"), "{wrong}");
     assert!(store.list().expect("listed").is_empty());
-    // Nobody listens there: an answer at once, not a panic.
+    // A closed port fails promptly, without a panic.
     let closed = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port").port();
     let (_dir, _, refused) = pull(closed, "app:v1").await;
     let refused = message(refused);

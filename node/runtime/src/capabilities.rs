@@ -1,4 +1,4 @@
-//! Which capabilities a container keeps.
+//! Computes a container's capabilities.
 
 use crate::types::{ContainerSpec, Error, Result};
 
@@ -47,10 +47,10 @@ const CAPABILITIES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// Making device nodes, by number.
+/// `CAP_MKNOD`.
 pub(crate) const MKNOD: u32 = 27;
 
-/// What containerd gives a container that asks for nothing.
+/// containerd's default capabilities.
 const DEFAULT: [&str; 14] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -68,7 +68,7 @@ const DEFAULT: [&str; 14] = [
     "AUDIT_WRITE",
 ];
 
-/// The capabilities a container keeps, by number. Those that this process lacks are left out: nobody can give them.
+/// Returns the container's capabilities by number. Those that this process lacks cannot be granted and are omitted.
 pub(crate) fn of(spec: &ContainerSpec) -> Result<Vec<u32>> {
     let all = |list: &[String]| list.iter().any(|name| name.eq_ignore_ascii_case("ALL"));
     let plain = |name: &str| name.to_uppercase().trim_start_matches("CAP_").to_owned();
@@ -95,7 +95,7 @@ pub(crate) fn of(spec: &ContainerSpec) -> Result<Vec<u32>> {
     Ok(numbers.map(|(_, number)| number).collect())
 }
 
-/// The number of a capability by its full name, such as `CAP_KILL`.
+/// Returns the number of a capability given its full name, such as `CAP_KILL`.
 pub(crate) fn number(name: &str) -> Option<u32> {
     let plain = name.strip_prefix("CAP_")?;
     CAPABILITIES.iter().zip(0..).find(|(own, _)| **own == plain).map(|(_, number)| number)

@@ -1,8 +1,8 @@
-//! cgroups of pods and containers, version 1 and 2, in whichever hierarchies the machine has mounted.
+//! Pod and container cgroups, for v1 and v2, in all hierarchies that the host has mounted.
 //!
-//! `<root>/pods/<qos>/pod<uid>/<container>` in every hierarchy, so that kill, usage and "is it empty" work on both. A
-//! value that a hierarchy refuses is logged, not fatal: a limit that cannot be set is no reason not to run. Where cgroups are
-//! systemd's, it makes the root (`unit`).
+//! The path is `<root>/pods/<qos>/pod<uid>/<container>` in every hierarchy, so killing, usage and emptiness checks work
+//! on both versions. A limit that the kernel rejects is logged and does not prevent a start. On systemd hosts, systemd
+//! creates the root (`unit`).
 
 mod classes;
 mod files;
@@ -27,9 +27,9 @@ pub use unit::cgroup_root;
 /// A mounted hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Hierarchy {
-    /// Version 1, with these controllers.
+    /// Cgroup v1, with these controllers.
     V1(PathBuf, Vec<String>),
-    /// Version 2.
+    /// Cgroup v2.
     V2(PathBuf),
 }
 
@@ -40,7 +40,7 @@ impl Hierarchy {
         }
     }
 
-    /// The mount table also lists mounts that a later one covers.
+    /// Returns false for a mount that is listed in mountinfo but hidden by a later mount.
     fn is_visible(&self) -> bool {
         let magic = if matches!(self, Self::V1(..)) { libc::CGROUP_SUPER_MAGIC } else { libc::CGROUP2_SUPER_MAGIC };
         rustix::fs::statfs(self.place()).is_ok_and(|found| found.f_type == magic)
@@ -53,7 +53,7 @@ impl Hierarchy {
         }
     }
 
-    /// Sets what a cgroup has beside its neighbours: of a unit, systemd does that.
+    /// Applies settings to a cgroup. For a systemd unit, they are set through systemd.
     fn set(&self, path: &Path, settings: Settings) {
         let dir = self.place().join(path);
         match Unit::of(path) {
@@ -63,35 +63,35 @@ impl Hierarchy {
     }
 }
 
-/// All hierarchies, and our place in them.
+/// The host's cgroup hierarchies and the runtime's root in them.
 #[derive(Clone, Debug)]
 pub(crate) struct Cgroups {
     hierarchies: Vec<Hierarchy>,
     root: PathBuf,
-    /// Processes in this one and below may be moved to where others can have limits beside them.
+    /// Subtree in which processes may be moved into a leaf cgroup, so that controllers can be enabled.
     ours: PathBuf,
-    /// The root is among the pods of another engine.
+    /// The root is nested under another engine's pods cgroup.
     is_inner: bool,
     claims: Arc<Mutex<Claims>>,
 }
 
-/// CPU quota is given per this many microseconds.
+/// CFS period in microseconds.
 const PERIOD: u64 = 100_000;
 
-/// Whether limits of memory hold here: some namespaces show no cgroups.
+/// Returns whether memory limits can be enforced. Some namespaces have no cgroups mounted.
 #[must_use]
 pub fn can_limit_memory(root: &Path) -> bool {
     Cgroups::find(root).is_ok_and(|cgroups| cgroups.can_limit_memory())
 }
 
 impl Cgroups {
-    /// Finds the hierarchies of this machine.
+    /// Discovers the host's hierarchies.
     pub(crate) fn find(root: &Path) -> io::Result<Self> {
-        // Everything below is ours to kill: an empty root would be the whole machine.
+        // Everything under the root may be killed, and an empty root would cover the whole host.
         let parts = root.components().filter(|part| !matches!(part, Component::RootDir | Component::CurDir));
         if parts.clone().count() == 0 || !parts.into_iter().all(|part| matches!(part, Component::Normal(_))) {
             let message =
-                format!("{:?} is no cgroup of corten's own; use one such as /corten", root.display().to_string());
+                format!("{:?} is not a valid cgroup root; use a dedicated cgroup such as /corten", root.display().to_string());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let mut cgroups = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?, root);
@@ -99,7 +99,7 @@ impl Cgroups {
         Ok(cgroups)
     }
 
-    /// Whether this machine can limit memory.
+    /// Returns whether the memory controller is available.
     pub(crate) fn can_limit_memory(&self) -> bool {
         self.hierarchies.iter().any(|hierarchy| match hierarchy {
             Hierarchy::V1(_, controllers) => controllers.iter().any(|own| own == "memory"),
@@ -125,23 +125,22 @@ impl Cgroups {
         Self { hierarchies, root, ours: PathBuf::new(), is_inner: false, claims: Arc::default() }
     }
 
-    /// The same for a root that its caller has chosen: what is above belongs to others, and their processes stay where they
-    /// are.
+    /// For a root chosen by the caller: ancestor cgroups belong to others, so their processes are never moved.
     pub(crate) fn among_others(self) -> Self {
         Self { ours: self.root.clone(), ..self }
     }
 
-    /// The same for an engine whose root is among the pods of another one, or is not.
+    /// Sets whether the root is nested under another engine's pods cgroup.
     pub(crate) fn inner(self, is_inner: bool) -> Self {
         Self { is_inner, ..self }
     }
 
-    /// A pod's folder below each hierarchy's mount.
+    /// Returns a pod's cgroup path, relative to each hierarchy's mount point.
     pub(crate) fn pod(&self, qos: &str, uid: &str) -> PathBuf {
         self.pods().join(qos.to_lowercase()).join(format!("pod{uid}"))
     }
 
-    /// Makes a cgroup in all hierarchies and sets its limits; the `cgroup.procs` files by which to join it.
+    /// Creates a cgroup in all hierarchies and sets its limits. Returns the `cgroup.procs` files for joining it.
     pub(crate) fn make(&self, path: &Path, resources: &Resources) -> io::Result<Vec<PathBuf>> {
         let procs = self.make_folders(path, resources)?;
         self.note(path, Some(resources));
@@ -169,11 +168,11 @@ impl Cgroups {
         Ok(procs)
     }
 
-    /// Changes the limits of a cgroup that is in use, all of them or up to the first that is refused.
+    /// Updates the limits of a cgroup in use, stopping at the first that the kernel rejects.
     pub(crate) fn update(&self, path: &Path, resources: &Resources) -> io::Result<()> {
         let used = self.usage(path).working_set;
         if let Some(limit) = resources.memory_limit.filter(|limit| u64::try_from(*limit).is_ok_and(|own| own < used)) {
-            // The kernel would make room by killing.
+            // The kernel would OOM-kill processes to meet the limit.
             let why = format!("attempting to set the memory limit ({limit}) below current usage ({used})");
             return Err(io::Error::other(why));
         }
@@ -189,8 +188,8 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Has all processes of a container end together when one is killed for memory, where version 2 limits that. Not for
-    /// a pod's cgroup: its shim and its other containers would go, too.
+    /// Sets `memory.oom.group` (v2 only), so that an OOM kill ends all of a container's processes. Not for a pod's
+    /// cgroup, where it would also kill the shim and the other containers.
     pub(crate) fn end_together(&self, path: &Path) {
         const FILE: &str = "memory.oom.group";
         let mut dirs = self.hierarchies.iter().map(|hierarchy| hierarchy.place().join(path));
@@ -199,13 +198,13 @@ impl Cgroups {
         }
     }
 
-    /// Keeps what is in a cgroup from the machine's devices but these; false if this machine cannot.
+    /// Denies access to all devices except the defaults and `extra`. Returns false if the host cannot enforce this.
     pub(crate) fn restrict_devices(&self, path: &Path, more: &[Allowed]) -> bool {
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.place().join(path);
             match hierarchy {
                 Hierarchy::V1(_, controllers) if controllers.iter().any(|own| own == "devices") => {
-                    // One rule a write. Made anew each time: the list would only grow otherwise.
+                    // One rule per write. Deny all first, because the list would otherwise only grow.
                     let rules =
                         || devices::ALLOWED.map(str::to_owned).into_iter().chain(more.iter().map(Allowed::line));
                     let allowed = || rules().try_for_each(|rule| fs::write(dir.join("devices.allow"), rule));
@@ -215,7 +214,7 @@ impl Cgroups {
                     }
                 }
                 Hierarchy::V1(..) => {}
-                // On a mixed machine version 1's controller may come later, but one of the two is enough.
+                // On a hybrid host the v1 controller may come later in the list, but either one is enough.
                 Hierarchy::V2(_) => match devices::restrict(&dir, more) {
                     Ok(()) => return true,
                     Err(error) => tracing::warn!(path = %dir.display(), %error, "cannot restrict devices"),
@@ -225,7 +224,7 @@ impl Cgroups {
         false
     }
 
-    /// Whether limits of memory are version 2's here.
+    /// Returns whether memory limits use cgroup v2.
     pub(crate) fn is_second(&self) -> bool {
         !self
             .hierarchies
@@ -233,7 +232,7 @@ impl Cgroups {
             .any(|own| matches!(own, Hierarchy::V1(_, names) if names.iter().any(|own| own == "memory")))
     }
 
-    /// The file that counts OOM kills of a cgroup.
+    /// Returns the file that counts the cgroup's OOM kills.
     pub(crate) fn oom_file(&self, path: &Path) -> Option<PathBuf> {
         let mut files = self.hierarchies.iter().map(|hierarchy| match hierarchy {
             Hierarchy::V1(place, _) => place.join(path).join("memory.oom_control"),
@@ -242,7 +241,7 @@ impl Cgroups {
         files.find(|file| file.exists())
     }
 
-    /// Kills every process of a cgroup and below.
+    /// Kills every process in a cgroup and its descendants.
     pub(crate) fn kill(&self, path: &Path) {
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.place().join(path);
@@ -256,7 +255,7 @@ impl Cgroups {
                 {
                     let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
                 }
-                // Under version 1 a frozen process does not die until it is thawed.
+                // In cgroup v1 a frozen process does not die until it is thawed.
                 let freezer = dir.join("freezer.state");
                 if freezer.exists() {
                     let _ = fs::write(freezer, "THAWED");
@@ -265,16 +264,16 @@ impl Cgroups {
         }
     }
 
-    /// Kills what is left in a cgroup and removes it, with all below. Blocks for as long as processes take to end.
+    /// Kills the remaining processes of a cgroup and removes it with its descendants. Blocks while they exit.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         for attempt in 0..200_u32 {
             let (mut left, mut refused) = (false, None);
             for hierarchy in &self.hierarchies {
                 for dir in below(&hierarchy.place().join(path)) {
                     match fs::remove_dir(&dir).map_err(|error| (error.kind(), error)) {
-                        // Processes are in it, or have just made another one there.
+                        // It still has processes, or they have just created a child cgroup.
                         Err((io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty, _)) => left = true,
-                        // One that cannot be written refuses even what is not there.
+                        // A read-only hierarchy returns an error even for a cgroup that does not exist.
                         Err((_, error)) if dir.exists() => refused = Some(error),
                         _ => {}
                     }
@@ -288,7 +287,7 @@ impl Cgroups {
             self.kill(path);
             std::thread::sleep(Duration::from_millis(u64::from(attempt.min(20))));
         }
-        Err(io::Error::other(format!("processes in the cgroup {} do not end", path.display())))
+        Err(io::Error::other(format!("processes in the cgroup {} did not exit", path.display())))
     }
 
     /// The cgroup of processes that serve the pods and outlive the daemon.
@@ -296,7 +295,7 @@ impl Cgroups {
         self.root.join("auxiliary")
     }
 
-    /// Removes everything of ours: all pods, auxiliary processes, and the root unless something else is in it.
+    /// Removes the cgroups of all pods and auxiliary processes, and the root if it is then empty.
     pub(crate) fn remove_all(&self) -> io::Result<()> {
         self.remove(&self.pods())?;
         self.remove(&self.auxiliary())?;
@@ -308,7 +307,7 @@ impl Cgroups {
     }
 }
 
-/// Makes the folders of `path`; `prepare` sees each parent and child, from the first that was missing on.
+/// Creates the directories of `path`. Calls `prepare` with each parent and child, starting at the first missing one.
 fn make_dirs(place: &Path, path: &Path, prepare: impl Fn(&Path, &Path)) -> io::Result<()> {
     make_dir(place, &place.join(path), &prepare)
 }
@@ -321,13 +320,13 @@ fn make_dir(place: &Path, dir: &Path, prepare: &dyn Fn(&Path, &Path)) -> io::Res
             return make_dir(place, dir, prepare);
         }
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        // One that is there may be half prepared, by a process that died.
+        // An existing cgroup may have been left half-prepared by a crashed process.
         _ => prepare(parent, dir),
     }
     Ok(())
 }
 
-/// A new cpuset allows nothing until it is told; it gets what its parent has.
+/// Copies the parent's CPUs and memory nodes, because a new v1 cpuset is empty.
 fn inherit_cpuset(parent: &Path, dir: &Path, controllers: &[String]) {
     if !controllers.iter().any(|own| own == "cpuset") {
         return;
@@ -342,7 +341,7 @@ fn inherit_cpuset(parent: &Path, dir: &Path, controllers: &[String]) {
     }
 }
 
-/// Lets children of a version-2 cgroup have limits of their own, as far as that takes no processes from others.
+/// Enables controllers for the children of a v2 cgroup. Moves its processes out of the way only if `is_owned`.
 fn delegate(parent: &Path, is_ours: bool) {
     let words = |file: &str| fs::read_to_string(parent.join(file)).unwrap_or_default();
     let (available, given) = (words("cgroup.controllers"), words("cgroup.subtree_control"));
@@ -356,15 +355,15 @@ fn delegate(parent: &Path, is_ours: bool) {
     }
 }
 
-/// Moves the processes of a version-2 cgroup into one below it: where others get their limits from there may be none. There
-/// are some in a container, where the top is a cgroup like others, and in a unit that systemd has just made.
+/// Moves the processes of a v2 cgroup into a leaf, to satisfy the no-internal-processes rule. This is needed in a
+/// container, whose top cgroup is not the real root, and in a newly created systemd unit.
 fn empty(dir: &Path) {
-    // The machine's own top may have some, and only that has no type.
+    // The real root, the only cgroup without `cgroup.type`, is exempt from the rule.
     if !dir.join("cgroup.type").exists() {
         return;
     }
     let leaf = dir.join("init");
-    // Whoever starts others while it is moved leaves these behind.
+    // Repeat, because a process that forks while it is moved leaves its children behind.
     for _ in 0..10 {
         let processes = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
         if processes.is_empty() {
@@ -372,17 +371,17 @@ fn empty(dir: &Path) {
         }
         let _ = fs::create_dir(&leaf);
         for process in processes.lines() {
-            // It may have ended.
+            // It may have exited.
             let _ = fs::write(leaf.join("cgroup.procs"), process);
         }
     }
-    tracing::warn!(path = %dir.display(), "cannot move the processes of a cgroup: those below it have no limits");
+    tracing::warn!(path = %dir.display(), "cannot move processes out of a cgroup; its children will have no limits");
 }
 
-/// Files of a cgroup and what is to be written into them, in this order.
+/// Cgroup file names and the values to write, in order.
 type Settings = Vec<(&'static str, String)>;
 
-/// What cannot be set is no reason not to run.
+/// Writes settings. Failures are logged and do not prevent a start.
 fn set(dir: &Path, settings: Vec<(&str, String)>) {
     for (file, value) in settings {
         let path = dir.join(file);
@@ -406,10 +405,10 @@ fn settings_v1(dir: &Path, controllers: &[String], resources: &Resources) -> Set
         && let Some(limit) = resources.memory_limit
     {
         settings.push(("memory.limit_in_bytes", limit.to_string()));
-        // Memory and swap together, so that swap is no way around the limit. Absent where swap is not accounted.
+        // Limit memory plus swap too, so that swap cannot bypass the limit. The file is absent without swap accounting.
         const BOTH: &str = "memory.memsw.limit_in_bytes";
         if let Ok(both) = fs::read_to_string(dir.join(BOTH)) {
-            // It is never less than the limit of memory alone.
+            // It must never be below the memory limit, so it is written first when growing.
             let grows = both.trim().parse::<i64>().is_ok_and(|both| limit < 0 || both < limit);
             let place = settings.len() - usize::from(grows);
             settings.insert(place, (BOTH, limit.to_string()));
@@ -436,7 +435,7 @@ fn settings_v2(dir: &Path, resources: &Resources) -> Settings {
         && let Some(limit) = resources.memory_limit
     {
         settings.push(("memory.max", most(limit)));
-        // Swap is no way around a limit.
+        // Swap must not bypass the limit.
         if dir.join("memory.swap.max").exists() {
             settings.push(("memory.swap.max", most(limit.min(0))));
         }
@@ -455,17 +454,17 @@ fn settings_v2(dir: &Path, resources: &Resources) -> Settings {
     settings
 }
 
-/// A limit as version 2 writes it, and both versions that of processes.
+/// Formats a limit for cgroup v2 or for `pids.max`: a negative value is `max`.
 pub(crate) fn most(limit: i64) -> String {
     if limit < 0 { "max".to_owned() } else { limit.to_string() }
 }
 
-/// What the kernel gives at least, and at most.
+/// The kernel's range for CPU shares.
 const LEAST_SHARES: u64 = 2;
 const MOST_SHARES: u64 = 262_144;
 
-/// Shares (2 to 262144) as a version-2 weight (1 to 10000): a curve through both ends and through the two usual values, 1024
-/// and 100, by which everything else on the machine is weighed.
+/// Converts v1 shares (2 to 262144) to a v2 weight (1 to 10000). The curve passes through both ends and maps the
+/// default 1024 to the default 100, which everything else on the host uses.
 ///
 /// Formula: runc and crun, from late 2025 on.
 pub(crate) fn weight(shares: u64) -> u64 {
@@ -480,7 +479,7 @@ pub(crate) fn weight(shares: u64) -> u64 {
     }
 }
 
-/// The least shares that have this weight.
+/// Returns the smallest shares value that maps to this weight.
 fn shares_of_weight(weight: u64) -> u64 {
     let (mut least, mut most) = (LEAST_SHARES, MOST_SHARES);
     while least < most {
@@ -494,7 +493,7 @@ fn shares_of_weight(weight: u64) -> u64 {
     least
 }
 
-/// A folder and all below it, deepest first.
+/// Returns a directory and all its subdirectories, deepest first.
 fn below(dir: &Path) -> Vec<PathBuf> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -510,7 +509,7 @@ fn below(dir: &Path) -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
-    /// A tree of plain files where the kernel would have its own.
+    /// Creates fake hierarchies made of regular files.
     pub(super) fn fake(mounts: &[(&str, &str, &str)]) -> (tempfile::TempDir, Cgroups) {
         let dir = tempfile::tempdir().expect("a folder");
         let mut lines = String::new();
@@ -565,7 +564,7 @@ mod tests {
         fs::write(place.join("memory.usage_in_bytes"), "700000").expect("written");
         let update = |limit| cgroups.update(&path, &Resources { memory_limit: Some(limit), ..Resources::default() });
         assert!(update(600_000).is_err());
-        update(800_000).expect("there is room");
+        update(800_000).expect("the limit is above usage");
         assert_eq!(fs::read_to_string(place.join("memory.limit_in_bytes")).expect("written"), "800000");
     }
 
@@ -609,7 +608,7 @@ mod tests {
         let place = cgroups.hierarchies[0].place().join(&path);
         cgroups.make(&path, &LIMITS).expect("made");
         fs::write(place.join("memory.usage_in_bytes"), "700000").expect("written");
-        cgroups.update(&path, &none).expect("whatever is used");
+        cgroups.update(&path, &none).expect("removing a limit ignores usage");
     }
 
     #[test]
@@ -625,7 +624,7 @@ mod tests {
         assert_eq!(read("cpu.weight").as_deref(), Some("59"));
         assert_eq!(read("memory.max").as_deref(), Some("1048576"));
         assert_eq!(read("memory.high").as_deref(), Some("900000"));
-        assert_eq!(read("pids.max"), None, "it does not control that");
+        assert_eq!(read("pids.max"), None, "the pids controller is not available");
     }
 
     #[test]
@@ -637,7 +636,7 @@ mod tests {
         }
         let path = cgroups.pod("Burstable", "u");
         cgroups.make(&path, &LIMITS).expect("made");
-        assert!(!top.join("init").exists(), "the machine's own top may have processes");
+        assert!(!top.join("init").exists(), "the real root may have processes");
         fs::write(top.join("cgroup.type"), "domain").expect("written");
         fs::remove_file(top.join("cgroup.subtree_control")).expect("it was written");
         cgroups.make(Path::new("corten"), &LIMITS).expect("made");
@@ -649,7 +648,7 @@ mod tests {
     fn processes_of_others_stay_where_they_are() {
         let (dir, cgroups) = fake(&[("unified", "cgroup2", "rw")]);
         let cgroups = cgroups.among_others();
-        // A cgroup in each that has processes, and can limit memory.
+        // Give the parent processes and a memory controller, then create a child.
         let is_emptied_for = |place: &str, child: &str| {
             let place = dir.path().join(place);
             for (file, text) in [("cgroup.type", "domain"), ("cgroup.controllers", "memory"), ("cgroup.procs", "7\n")] {
@@ -659,7 +658,7 @@ mod tests {
             place.join("init").exists()
         };
         assert!(!is_emptied_for("unified", "corten"));
-        assert!(is_emptied_for("unified/corten", "corten/container"), "it is the caller's own");
+        assert!(is_emptied_for("unified/corten", "corten/container"), "the root belongs to the caller");
     }
 
     #[test]

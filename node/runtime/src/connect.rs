@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 
 use crate::types::{Error, Result};
 
-/// Connects to a TCP port on the loopback interface of a network namespace; `None` is this process's own.
+/// Connects to a TCP port on the loopback interface of a network namespace, or of the current one for `None`.
 pub async fn connect(netns: Option<PathBuf>, port: u16) -> Result<TcpStream> {
     let failed = move |error: std::io::Error| {
         Error::new("ConnectError", format!("dial tcp4 127.0.0.1:{port}: connect: {error}"))
     };
     let Some(netns) = netns else { return TcpStream::connect(("127.0.0.1", port)).await.map_err(failed) };
-    // A thread of its own, which ends afterwards: it has left the namespace of all others.
+    // Use a throwaway thread, because it stays in the pod's network namespace.
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
         let stream = (|| {

@@ -1,7 +1,8 @@
-//! Which devices a container may use: those that belong to no machine (null, zero, random, terminals), and to make nodes.
+//! Device cgroup rules. By default a container may use host-independent devices (null, zero, random, terminals) and
+//! create device nodes.
 //!
-//! Version 1 has a controller for it. In version 2 a program decides, which is attached to the container's cgroup and
-//! lives as long as that.
+//! Cgroup v1 has a devices controller. In v2 an eBPF program is attached to the container's cgroup and lives as long as
+//! it does.
 
 #![expect(unsafe_code, reason = "bpf(2) has no safe wrapper")]
 
@@ -12,7 +13,7 @@ use std::path::Path;
 
 use crate::types::{Device, Error, Result};
 
-/// Type, numbers, access; `*` is any number. Making a node is no use of it.
+/// Default rules as type, numbers and access; `*` is any number. `m` allows creating a node but not using it.
 pub(crate) const ALLOWED: [&str; 10] = [
     "c *:* m",
     "b *:* m",
@@ -26,7 +27,7 @@ pub(crate) const ALLOWED: [&str; 10] = [
     "c 136:* rwm",
 ];
 
-/// An instruction of eBPF: operation, registers (destination low, source high), distance, constant.
+/// An eBPF instruction: opcode, registers (destination in the low nibble, source in the high), offset, immediate.
 #[repr(C)]
 struct Step(u8, u8, i16, i32);
 
@@ -40,7 +41,7 @@ const IF_EQUAL: u8 = 0x15;
 const UNLESS_EQUAL: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// The first steps: the kernel gives access and type in one word (character is 2, making a node is 1), then the numbers.
+/// Loads the context: one word with access (mknod is 1) and type (character is 2), then the major and minor numbers.
 const BEGIN: [Step; 6] = [
     Step(LOAD, 0x12, 0, 0),
     Step(LOAD, 0x14, 4, 0),
@@ -50,7 +51,7 @@ const BEGIN: [Step; 6] = [
     Step(AND, 0x02, 0, 0xffff),
 ];
 
-/// The list above.
+/// The rules of `ALLOWED`.
 const USUAL: [Step; 17] = [
     Step(IF_EQUAL, 0x03, 14, 1),
     Step(UNLESS_EQUAL, 0x02, 11, 2),
@@ -65,18 +66,18 @@ const USUAL: [Step; 17] = [
     Step(JUMP, 0, 2, 0),
     Step(IF_EQUAL, 0x05, 3, 0),
     Step(IF_EQUAL, 0x05, 2, 2),
-    // Refused.
+    // Deny.
     Step(SET, 0x00, 0, 0),
     Step(EXIT, 0, 0, 0),
-    // Allowed.
+    // Allow.
     Step(SET, 0x00, 0, 1),
     Step(EXIT, 0, 0, 0),
 ];
 
-/// In the place of a number: every one.
+/// Wildcard for a major or minor number.
 pub(crate) const ANY: u32 = u32::MAX;
 
-/// A device that one container may use.
+/// An allow rule for one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Allowed {
     pub(crate) is_block: bool,
@@ -87,17 +88,17 @@ pub(crate) struct Allowed {
 }
 
 impl Allowed {
-    /// As version 1 writes it.
+    /// Formats the rule for v1's `devices.allow`.
     pub(crate) fn line(&self) -> String {
         let kind = if self.is_block { 'b' } else { 'c' };
         let number = |number: u32| if number == ANY { "*".to_owned() } else { number.to_string() };
         format!("{kind} {}:{} {}", number(self.number.0), number(self.number.1), self.access)
     }
 
-    /// Allows what may be done with this device, and leaves all else to the steps that follow.
+    /// Returns instructions that allow matching accesses and otherwise fall through.
     fn steps(&self) -> io::Result<[Step; 8]> {
         let kind = if self.is_block { 1 } else { 2 };
-        // Leaves unless the number is the one, which is in this register.
+        // Skips the rest of the rule unless the register holds `number`.
         let unless = |register: u8, number: u32, distance: i16| match number {
             ANY => Ok(Step(JUMP, 0, 0, 0)),
             _ => i32::try_from(number).map(|number| Step(UNLESS_EQUAL, register, distance, number)),
@@ -119,16 +120,16 @@ impl Allowed {
     }
 }
 
-/// What the shim is told of devices, and what the cgroup is to allow.
+/// Resolves devices to the nodes for the shim to create and the rules for the cgroup.
 pub(crate) fn find(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<Allowed>)> {
     let mut found = (Vec::new(), Vec::new());
     for Device { source, target, access } in devices {
         let failed = |why: String| Error::new("CreateContainerError", format!("cannot use device {source:?}: {why}"));
-        // Links are followed: disks are often named by one.
+        // Follow symlinks, because disks are often named by one.
         let metadata = std::fs::metadata(source).map_err(|error| failed(error.to_string()))?;
         let (is_block, is_char) = (metadata.file_type().is_block_device(), metadata.file_type().is_char_device());
         if !is_block && !is_char {
-            return Err(failed("it is none".to_owned()));
+            return Err(failed("not a device node".to_owned()));
         }
         let number = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
         let (mode, owner) = (metadata.mode() & 0o777, (metadata.uid(), metadata.gid()));
@@ -152,8 +153,8 @@ const PROG_ATTACH: libc::c_int = 8;
 const CGROUP_DEVICE_PROGRAM: u32 = 15;
 const CGROUP_DEVICE_HOOK: u32 = 6;
 
-/// Attaches a program to a version-2 cgroup that allows the list above and these devices. Programs of the groups above
-/// decide as well.
+/// Attaches a program to a v2 cgroup that allows the default devices and `extra`. Programs on ancestor cgroups also
+/// apply.
 pub(crate) fn restrict(dir: &Path, more: &[Allowed]) -> io::Result<()> {
     let group = std::fs::File::open(dir)?;
     let program = load(&program(more)?)?;
@@ -163,7 +164,7 @@ pub(crate) fn restrict(dir: &Path, more: &[Allowed]) -> io::Result<()> {
 }
 
 fn load(program: &[Step]) -> io::Result<OwnedFd> {
-    /// The first fields of `union bpf_attr` for this command; the kernel takes the others for zero.
+    /// The leading fields of `union bpf_attr` for this command. The kernel treats the rest as zero.
     #[repr(C)]
     struct Load {
         kind: u32,
@@ -178,12 +179,12 @@ fn load(program: &[Step]) -> io::Result<OwnedFd> {
         license: c"Apache-2.0".as_ptr() as u64,
     };
     let fd = bpf(PROG_LOAD, (&raw const load).cast(), size_of::<Load>())?;
-    // SAFETY: the call made this descriptor, and nobody else owns it.
+    // SAFETY: the call returned a new descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 fn bpf(command: libc::c_int, attributes: *const libc::c_void, size: usize) -> io::Result<libc::c_int> {
-    // SAFETY: the attributes have the given size, and what they point to lives through the call.
+    // SAFETY: the attributes have the given size, and the memory that they point to outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_bpf, command, attributes, size) };
     let fd = i32::try_from(result).unwrap_or(-1);
     if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(fd) }
@@ -193,7 +194,7 @@ fn bpf(command: libc::c_int, attributes: *const libc::c_void, size: usize) -> io
 mod tests {
     use super::*;
 
-    /// What a program answers: this runs it as the kernel does.
+    /// Interprets the program as the kernel would, and returns whether it allows the access.
     fn allows(program: &[Step], kind: i64, access: i64, major: i64, minor: i64) -> bool {
         let mut registers = [0_i64; 11];
         let mut at: usize = 0;
@@ -229,7 +230,7 @@ mod tests {
         const BLOCK: i64 = 1;
         let usual = program(&[]).expect("a program");
         for kind in [CHARACTER, BLOCK] {
-            assert!(allows(&usual, kind, 1, 8, 0), "nodes may be made");
+            assert!(allows(&usual, kind, 1, 8, 0), "mknod is allowed");
             for (major, minor) in [
                 (1, 1),
                 (1, 3),
@@ -287,7 +288,7 @@ mod tests {
         }
     }
 
-    /// Runs where root may make a version-2 cgroup, which mixed machines allow as well.
+    /// Runs where root can create a v2 cgroup, which includes hybrid hosts.
     #[test]
     fn the_kernel_holds_processes_to_the_program() {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
@@ -309,7 +310,7 @@ mod tests {
             std::thread::sleep(std::time::Duration::from_millis(5));
             std::fs::remove_dir(&dir).is_ok()
         });
-        restricted.expect("the kernel takes the program");
+        restricted.expect("the kernel accepts the program");
         let output = output.expect("sh runs");
         assert_eq!(output.stdout, [0], "zero may be read");
         let said = String::from_utf8_lossy(&output.stderr).into_owned();

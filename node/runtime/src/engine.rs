@@ -1,4 +1,4 @@
-//! The runtime itself.
+//! The engine: lifecycle of pods and containers.
 
 mod monitor;
 mod self_test;
@@ -28,19 +28,19 @@ use crate::types::{
     PodState, PodUsage, Resources, Result, Seccomp, Session,
 };
 
-/// The cgroup of a pod's shim, beside those of its containers.
+/// Name of the shim's cgroup, a sibling of its containers' cgroups.
 const SHIM_GROUP: &str = "shim";
 
-/// Runs containers. What it starts outlives it.
+/// Runs containers. Pods keep running after the engine is gone.
 pub struct Engine {
     folders: Folders,
     cgroups: Cgroups,
     shim: Executable,
     events: mpsc::UnboundedSender<Event>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
-    /// One thing at a time is made or removed in a pod.
+    /// Per-pod locks that serialize creation and removal.
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// One pod at a time gets ids.
+    /// Serializes the allocation of user namespace ID ranges.
     ids: Mutex<()>,
     logs: LogLimits,
     overdue: monitor::Overdue,
@@ -48,8 +48,8 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine over these folders; pods that an earlier one started are found by `list`. What an earlier one had begun
-    /// to remove, or left without an owner, is removed.
+    /// Opens an engine on the configured directories. `list` returns pods started by an earlier engine. Interrupted
+    /// removals are finished and orphaned directories are deleted.
     pub async fn open(config: EngineConfig) -> Result<Arc<Self>> {
         let cgroups = Cgroups::find(&config.cgroup_root)
             .map_err(Error::io("RuntimeError", "cannot find the cgroups"))?
@@ -59,7 +59,7 @@ impl Engine {
         let probe = cgroups.clone();
         blocking(move || probe.make_root()).await?.map_err(Error::io(
             "RuntimeError",
-            format!("cannot make cgroups below {}", config.cgroup_root.display()),
+            format!("cannot create cgroups under {}", config.cgroup_root.display()),
         ))?;
         let (events, receiver) = mpsc::unbounded_channel();
         let (receiver, locks) = (Mutex::new(Some(receiver)), Mutex::default());
@@ -80,16 +80,16 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Finishes what an earlier engine was at when it died.
+    /// Cleans up after an earlier engine that crashed.
     async fn recover(&self) {
         for uid in self.folders.pods() {
             if self.folders.spec(&uid).is_err()
                 && let Err(error) = self.finish_removal(&uid).await
             {
-                tracing::warn!(pod = uid, %error, "cannot remove what is left of a pod");
+                tracing::warn!(pod = uid, %error, "cannot clean up a leftover pod");
             }
         }
-        // Those that claim nothing were started by an engine that knew no claims.
+        // Keep containers without a claim that a shim still lists: older engines wrote no claims.
         let known = self.list().await.unwrap_or_default();
         let known: BTreeSet<String> =
             known.into_iter().flat_map(|pod| pod.containers).map(|container| container.id).collect();
@@ -108,10 +108,10 @@ impl Engine {
         lock
     }
 
-    /// Makes the pod's namespaces, cgroups and shim. Idempotent by UID.
+    /// Creates the pod's namespaces, cgroups and shim. Idempotent by UID.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<PodState> {
         if !is_name(&spec.uid) {
-            return Err(Error::new("CreatePodSandboxError", format!("{:?} is no pod UID", spec.uid)));
+            return Err(Error::new("CreatePodSandboxError", format!("invalid pod UID {:?}", spec.uid)));
         }
         let lock = self.lock_of(&spec.uid);
         let _held = lock.lock().await;
@@ -126,15 +126,15 @@ impl Engine {
         if made.is_err()
             && let Err(error) = self.finish_removal(&spec.uid).await
         {
-            tracing::warn!(pod = spec.uid, %error, "cannot remove what was made of a pod");
+            tracing::warn!(pod = spec.uid, %error, "cannot clean up a partially created pod");
         }
         made
     }
 
     async fn make_pod(&self, spec: &PodSpec) -> Result<PodState> {
         let failed = |what: &'static str| Error::io("CreatePodSandboxError", what);
-        // First of all: what follows is found by it, should this process die.
-        self.folders.keep(spec).map_err(failed("cannot write the pod's file"))?;
+        // Write the spec first, so that everything else can be found after a crash.
+        self.folders.keep(spec).map_err(failed("cannot write the pod's spec file"))?;
         let cgroup = self.cgroups.pod(&spec.qos, &spec.uid);
         let (cgroups, resources) = (self.cgroups.clone(), spec.resources.clone());
         let procs = blocking(move || {
@@ -142,10 +142,10 @@ impl Engine {
             cgroups.make(&cgroup.join(SHIM_GROUP), &Resources::default())
         })
         .await?
-        .map_err(failed("cannot make the pod's cgroup"))?;
+        .map_err(failed("cannot create the pod's cgroup"))?;
         let first_id = if spec.own_users {
             let _one = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
-            Some(self.folders.claim_ids(&spec.uid).map_err(failed("cannot find ids for the pod's users"))?)
+            Some(self.folders.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
         } else {
             None
         };
@@ -164,7 +164,7 @@ impl Engine {
         })
         .await?;
         let state = self.state(&spec.uid).await?;
-        // If it has died by now, nobody else would ever tell.
+        // Without a watch, nothing would report the death of the shim.
         self.watch(&spec.uid).await?;
         Ok(state)
     }
@@ -174,9 +174,9 @@ impl Engine {
         let told =
             serde_json::to_vec(config).map_err(|error| Error::new("CreatePodSandboxError", error.to_string()))?;
         let log = std::fs::OpenOptions::new().create(true).append(true).open(config.dir.join("shim.log"));
-        let log = log.map_err(failed("cannot make the shim's log"))?;
+        let log = log.map_err(failed("cannot create the shim's log"))?;
         let mut shim = tokio::process::Command::from(self.shim.command())
-            // For those who look at the machine's processes.
+            // Identifies the shim in process listings.
             .arg0("corten-shim")
             .arg(format!("{}/{}", config.namespace, config.name))
             .env_clear()
@@ -188,7 +188,7 @@ impl Engine {
             .spawn()
             .map_err(failed("cannot start the shim"))?;
         if let Some(mut stdin) = shim.stdin.take() {
-            // One that does not listen says why when it ends.
+            // A shim that does not read its stdin reports the cause when it exits.
             let _ = stdin.write_all(&told).await;
         }
         let output = tokio::time::timeout(shim::START_TIMEOUT, shim.wait_with_output()).await;
@@ -198,11 +198,11 @@ impl Engine {
             return Ok(());
         }
         let said = std::fs::read_to_string(config.dir.join("shim.log")).unwrap_or_default();
-        let reason = said.lines().last().unwrap_or("it says nothing").to_owned();
-        Err(Error::new("CreatePodSandboxError", format!("the pod's shim does not start: {reason}")))
+        let reason = said.lines().last().unwrap_or("no error output").to_owned();
+        Err(Error::new("CreatePodSandboxError", format!("the pod's shim failed to start: {reason}")))
     }
 
-    /// Kills what still runs and removes everything of the pod. Idempotent.
+    /// Kills the pod's remaining processes and removes all its resources. Idempotent.
     pub async fn remove_pod(&self, uid: &str) -> Result<()> {
         if !is_name(uid) {
             return Ok(());
@@ -212,15 +212,15 @@ impl Engine {
         self.finish_removal(uid).await
     }
 
-    /// Removes a pod, whole, half made or half removed.
+    /// Removes a pod, even if it is partially created or partially removed.
     async fn finish_removal(&self, uid: &str) -> Result<()> {
         let dir = self.folders.pod(uid);
         if !dir.exists() {
             return Ok(());
         }
         let spec = self.folders.last_spec(uid);
-        // First of all, so that its watcher knows that this is meant, and a later engine goes on with it.
-        self.folders.give_up(uid).map_err(Error::io("RemovePodError", "cannot mark the pod"))?;
+        // Mark the pod first, so that its watcher expects the exit and a later engine resumes the removal.
+        self.folders.give_up(uid).map_err(Error::io("RemovePodError", "cannot mark the pod for removal"))?;
         let known = match self.probe(uid).await {
             Ok(Reply::Pod(pod)) => pod.containers.into_iter().map(|state| state.id).collect(),
             _ => Vec::new(),
@@ -245,7 +245,7 @@ impl Engine {
     pub async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState> {
         let failed = |what: &'static str| Error::io("CreateContainerError", what);
         if !is_name(&spec.id) {
-            return Err(Error::new("CreateContainerError", format!("{:?} is no container id", spec.id)));
+            return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));
         }
         let lock = self.lock_of(&spec.pod_uid);
         let _held = lock.lock().await;
@@ -267,7 +267,7 @@ impl Engine {
             cgroups.end_together(&path);
             Ok((procs, free || cgroups.restrict_devices(&path, &allowed)))
         });
-        let (procs, restricted) = made.await?.map_err(failed("cannot make the container's cgroup"))?;
+        let (procs, restricted) = made.await?.map_err(failed("cannot create the container's cgroup"))?;
         if !restricted {
             capabilities.retain(|capability| *capability != capabilities::MKNOD);
         }
@@ -315,9 +315,9 @@ impl Engine {
                 self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
                 Ok(state.into())
             }
-            Ok(_) => Err(Error::new("CreateContainerError", "the shim gave an answer to another question")),
+            Ok(_) => Err(Error::new("CreateContainerError", "unexpected reply from the shim")),
             Err(error) => {
-                tracing::debug!(container = id, %error, "a container did not start");
+                tracing::debug!(container = id, %error, "container failed to start");
                 let (cgroups, folders) = (self.cgroups.clone(), self.folders.clone());
                 let _ =
                     blocking(move || cgroups.remove(&cgroup).and_then(|()| folders.remove_container(&uid, &id))).await;
@@ -326,14 +326,14 @@ impl Engine {
         }
     }
 
-    /// Changes the limits of a running container, or of the whole pod. What is `None` stays as it is.
+    /// Updates the limits of a running container, or of the whole pod. `None` fields are left unchanged.
     pub async fn update(&self, pod_uid: &str, id: Option<&str>, resources: Resources) -> Result<()> {
         let failed = |what: String| Error::io("ResizeError", what);
         let pod = self.folders.spec(pod_uid)?;
         let mut path = self.cgroups.pod(&pod.qos, pod_uid);
         if let Some(id) = id {
             if !is_name(id) {
-                return Err(Error::new("ResizeError", format!("{id:?} is no container id")));
+                return Err(Error::new("ResizeError", format!("invalid container ID {id:?}")));
             }
             path.push(id);
         }
@@ -341,13 +341,13 @@ impl Engine {
         blocking(move || cgroups.update(&path, &resources)).await?.map_err(failed(what))
     }
 
-    /// Limits what all pods have together; `None` takes a limit away.
+    /// Sets the combined limits of all pods. `None` removes a limit.
     pub async fn limit_all(&self, limits: Resources) -> Result<()> {
         let cgroups = self.cgroups.clone();
         blocking(move || cgroups.limit_all(&limits)).await
     }
 
-    /// Removes an ended container: its root file system, not its log. Idempotent; one that still runs is killed.
+    /// Removes a container and its root file system, but not its log. Kills it if it is still running. Idempotent.
     pub async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<()> {
         if !is_name(pod_uid) || !is_name(id) {
             return Ok(());
@@ -363,30 +363,30 @@ impl Engine {
         blocking(move || folders.remove_container(&uid, &own)).await?.map_err(failed)
     }
 
-    /// What happens from now on. There is one receiver; a second call gets one that stays silent.
+    /// Returns the event receiver. There is only one; later calls get a closed channel.
     pub fn events(&self) -> mpsc::UnboundedReceiver<Event> {
         let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
         receiver.unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
-    /// Runs a command in a container. It is killed when nobody waits for its exit code any more, so that one which takes
-    /// too long does not stay; if this process dies, it runs on.
+    /// Runs a command in a container. It is killed when the exit code receiver is dropped, so that timed-out commands
+    /// do not linger. It keeps running if this process dies.
     pub async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session> {
         let ExecSpec { args, tty, stdin } = spec;
         self.session(pod_uid, &Request::Exec { id: id.to_owned(), args, tty, stdin }, Some(Request::Kill)).await
     }
 
-    /// Connects to a container's own streams.
+    /// Attaches to the streams of a container's init process.
     pub async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session> {
         self.session(pod_uid, &Request::Attach { id: id.to_owned() }, None).await
     }
 
-    /// Streams that a shim gives; `farewell` is what it is told when nobody waits for the end any more.
+    /// Opens an exec or attach session. `on_abandon` is sent to the shim when the exit code receiver is dropped.
     async fn session(&self, pod_uid: &str, request: &Request, farewell: Option<Request>) -> Result<Session> {
         let mut connection = Connection::open(&self.folders.pod(pod_uid)).await.map_err(shim::connection_error)?;
         let streams = match connection.ask(request).await? {
             Reply::Streams { streams } => streams,
-            _ => return Err(Error::new("StartError", "the shim gave an answer to another question")),
+            _ => return Err(Error::new("StartError", "unexpected reply from the shim")),
         };
         let mut fds = connection.take_fds().into_iter();
         let mut next = |present: bool| -> Option<OwnedFd> { if present { fds.next() } else { None } };
@@ -433,25 +433,25 @@ impl Engine {
         connect(self.last_known_state(pod_uid).await?.netns, port).await
     }
 
-    /// Starts a new log file under the old name.
+    /// Reopens a container's log file at the same path.
     pub async fn reopen_log(&self, pod_uid: &str, id: &str) -> Result<()> {
         ask(&self.folders.pod(pod_uid), &Request::ReopenLog { id: id.to_owned() }).await.map(drop)
     }
 
-    /// What a pod uses. Reads the kernel's counters alone: the pod's shim sleeps on.
+    /// Returns a pod's resource usage. Reads only kernel counters, so the shim is not woken.
     pub async fn usage(&self, pod_uid: &str) -> Result<PodUsage> {
         let pod = self.folders.spec(pod_uid)?;
         let (cgroups, path) = (self.cgroups.clone(), self.cgroups.pod(&pod.qos, pod_uid));
         blocking(move || pod_usage(&cgroups, path, SHIM_GROUP, !pod.host_network)).await
     }
 
-    /// What this machine has, and what of it is in use.
+    /// Returns the host's capacity and usage.
     pub async fn machine(&self) -> Result<MachineUsage> {
         let (folder, cgroups) = (self.folders.container(""), self.cgroups.clone());
         blocking(move || machine::look(&cgroups, &folder, &folder)).await
     }
 
-    /// Where a container keeps what it writes outside its volumes.
+    /// Returns the path of a container's writable layer.
     #[must_use]
     pub fn writable_layer(&self, id: &str) -> PathBuf {
         self.folders.container(id).join("upper")
@@ -463,7 +463,7 @@ fn seccomp_profile(path: &Path) -> Result<SeccompProfile> {
     Ok(SeccompProfile { path: path.to_owned(), text: std::fs::read_to_string(path).map_err(failed)? })
 }
 
-/// Runs what may block where it may.
+/// Runs `work` on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::new("RuntimeError", error.to_string()))
 }

@@ -1,7 +1,7 @@
-//! Folders of pods and containers, and how to find those that a crash left without an owner.
+//! State directories of pods and containers, and cleanup of those orphaned by a crash.
 //!
-//! A container's folder is claimed by a file in its pod's folder before it is made. So whatever happens in between, one
-//! that nobody claims belongs to nobody: after a reboot, where the run directory is new, those are all.
+//! A container's directory is claimed by a file in its pod's directory before it is created, so an unclaimed directory
+//! is always an orphan. After a reboot the run directory is empty, and all of them are orphans.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -17,14 +17,14 @@ use serde::{Deserialize, Serialize};
 use crate::shim::VERSION;
 use crate::types::{EngineConfig, Error, PodSpec, Result};
 
-/// A pod's spec, while it is to run.
+/// The spec of an active pod.
 const POD_FILE: &str = "pod.json";
-/// The same, from the moment it is to go.
+/// The spec file's name once removal has begun.
 const REMOVING_FILE: &str = "removing.json";
 const CLAIM: &str = "container-";
 const IDS_CLAIM: &str = "ids-";
 
-/// What a pod's file says.
+/// Contents of a pod's spec file.
 #[derive(Serialize)]
 struct Kept<'a> {
     #[serde(flatten)]
@@ -33,10 +33,10 @@ struct Kept<'a> {
     made_by: MadeBy,
 }
 
-/// The part of it that is not the spec.
+/// The fields of the file that are not part of the spec.
 #[derive(Serialize, Deserialize)]
 struct MadeBy {
-    /// Version of the pod's shim; 0 before there were any.
+    /// Version of the pod's shim; 0 for shims that predate versioning.
     #[serde(default)]
     shim: u32,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Record {
     pub(crate) state: Option<State>,
 }
 
-/// Where pods and containers have their folders.
+/// Parent directories of pod and container state.
 #[derive(Clone, Debug)]
 pub(crate) struct Folders {
     pods: PathBuf,
@@ -57,13 +57,13 @@ pub(crate) struct Folders {
 }
 
 impl Folders {
-    /// Makes them. What is inside is for root alone: layers and volumes may hold programs with privileges.
+    /// Creates the directories, accessible only to root: layers and volumes may contain set-user-ID programs.
     pub(crate) fn open(config: &EngineConfig) -> Result<Self> {
         let own = Self { pods: config.run_dir.join("pods"), containers: config.data_dir.join("containers") };
         for dir in [&own.pods, &own.containers] {
             fs::create_dir_all(dir)
                 .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o700)))
-                .map_err(Error::io("RuntimeError", format!("cannot make {}", dir.display())))?;
+                .map_err(Error::io("RuntimeError", format!("cannot create {}", dir.display())))?;
         }
         Ok(own)
     }
@@ -76,33 +76,33 @@ impl Folders {
         self.containers.join(id)
     }
 
-    /// Whether the pod is there, and to stay.
+    /// Returns whether the pod exists and is not being removed.
     pub(crate) fn is_kept(&self, uid: &str) -> bool {
         self.pod(uid).join(POD_FILE).exists()
     }
 
-    /// The spec of a pod that is to run.
+    /// Returns the spec of an active pod.
     pub(crate) fn spec(&self, uid: &str) -> Result<PodSpec> {
         self.read(uid)
     }
 
-    /// The version of the shim that a pod runs under: that of the engine which made the pod.
+    /// Returns the version of a pod's shim, which comes from the engine that created the pod.
     pub(crate) fn shim_version(&self, uid: &str) -> Result<u32> {
         self.read(uid).map(|MadeBy { shim }| shim)
     }
 
     fn read<T: DeserializeOwned>(&self, uid: &str) -> Result<T> {
         let path = self.pod(uid).join(POD_FILE);
-        let text = fs::read(&path).map_err(Error::io("PodNotFound", format!("there is no pod {uid}")))?;
+        let text = fs::read(&path).map_err(Error::io("PodNotFound", format!("pod {uid} not found")))?;
         serde_json::from_slice(&text).map_err(|error| Error::new("PodLost", format!("{}: {error}", path.display())))
     }
 
-    /// The spec of a pod, even if it is on its way out.
+    /// Returns the spec of a pod, even if it is being removed.
     pub(crate) fn last_spec(&self, uid: &str) -> Option<PodSpec> {
         spec_in(&self.pod(uid))
     }
 
-    /// Writes a pod's spec: from now on it is there.
+    /// Writes a pod's spec, which makes the pod active.
     pub(crate) fn keep(&self, spec: &PodSpec) -> io::Result<()> {
         let dir = self.pod(&spec.uid);
         fs::create_dir_all(&dir)?;
@@ -111,7 +111,7 @@ impl Folders {
         fs::rename(&temporary, dir.join(POD_FILE))
     }
 
-    /// Marks a pod as one to be removed, whatever happens from now on.
+    /// Marks a pod for removal, so that the removal is resumed after a crash.
     pub(crate) fn give_up(&self, uid: &str) -> io::Result<()> {
         let dir = self.pod(uid);
         match fs::rename(dir.join(POD_FILE), dir.join(REMOVING_FILE)) {
@@ -120,19 +120,19 @@ impl Folders {
         }
     }
 
-    /// Lets a container's folder belong to a pod.
+    /// Records that a container's directory belongs to a pod.
     pub(crate) fn claim(&self, uid: &str, id: &str, record: &Record) -> io::Result<()> {
         fs::write(self.pod(uid).join(format!("{CLAIM}{id}")), serde_json::to_vec(record)?)
     }
 
-    /// Gives a pod a range of the machine's ids that no other pod has, half removed ones included; its first. One call at a
-    /// time.
+    /// Allocates a range of host IDs that no other pod has, including partially removed ones, and returns its first ID.
+    /// Calls must be serialized.
     pub(crate) fn claim_ids(&self, uid: &str) -> io::Result<u32> {
         let claims = self.pods().into_iter().flat_map(|uid| names(&self.pod(&uid)));
         let taken: BTreeSet<u32> = claims.filter_map(|name| name.strip_prefix(IDS_CLAIM)?.parse().ok()).collect();
-        // The first range is the machine's own. The last id of all means nobody.
+        // The first range belongs to the host. The highest ID is reserved as invalid.
         let mut ranges = (1..u32::MAX / IDS).map(|number| number * IDS);
-        let first = ranges.find(|first| !taken.contains(first)).ok_or_else(|| io::Error::other("no ids are left"))?;
+        let first = ranges.find(|first| !taken.contains(first)).ok_or_else(|| io::Error::other("no free ID range"))?;
         fs::write(self.pod(uid).join(format!("{IDS_CLAIM}{first}")), [])?;
         Ok(first)
     }
@@ -143,7 +143,7 @@ impl Folders {
         gone(fs::remove_file(self.pod(uid).join(format!("{CLAIM}{id}"))))
     }
 
-    /// Containers that a pod has claimed.
+    /// Returns the IDs of the containers that a pod has claimed.
     pub(crate) fn claimed(&self, uid: &str) -> Vec<String> {
         claimed_in(&self.pod(uid))
     }
@@ -154,24 +154,24 @@ impl Folders {
         gone(fs::remove_dir_all(self.pod(uid)))
     }
 
-    /// All pods with a folder, those that are half made or half removed included.
+    /// Returns the UIDs of all pods with a directory, including partially created or removed ones.
     pub(crate) fn pods(&self) -> Vec<String> {
         names(&self.pods)
     }
 
-    /// Removes folders of containers that no pod has claimed, except these.
+    /// Removes unclaimed container directories, except those in `except`.
     pub(crate) fn sweep(&self, except: &BTreeSet<String>) {
         let claimed: BTreeSet<String> = self.pods().iter().flat_map(|uid| self.claimed(uid)).collect();
         for id in names(&self.containers).into_iter().filter(|id| !claimed.contains(id) && !except.contains(id)) {
             match fs::remove_dir_all(self.container(&id)) {
-                Ok(()) => tracing::info!(container = id, "removed the folder of a container that has no pod"),
-                Err(error) => tracing::warn!(container = id, %error, "cannot remove the folder of a lost container"),
+                Ok(()) => tracing::info!(container = id, "removed an orphaned container directory"),
+                Err(error) => tracing::warn!(container = id, %error, "cannot remove an orphaned container directory"),
             }
         }
     }
 }
 
-/// The spec of the pod whose folder this is, even if it is on its way out.
+/// Returns the spec of the pod in `dir`, even if it is being removed.
 pub(crate) fn spec_in(dir: &Path) -> Option<PodSpec> {
     [POD_FILE, REMOVING_FILE].iter().find_map(|file| serde_json::from_slice(&fs::read(dir.join(file)).ok()?).ok())
 }
@@ -192,7 +192,7 @@ pub(crate) fn exits_in(dir: &Path) -> Vec<State> {
     files.filter_map(|name| serde_json::from_slice(&fs::read(dir.join(name)).ok()?).ok()).collect()
 }
 
-/// An identity that is a file name.
+/// Returns whether an ID is a single plain path component.
 pub(crate) fn is_name(text: &str) -> bool {
     let mut parts = Path::new(text).components();
     matches!((parts.next(), parts.next()), (Some(Component::Normal(part)), None) if part == OsStr::new(text))
@@ -231,7 +231,7 @@ mod tests {
     fn no_two_pods_share_ids() {
         let dir = tempfile::tempdir().expect("a folder");
         let claim = |uid: &str| {
-            // Each time by an engine that has just started.
+            // Reopen each time, like a newly started engine.
             let folders = folders(dir.path());
             fs::create_dir_all(folders.pod(uid)).expect("made");
             folders.claim_ids(uid).expect("claimed")

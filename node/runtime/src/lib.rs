@@ -1,13 +1,13 @@
-//! Containers: pods of them, each under a shim that outlives this process.
+//! The built-in container runtime. Each pod runs under a shim that outlives this process.
 //!
 //! ```text
-//! <run-dir>/pods/<uid>/                 pod.json (removing.json at its end), the shim's socket, exit files, and a
+//! <run-dir>/pods/<uid>/                 pod.json (removing.json during removal), the shim's socket, exit files, and a
 //!                                       record container-<id> for every container, which also claims its directory;
-//!                                       ids-<first> if the pod has users of its own
-//! <data-dir>/containers/<id>/           upper and work folders of a container's root
+//!                                       ids-<first> if the pod has a user namespace
+//! <data-dir>/containers/<id>/           overlay upper and work directories of a container
 //! ```
-//! What a container is made of happens in the shim (namespaces, mounts, capabilities); this side makes cgroups, starts
-//! shims and talks to them. `Engine` mirrors CRI's runtime service in meaning. `oci` runs bundles for callers of runc.
+//! The shim sets up a container's namespaces, mounts and capabilities. This crate creates the cgroups, and starts the
+//! shims and sends them requests. `Engine` has the semantics of CRI's runtime service. `oci` is a runc-compatible runtime.
 
 mod app_armor;
 #[cfg(test)]

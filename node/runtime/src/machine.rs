@@ -10,10 +10,11 @@ use std::path::Path;
 use crate::cgroup::Cgroups;
 use crate::types::{FileSystem, Interface, MachineUsage, Usage};
 
-/// The kernel tells CPU time in these, nanoseconds.
+/// Unit of CPU time in /proc/stat, in nanoseconds.
 const TICK: u64 = 10_000_000;
 
-/// Values that cannot be read stay 0. `folder` holds containers and volumes, `images` holds images.
+/// Returns the host's capacity and usage. Unreadable values are 0. `data_dir` holds containers and volumes, `images`
+/// holds images.
 pub(crate) fn look(cgroups: &Cgroups, folder: &Path, images: &Path) -> MachineUsage {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mut usage = parse(&read("/proc/stat"), &read("/proc/meminfo"), &read("/proc/vmstat"), &read("/proc/loadavg"));
@@ -24,9 +25,9 @@ pub(crate) fn look(cgroups: &Cgroups, folder: &Path, images: &Path) -> MachineUs
     }
     usage.left_for_pods = cgroups.memory_left();
     usage.processors = std::thread::available_parallelism().map_or(1, |own| own.get() as u64);
-    // Ids may last longer than the memory for threads.
+    // The thread limit, which depends on memory, may be lower than the PID limit.
     usage.processes = least(&read("/proc/sys/kernel/pid_max"), &read("/proc/sys/kernel/threads-max"));
-    // That of the thread, which is in the node's network namespace as all are.
+    // Like every other thread, this one is in the node's network namespace.
     usage.network = interfaces("thread-self");
     usage.disk = file_system(folder);
     let device = |path: &Path| fs::metadata(path).map(|own| own.dev()).ok();
@@ -54,7 +55,7 @@ fn parse(stat: &str, meminfo: &str, vmstat: &str, loadavg: &str) -> MachineUsage
         faults: field(vmstat, "pgfault"),
         major_faults: field(vmstat, "pgmajfault"),
         oom_kills: field(vmstat, "oom_kill"),
-        // `0.10 0.20 0.30 2/345 6789`: two of 345 run.
+        // `0.10 0.20 0.30 2/345 6789`: 2 of 345 tasks are runnable.
         processes: loadavg.split('/').nth(1).and_then(|rest| numbers_of(rest).next()).unwrap_or(0),
         ..Usage::default()
     };
@@ -67,7 +68,7 @@ fn parse(stat: &str, meminfo: &str, vmstat: &str, loadavg: &str) -> MachineUsage
     }
 }
 
-/// The smaller one of two numbers; 0 if neither is known.
+/// Parses two numbers and returns the smaller; 0 if neither is valid.
 fn least(one: &str, other: &str) -> u64 {
     [one, other].iter().filter_map(|text| text.trim().parse().ok()).min().unwrap_or(0)
 }
@@ -81,13 +82,13 @@ fn numbers_of(text: &str) -> impl Iterator<Item = u64> {
     text.split_whitespace().map_while(|word| word.parse().ok())
 }
 
-/// The number beside a name.
+/// Returns the value of the line that starts with `name`.
 fn field(text: &str, name: &str) -> u64 {
     let line = text.lines().find(|line| line.split(' ').next() == Some(name));
     line.and_then(|line| numbers(line).next()).unwrap_or(0)
 }
 
-/// What the interfaces have carried in the network namespace of a process; without loopback.
+/// Returns the interface counters of a process's network namespace, excluding loopback.
 pub(crate) fn interfaces(process: &str) -> Vec<Interface> {
     parse_interfaces(&fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default())
 }
@@ -102,11 +103,11 @@ fn parse_interfaces(text: &str) -> Vec<Interface> {
     text.lines().filter_map(interface).filter(|own| own.name != "lo").collect()
 }
 
-/// The file system on which a folder is.
+/// Returns the capacity of the file system that contains a directory.
 fn file_system(folder: &Path) -> FileSystem {
     let Ok(stat) = rustix::fs::statvfs(folder) else { return FileSystem::default() };
     FileSystem {
-        // What is kept for root is no room for anybody.
+        // Exclude the blocks reserved for root.
         size: (stat.f_blocks - stat.f_bfree + stat.f_bavail).saturating_mul(stat.f_frsize),
         available: stat.f_bavail.saturating_mul(stat.f_frsize),
         inodes: stat.f_files,

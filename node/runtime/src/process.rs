@@ -8,7 +8,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::cgroup::Cgroups;
 
-/// A container's first process.
+/// A container's init process.
 pub(crate) struct Init(AsyncFd<OwnedFd>);
 
 impl Init {

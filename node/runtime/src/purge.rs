@@ -1,4 +1,4 @@
-//! Removing everything, with or without a running engine.
+//! Removes all pods and runtime state, with or without a running engine.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ pub(crate) fn pods_in(config: &EngineConfig) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// How many pods have containers that run, with or without an engine.
+/// Counts the pods with running containers, with or without an engine.
 pub async fn running_pods(config: &EngineConfig) -> usize {
     let runs = async |dir: &PathBuf| match running(dir).await {
         Some(ids) => !ids.is_empty(),
@@ -59,7 +59,7 @@ async fn running(dir: &Path) -> Option<BTreeSet<String>> {
     Some(pod.containers.into_iter().filter(|container| container.pid.is_some()).map(|container| container.id).collect())
 }
 
-/// Ids and first processes of a pod's running containers, according to their cgroups.
+/// Returns the IDs and init processes of a pod's running containers, according to their cgroups.
 fn processes(config: &EngineConfig, dir: &Path) -> Vec<(String, Init)> {
     let (Ok(cgroups), Some(pod)) = (Cgroups::find(&config.cgroup_root), folders::spec_in(dir)) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Talking to a pod's shim.
+//! Client for a pod's shim.
 
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -15,8 +15,8 @@ use tokio::net::UnixStream;
 use crate::process;
 use crate::types::{AppArmor, ContainerSpec, Error, Result, Seccomp};
 
-/// Version of the shim that this engine starts. It goes up with whatever an older shim would leave out of a container
-/// without a word: `check` says what that is.
+/// Version of the shim that this engine starts. Increment it for every container feature that an older shim would
+/// silently ignore, and list the feature in `check_features`.
 pub(crate) const VERSION: u32 = 4;
 
 /// Loads the embedded shim program.
@@ -24,7 +24,7 @@ pub(crate) fn executable() -> io::Result<Executable> {
     Executable::new("corten-shim", &include_bytes!(concat!(env!("OUT_DIR"), "/corten-shim"))[..])
 }
 
-/// Refuses a container that asks for more than the shim of its pod, which may be older than this engine, can do.
+/// Rejects a container that needs a feature which its pod's shim, possibly older than this engine, does not support.
 pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
     if version < 4 && !spec.image_volumes.is_empty() {
         // Not refused: the container has run without them in this pod before.
@@ -36,7 +36,7 @@ pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
     }
     let any = |asks: fn(&corten_shim::Mount) -> bool| spec.mounts.iter().any(asks);
     let asked = [
-        (1, "a seccomp profile of its own", matches!(spec.seccomp, Seccomp::File(_))),
+        (1, "a custom seccomp profile", matches!(spec.seccomp, Seccomp::File(_))),
         (1, "supplementalGroupsPolicy Strict", spec.user.strict),
         (1, "recursiveReadOnly", any(|mount| mount.recursive)),
         (1, "mountPropagation Bidirectional", any(|mount| mount.propagation == Propagation::Bidirectional)),
@@ -49,8 +49,8 @@ pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
         Some((_, what, _)) => {
             let name = &spec.name;
             let message = format!(
-                "container {name:?} asks for {what}, but its pod was made by an older corten that cannot do this: delete \
-                 the pod, so that it is made anew"
+                "container {name:?} needs {what}, but its pod was created by an older corten without support for it: delete \
+                 the pod to recreate it"
             );
             Err(Error::new("CreateContainerError", message))
         }
@@ -65,7 +65,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the shim of the pod whose folder this is.
+    /// Connects to the shim of the pod in `dir`.
     pub(crate) async fn open(dir: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(&SocketPath::new(dir, SOCKET)?).await?;
         Ok(Self { stream, received: Vec::new(), fds: Vec::new() })
@@ -77,7 +77,7 @@ impl Connection {
         self.stream.write_all(&[&length.to_le_bytes()[..], &body].concat()).await
     }
 
-    /// The next reply; an error of kind `UnexpectedEof` if the shim is gone.
+    /// Receives the next reply. Fails with `UnexpectedEof` if the shim has exited.
     pub(crate) async fn receive(&mut self) -> io::Result<Reply> {
         loop {
             if let Some(reply) = self.take()? {
@@ -119,7 +119,7 @@ impl Connection {
         Ok(Some(reply))
     }
 
-    /// The descriptors that came with the replies so far.
+    /// Takes the descriptors received so far.
     pub(crate) fn take_fds(&mut self) -> Vec<OwnedFd> {
         std::mem::take(&mut self.fds)
     }
@@ -151,7 +151,7 @@ pub(crate) async fn ask(dir: &Path, request: &Request) -> Result<Reply> {
     Connection::open(dir).await.map_err(connection_error)?.ask(request).await
 }
 
-/// [`ask`] with [`SHORT_TIMEOUT`].
+/// [`call`] with [`SHORT_TIMEOUT`].
 pub(crate) async fn ask_briefly(dir: &Path, request: &Request) -> Result<Reply> {
     Connection::open(dir).await.map_err(connection_error)?.ask_within(SHORT_TIMEOUT, request).await
 }

@@ -1,4 +1,4 @@
-//! What the runtime is told and what it tells.
+//! Request and result types of the runtime.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -11,24 +11,24 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::cgroup::PODS;
 
-/// Where an engine keeps its things.
+/// Engine configuration.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
     /// Holds `containers/`.
     pub data_dir: PathBuf,
     /// Holds `pods/`.
     pub run_dir: PathBuf,
-    /// Parent of all cgroups, relative to each hierarchy's mount.
+    /// Parent of all cgroups, relative to each hierarchy's mount point.
     pub cgroup_root: PathBuf,
-    /// How much of each container's log is kept.
+    /// Log rotation limits for each container.
     pub logs: LogLimits,
-    /// Its cgroups are among those of another engine's pods.
+    /// The engine's cgroups are nested under another engine's pods cgroup.
     pub is_inner: bool,
 }
 
 impl EngineConfig {
-    /// For an engine of its own within this one: neither lists the pods of the other, but the limits of all pods hold for
-    /// both together.
+    /// Returns the configuration of a nested engine. Neither engine lists the other's pods, but the combined pod limits
+    /// apply to both.
     #[must_use]
     pub fn within(&self, name: &str) -> Self {
         Self {
@@ -41,13 +41,13 @@ impl EngineConfig {
     }
 }
 
-/// A failure: a CamelCase reason for statuses, and what failed and why.
+/// A runtime error: a CamelCase reason for statuses, and a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     /// Such as `CreateContainerError`.
     pub reason: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
 }
 
@@ -64,16 +64,16 @@ impl Error {
 /// Result of the runtime's operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What a pod needs before its containers.
+/// Specification of a pod sandbox.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PodSpec {
-    /// Identity.
+    /// Pod UID.
     pub uid: String,
     /// Namespace.
     pub namespace: String,
     /// Name.
     pub name: String,
-    /// Host name inside.
+    /// Hostname of the pod.
     pub hostname: String,
     /// Uses the node's network namespace.
     pub host_network: bool,
@@ -84,57 +84,57 @@ pub struct PodSpec {
     /// Its containers share one PID namespace.
     #[serde(default)]
     pub share_pid: bool,
-    /// Settings of the kernel in its namespaces: paths below `/proc/sys`, and values.
+    /// Sysctls to set in the pod's namespaces, as (path under `/proc/sys`, value).
     #[serde(default)]
     pub sysctls: Vec<(String, String)>,
-    /// Its users are its own, and nobody on the machine.
+    /// Runs in a user namespace.
     #[serde(default)]
     pub own_users: bool,
     /// Limits of the whole pod.
     pub resources: Resources,
     /// `Guaranteed`, `Burstable` or `BestEffort`.
     pub qos: String,
-    /// How long its containers may take to end when everything is purged.
+    /// Termination grace period for a purge.
     #[serde(default)]
     pub grace: Duration,
 }
 
-/// Limits; `None` sets none, and less than 0 takes one away that was set before.
+/// Resource limits. `None` sets nothing; a negative value removes an existing limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// Relative weight, 2 to 262144.
     pub cpu_shares: Option<u64>,
     /// Microseconds of CPU per 100 ms.
     pub cpu_quota: Option<i64>,
-    /// Bytes.
+    /// Memory limit in bytes.
     pub memory_limit: Option<i64>,
-    /// Bytes of memory above which the kernel slows it down to take some back. This and what follows needs cgroups of version 2.
+    /// Bytes above which the kernel throttles and reclaims. This and the next two fields need cgroup v2.
     #[serde(default)]
     pub memory_high: Option<i64>,
-    /// Bytes of memory that the kernel never takes from it.
+    /// Bytes that are never reclaimed.
     #[serde(default)]
     pub memory_min: Option<i64>,
-    /// Bytes of memory that the kernel takes from it only before it would kill.
+    /// Bytes that are reclaimed only to avoid an OOM kill.
     #[serde(default)]
     pub memory_low: Option<i64>,
-    /// Processes.
+    /// Maximum number of processes.
     pub pids_limit: Option<i64>,
-    /// Processors that it may run on, such as `0-3,7`.
+    /// Allowed CPUs, such as `0-3,7`.
     #[serde(default)]
     pub cpuset: Option<String>,
-    /// Bytes in huge pages, by their size as the kernel writes it, such as `2MB`; a size that is not named has no limit.
+    /// Huge page limits in bytes, by kernel page size name such as `2MB`. Unlisted sizes are unlimited.
     #[serde(default)]
     pub huge_pages: Vec<(String, u64)>,
 }
 
-/// A device of the machine that a container may use.
+/// A host device that a container may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// Its node on the machine.
+    /// Path on the host.
     pub source: PathBuf,
-    /// Where the container finds it.
+    /// Path in the container.
     pub target: PathBuf,
-    /// What the container may do with it: any of `r`, `w` and `m`.
+    /// Permissions: any of `r`, `w` and `m`.
     pub access: String,
 }
 
@@ -154,13 +154,13 @@ pub enum AppArmor {
 pub struct ContainerSpec {
     /// Unique id.
     pub id: String,
-    /// Its pod.
+    /// UID of the pod.
     pub pod_uid: String,
     /// Name in the pod.
     pub name: String,
     /// Restart count.
     pub attempt: u32,
-    /// Image id, for the record.
+    /// Image ID, reported back in [`ContainerState`].
     pub image: String,
     /// Layers of the image, topmost first.
     pub layers: Vec<PathBuf>,
@@ -174,31 +174,31 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Paths that the image declares as `VOLUME`s.
     pub image_volumes: Vec<String>,
-    /// Devices beyond those that every container has.
+    /// Devices in addition to the defaults.
     pub devices: Vec<Device>,
-    /// User.
+    /// User and groups to run as.
     pub user: User,
     /// Capabilities to add to the default ones, without `CAP_`; `ALL` for all.
     pub cap_add: Vec<String>,
     /// Capabilities to drop.
     pub cap_drop: Vec<String>,
-    /// No confinement.
+    /// Run privileged, without confinement.
     pub privileged: bool,
     /// Root file system is read-only.
     pub read_only_root: bool,
     /// `PR_SET_NO_NEW_PRIVS`.
     pub no_new_privileges: bool,
-    /// What system calls it may make.
+    /// Seccomp profile.
     pub seccomp: Seccomp,
     /// AppArmor confinement.
     pub app_armor: AppArmor,
-    /// Nothing of /proc and /sys is hidden or protected.
+    /// Do not mask any path in /proc and /sys or make it read-only.
     pub unmasked: bool,
     /// Limits.
     pub resources: Resources,
-    /// Log file; its folder exists.
+    /// Log file. Its directory must exist.
     pub log_path: PathBuf,
-    /// With a terminal.
+    /// Allocate a terminal.
     pub tty: bool,
     /// Keep stdin open.
     pub stdin: bool,
@@ -206,27 +206,27 @@ pub struct ContainerSpec {
     pub stdin_once: bool,
     /// The signal that stops it when the runtime is shut down without an agent.
     pub stop_signal: i32,
-    /// Best effort.
+    /// `oom_score_adj`, best effort.
     pub oom_score_adj: i32,
     /// Id of the container of the same pod whose PID namespace it joins.
     pub target: Option<String>,
 }
 
-/// What system calls a container may make.
+/// The seccomp profile of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seccomp {
-    /// All.
+    /// No filter.
     Unconfined,
-    /// Those that ordinary programs need.
+    /// The runtime's default profile.
     Default,
-    /// What this file says: the seccomp section of the OCI runtime specification, as JSON.
+    /// A JSON file with the seccomp section of the OCI runtime specification.
     File(PathBuf),
 }
 
-/// A container as it is.
+/// Current state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerState {
-    /// Id.
+    /// Container ID.
     pub id: String,
     /// Name in the pod.
     pub name: String,
@@ -234,15 +234,15 @@ pub struct ContainerState {
     pub attempt: u32,
     /// Image id.
     pub image: String,
-    /// Ids of the images that it has as volumes.
+    /// IDs of the images mounted as volumes.
     pub mounted: Vec<String>,
-    /// Process id on the host, while it runs.
+    /// Host PID, while the container is running.
     pub pid: Option<i32>,
-    /// Whom its first process began as.
+    /// Identity that the init process started with.
     pub user: Option<Identity>,
     /// Unix time, nanoseconds.
     pub started_at: i64,
-    /// How it ended, if it did.
+    /// Exit status, once the container has exited.
     pub exit: Option<Exit>,
 }
 
@@ -253,10 +253,10 @@ impl From<corten_shim::State> for ContainerState {
     }
 }
 
-/// A pod as it is.
+/// Current state of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodState {
-    /// Identity.
+    /// Pod UID.
     pub uid: String,
     /// Namespace.
     pub namespace: String,
@@ -264,27 +264,27 @@ pub struct PodState {
     pub name: String,
     /// Network namespace; `None` if it is the node's.
     pub netns: Option<PathBuf>,
-    /// Its containers, running and ended.
+    /// Running and exited containers.
     pub containers: Vec<ContainerState>,
-    /// Its shim is gone; it can only be removed.
+    /// The shim has exited, so the pod can only be removed.
     pub broken: bool,
 }
 
-/// Something that happened.
+/// A runtime event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A container ended.
+    /// A container exited.
     Exited {
-        /// Pod.
+        /// Pod UID.
         pod_uid: String,
-        /// Container.
+        /// Container ID.
         id: String,
-        /// How.
+        /// Exit status.
         exit: Exit,
     },
-    /// A pod's shim is gone.
+    /// A pod's shim exited unexpectedly.
     PodLost {
-        /// Pod.
+        /// Pod UID.
         pod_uid: String,
     },
 }
@@ -294,64 +294,64 @@ pub enum Event {
 pub struct ExecSpec {
     /// Program and arguments.
     pub args: Vec<String>,
-    /// With a terminal.
+    /// Allocate a terminal.
     pub tty: bool,
-    /// With stdin.
+    /// Attach stdin.
     pub stdin: bool,
 }
 
 /// The streams of a command or of an attached container.
 pub struct Session {
-    /// To write to.
+    /// Write end of stdin.
     pub stdin: Option<OwnedFd>,
-    /// To read from.
+    /// Read end of stdout.
     pub stdout: Option<OwnedFd>,
-    /// To read from.
+    /// Read end of stderr.
     pub stderr: Option<OwnedFd>,
-    /// Takes (columns, rows).
+    /// Resizes the terminal to (columns, rows).
     pub resize: mpsc::Sender<(u16, u16)>,
-    /// Gives the exit code at the end.
+    /// Receives the exit code.
     pub exit: oneshot::Receiver<i32>,
 }
 
-/// What a cgroup and all below it use, or the whole machine. What the kernel does not tell is 0.
+/// Resource usage of a cgroup and its descendants, or of the whole host. Unavailable values are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time, nanoseconds.
     pub cpu_nanos: u64,
-    /// Of that, in programs.
+    /// CPU time in user mode, nanoseconds.
     pub user_nanos: u64,
-    /// Of that, in the kernel.
+    /// CPU time in kernel mode, nanoseconds.
     pub system_nanos: u64,
-    /// Periods in which a CPU limit counted.
+    /// Elapsed CFS enforcement periods.
     pub periods: u64,
-    /// Of those, how many ended early for it.
+    /// Periods in which the cgroup was throttled.
     pub throttled_periods: u64,
-    /// Time lost to it, nanoseconds.
+    /// Total throttled time, nanoseconds.
     pub throttled_nanos: u64,
-    /// Memory in use, with all caches, bytes.
+    /// Memory usage including page cache, bytes.
     pub memory: u64,
-    /// Memory that cannot be had back at once: without files that nobody has read lately.
+    /// Working set: memory usage minus inactive file pages.
     pub working_set: u64,
-    /// Memory that belongs to no file.
+    /// Anonymous memory.
     pub rss: u64,
-    /// Memory that holds files.
+    /// Page cache.
     pub cache: u64,
-    /// Of that, what is mapped.
+    /// Memory-mapped part of the page cache.
     pub mapped: u64,
     /// Swap space, bytes.
     pub swap: u64,
     /// Page faults.
     pub faults: u64,
-    /// Of those, how many had to wait for a disk.
+    /// Major page faults.
     pub major_faults: u64,
     /// Processes and threads.
     pub processes: u64,
-    /// Processes that were killed for want of memory.
+    /// Processes killed by the OOM killer.
     pub oom_kills: u64,
 }
 
-/// What a network interface has carried.
+/// Traffic counters of a network interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
     /// Such as `eth0`.
@@ -362,53 +362,53 @@ pub struct Interface {
     pub sent: [u64; 4],
 }
 
-/// What a pod uses.
+/// Resource usage of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodUsage {
-    /// Its cgroup, below each hierarchy's mount.
+    /// Cgroup path, relative to each hierarchy's mount point.
     pub cgroup: PathBuf,
-    /// All of it, its shim included.
+    /// Total usage, including the shim.
     pub whole: Usage,
-    /// Its containers, by id.
+    /// Usage of each container, by ID.
     pub containers: BTreeMap<String, Usage>,
-    /// Its interfaces without loopback; none in the node's network.
+    /// Interfaces other than loopback; empty for a host-network pod.
     pub network: Vec<Interface>,
 }
 
-/// What a machine has, and what of it is in use.
+/// Capacity and usage of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineUsage {
-    /// Everything that runs.
+    /// Total usage.
     pub whole: Usage,
-    /// Processors.
+    /// Number of CPUs.
     pub processors: u64,
     /// Bytes of memory.
     pub memory: u64,
     /// Bytes of swap space.
     pub swap: u64,
-    /// Most processes and threads.
+    /// Maximum number of processes and threads.
     pub processes: u64,
-    /// Unix time of its start, seconds.
+    /// Boot time, Unix seconds.
     pub booted_at: i64,
     /// Interfaces without loopback.
     pub network: Vec<Interface>,
-    /// Where containers and volumes are.
+    /// File system of containers and volumes.
     pub disk: FileSystem,
-    /// Where images are, if not there.
+    /// File system of images, if it is separate.
     pub images: Option<FileSystem>,
-    /// Bytes of memory that all pods together may still take, if they have a limit.
+    /// Bytes of memory left under the combined pod limit, if there is one.
     pub left_for_pods: Option<u64>,
 }
 
-/// A file system.
+/// Capacity of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileSystem {
-    /// Bytes, without those that are kept for root.
+    /// Size in bytes, excluding the blocks reserved for root.
     pub size: u64,
-    /// Bytes that programs may still take.
+    /// Bytes available to unprivileged users.
     pub available: u64,
-    /// Inodes.
+    /// Total inodes.
     pub inodes: u64,
-    /// Inodes that are free.
+    /// Free inodes.
     pub free_inodes: u64,
 }

@@ -1,4 +1,4 @@
-//! The images that containers use, asked of the shims directly: no engine has to run.
+//! Lists the images that containers use by querying the shims directly, without an engine.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

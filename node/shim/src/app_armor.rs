@@ -1,13 +1,14 @@
-//! Profiles of AppArmor: the kernel puts a program under one when it is executed.
+//! AppArmor profiles. The kernel applies a profile at the next exec.
 
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Where a process says it; the second place is that of kernels before 5.8, which other security modules share.
+/// Attribute files that select the profile. The second is for kernels before 5.8 and is shared with other security
+/// modules.
 const PLACES: [&str; 2] = ["apparmor/exec", "exec"];
 
-/// Has the next program that this process executes run under a profile. To be called while the machine's own /proc is there:
-/// a container may have put anything in its place.
+/// Sets the profile for this process's next exec. Must be called while the host's /proc is still mounted, because a
+/// container can mount anything over it.
 pub(crate) fn confine(profile: Option<&str>) -> Result<(), String> {
     profile.map_or(Ok(()), |profile| confine_by(Path::new("/proc/self/attr"), profile))
 }
@@ -17,11 +18,11 @@ fn confine_by(attributes: &Path, profile: &str) -> Result<(), String> {
     let without = "this machine has no AppArmor";
     let place = places.iter().find(|place| place.exists()).ok_or(without)?;
     let told = std::fs::OpenOptions::new().write(true).open(place).and_then(|mut file| {
-        // Nothing but a single write is understood.
+        // The kernel requires a single write.
         file.write_all(format!("exec {profile}").as_bytes())
     });
     told.map_err(|error| match error.kind() {
-        // The place is there with any security module, and if AppArmor is off.
+        // The file also exists with other security modules, and when AppArmor is disabled.
         io::ErrorKind::InvalidInput => without.to_owned(),
         io::ErrorKind::NotFound => format!("the AppArmor profile {profile:?} is not loaded on this machine"),
         _ => format!("cannot apply the AppArmor profile {profile:?}: {error}"),

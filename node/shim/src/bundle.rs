@@ -1,7 +1,9 @@
-//! What the shim program is told of a container that comes as an OCI bundle, or of a command in one.
+//! Protocol between `corten oci` and the shim binary, for creating a container from an OCI bundle or running a command
+//! in one.
 //!
-//! `corten oci` starts the program by the name [`PROGRAM`], with a folder as its argument: [`TOLD`] is there, [`ANSWER`] is
-//! written there. What the specification names in the same way is read from `config.json` as it is.
+//! `corten oci` runs the binary as [`PROGRAM`] with a directory as its argument. The binary reads [`PROCESS_FILE`] from
+//! that directory and writes [`RESPONSE_FILE`] to it. Types that match the specification are deserialized directly from
+//! `config.json`.
 //!
 //! Spec: <https://github.com/opencontainers/runtime-spec/blob/v1.2.1/config.md>
 
@@ -17,58 +19,57 @@ use serde::{Deserialize, Serialize};
 
 use crate::Container;
 
-/// What the shim program is called when it starts a process of a bundle and ends.
+/// `argv[0]` that makes the shim binary create one process for a bundle and exit.
 pub const PROGRAM: &str = "corten-oci";
-/// A [`Process`] as JSON.
+/// File that contains a [`Process`] as JSON.
 pub const TOLD: &str = "process.json";
-/// An [`Answer`] as JSON.
+/// File that contains a [`Response`] as JSON.
 pub const ANSWER: &str = "answer.json";
-/// The socket on which a container that was created waits for whoever starts it. It says why it does not begin, or nothing.
+/// Socket on which a created container waits for `start`. It writes an error to the connection, or nothing on success.
 pub const START: &str = "start.sock";
 
-/// What became of it.
+/// Result of creating the process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It is there, by this process id.
+    /// The process was created with this PID.
     Made(i32),
-    /// It is not.
+    /// Creation failed with this message.
     Failed(String),
 }
 
-/// A container's first process, with all that is made for it, or another one in its namespaces.
+/// Specification of a container's init process and its environment, or of an exec process in its namespaces.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Process {
-    /// What it has in common with the containers of pods. Of these only the process, its confinement, its devices and its
-    /// cgroups count.
+    /// Settings shared with pod containers. Only the process, security, device and cgroup fields are used.
     pub container: Container,
-    /// Its namespaces. Those of other kinds are the caller's.
+    /// Namespaces to create or join. Unlisted types are inherited from the caller.
     pub namespaces: Vec<Namespace>,
-    /// Users and groups of a new user namespace.
+    /// UID and GID mappings for a new user namespace.
     pub ids: Vec<IdMap>,
-    /// How far clocks of a new time namespace are ahead, as the kernel takes it.
+    /// Clock offsets for a new time namespace, in the format of `timens_offsets`.
     pub clocks: String,
     /// Host name.
     pub hostname: Option<String>,
-    /// Name of its NIS domain.
+    /// NIS domain name.
     pub domain_name: Option<String>,
-    /// Settings of the kernel: paths below `/proc/sys`, and values.
+    /// Sysctls, as (path under `/proc/sys`, value).
     pub sysctls: Vec<(String, String)>,
-    /// Its file system. Without one it is a command in a container that runs.
+    /// Root file system. `None` for an exec process in a running container.
     pub root: Option<Root>,
-    /// What others do at stages of its life.
+    /// Lifecycle hooks.
     pub hooks: Hooks,
-    /// What they are told.
+    /// Container state passed to the hooks.
     pub state: State,
-    /// The socket that gets its terminal.
+    /// Console socket that receives the terminal's master descriptor.
     pub console: Option<PathBuf>,
     /// Columns and rows of the terminal.
     pub window: Option<(u16, u16)>,
-    /// It goes on with the keys of the caller's session.
+    /// Keep the caller's session keyring.
     pub keeps_keys: bool,
 }
 
 impl Process {
-    /// Whether a namespace of this kind is made for it.
+    /// Returns whether a new namespace of this kind is created for the process.
     #[must_use]
     pub fn has_new(&self, kind: Kind) -> bool {
         self.namespaces.iter().any(|own| own.kind == kind && own.path.is_none())
@@ -78,37 +79,37 @@ impl Process {
 /// A namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Namespace {
-    /// Of what.
+    /// Namespace type.
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// Where it is; a new one is made without.
+    /// Path of the namespace to join; `None` creates a new one.
     pub path: Option<PathBuf>,
 }
 
-/// What a namespace is about.
+/// Namespace type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Processes.
+    /// PID namespace.
     Pid,
-    /// Networks.
+    /// Network namespace.
     Network,
-    /// Mounts.
+    /// Mount namespace.
     Mount,
-    /// Shared memory, semaphores and queues.
+    /// IPC namespace.
     Ipc,
-    /// Host name.
+    /// UTS namespace.
     Uts,
-    /// Users and groups.
+    /// User namespace.
     User,
-    /// Cgroups.
+    /// Cgroup namespace.
     Cgroup,
-    /// Clocks.
+    /// Time namespace.
     Time,
 }
 
 impl Kind {
-    /// Its file in `/proc/<pid>/ns`.
+    /// Returns the file name under `/proc/<pid>/ns`.
     #[must_use]
     pub fn file(self) -> &'static str {
         match self {
@@ -124,150 +125,150 @@ impl Kind {
     }
 }
 
-/// A range of users or groups.
+/// A UID or GID mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdMap {
-    /// The first one inside.
+    /// First ID in the container.
     #[serde(rename = "containerID")]
     pub inside: u32,
-    /// The same one on the machine.
+    /// First ID on the host.
     #[serde(rename = "hostID")]
     pub outside: u32,
-    /// How many.
+    /// Number of IDs.
     pub size: u32,
 }
 
-/// A container's file system.
+/// A container's root file system and mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
-    /// A folder of the machine.
+    /// Directory on the host.
     pub path: PathBuf,
-    /// How the root is tied to mounts of the machine, to begin with and for good.
+    /// Mount propagation of the root: during setup, then final.
     pub ties: [Change; 2],
-    /// What is mounted in it, in this order.
+    /// Mounts, in order.
     pub mounts: Vec<FileSystem>,
-    /// `/dev` is its own: it gets devices there.
+    /// `/dev` is private to the container, so device nodes are created in it.
     pub own_devices: bool,
-    /// What must not be seen.
+    /// Masked paths.
     pub hidden: Vec<PathBuf>,
-    /// What must not be written.
+    /// Read-only paths.
     pub protected: Vec<PathBuf>,
-    /// The machine's root cannot be left: it is covered.
+    /// Move the root over the host's instead of using `pivot_root`.
     pub covers: bool,
 }
 
-/// Something that is mounted in a container.
+/// A mount in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSystem {
-    /// In the container.
+    /// Path in the container.
     pub target: PathBuf,
-    /// Type, as the kernel knows it; none for what the machine has at `source`.
+    /// File system type; `None` for a bind mount of `source`.
     pub kind: Option<String>,
-    /// What is mounted.
+    /// Mount source.
     pub source: PathBuf,
-    /// What is mounted below it on the machine comes along.
+    /// Bind recursively, including submounts.
     pub whole: bool,
-    /// Owners of its files are the container's users of the same numbers.
+    /// Create an idmapped mount with the mappings of the container's user namespace.
     pub maps_owners: bool,
-    /// Options of its type.
+    /// File-system-specific options.
     pub data: String,
-    /// It begins with a copy of what it covers.
+    /// Copy the contents of the mount point into the new mount (`tmpcopyup`).
     pub copies: bool,
-    /// What then becomes of the mount.
+    /// Attribute changes to apply after mounting.
     pub changes: Vec<Change>,
 }
 
-/// A change of a mount, by the words of `mount_setattr(2)`.
+/// A mount attribute change, as in `mount_setattr(2)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Attributes that it gets.
+    /// Attributes to set.
     pub set: u64,
-    /// Attributes that it loses.
+    /// Attributes to clear.
     pub clear: u64,
-    /// `MS_PRIVATE` and the like.
+    /// Propagation type, such as `MS_PRIVATE`.
     pub propagation: u64,
-    /// So do all mounts below it.
+    /// Apply to submounts too.
     pub recursive: bool,
 }
 
-/// Programs that others want to be run at stages of a container's life.
+/// OCI lifecycle hooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Hooks {
-    /// As `create_runtime`, and before those.
+    /// Like `create_runtime`, but run first.
     pub prestart: Vec<Hook>,
-    /// On the machine, when namespaces and mounts are there.
+    /// Run on the host once the namespaces and mounts exist.
     pub create_runtime: Vec<Hook>,
-    /// Then, programs of the machine in the container's namespaces.
+    /// Host programs, run in the container's namespaces after `create_runtime`.
     pub create_container: Vec<Hook>,
-    /// Programs of the container, just before its own.
+    /// Container programs, run just before the container's command.
     pub start_container: Vec<Hook>,
-    /// On the machine, when it runs.
+    /// Run on the host after the container starts.
     pub poststart: Vec<Hook>,
-    /// On the machine, when it is gone.
+    /// Run on the host after the container is deleted.
     pub poststop: Vec<Hook>,
 }
 
-/// A program to be run.
+/// An OCI hook.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hook {
-    /// Where it is.
+    /// Path of the executable.
     pub path: PathBuf,
-    /// Its arguments, its own name first.
+    /// Arguments, including `argv[0]`.
     #[serde(default)]
     pub args: Vec<String>,
     /// `NAME=value`.
     #[serde(default)]
     pub env: Vec<String>,
-    /// Seconds that it may take.
+    /// Timeout in seconds.
     #[serde(default)]
     pub timeout: Option<u64>,
 }
 
-/// A container as the specification has its state.
+/// Container state, as defined by the OCI runtime specification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct State {
-    /// Version of the specification that the bundle goes by.
+    /// Specification version that the bundle complies with.
     pub oci_version: String,
-    /// Id.
+    /// Container ID.
     pub id: String,
-    /// How far it is.
+    /// Lifecycle status.
     pub status: Status,
-    /// Its first process; 0 if there is none.
+    /// PID of the init process; 0 if there is none.
     pub pid: i32,
-    /// Folder of the bundle.
+    /// Bundle directory.
     pub bundle: PathBuf,
-    /// What the bundle says for others.
+    /// Annotations from the bundle's configuration.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// How far a container is.
+/// Lifecycle status of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// It is being made.
+    /// The container is being created.
     #[default]
     Creating,
-    /// It waits to be started.
+    /// The container is waiting for `start`.
     Created,
-    /// Its program runs.
+    /// The container's command is running.
     Running,
-    /// It is frozen.
+    /// The container's cgroup is frozen.
     Paused,
-    /// It has ended.
+    /// The init process has exited.
     Stopped,
 }
 
 impl State {
-    /// The same at another stage.
+    /// Returns a copy with the given status and PID.
     #[must_use]
     pub fn at(&self, status: Status, pid: i32) -> Self {
         Self { status, pid, ..self.clone() }
     }
 
-    /// Runs hooks one after the other, up to the first that fails.
+    /// Runs the hooks in order with this state on stdin, stopping at the first failure.
     pub fn tell(&self, hooks: &[Hook]) -> Result<(), String> {
         hooks.iter().try_for_each(|hook| {
             hook.run(self).map_err(|why| format!("the hook {} failed: {why}", hook.path.display()))
@@ -286,7 +287,7 @@ impl Hook {
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(said)?;
         if let Some(mut stdin) = child.stdin.take() {
-            // One that does not want to know is free to do so.
+            // A hook does not have to read its stdin.
             let _ = stdin.write_all(&serde_json::to_vec(state).unwrap_or_default());
         }
         let until = self.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.min(1 << 30)));
@@ -294,14 +295,14 @@ impl Hook {
         let Some(words) = words else {
             let _ = child.kill();
             let _ = child.wait();
-            return Err(format!("it took more than {} s", self.timeout.unwrap_or_default()));
+            return Err(format!("timed out after {} s", self.timeout.unwrap_or_default()));
         };
         let status = child.wait().map_err(said)?;
         if status.success() { Ok(()) } else { Err(format!("{status}: {}", words.trim())) }
     }
 }
 
-/// What a program says until it ends; `None` if it takes longer than it may.
+/// Reads a hook's stderr to EOF. Returns `None` if the deadline passes first.
 fn last_words(mut stream: std::process::ChildStderr, until: Option<Instant>) -> Option<String> {
     let (mut said, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
@@ -343,7 +344,7 @@ mod tests {
         let refused = check("echo no room >&2; exit 3", None).expect_err("it fails");
         assert_eq!(refused, "the hook /bin/sh failed: exit status: 3: no room");
         let slow = check("exec sleep 30", Some(0)).expect_err("it takes too long");
-        assert_eq!(slow, "the hook /bin/sh failed: it took more than 0 s");
+        assert_eq!(slow, "the hook /bin/sh failed: timed out after 0 s");
     }
 
     #[test]

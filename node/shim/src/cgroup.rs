@@ -1,7 +1,7 @@
-//! Getting new processes into their cgroups, at little cost.
+//! Fast placement of new processes in their cgroups.
 //!
-//! Moving another process, or a whole process, makes the kernel wait until every CPU has taken notice: milliseconds. So
-//! a child is born in its version-2 cgroup, and moves itself, its only thread, into those of version 1.
+//! Migrating another process or a whole thread group makes the kernel wait for every CPU, which takes milliseconds. So
+//! a child is cloned directly into its v2 cgroup, and moves its only thread into the v1 cgroups itself.
 
 use std::fs::File;
 use std::io;
@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 
 use crate::sys;
 
-/// The cgroups of a process to come.
+/// The cgroups that a new process will join.
 pub(crate) struct Groups {
-    /// `tasks` files of version 1.
+    /// `tasks` files of the v1 cgroups.
     threads: Vec<PathBuf>,
-    /// The folder of version 2's cgroup.
+    /// Directory of the v2 cgroup.
     unified: Option<PathBuf>,
-    /// Whether the child is in it from birth.
+    /// Whether the child was cloned directly into `unified`.
     born_inside: bool,
 }
 
 impl Groups {
-    /// By their `cgroup.procs` files.
+    /// Creates the set from `cgroup.procs` paths.
     pub(crate) fn of(procs: &[PathBuf]) -> Self {
         let mut own = Self { threads: Vec::new(), unified: None, born_inside: false };
         for dir in procs.iter().filter_map(|path| path.parent()) {
             let threads = dir.join("tasks");
-            // Only version 1 has such a file.
+            // Only cgroup v1 has this file.
             if threads.exists() {
                 own.threads.push(threads);
             } else {
@@ -36,7 +36,7 @@ impl Groups {
         own
     }
 
-    /// Forks, with new namespaces. The child calls `enter` next.
+    /// Forks with new namespaces. The child must call `enter` next.
     pub(crate) fn fork(&mut self, namespaces: libc::c_int) -> io::Result<Option<i32>> {
         if let Some(dir) = self.unified.as_ref().and_then(|dir| File::open(dir).ok()) {
             self.born_inside = true;
@@ -48,7 +48,7 @@ impl Groups {
         sys::clone(namespaces)
     }
 
-    /// Moves this process, which has one thread, into all of them.
+    /// Moves this single-threaded process into all the cgroups.
     pub(crate) fn enter(&self) -> Result<(), String> {
         let enter =
             |path: &Path| std::fs::write(path, "0").map_err(|error| format!("cannot join {}: {error}", path.display()));
@@ -60,7 +60,7 @@ impl Groups {
     }
 }
 
-/// Kills every process of a cgroup, which these `cgroup.procs` files are of.
+/// Kills every process in the cgroups identified by these `cgroup.procs` files.
 pub(crate) fn kill_all(procs: &[PathBuf]) {
     for path in procs {
         if path.parent().is_some_and(|dir| std::fs::write(dir.join("cgroup.kill"), "1").is_ok()) {

@@ -1,4 +1,4 @@
-//! Starting a container's first process.
+//! Starts a container's init process.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,30 +16,30 @@ use crate::stdio::{Ends, Streams, streams};
 use crate::users::Users;
 use crate::{app_armor, root, security, sys};
 
-/// Why a container did not start: reason and message.
+/// Reason and message of a failed start.
 pub(crate) type Refusal = (String, String);
 
-/// A container's first process.
+/// A started init process.
 pub(crate) struct Started {
     pub(crate) pid: i32,
     pub(crate) user: Option<Identity>,
-    /// This side of them.
+    /// The shim's ends of the container's streams.
     pub(crate) streams: Streams,
 }
 
-/// Starts the container, in the PID namespace of the process `beside` if there is one.
+/// Starts the container, in the PID namespace of `target_pid` if given.
 pub(crate) fn start(container: &Container, users: Option<&Users>, beside: Option<i32>) -> Result<Started, Refusal> {
     let create = |what: &str, error: std::io::Error| ("CreateContainerError".to_owned(), format!("{what}: {error}"));
     let (streams, ends) =
-        streams(container.tty, container.stdin).map_err(|error| create("cannot make streams", error))?;
-    let (report, report_end) = sys::pipe().map_err(|error| create("cannot make a pipe", error))?;
+        streams(container.tty, container.stdin).map_err(|error| create("cannot create stdio streams", error))?;
+    let (report, report_end) = sys::pipe().map_err(|error| create("cannot create a pipe", error))?;
     let mut groups = Groups::of(&container.cgroups);
     let forked = match beside {
         Some(pid) => fork_beside(&mut groups, libc::CLONE_NEWNS, pid),
         None if container.host_pid => groups.fork(libc::CLONE_NEWNS),
         None => groups.fork(libc::CLONE_NEWNS | libc::CLONE_NEWPID),
     };
-    match forked.map_err(|error| create("cannot make the container's namespaces", error))? {
+    match forked.map_err(|error| create("cannot create the container's namespaces", error))? {
         None => {
             drop((report, streams));
             let mut report = File::from(report_end);
@@ -54,11 +54,11 @@ pub(crate) fn start(container: &Container, users: Option<&Users>, beside: Option
     }
 }
 
-/// How long a process may take to become its program, milliseconds.
+/// Time allowed for a new process to reach exec, in milliseconds.
 const START_TIMEOUT: i64 = 60_000;
 
-/// Waits until a process became its program; whom it runs as, or what it says otherwise. One that takes for ever (a file
-/// system that does not answer) is given up, since the whole pod waits.
+/// Waits for a new process to exec, and returns its identity or the error it reports. A process that hangs (for example
+/// on an unresponsive file system) is killed after a timeout, because it blocks the whole pod.
 pub(crate) fn report_of(report: OwnedFd, pid: i32) -> Result<Option<Identity>, Refusal> {
     let until = sys::now() / 1_000_000 + START_TIMEOUT;
     let mut text = Vec::new();
@@ -93,22 +93,22 @@ pub(crate) fn report_of(report: OwnedFd, pid: i32) -> Result<Option<Identity>, R
     }
 }
 
-/// What the new process does until it becomes the program. Returns only to say why that failed.
+/// Sets up the forked child and execs the command. Returns only on failure.
 fn child(container: &Container, users: Option<&Users>, ends: &Ends, groups: &Groups, report: &mut File) -> Refusal {
     let _ = sys::hide();
     let prepared = (|| -> Result<_, String> {
         let said = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
-        // Before anything else: what it takes from here on counts, and its limits hold.
+        // Join the cgroups first, so that all later resource use is accounted and limited.
         groups.enter()?;
         rustix::process::setsid().map_err(|error| said("cannot start a session")(error.into()))?;
-        sys::unshare(libc::CLONE_NEWCGROUP).map_err(said("cannot make a cgroup namespace"))?;
+        sys::unshare(libc::CLONE_NEWCGROUP).map_err(said("cannot create a cgroup namespace"))?;
         let _ = std::fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
         let filter = Filter::of(container)?;
         app_armor::confine(container.app_armor.as_deref())?;
         root::enter(container, users)?;
         // A console that a volume provides is the host's, and a mount on it could propagate there.
         let is_console = !container.mounts.iter().any(|mount| Path::new("/dev/console").starts_with(&mount.target));
-        ends.take(is_console).map_err(said("cannot take the streams"))?;
+        ends.take(is_console).map_err(said("cannot set up stdio"))?;
         Ok(filter)
     })();
     match prepared {
@@ -120,30 +120,30 @@ fn child(container: &Container, users: Option<&Users>, ends: &Ends, groups: &Gro
     }
 }
 
-/// Waits until a process may go on, with the file that its report goes to; or says why it may not.
+/// Callback that blocks just before exec. It receives the report file and may replace it; an error aborts the start.
 pub(crate) type Gate<'a> = &'a dyn Fn(&mut File) -> Result<(), String>;
 
-/// What a process inside a container is about to become.
+/// The command that a container process is about to exec, with its security settings.
 pub(crate) struct Program<'a> {
     pub(crate) container: &'a Container,
     pub(crate) users: Option<&'a Users>,
     pub(crate) filter: Option<Filter>,
     pub(crate) args: &'a [String],
     pub(crate) tty: bool,
-    /// Nothing else runs in the container yet.
+    /// Whether this is the container's init process.
     pub(crate) is_first: bool,
-    /// Lets it go on when everything is ready. What it has to say then goes where `report` leads afterwards.
+    /// Called when setup is complete. Later errors go to the report file that the gate leaves in place.
     pub(crate) gate: Option<Gate<'a>>,
 }
 
 impl Program<'_> {
-    /// Gives up what the container may not have, and executes. Tells in `report` whom it runs as; returns only to say why it
-    /// does not.
+    /// Drops privileges and execs the command, after writing the resolved identity to `report`. Returns only on
+    /// failure.
     pub(crate) fn run(&self, report: &mut File) -> Refusal {
         let failed = |message: String| ("StartError".to_owned(), message);
         let ids = match security::resolve(&self.container.user) {
             Ok(ids) => ids,
-            // Other runtimes look for the user before there is a container, so that none has ended.
+            // Other runtimes resolve the user before creating the container, so this is a create error, not an exit.
             Err(message) => return ("CreateContainerError".to_owned(), message),
         };
         match self.prepare(&ids, report) {
@@ -155,25 +155,25 @@ impl Program<'_> {
         }
     }
 
-    /// The file to execute, and its environment.
+    /// Sets up the process and returns the executable's path and environment.
     fn prepare(&self, ids: &Ids, report: &mut File) -> Result<(String, Vec<String>), String> {
         let said = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
         let container = self.container;
         let identity = Identity { uid: ids.uid, gid: ids.gid, groups: ids.groups.clone() };
         let _ = writeln!(report, "{}", serde_json::to_string(&identity).unwrap_or_default());
-        container.limits.iter().try_for_each(sys::set_limit).map_err(said("cannot set the limits of resources"))?;
+        container.limits.iter().try_for_each(sys::set_limit).map_err(said("cannot set resource limits"))?;
         sys::give_streams(self.users.map_or(ids.uid, |users| users.on_machine(ids.uid)));
         if let Some(users) = self.users {
-            users.enter().map_err(said("cannot become a user of the pod's own"))?;
+            users.enter().map_err(said("cannot enter the pod's user namespace"))?;
             if self.is_first {
-                // So that its root may mount something, too; what is there already stays as it is.
-                sys::unshare(libc::CLONE_NEWNS).map_err(said("cannot give the mounts to the pod's users"))?;
+                // Lets root in the user namespace create mounts. Existing mounts stay locked.
+                sys::unshare(libc::CLONE_NEWNS).map_err(said("cannot create a mount namespace in the pod's user namespace"))?;
             }
         }
         let cwd = if container.cwd.as_os_str().is_empty() { Path::new("/") } else { &container.cwd };
         std::fs::create_dir_all(cwd)
             .and_then(|()| std::env::set_current_dir(cwd))
-            // One that a descriptor leads to may be outside, which is no place to start from (CVE-2024-21626).
+            // Reject a directory outside the container, reached through a descriptor (CVE-2024-21626).
             .and_then(|()| std::env::current_dir())
             .map_err(|error| format!("cannot enter the working directory {}: {error}", cwd.display()))?;
         if container.no_new_privileges {
@@ -186,12 +186,13 @@ impl Program<'_> {
             CapabilitySets { effective: kept.clone(), permitted: kept, ..CapabilitySets::default() }
         });
         if self.filter.is_some() && !container.no_new_privileges && !sets.effective.contains(&security::SYS_ADMIN) {
-            // Without no_new_privs it takes this one to set a filter. The program does not get it: it is out of bounds.
+            // Installing a filter without no_new_privs needs this capability. It is not in the bounding set, so exec
+            // drops it.
             sets.effective.push(security::SYS_ADMIN);
             sets.permitted.push(security::SYS_ADMIN);
         }
         security::keep_capabilities().map_err(said("cannot keep capabilities"))?;
-        security::switch(ids).map_err(said("cannot become the user"))?;
+        security::switch(ids).map_err(said("cannot switch user"))?;
         security::limit(&sets).map_err(said("cannot limit capabilities"))?;
         let env = environment(container, &ids.home, self.tty);
         let name = self.args.first().ok_or("no command specified")?;
@@ -203,7 +204,7 @@ impl Program<'_> {
             gate(report)?;
         }
         sys::reset_signals();
-        // Last of all: what it forbids, nobody needs any more.
+        // Install the filter last, so that it cannot block the setup calls.
         if let Some(filter) = &self.filter {
             filter.apply().map_err(said("cannot set the seccomp profile"))?;
         }
@@ -213,7 +214,7 @@ impl Program<'_> {
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The container's environment, with what every program may expect.
+/// Returns the container's environment with defaults added for standard variables.
 fn environment(container: &Container, home: &str, tty: bool) -> Vec<String> {
     let mut env = container.env.clone();
     let mut usual = |name: &str, value: &str| {
@@ -232,7 +233,7 @@ fn environment(container: &Container, home: &str, tty: bool) -> Vec<String> {
     env
 }
 
-/// The file that a command's name means, in words that users of other runtimes know.
+/// Resolves a command name to an executable path. The errors match those of other runtimes.
 fn find(name: &str, env: &[String]) -> Result<String, String> {
     let is_program = |path: &Path| {
         use std::os::unix::fs::PermissionsExt;

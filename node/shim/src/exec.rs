@@ -1,4 +1,4 @@
-//! Running a further command in a container.
+//! Runs an exec process in a running container.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,7 +14,7 @@ use crate::stdio::{Streams, streams};
 use crate::users::Users;
 use crate::{app_armor, sys};
 
-/// Starts a command beside the container's first process.
+/// Starts a command in the namespaces of the container whose init process is `pid`.
 pub(crate) fn start(
     container: &Container,
     users: Option<&Users>,
@@ -24,11 +24,11 @@ pub(crate) fn start(
     stdin: bool,
 ) -> Result<(i32, Streams), Refusal> {
     let failed = |what: &str, error: std::io::Error| ("StartError".to_owned(), format!("{what}: {error}"));
-    let (own, ends) = streams(tty, stdin).map_err(|error| failed("cannot make streams", error))?;
-    let (report, report_end) = sys::pipe().map_err(|error| failed("cannot make a pipe", error))?;
+    let (own, ends) = streams(tty, stdin).map_err(|error| failed("cannot create stdio streams", error))?;
+    let (report, report_end) = sys::pipe().map_err(|error| failed("cannot create a pipe", error))?;
     let open = |kind: &str| File::open(format!("/proc/{pid}/ns/{kind}"));
     let namespaces = (|| Ok((open("mnt")?, open("cgroup")?)))();
-    let (mounts, cgroup) = namespaces.map_err(|error| failed("the container has ended", error))?;
+    let (mounts, cgroup) = namespaces.map_err(|error| failed("the container has exited", error))?;
     let mut groups = Groups::of(&container.cgroups);
     let forked = fork_beside(&mut groups, 0, pid);
     match forked.map_err(|error| failed("cannot join the container", error))? {

@@ -1,7 +1,8 @@
-//! What the runtime and a pod's shim say to each other.
+//! Protocol between the runtime and a pod's shim.
 //!
-//! Over the shim's Unix socket: each message is a 32-bit little-endian length and that many bytes of JSON; file
-//! descriptors ride along by `SCM_RIGHTS`. One request a connection; `Watch`, `Exec` and `Attach` keep it open.
+//! Each message on the shim's Unix socket is a 32-bit little-endian length followed by that many bytes of JSON. File
+//! descriptors are passed with `SCM_RIGHTS`. A connection carries one request; `Watch`, `Exec` and `Attach` keep it
+//! open.
 
 pub mod bundle;
 mod executable;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use executable::Executable;
 pub use socket_path::SocketPath;
 
-/// How a shim is started: JSON on its standard input. Its argument is for people: the pod, as `namespace/name`.
+/// Shim configuration, passed as JSON on stdin. The shim's argument, the pod's `namespace/name`, is only informational.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PodConfig {
     /// Pod UID.
@@ -23,9 +24,9 @@ pub struct PodConfig {
     pub namespace: String,
     /// Pod name.
     pub name: String,
-    /// Host name inside.
+    /// Hostname of the pod.
     pub hostname: String,
-    /// Folder of the socket and of exit files.
+    /// Directory for the socket and the exit files.
     pub dir: PathBuf,
     /// Share the node's network namespace.
     pub host_network: bool,
@@ -34,21 +35,21 @@ pub struct PodConfig {
     /// One PID namespace for all containers.
     #[serde(default)]
     pub share_pid: bool,
-    /// Settings of the kernel in the pod's namespaces: paths below `/proc/sys`, and values.
+    /// Sysctls to set in the pod's namespaces, as (path under `/proc/sys`, value).
     #[serde(default)]
     pub sysctls: Vec<(String, String)>,
-    /// The first of the machine's ids that are its own, if it has users of its own.
+    /// First host ID of the pod's UID and GID range, if the pod has a user namespace.
     #[serde(default)]
     pub first_id: Option<u32>,
     /// `cgroup.procs` files to join.
     pub cgroups: Vec<PathBuf>,
 }
 
-/// How many ids a pod with users of its own has: from 0 on in its own eyes.
+/// Number of UIDs and GIDs mapped into a pod's user namespace, starting at container ID 0.
 pub const IDS: u32 = 1 << 16;
 
-/// What a container must not see of the kernel unless its pod says so, beside what tells how hot each processor is.
-/// Source: pkg/securitycontext/util.go of Kubernetes v1.36.
+/// Default masked paths, not including the per-CPU `thermal_throttle` directories. Source: pkg/securitycontext/util.go
+/// of Kubernetes v1.36.
 pub const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -64,26 +65,26 @@ pub const MASKED: [&str; 12] = [
     "/sys/devices/virtual/powercap",
 ];
 
-/// What it must not write.
+/// Default read-only paths.
 pub const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// Name of the socket in the pod's folder.
+/// Name of the shim socket in the pod's directory.
 pub const SOCKET: &str = "shim.sock";
 
 /// A container to start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Container {
-    /// Id.
+    /// Container ID.
     pub id: String,
     /// Name in the pod.
     pub name: String,
     /// Restart count.
     pub attempt: u32,
-    /// Image id, for the record.
+    /// Image ID, reported back in [`State`].
     pub image: String,
     /// Layers of the image, topmost first.
     pub layers: Vec<PathBuf>,
-    /// Holds `upper` and `work`; in its own mount namespace, the root.
+    /// Contains the overlay's `upper` and `work` directories. It is the root in the container's mount namespace.
     pub dir: PathBuf,
     /// Program and arguments.
     pub args: Vec<String>,
@@ -96,28 +97,28 @@ pub struct Container {
     /// Paths that the image declares as `VOLUME`s.
     #[serde(default)]
     pub image_volumes: Vec<String>,
-    /// Devices that it has been given.
+    /// Devices allocated to the container.
     #[serde(default)]
     pub devices: Vec<Device>,
-    /// User.
+    /// User and groups to run as.
     pub user: User,
     /// Capabilities to keep, by number.
     pub capabilities: Vec<u32>,
-    /// No confinement.
+    /// Run privileged, without confinement.
     pub privileged: bool,
     /// Root file system is read-only.
     pub read_only_root: bool,
     /// `PR_SET_NO_NEW_PRIVS`.
     pub no_new_privileges: bool,
-    /// Apply a seccomp profile: the default one, unless there is another.
+    /// Apply a seccomp profile: `seccomp_profile` if set, otherwise the default.
     pub seccomp: bool,
-    /// The other one.
+    /// Custom seccomp profile.
     #[serde(default)]
     pub seccomp_profile: Option<SeccompProfile>,
-    /// Name of the AppArmor profile under which it runs, if not that of the shim.
+    /// AppArmor profile name. `None` inherits the shim's profile.
     #[serde(default)]
     pub app_armor: Option<String>,
-    /// Nothing of /proc and /sys is hidden or protected.
+    /// Do not mask any path in /proc and /sys or make it read-only.
     #[serde(default)]
     pub unmasked: bool,
     /// Share the node's PID namespace.
@@ -131,10 +132,10 @@ pub struct Container {
     pub oom_file: Option<PathBuf>,
     /// Log file.
     pub log_path: PathBuf,
-    /// How much of the log is kept.
+    /// Log rotation limits.
     #[serde(default)]
     pub log_limits: LogLimits,
-    /// Give it a terminal.
+    /// Allocate a terminal.
     pub tty: bool,
     /// Keep stdin open.
     pub stdin: bool,
@@ -142,85 +143,85 @@ pub struct Container {
     pub stdin_once: bool,
     /// `oom_score_adj`, best effort.
     pub oom_score_adj: i32,
-    /// Nothing but mounts can keep it from the machine's devices: its root file system must not offer any.
+    /// No device cgroup restricts the container, so its root file system must not provide device nodes.
     #[serde(default)]
     pub no_devices: bool,
-    /// What it may do, set by set, if that is more than `capabilities` for root and nothing for others.
+    /// Explicit capability sets. By default root gets `capabilities` and other users get none.
     #[serde(default)]
     pub capability_sets: Option<CapabilitySets>,
-    /// What its processes may have at most, by the kernel's numbers.
+    /// Resource limits (rlimits).
     #[serde(default)]
     pub limits: Vec<Limit>,
-    /// Permissions that new files do not get, if not those of the shim.
+    /// Umask. `None` inherits the shim's.
     #[serde(default)]
     pub umask: Option<u32>,
-    /// Its environment is what `env` says: only a `HOME` is added.
+    /// Add no default variable to `env` other than `HOME`.
     #[serde(default)]
     pub bare_env: bool,
-    /// Descriptors beyond the standard ones that it is handed, from 3 on.
+    /// Number of extra file descriptors to preserve, starting at 3.
     #[serde(default)]
     pub descriptors: u32,
 }
 
-/// Capabilities of a process, by number: what each set means is in capabilities(7).
+/// Capability sets of a process, by capability number. See capabilities(7).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapabilitySets {
-    /// What it has.
+    /// Effective set.
     pub effective: Vec<u32>,
-    /// What it may make use of.
+    /// Permitted set.
     pub permitted: Vec<u32>,
-    /// What programs may get from it that ask for it.
+    /// Inheritable set.
     pub inheritable: Vec<u32>,
-    /// What programs get from it that ask for nothing.
+    /// Ambient set.
     pub ambient: Vec<u32>,
 }
 
-/// A limit of resources, as `setrlimit(2)` has it.
+/// A resource limit, as in `setrlimit(2)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// Which.
+    /// `RLIMIT_*` number.
     pub resource: u32,
-    /// What holds.
+    /// Soft limit.
     pub soft: u64,
-    /// How far the process may raise it.
+    /// Hard limit.
     pub hard: u64,
 }
 
-/// How much of a container's log is kept.
+/// Log rotation limits of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLimits {
-    /// Bytes after which a file is full.
+    /// File size in bytes at which the log is rotated.
     pub size: u64,
-    /// Files, the one that is written to included.
+    /// Maximum number of files, including the current one.
     pub files: u64,
 }
 
 impl Default for LogLimits {
-    /// As upstream's containerLogMaxSize and containerLogMaxFiles.
+    /// Upstream's defaults for containerLogMaxSize and containerLogMaxFiles.
     fn default() -> Self {
         Self { size: 10 << 20, files: 5 }
     }
 }
 
-/// A device of the machine, by its numbers.
+/// A host device node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// In the container.
+    /// Path in the container.
     pub target: PathBuf,
-    /// A disk, or a stream of characters.
+    /// Block device if true, otherwise character device.
     pub is_block: bool,
     /// Major and minor.
     pub number: (u32, u32),
     /// Permission bits.
     pub mode: u32,
-    /// User and group that it belongs to on the machine.
+    /// UID and GID of the owner on the host.
     pub owner: (u32, u32),
 }
 
-/// A seccomp profile that people wrote.
+/// A custom seccomp profile.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SeccompProfile {
-    /// Where it was found, for messages.
+    /// Path of the profile, for error messages.
     pub path: PathBuf,
     /// The seccomp section of the OCI runtime specification, as JSON.
     pub text: String,
@@ -229,93 +230,93 @@ pub struct SeccompProfile {
 /// A bind mount, or a fresh tmpfs if `source` is empty and there is no image.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Mount {
-    /// On the host. Empty for an image, so that nobody can take a path in it for one of the host.
+    /// Path on the host. Empty for an image volume, so that a path in the image is never mistaken for a host path.
     pub source: PathBuf,
-    /// In the container.
+    /// Path in the container.
     pub target: PathBuf,
     /// Read-only.
     pub read_only: bool,
-    /// If it is read-only, so is all that is mounted below it.
+    /// Apply `read_only` to submounts too.
     #[serde(default)]
     pub recursive: bool,
-    /// What becomes of later mounts below it.
+    /// Mount propagation mode.
     #[serde(default)]
     pub propagation: Propagation,
-    /// The files of an image instead.
+    /// Image volume to mount instead of `source`.
     #[serde(default)]
     pub image: Option<ImageFiles>,
 }
 
-/// Files of an image, to be looked at alone.
+/// Source of a read-only image volume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImageFiles {
-    /// The image's id, for the record.
+    /// Image ID, reported back in [`State`].
     #[serde(default)]
     pub id: String,
-    /// Its layers, topmost first. There may be none.
+    /// Layers, topmost first. May be empty.
     pub layers: Vec<PathBuf>,
-    /// In the image; empty for all of it.
+    /// Subpath in the image; empty for the whole image.
     pub path: PathBuf,
 }
 
-/// Who sees what is mounted below a mount later.
+/// Mount propagation mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Propagation {
-    /// Whoever mounted it.
+    /// No propagation.
     #[default]
     None,
-    /// The container sees what the host mounts.
+    /// Mounts propagate from the host to the container.
     HostToContainer,
-    /// So does the host what the container mounts.
+    /// Mounts propagate in both directions.
     Bidirectional,
 }
 
-/// Whom a container runs as.
+/// User and groups that a container is configured to run as.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// `user[:group]` of the image; looked up in the container's own files.
+    /// The image's `user[:group]`, resolved against the container's /etc/passwd and /etc/group.
     pub name: String,
-    /// Overrides it.
+    /// Overrides the user in `name`.
     pub uid: Option<u32>,
-    /// Overrides it.
+    /// Overrides the group in `name`.
     pub gid: Option<u32>,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// Those of the container's /etc/group are not added.
+    /// Do not add supplementary groups from the container's /etc/group.
     #[serde(default)]
     pub strict: bool,
 }
 
-/// Whom a container runs as, in numbers.
+/// Resolved UID and GIDs of a container process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// User.
+    /// UID.
     pub uid: u32,
-    /// Group.
+    /// Primary GID.
     pub gid: u32,
-    /// All groups.
+    /// All GIDs.
     pub groups: Vec<u32>,
 }
 
-/// What a shim is asked.
+/// A request to the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Start a container.
     Start(Box<Container>),
-    /// Run a command in a container; its streams come back as descriptors.
+    /// Run a command in a container. Its streams are returned as file descriptors.
     Exec {
-        /// Container.
+        /// Container ID.
         id: String,
         /// Program and arguments.
         args: Vec<String>,
-        /// With a terminal.
+        /// Allocate a terminal.
         tty: bool,
-        /// With stdin.
+        /// Attach stdin.
         stdin: bool,
     },
-    /// Connect to a container's own streams.
+    /// Attach to the streams of a container's init process.
     Attach {
-        /// Container.
+        /// Container ID.
         id: String,
     },
     /// Set the size of this connection's terminal.
@@ -325,78 +326,78 @@ pub enum Request {
         /// Rows.
         rows: u16,
     },
-    /// Send a signal to a container's first process.
+    /// Send a signal to a container's init process.
     Signal {
-        /// Container.
+        /// Container ID.
         id: String,
-        /// Which.
+        /// Signal number.
         signal: i32,
     },
     /// Kill this connection's command.
     Kill,
-    /// Start a new log file under the old name.
+    /// Reopen the log file at the same path.
     ReopenLog {
-        /// Container.
+        /// Container ID.
         id: String,
     },
-    /// Forget a container that has ended.
+    /// Remove an exited container.
     Remove {
-        /// Container.
+        /// Container ID.
         id: String,
     },
-    /// Tell of all containers.
+    /// List all containers.
     List,
-    /// Tell of every end from now on, on this connection.
+    /// Subscribe this connection to container exit events.
     Watch,
-    /// Kill everything and end.
+    /// Kill all containers and exit.
     Stop,
 }
 
-/// What a shim answers or tells.
+/// A response or event from the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// A container runs.
+    /// The container started.
     Started(State),
-    /// A command runs; descriptors came along: stdin, stdout, stderr, as far as `streams` says.
+    /// The command is running. The descriptors flagged in `streams` accompany this message.
     Streams {
-        /// Whether a descriptor for stdin, stdout and stderr came, in this order.
+        /// Whether a descriptor was sent for stdin, stdout and stderr, in that order.
         streams: [bool; 3],
     },
-    /// A command, or an attached container, has ended.
+    /// The command or the attached container exited.
     Ended(Exit),
-    /// A container has ended.
+    /// Event: a container exited.
     Exited {
-        /// Container.
+        /// Container ID.
         id: String,
-        /// How.
+        /// Exit status.
         exit: Exit,
     },
-    /// All containers.
+    /// State of the pod and all its containers.
     Pod(Pod),
-    /// It could not be done: reason and message.
+    /// The request failed.
     Failed {
         /// Such as `StartError`.
         reason: String,
-        /// What and why.
+        /// Error message.
         message: String,
     },
 }
 
-/// A pod as its shim knows it.
+/// Pod state reported by the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pod {
-    /// Process id of the shim.
+    /// PID of the shim.
     pub pid: i32,
-    /// Its containers.
+    /// Container states.
     pub containers: Vec<State>,
 }
 
-/// A container as its shim knows it.
+/// Container state reported by the shim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// Id.
+    /// Container ID.
     pub id: String,
     /// Name in the pod.
     pub name: String,
@@ -404,28 +405,28 @@ pub struct State {
     pub attempt: u32,
     /// Image id.
     pub image: String,
-    /// Ids of the images that it has as volumes.
+    /// IDs of the images mounted as volumes.
     #[serde(default)]
     pub mounted: Vec<String>,
-    /// Process id on the host, while it runs.
+    /// Host PID, while the container is running.
     pub pid: Option<i32>,
-    /// Whom its first process began as.
+    /// Identity that the init process started with.
     #[serde(default)]
     pub user: Option<Identity>,
     /// Unix time, nanoseconds.
     pub started_at: i64,
-    /// How it ended, if it did.
+    /// Exit status, once the container has exited.
     pub exit: Option<Exit>,
 }
 
-/// An end.
+/// Exit status of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     /// Exit code; 128 + signal if it was killed.
     pub code: i32,
     /// Signal, or 0.
     pub signal: i32,
-    /// Killed by the kernel for memory.
+    /// Killed by the OOM killer.
     pub oom_killed: bool,
     /// Unix time, nanoseconds.
     pub at: i64,

@@ -1,7 +1,7 @@
 //! Log files in the CRI format: `<RFC 3339 time> <stream> <F|P> <text>`.
 //!
-//! A file that is full is put aside as `<name>.1`, `<name>.2` and so on, the oldest first, and the oldest ones go. Here,
-//! where lines are written, no flood outruns it, and no daemon is needed.
+//! A full file is rotated to `<name>.1`, `<name>.2` and so on (higher is newer), and the oldest files are deleted.
+//! Rotating in the writer means that heavy logging cannot outrun it and no daemon is needed.
 //!
 //! Spec: <https://github.com/kubernetes/design-proposals-archive/blob/main/node/kubelet-cri-logging.md>
 
@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use corten_shim::LogLimits;
 
-/// Longest text of one line; longer ones are written in parts, as upstream does.
+/// Maximum bytes of text per log line. Longer lines are split into partial lines, as upstream does.
 const MOST: usize = 16 << 10;
-/// Bytes of lines that are written at a time, or few more.
+/// Buffer size in bytes at which formatted lines are flushed.
 const FULL: usize = 64 << 10;
 
 /// The log of one container.
@@ -24,9 +24,9 @@ pub(crate) struct Log {
     limits: LogLimits,
     /// Bytes in the file.
     size: u64,
-    /// What has no line end yet, of stdout and of stderr.
+    /// Unterminated lines of stdout and stderr.
     partial: [Vec<u8>; 2],
-    /// Lines on their way to the file. Kept, since new memory costs more than what goes through it.
+    /// Formatted lines not yet flushed. Reused, because allocating costs more than copying the data.
     out: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Starts a new file under the same name, after the old one was moved away.
+    /// Reopens the log path, for use after the file was moved away.
     pub(crate) fn reopen(&mut self) -> io::Result<()> {
         let file = OpenOptions::new().create(true).append(true).mode(0o640).open(&self.path)?;
         self.size = file.metadata()?.len();
@@ -46,7 +46,7 @@ impl Log {
         Ok(())
     }
 
-    /// Puts the full file aside and begins a new one.
+    /// Renames the current file, deletes the oldest ones and opens a new one.
     fn rotate(&mut self) -> io::Result<()> {
         let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(()) };
         let prefix = format!("{}.", name.to_string_lossy());
@@ -58,7 +58,7 @@ impl Log {
         let next = numbers.last().map_or(1, |last| last + 1);
         let aside = |number: u64| folder.join(format!("{prefix}{number}"));
         match std::fs::rename(&self.path, aside(next)) {
-            // It was put aside before, and no new one could be made then.
+            // An earlier rotation renamed the file but failed to create a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -68,7 +68,7 @@ impl Log {
         self.reopen()
     }
 
-    /// Writes what a container said; `stream` 0 is stdout, 1 is stderr.
+    /// Logs container output. `stream` is 0 for stdout and 1 for stderr.
     pub(crate) fn write(&mut self, stream: usize, bytes: &[u8], now: i64) {
         let head = head(stream, now);
         for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
@@ -98,7 +98,7 @@ impl Log {
         self.put();
     }
 
-    /// Writes what is left at the end of a stream.
+    /// Writes the unterminated last line of a closed stream.
     pub(crate) fn finish(&mut self, stream: usize, now: i64) {
         let rest = std::mem::take(&mut self.partial[stream]);
         if !rest.is_empty() {
@@ -107,13 +107,13 @@ impl Log {
         }
     }
 
-    /// A disk that is full loses log lines, not containers.
+    /// Writes the buffer to the file. Errors are ignored: a full disk drops log lines but does not stop containers.
     fn put(&mut self) {
         if self.out.is_empty() {
             return;
         }
         if self.size >= self.limits.size {
-            // What cannot be put aside grows on.
+            // If rotation fails, keep appending to the current file.
             let _ = self.rotate();
         }
         if let Some(file) = &mut self.file {
@@ -124,7 +124,7 @@ impl Log {
     }
 }
 
-/// What lines of one moment begin with.
+/// Returns the timestamp and stream prefix of a log line.
 fn head(stream: usize, now: i64) -> String {
     format!("{} {} ", rfc3339(now), if stream == 0 { "stdout" } else { "stderr" })
 }
@@ -138,7 +138,7 @@ fn line(out: &mut Vec<u8>, head: &str, text: &[u8], whole: bool) {
     out.push(b'\n');
 }
 
-/// Nanoseconds of Unix time as text, UTC, nine digits.
+/// Formats Unix nanoseconds as RFC 3339 in UTC, with nine fractional digits.
 fn rfc3339(nanos: i64) -> String {
     let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));

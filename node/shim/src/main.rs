@@ -1,12 +1,13 @@
-//! The shim: one small process per pod that parents its containers, writes their logs and remembers how they ended.
+//! The shim: one small process per pod that is the parent of its containers, writes their logs and records their exit
+//! status.
 //!
-//! It outlives the daemon. It has one thread, so that a forked child may run any code before it execs. It holds the
-//! pod's network, IPC and UTS namespaces by being in them.
+//! It outlives the daemon. It is single-threaded, so a forked child may run any code before exec. It keeps the pod's
+//! network, IPC and UTS namespaces alive by being a member of them.
 //!
-//! By another name it makes one process of an OCI bundle, and ends (`oci.rs`).
+//! When invoked as `corten-oci`, it creates one process for an OCI bundle and exits (`oci.rs`).
 
-#![expect(unsafe_code, reason = "forks, namespaces and descriptors are what this program is about")]
-#![expect(clippy::disallowed_methods, reason = "the shim is a shell of its own: it reads the clock and ends itself")]
+#![expect(unsafe_code, reason = "the shim needs raw fork, namespace and descriptor calls")]
+#![expect(clippy::disallowed_methods, reason = "the shim is a separate program: it reads the clock and calls exit")]
 
 mod app_armor;
 mod cgroup;
@@ -43,13 +44,13 @@ fn main() {
     let _ = std::io::stdin().read_to_end(&mut told);
     let config: PodConfig = match serde_json::from_slice(&told) {
         Ok(config) => config,
-        Err(error) => fail(&format!("the shim is started by corten alone: {error}")),
+        Err(error) => fail(&format!("invalid configuration on stdin (the shim must be started by corten): {error}")),
     };
     inherited::reset();
-    // The first process waits until the second is ready, and reports; the second goes on alone.
+    // Daemonize: the parent waits until the child is ready, prints its PID and exits.
     let (reader, writer) = match sys::pipe() {
         Ok(pair) => pair,
-        Err(error) => fail(&format!("cannot make a pipe: {error}")),
+        Err(error) => fail(&format!("cannot create a pipe: {error}")),
     };
     let mut groups = cgroup::Groups::of(&config.cgroups);
     match groups.fork(0) {
@@ -60,7 +61,7 @@ fn main() {
             let _ = std::fs::File::from(reader).read_to_string(&mut text);
             match text.strip_prefix("ready ") {
                 Some(pid) => println!("{pid}"),
-                None => fail(if text.is_empty() { "the shim died while it started" } else { &text }),
+                None => fail(if text.is_empty() { "the shim exited during startup" } else { &text }),
             }
         }
         Ok(None) => {

@@ -1,11 +1,11 @@
-//! The first process of an OCI bundle, or a command in one.
+//! Creates the init process of an OCI bundle, or an exec process in its container.
 //!
-//! `corten oci` runs this program once for each. This process makes what is needed, waits until the new one is ready, and
-//! ends: so the new one belongs to whoever adopts orphans, such as containerd's shim, with no process of ours between them. A
-//! container's first process then waits at a socket until it is started; it has given up all that its program may not have.
+//! `corten oci` runs this program once per process. It forks, waits until the child is ready and exits, so the child is
+//! reparented to the nearest subreaper, such as containerd's shim, with no Corten process in between. An init process
+//! then waits on a socket for `start`, with its privileges already dropped.
 //!
-//! The two talk over pipes. The new process says [`PREPARED`] when its mounts are there, and waits while hooks run; then
-//! [`READY`], or why it gives up.
+//! Parent and child synchronize over pipes. The child sends [`PREPARED`] once its mounts exist and waits while hooks
+//! run. It then sends [`READY`] or an error.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -32,7 +32,7 @@ fn said(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }
 
-/// Makes the process that the folder in the first argument tells of; this program's exit code.
+/// Creates the process specified in the directory given as the first argument. Returns the exit code.
 pub(crate) fn main() -> i32 {
     let Some(dir) = std::env::args_os().nth(1).map(PathBuf::from) else { return 2 };
     let answer = match make(&dir) {
@@ -45,12 +45,12 @@ pub(crate) fn main() -> i32 {
 }
 
 fn make(dir: &Path) -> Result<i32> {
-    let told = fs::read(dir.join(TOLD)).map_err(said("cannot read what to run"))?;
+    let told = fs::read(dir.join(TOLD)).map_err(said("cannot read the process specification"))?;
     let process: Process =
-        serde_json::from_slice(&told).map_err(|error| format!("cannot read what to run: {error}"))?;
+        serde_json::from_slice(&told).map_err(|error| format!("cannot parse the process specification: {error}"))?;
     let handed = process.container.descriptors;
     if let Some(missing) = (3..3 + handed).find(|number| !sys::is_open(*number)) {
-        return Err(format!("the descriptor {missing} is to be preserved, but it is not open"));
+        return Err(format!("cannot preserve descriptor {missing}: it is not open"));
     }
     sys::close_inherited(handed);
     let console = process.console.as_ref().map(|path| {
@@ -58,11 +58,11 @@ fn make(dir: &Path) -> Result<i32> {
     });
     let console = console.transpose()?;
     let listener = process.root.as_ref().map(|_| listen(dir)).transpose()?;
-    let namespaces = Namespaces::open(&process).map_err(said("cannot make the container's namespaces"))?;
-    let (report, report_end) = sys::pipe().map_err(said("cannot make a pipe"))?;
-    let (orders_end, orders) = sys::pipe().map_err(said("cannot make a pipe"))?;
+    let namespaces = Namespaces::open(&process).map_err(said("cannot create the container's namespaces"))?;
+    let (report, report_end) = sys::pipe().map_err(said("cannot create a pipe"))?;
+    let (orders_end, orders) = sys::pipe().map_err(said("cannot create a pipe"))?;
     let mut groups = Groups::of(&process.container.cgroups);
-    match namespaces.fork(&mut groups).map_err(said("cannot make the container's namespaces"))? {
+    match namespaces.fork(&mut groups).map_err(said("cannot create the container's namespaces"))? {
         None => {
             drop((report, orders));
             let mut report = File::from(report_end);
@@ -75,27 +75,27 @@ fn make(dir: &Path) -> Result<i32> {
             drop((report_end, orders_end));
             follow(&process, pid, report, orders).map(|()| pid).inspect_err(|_| {
                 let _ = sys::kill(pid, libc::SIGKILL);
-                // Nobody else is to be asked for its end.
+                // Reap the child here, so that the subreaper does not see its exit.
                 let _ = waitpid(Pid::from_raw(pid), WaitOptions::empty());
             })
         }
     }
 }
 
-/// Makes the socket that the container waits at.
+/// Binds the socket on which the container waits for `start`.
 fn listen(dir: &Path) -> Result<UnixListener> {
     let listener = corten_shim::SocketPath::new(dir, START).and_then(UnixListener::bind);
     listener.map_err(said(format!("cannot listen in {}", dir.display())))
 }
 
-/// Goes along with a new process until it is ready, and runs hooks at their time.
+/// Reads the child's reports until it is ready, and runs the host-side hooks when it is prepared.
 fn follow(process: &Process, pid: i32, report: OwnedFd, orders: OwnedFd) -> Result<()> {
     let (mut report, mut orders) = (BufReader::new(File::from(report)), File::from(orders));
     loop {
         let mut line = String::new();
-        let count = report.read_line(&mut line).map_err(said("cannot hear the new process"))?;
+        let count = report.read_line(&mut line).map_err(said("cannot read from the new process"))?;
         match line.trim_end() {
-            // A command closes the pipe when it begins.
+            // An exec process closes the pipe when it execs.
             "" if count == 0 && process.root.is_none() => return Ok(()),
             "" if count == 0 => return Err("the container's process died before it was ready".to_owned()),
             PREPARED => {
@@ -105,24 +105,24 @@ fn follow(process: &Process, pid: i32, report: OwnedFd, orders: OwnedFd) -> Resu
                 orders.write_all(b"\n").map_err(said("the container's process died"))?;
             }
             READY => return Ok(()),
-            // Whom it runs as.
+            // The resolved identity.
             line if line.starts_with('{') => {}
             _ => {
                 let mut message = String::new();
-                report.read_to_string(&mut message).map_err(said("cannot hear the new process"))?;
+                report.read_to_string(&mut message).map_err(said("cannot read from the new process"))?;
                 return Err(message);
             }
         }
     }
 }
 
-/// Where a new process is to be.
+/// Namespaces of a new process.
 struct Namespaces {
-    /// Made by the fork.
+    /// Clone flags of the namespaces that the fork creates.
     new: libc::c_int,
-    /// To be joined by the new process, those of mounts last.
+    /// Namespaces that the child joins, with the mount namespace last.
     joined: Vec<(OwnedFd, libc::c_int)>,
-    /// To be joined by the fork.
+    /// PID namespace to fork into.
     processes: Option<OwnedFd>,
     users: Option<Users>,
 }
@@ -133,9 +133,10 @@ impl Namespaces {
         for namespace in &process.namespaces {
             let flag = flag(namespace.kind);
             match (namespace.kind, &namespace.path) {
-                // Below, and in the process itself: it has to be in its cgroups before.
+                // The user namespace is created below. The child creates the cgroup namespace after joining its
+                // cgroups.
                 (Kind::User | Kind::Cgroup, None) => {}
-                // For those that come from this process.
+                // Applies to the children of this process.
                 (Kind::Time, None) => {
                     sys::unshare(flag)?;
                     if !process.clocks.is_empty() {
@@ -149,7 +150,7 @@ impl Namespaces {
             }
         }
         if process.has_new(Kind::User) {
-            // They are to belong to it.
+            // These namespaces must be owned by the new user namespace.
             let others = own.new & (libc::CLONE_NEWNET | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS);
             let (users, made) = Users::make(process.ids.clone(), others)?;
             own.users = Some(users);
@@ -181,19 +182,19 @@ fn flag(kind: Kind) -> libc::c_int {
     }
 }
 
-/// The new process, on its way to its program.
+/// State of the forked child before exec.
 struct New<'a> {
     process: &'a Process,
     namespaces: &'a Namespaces,
     groups: Groups,
     console: Option<UnixStream>,
     listener: Option<UnixListener>,
-    /// Says when hooks have run.
+    /// Becomes readable once the host-side hooks have run.
     orders: OwnedFd,
 }
 
 impl New<'_> {
-    /// Returns only to say why that failed.
+    /// Sets up the process and execs the command. Returns only on failure.
     fn become_program(self, dir: &Path, report: &mut File) -> Refusal {
         let _ = sys::hide();
         let container = &self.process.container;
@@ -218,7 +219,7 @@ impl New<'_> {
         program.run(report)
     }
 
-    /// Moves into the container, and makes it if it is new.
+    /// Enters the container, setting it up first if this is the init process.
     fn prepare(&self, dir: &Path, report: &mut File) -> Result<Option<Filter>> {
         let Process { container, root, .. } = self.process;
         let users = self.namespaces.users.as_ref();
@@ -227,7 +228,7 @@ impl New<'_> {
         if !self.process.keeps_keys {
             sys::forget_keys();
         }
-        // While the machine's own /proc is there.
+        // Do this while the host's /proc is still mounted.
         let _ = fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
         let filter = Filter::of(container)?;
         match root {
@@ -238,14 +239,15 @@ impl New<'_> {
             Some(root) => {
                 self.join()?;
                 self.name_and_set()?;
-                // It sees no cgroups but its own where they are mounted, even if it is in the machine's namespace.
+                // Mount cgroupfs in a new cgroup namespace, so that the container sees only its own cgroups even if it
+                // then uses the host's namespace.
                 let home = File::open("/proc/self/ns/cgroup").map_err(said("cannot find the cgroup namespace"))?;
-                sys::unshare(libc::CLONE_NEWCGROUP).map_err(said("cannot make a cgroup namespace"))?;
+                sys::unshare(libc::CLONE_NEWCGROUP).map_err(said("cannot create a cgroup namespace"))?;
                 let scratch = dir.join("scratch");
-                fs::create_dir_all(&scratch).map_err(said("cannot make a folder to mount on"))?;
+                fs::create_dir_all(&scratch).map_err(said("cannot create a mount point"))?;
                 root::mount_bundle(root, &scratch, users)?;
                 if !self.process.has_new(Kind::Cgroup) {
-                    sys::setns(home.as_fd(), libc::CLONE_NEWCGROUP).map_err(said("cannot go back to the cgroups"))?;
+                    sys::setns(home.as_fd(), libc::CLONE_NEWCGROUP).map_err(said("cannot rejoin the original cgroup namespace"))?;
                 }
                 self.let_hooks_run(report)?;
                 app_armor::confine(container.app_armor.as_deref())?;
@@ -254,7 +256,7 @@ impl New<'_> {
         }
         if let Some(console) = &self.console {
             stdio::open_terminal(console, self.process.window, root.is_some())
-                .map_err(said("cannot make a terminal"))?;
+                .map_err(said("cannot create a terminal"))?;
         }
         Ok(filter)
     }
@@ -279,9 +281,9 @@ impl New<'_> {
         sysctls::set(sysctls, self.namespaces.users.as_ref())
     }
 
-    /// First those on the machine, then those in the container's namespaces.
+    /// Waits for the parent to run the host-side hooks, then runs the `createContainer` hooks.
     fn let_hooks_run(&self, report: &mut File) -> Result<()> {
-        writeln!(report, "{PREPARED}").map_err(said("nobody listens any more"))?;
+        writeln!(report, "{PREPARED}").map_err(said("cannot report to the parent process"))?;
         let told = rustix::io::read(&self.orders, &mut [0_u8; 1]);
         if told != Ok(1) {
             return Err("a hook failed".to_owned());
@@ -290,10 +292,9 @@ impl New<'_> {
     }
 }
 
-/// Waits for whoever starts the container, to whom it then says what still goes wrong: the connection is closed when the
-/// program begins.
+/// Waits for a `start` connection and redirects later errors to it. The connection closes on exec.
 fn wait_for_start(process: &Process, listener: &UnixListener, report: &mut File) -> Result<()> {
-    writeln!(report, "{READY}").map_err(said("nobody listens any more"))?;
+    writeln!(report, "{READY}").map_err(said("cannot report to the parent process"))?;
     let (caller, _) = listener.accept().map_err(said("cannot wait to be started"))?;
     *report = File::from(OwnedFd::from(caller));
     process.state.at(Status::Created, own_pid()).tell(&process.hooks.start_container)

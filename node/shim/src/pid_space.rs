@@ -1,8 +1,8 @@
-//! PID namespaces that several containers share.
+//! PID namespaces shared between containers.
 //!
-//! A pod's shared namespace needs a first process that outlives its containers and reaps what they leave: this program,
-//! under the name that people know from other runtimes. Containers that may trace processes can look into it, so it runs
-//! from a sealed copy, in an empty root, as nobody, and holds nothing of the machine.
+//! A pod's shared namespace needs a PID 1 that outlives its containers and reaps their orphans. That is this binary,
+//! run as `/pause` like in other runtimes. Containers with ptrace permission can inspect it, so it runs from a sealed
+//! copy, in an empty root, as an unprivileged user, and holds no host resources.
 
 use std::fs::File;
 use std::io;
@@ -16,9 +16,9 @@ use crate::seccomp::Filter;
 use crate::security::{self, Ids};
 use crate::sys;
 
-/// What this program is called when it is the first process of a shared namespace.
+/// `argv[0]` of this binary when it is PID 1 of a shared namespace.
 pub(crate) const PAUSE: &str = "/pause";
-/// Whom it runs as, as other runtimes have it.
+/// UID and GID of the pause process, as in other runtimes.
 const NOBODY: u32 = 65_535;
 
 /// Forks a child into the PID namespace of another process.
@@ -33,7 +33,7 @@ pub(crate) fn fork_into(
     theirs: BorrowedFd<'_>,
 ) -> io::Result<Option<i32>> {
     let home = File::open("/proc/self/ns/pid")?;
-    // Only children go into a PID namespace that is joined; so this process joins it for the time of the fork.
+    // Joining a PID namespace affects only children, so this process joins it just for the fork.
     sys::setns(theirs, libc::CLONE_NEWPID)?;
     let forked = groups.fork(namespaces);
     if let Ok(None) = forked {
@@ -46,13 +46,13 @@ pub(crate) fn fork_into(
     back.and(forked)
 }
 
-/// Makes a PID namespace and its first process; the process's id.
+/// Creates a PID namespace with a pause process, and returns that process's PID.
 pub(crate) fn make() -> io::Result<i32> {
     let program = Executable::new("pause", File::open("/proc/self/exe")?)?;
     let (reader, writer) = sys::pipe()?;
     if let Some(pid) = sys::clone(libc::CLONE_NEWPID | libc::CLONE_NEWNS)? {
         drop(writer);
-        // It is closed by the exec: whoever joins before could look into this program.
+        // Wait until exec closes the pipe: a container that joined earlier could inspect the shim's memory.
         let mut said = String::new();
         io::Read::read_to_string(&mut File::from(reader), &mut said)?;
         return if said.is_empty() { Ok(pid) } else { Err(io::Error::other(said)) };
@@ -73,10 +73,10 @@ fn become_pause(program: &Executable, nothing: &OwnedFd) -> io::Error {
         rustix::process::pivot_root(".", ".")?;
         unmount(".", UnmountFlags::DETACH)?;
         std::env::set_current_dir("/")?;
-        // The end of a pipe that nobody writes to.
+        // Stdio is the read end of a pipe that is never written to.
         (0..=2).try_for_each(|number| sys::become_fd(nothing.as_fd(), number))
     };
-    // Whoever traces it must not gain anything by that.
+    // Tracing the pause process must not yield any privilege.
     let powerless = || -> io::Result<()> {
         security::bound(&[])?;
         security::no_new_privileges()?;
@@ -90,7 +90,7 @@ fn become_pause(program: &Executable, nothing: &OwnedFd) -> io::Error {
     }
 }
 
-/// What the first process does, for ever: the kernel reaps for one that ignores the ends of its children.
+/// Main loop of the pause process. It ignores SIGCHLD, so the kernel reaps its children.
 pub(crate) fn pause() -> ! {
     let _ = sys::hide();
     let _ = rustix::thread::set_name(c"pause");

@@ -1,6 +1,7 @@
 //! Seccomp filters, compiled from the default profile or from a user's.
 //!
-//! Neighbouring calls with the same action are tested as one range, because the kernel walks the whole filter at every start.
+//! Consecutive system calls with the same action are tested as one range, because the kernel walks the whole filter at
+//! every start.
 
 mod abi;
 mod default;
@@ -12,12 +13,12 @@ use corten_shim::Container;
 
 use crate::sys::check;
 
-// Parts of `struct seccomp_data`: offsets of the number, the architecture, the low half of the first argument.
+// Offsets in `struct seccomp_data`: the call number, the architecture and the low half of the first argument.
 const NUMBER: u32 = 0;
 const ARCH: u32 = 4;
 const FIRST_ARGUMENT: u32 = 16;
 
-// Codes of classic BPF.
+// Classic BPF opcodes.
 const LOAD: u16 = 0x20;
 const LOAD_CONSTANT: u16 = 0x00;
 const IF_EQUAL: u16 = 0x15;
@@ -25,21 +26,21 @@ const IF_AT_LEAST: u16 = 0x35;
 const AND: u16 = 0x54;
 const RETURN: u16 = 0x06;
 
-/// Numbers from here on are another calling convention's (x32).
+/// Call numbers from this value up belong to the x32 ABI.
 const OTHER_CONVENTION: u32 = 0x4000_0000;
 
 const ALLOW: u32 = 0x7fff_0000;
 const REFUSE: u32 = 0x0005_0000 | 1; // EPERM
 const UNKNOWN: u32 = 0x0005_0000 | 38; // ENOSYS
 
-/// What the kernel goes through at every call.
+/// A compiled seccomp BPF program.
 pub(crate) struct Filter {
     steps: Vec<libc::sock_filter>,
     flags: libc::c_ulong,
 }
 
 impl Filter {
-    /// That of a container, if it has one.
+    /// Returns the container's filter, if it has one.
     pub(crate) fn of(container: &Container) -> Result<Option<Self>, String> {
         if !container.seccomp || container.privileged {
             return Ok(None);
@@ -49,19 +50,19 @@ impl Filter {
         profile::compile(&own.text).map(Some).map_err(failed)
     }
 
-    /// The default one for who has these capabilities.
+    /// Returns the default filter for a process with these capabilities.
     pub(crate) fn usual(capabilities: &[u32]) -> Result<Self, String> {
         Ok(Self { steps: default::policy(capabilities).compile()?, flags: 0 })
     }
 
-    /// Applies it to this process and all that come from it.
+    /// Installs the filter for this process and its descendants.
     pub(crate) fn apply(&self) -> io::Result<()> {
         let program = libc::sock_fprog {
             len: u16::try_from(self.steps.len()).map_err(io::Error::other)?,
             filter: self.steps.as_ptr().cast_mut(),
         };
         let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, self.flags);
-        // SAFETY: the kernel copies the program during the call; length and pointer belong together.
+        // SAFETY: the kernel copies the program during the call, and the length matches the pointer.
         let result = unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) };
         check(i32::try_from(result).unwrap_or(-1)).map(drop)
     }
@@ -71,8 +72,8 @@ fn step(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-/// Steps that answer calls by their numbers, which come in order, and those between them with `otherwise`. For calls behind
-/// the last one they go on.
+/// Returns instructions that map call numbers, given in ascending order, to actions. Numbers in the gaps get
+/// `otherwise`; numbers above the last one fall through.
 fn by_number(answers: impl IntoIterator<Item = (u32, u32)>, otherwise: u32) -> Vec<libc::sock_filter> {
     let mut ranges: Vec<(u32, u32, u32)> = Vec::new();
     for (number, answer) in answers {
@@ -108,7 +109,7 @@ mod tests {
         )
     }
 
-    /// What the kernel would answer to a call: it runs the filter as this does.
+    /// Interprets the filter as the kernel would, and returns the action for a call.
     pub(super) fn run(filter: &[libc::sock_filter], arch: u32, number: u32, arguments: &[u64]) -> u32 {
         let (mut at, mut value) = (0, 0);
         loop {
@@ -135,7 +136,7 @@ mod tests {
                         IF_EQUAL => value == own.k,
                         IF_AT_LEAST => value >= own.k,
                         0x25 => value > own.k,
-                        other => panic!("does {other:#x}"),
+                        other => panic!("unknown opcode {other:#x}"),
                     };
                     at += usize::from(if holds { own.jt } else { own.jf });
                 }

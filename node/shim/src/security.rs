@@ -1,4 +1,4 @@
-//! Whom a container runs as, and what that user may.
+//! User resolution and capabilities of container processes.
 
 use std::io::{self, Read};
 
@@ -8,15 +8,15 @@ use rustix::io::Errno;
 use crate::sys::check;
 
 const LAST_CAPABILITY: u32 = 63;
-/// Administrating whatever is there, by number.
+/// `CAP_SYS_ADMIN`.
 pub(crate) const SYS_ADMIN: u32 = 21;
-/// Version 3 of capset(2): two 32-bit words a set.
+/// Version 3 of capset(2): two 32-bit words per set.
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
-/// Leaves only these capabilities in the bounding set, so that nothing executed later can have others.
+/// Drops all other capabilities from the bounding set, so that no later exec can gain them.
 pub(crate) fn bound(keep: &[u32]) -> io::Result<()> {
     for capability in (0..=LAST_CAPABILITY).filter(|capability| !keep.contains(capability)) {
-        // SAFETY: no memory is involved. A capability that the kernel does not know is an error, and the last one.
+        // SAFETY: the call takes no pointers. It fails with EINVAL past the last capability that the kernel knows.
         if unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) } < 0 {
             let error = io::Error::last_os_error();
             return if error.raw_os_error() == Some(libc::EINVAL) { Ok(()) } else { Err(error) };
@@ -25,14 +25,14 @@ pub(crate) fn bound(keep: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// What capget(2) and capset(2) take: which process.
+/// Header of capget(2) and capset(2).
 #[repr(C)]
 struct Header {
     version: u32,
     pid: i32,
 }
 
-/// Half of a process's capabilities.
+/// One 32-bit half of a process's capability sets.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 struct Data {
@@ -48,7 +48,7 @@ fn set_capabilities(data: &[Data; 2]) -> io::Result<()> {
     check(i32::try_from(result).unwrap_or(-1)).map(drop)
 }
 
-/// What this process has.
+/// Returns the capabilities of this process.
 fn capabilities() -> io::Result<[Data; 2]> {
     let mut header = Header { version: CAPABILITY_VERSION, pid: 0 };
     let mut data = [Data::default(); 2];
@@ -57,7 +57,7 @@ fn capabilities() -> io::Result<[Data; 2]> {
     check(i32::try_from(result).unwrap_or(-1)).map(|_| data)
 }
 
-/// Makes use of all capabilities that this process may have.
+/// Makes all permitted capabilities effective.
 fn raise_capabilities() -> io::Result<()> {
     let mut data = capabilities()?;
     for half in &mut data {
@@ -66,27 +66,27 @@ fn raise_capabilities() -> io::Result<()> {
     set_capabilities(&data)
 }
 
-/// Does something as root whose new files belong to another user, and to the group of the same number.
+/// Runs `work` with root's capabilities, but with `owner` as the file system UID and GID.
 pub(crate) fn with_files_of<T>(owner: u32, work: impl FnOnce() -> T) -> rustix::io::Result<T> {
     let switch = |id| {
-        // SAFETY: no memory is involved. Neither call can fail for root.
+        // SAFETY: the calls take no pointers. Neither can fail for root.
         unsafe {
             libc::setfsgid(id);
             libc::setfsuid(id);
         }
     };
     switch(owner);
-    // Those that are about files went with the user.
+    // Changing the file system UID cleared the file-related capabilities.
     let raised = raise_capabilities().map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::PERM));
     let done = raised.map(|()| work());
     switch(0);
     done
 }
 
-/// Gives this thread exactly these capabilities, as far as it has them: nobody can give others.
+/// Sets this thread's capabilities to `sets`, intersected with its current permitted set.
 pub(crate) fn limit(sets: &CapabilitySets) -> io::Result<()> {
-    // What a daemon's own daemon handed down this way would survive everything below.
-    // SAFETY: no memory is involved.
+    // Ambient capabilities inherited from the service manager would survive the steps below. SAFETY: the call takes no
+    // pointers.
     check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) })?;
     let [low, high] = capabilities()?.map(|half| u64::from(half.permitted));
     let own = low | (high << 32);
@@ -100,13 +100,13 @@ pub(crate) fn limit(sets: &CapabilitySets) -> io::Result<()> {
     set_capabilities(&[half(0), half(32)])?;
     let ambient = bits(&sets.ambient) & permitted & inheritable;
     for capability in (0..=LAST_CAPABILITY).filter(|capability| ambient & (1_u64 << capability) != 0) {
-        // SAFETY: no memory is involved.
+        // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_RAISE, capability, 0, 0) })?;
     }
     Ok(())
 }
 
-/// A user as numbers.
+/// A resolved user: numeric IDs and home directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ids {
     pub(crate) uid: u32,
@@ -115,13 +115,13 @@ pub(crate) struct Ids {
     pub(crate) home: String,
 }
 
-/// Finds the user in the container's own /etc/passwd and /etc/group (this process is inside by now).
+/// Resolves the user from /etc/passwd and /etc/group. The process must already be in the container's root.
 pub(crate) fn resolve(user: &User) -> Result<Ids, String> {
     resolve_in(user, &small("/etc/passwd"), &small("/etc/group"))
 }
 
-/// The text of an ordinary file of the image. Anything else there (a pipe that never ends, a file of gigabytes) counts as
-/// nothing: the shim waits for this.
+/// Reads up to 1 MiB of a regular file in the image. Anything else, such as a FIFO, reads as empty, because the shim
+/// blocks on this.
 fn small(path: &str) -> String {
     use std::os::unix::fs::OpenOptionsExt;
     const MOST: u64 = 1 << 20;
@@ -140,7 +140,7 @@ fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<Ids, String> {
         text.lines().map(|line| line.split(':').map(str::to_owned).collect()).collect()
     };
     let (passwd, group) = (lines(passwd), lines(group));
-    // The image's user counts only as long as the pod names none.
+    // The image's user applies only if the pod sets no UID.
     let of_image = if user.uid.is_some() { "" } else { user.name.as_str() };
     let (own, own_group) = of_image.split_once(':').unwrap_or((of_image, ""));
     let entry = |name: &str, uid: Option<u32>| {
@@ -187,15 +187,15 @@ fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<Ids, String> {
     Ok(Ids { uid, gid, groups, home })
 }
 
-/// Lets this process keep its capabilities when it becomes another user. The next exec takes them all the same.
+/// Keeps this process's capabilities across a UID change. The next exec still drops them.
 pub(crate) fn keep_capabilities() -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map(drop)
 }
 
-/// Becomes the user.
+/// Switches to the user's UID, GID and supplementary groups.
 pub(crate) fn switch(ids: &Ids) -> io::Result<()> {
-    // SAFETY: the list and its length belong together.
+    // SAFETY: the length matches the list.
     unsafe {
         check(libc::setgroups(ids.groups.len(), ids.groups.as_ptr()))?;
         check(libc::setresgid(ids.gid, ids.gid, ids.gid))?;
@@ -203,9 +203,9 @@ pub(crate) fn switch(ids: &Ids) -> io::Result<()> {
     }
 }
 
-/// Nothing executed later gains privileges by set-user-id files.
+/// Sets `no_new_privs`, so that later execs gain no privileges from set-user-ID files.
 pub(crate) fn no_new_privileges() -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)
 }
 

@@ -1,4 +1,4 @@
-//! The shim's loop: one thread, one `poll`.
+//! The shim's single-threaded `poll` event loop.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,36 +17,36 @@ use crate::tap::Tap;
 use crate::users::Users;
 use crate::{cgroup, exec, pid_space, socket, sys, sysctls};
 
-/// Bytes that are read at one go: what a pipe holds.
+/// Read size in bytes: the capacity of a pipe.
 const CHUNK: usize = 64 << 10;
 
-/// A container that runs, or has ended.
+/// A running or exited container.
 struct Own {
     spec: Container,
     state: State,
     log: Log,
     stdin: Option<OwnedFd>,
     terminal: Option<OwnedFd>,
-    /// stdout and stderr, until they end.
+    /// stdout and stderr, until EOF.
     outputs: [Option<OwnedFd>; 2],
-    /// Connections that are told of the end.
+    /// Attached connections, which are notified of the exit.
     attached: Vec<u64>,
 }
 
-/// A command that runs.
+/// A running exec process.
 struct Command {
     connection: u64,
 }
 
-/// A connection that was kept.
+/// An open client connection.
 struct Connection {
     stream: UnixStream,
     watches: bool,
-    /// The terminal whose size it sets.
+    /// The terminal that `Resize` requests on this connection apply to.
     terminal: Option<OwnedFd>,
 }
 
-/// What `poll` found something to read on.
+/// The source of a `poll` event.
 #[derive(Clone, Copy)]
 enum Source {
     Listener,
@@ -56,7 +56,7 @@ enum Source {
     Tap(usize),
 }
 
-/// How long a peer may keep this process waiting for the rest of a message, or for room to answer.
+/// Timeout for reading the rest of a request or writing a reply.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(crate) struct Server {
@@ -67,21 +67,21 @@ pub(crate) struct Server {
     commands: BTreeMap<i32, Command>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
-    /// Where else containers' output goes.
+    /// Copies of container output for attached clients.
     taps: Vec<Tap>,
-    /// The first process of the PID namespace that all containers share.
+    /// PID of the pause process, if the containers share a PID namespace.
     pause: Option<i32>,
-    /// The pod's own, if it has any.
+    /// The pod's user namespace, if it has one.
     users: Option<Users>,
     stopping: bool,
 }
 
 impl Server {
-    /// Leaves the daemon's session and makes the pod's namespaces and the socket.
+    /// Detaches from the daemon's session, and creates the pod's namespaces and the socket.
     pub(crate) fn start(config: PodConfig) -> Result<Self, String> {
         let said = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
         rustix::process::setsid().map_err(|error| said("cannot start a session")(error.into()))?;
-        // The last of the pod to be killed for memory. Best effort: it takes a capability.
+        // The OOM killer should pick the shim last in its pod. Best effort, because it needs a capability.
         let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| said("cannot become a subreaper")(error.into()))?;
@@ -96,7 +96,7 @@ impl Server {
             Some(first) => Users::of_pod(first, namespaces).map(Some),
             None => sys::unshare(namespaces).map(|()| None),
         };
-        let users = users.map_err(said("cannot make the pod's namespaces"))?;
+        let users = users.map_err(said("cannot create the pod's namespaces"))?;
         sys::set_hostname(&config.hostname).map_err(said("cannot set the host name"))?;
         if !config.host_network {
             sys::loopback_up().map_err(said("cannot set the loopback interface up"))?;
@@ -108,12 +108,12 @@ impl Server {
         let path = SocketPath::new(&config.dir, SOCKET).map_err(said("cannot open the pod's directory"))?;
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).map_err(said("cannot listen"))?;
-        let null = File::options().read(true).write(true).open("/dev/null").map_err(said("no /dev/null"))?;
+        let null = File::options().read(true).write(true).open("/dev/null").map_err(said("cannot open /dev/null"))?;
         for number in [0, 1] {
-            sys::become_fd(null.as_fd(), number).map_err(said("cannot let go of the terminal"))?;
+            sys::become_fd(null.as_fd(), number).map_err(said("cannot redirect stdio to /dev/null"))?;
         }
         let pause = if config.share_pid { Some(pid_space::make()) } else { None };
-        let pause = pause.transpose().map_err(said("cannot make the pod's PID namespace"))?;
+        let pause = pause.transpose().map_err(said("cannot create the pod's PID namespace"))?;
         Ok(Self {
             config,
             listener,
@@ -129,7 +129,7 @@ impl Server {
         })
     }
 
-    /// Serves until it is stopped.
+    /// Serves requests until stopped.
     pub(crate) fn run(&mut self) {
         let mut buffer = vec![0; CHUNK];
         while !self.stopping {
@@ -188,7 +188,7 @@ impl Server {
 
     fn accept(&mut self) {
         if let Ok((stream, _)) = self.listener.accept() {
-            // One that stops in the middle of a message must not hold up the pod.
+            // A client that stalls in the middle of a message must not block the pod.
             let _ = stream.set_read_timeout(Some(PATIENCE));
             let _ = stream.set_write_timeout(Some(PATIENCE));
             let id = self.next_connection;
@@ -259,10 +259,10 @@ impl Server {
         }
     }
 
-    /// Forgets a connection, and what it was attached to.
+    /// Drops a connection and its attachments.
     fn hang_up(&mut self, id: u64) {
         self.connections.remove(&id);
-        // What a container said before it ended is still delivered.
+        // Output written before the container exited is still delivered.
         self.taps.retain(|tap| tap.connection != id || tap.has_ended());
         for own in &mut self.containers {
             own.attached.retain(|attached| *attached != id);
@@ -275,7 +275,7 @@ impl Server {
 
     fn start_container(&mut self, spec: Container) -> Reply {
         if let Some(own) = self.find(&spec.id) {
-            // Asked twice, by a daemon that did not hear the answer.
+            // A retry by a daemon that missed the reply.
             return Reply::Started(own.state.clone());
         }
         let mut log = match Log::open(&spec.log_path, spec.log_limits) {
@@ -360,7 +360,7 @@ impl Server {
         let terminal = own.terminal.as_ref().and_then(|fd| fd.try_clone().ok());
         let input = match &own.terminal {
             Some(terminal) => terminal.try_clone().ok(),
-            // Given away: the container sees the end of it when the one attached has closed it or is gone.
+            // Hand over the only descriptor, so the container sees EOF when the client closes it or disconnects.
             None if own.spec.stdin_once => own.stdin.take(),
             None => own.stdin.as_ref().and_then(|fd| fd.try_clone().ok()),
         };
@@ -406,7 +406,7 @@ impl Server {
         }
     }
 
-    /// Moves what a container said to its log and to those attached.
+    /// Copies container output to its log and to attached clients.
     fn copy(&mut self, index: usize, stream: usize, buffer: &mut [u8]) {
         let Some(own) = self.containers.get_mut(index) else { return };
         let Some(output) = own.outputs[stream].as_ref() else { return };
@@ -419,7 +419,7 @@ impl Server {
                 }
             }
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {}
-            // The end; a terminal says EIO.
+            // EOF; a terminal reports it as EIO.
             Ok(_) | Err(_) => {
                 own.log.finish(stream, sys::now());
                 own.outputs[stream] = None;
@@ -429,7 +429,7 @@ impl Server {
     }
 
     fn reap(&mut self) {
-        // Empties the descriptor; what ended is asked of the kernel, since signals merge.
+        // Drain the signalfd. Signals coalesce, so exited children are found with `waitpid`.
         let _ = File::from(match self.children.try_clone() {
             Ok(fd) => fd,
             Err(_) => return,
@@ -441,7 +441,8 @@ impl Server {
             let code = if signal != 0 { 128 + signal } else { libc::WEXITSTATUS(status) };
             let mut exit = Exit { code, signal, oom_killed: false, at: sys::now() };
             if self.pause == Some(pid) {
-                // The kernel ends all of its namespace with it, and none can be started there any more: the pod is lost.
+                // The kernel kills the whole PID namespace with its init and allows no new processes, so the pod is
+                // lost.
                 return self.stop();
             }
             if let Some(command) = self.commands.remove(&pid) {
@@ -449,7 +450,7 @@ impl Server {
                 continue;
             }
             let Some(index) = self.containers.iter().position(|own| own.state.pid == Some(pid)) else { continue };
-            // What it said last is in the pipes still.
+            // Drain the output that is still in the pipes.
             for stream in 0..2 {
                 for _ in 0..64 {
                     let before = self.containers[index].outputs[stream].is_some();
@@ -463,7 +464,7 @@ impl Server {
             let own = &mut self.containers[index];
             exit.oom_killed = code != 0 && own.spec.oom_file.as_deref().is_some_and(killed_for_memory);
             if own.spec.host_pid || own.spec.target.is_some() || self.pause.is_some() {
-                // Without a PID namespace of its own nothing else ends what it started.
+                // Without a private PID namespace, the kernel does not kill the container's remaining processes.
                 cgroup::kill_all(&own.spec.cgroups);
             }
             own.state.pid = None;
@@ -482,7 +483,7 @@ impl Server {
         }
     }
 
-    /// Kills every container; the daemon then removes what is left.
+    /// Kills every container. The daemon does the remaining cleanup.
     fn stop(&mut self) {
         for own in &self.containers {
             if let Some(pid) = own.state.pid {
@@ -492,7 +493,7 @@ impl Server {
         if let Some(pid) = self.pause.take() {
             let _ = sys::kill(pid, libc::SIGKILL);
         }
-        // Killed processes end at once unless the kernel holds them; they must not outlive the shim as orphans.
+        // Wait for the exits, which are prompt unless a process is blocked in the kernel, so that none is orphaned.
         for _ in 0..500 {
             self.reap();
             if self.containers.iter().all(|own| own.state.pid.is_none()) {
@@ -512,18 +513,18 @@ fn readable(fd: &OwnedFd) -> bool {
 }
 
 fn unknown(id: &str) -> Reply {
-    Reply::Failed { reason: "ContainerNotFound".to_owned(), message: format!("there is no container {id}") }
+    Reply::Failed { reason: "ContainerNotFound".to_owned(), message: format!("container {id} not found") }
 }
 
 fn ended(id: &str) -> Reply {
-    Reply::Failed { reason: "ContainerNotRunning".to_owned(), message: format!("container {id} does not run") }
+    Reply::Failed { reason: "ContainerNotRunning".to_owned(), message: format!("container {id} is not running") }
 }
 
 fn exit_file(dir: &Path, id: &str) -> std::path::PathBuf {
     dir.join(format!("exit-{id}.json"))
 }
 
-/// Writes how a container ended, for a daemon that comes after this shim.
+/// Writes a container's exit file, so that a daemon can read the status after this shim is gone.
 fn record(dir: &Path, state: &State) {
     let (path, temporary) = (exit_file(dir, &state.id), dir.join("exit.tmp"));
     let written =
@@ -533,16 +534,16 @@ fn record(dir: &Path, state: &State) {
     }
 }
 
-/// Whether the kernel counts an OOM kill in this file: `oom_kill N` in both cgroup versions.
+/// Returns whether the file reports an OOM kill: `oom_kill N` in both cgroup versions.
 fn killed_for_memory(path: &Path) -> bool {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count.trim() != "0")
 }
 
-/// A descriptor that is readable when a child has ended.
+/// Returns a signalfd that becomes readable when a child exits.
 fn child_signals() -> std::io::Result<OwnedFd> {
     use std::os::fd::FromRawFd;
-    // SAFETY: the set lives through the calls; the descriptor is new and nobody else's.
+    // SAFETY: the set outlives the calls, and the new descriptor has no other owner.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);

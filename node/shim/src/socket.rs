@@ -1,4 +1,4 @@
-//! Messages with descriptors over a Unix socket.
+//! Length-prefixed messages and descriptor passing over a Unix socket.
 
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
@@ -11,10 +11,10 @@ use rustix::net::{
     recvmsg, sendmsg,
 };
 
-/// Longest message.
+/// Maximum message size in bytes.
 const MOST: u32 = 4 << 20;
 
-/// Reads one request; `None` at the end.
+/// Reads one request. Returns `None` at EOF.
 pub(crate) fn read(stream: &mut UnixStream) -> io::Result<Option<Request>> {
     let mut length = [0; 4];
     match stream.read_exact(&mut length) {
@@ -24,7 +24,7 @@ pub(crate) fn read(stream: &mut UnixStream) -> io::Result<Option<Request>> {
     }
     let length = u32::from_le_bytes(length);
     if length > MOST {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a message that is too long"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "message too long"));
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     stream.read_exact(&mut bytes)?;
@@ -38,11 +38,11 @@ pub(crate) fn write(stream: &UnixStream, reply: &Reply, fds: &[OwnedFd]) -> io::
     let message = [&length.to_le_bytes()[..], &body].concat();
     let borrowed: Vec<BorrowedFd<'_>> = fds.iter().map(AsFd::as_fd).collect();
     let sent = send(stream, &message, &borrowed)?;
-    // What did not fit goes without the descriptors, which went with the first bytes.
+    // The descriptors were sent with the first bytes, so the remainder is a plain write.
     io::Write::write_all(&mut &*stream, &message[sent..])
 }
 
-/// Sends descriptors with the first bytes of a message; how many those are.
+/// Sends the start of a message together with descriptors. Returns the number of bytes sent.
 pub(crate) fn send(stream: &UnixStream, message: &[u8], fds: &[BorrowedFd<'_>]) -> io::Result<usize> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -52,7 +52,7 @@ pub(crate) fn send(stream: &UnixStream, message: &[u8], fds: &[BorrowedFd<'_>]) 
     Ok(sendmsg(stream, &[io::IoSlice::new(message)], &mut control, SendFlags::NOSIGNAL)?)
 }
 
-/// Takes a descriptor that has already been sent.
+/// Receives a descriptor that has already been sent, without blocking.
 pub(crate) fn receive_fd(stream: &UnixStream) -> Option<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

@@ -1,4 +1,4 @@
-//! System calls in Rust's clothes.
+//! Safe wrappers for system calls.
 
 use std::ffi::CString;
 use std::io;
@@ -9,44 +9,44 @@ use corten_shim::bundle::Change;
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, makedev, openat2};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, unlockpt};
 
-/// An error from a call's result.
+/// Converts a negative return value to the `errno` error.
 pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// A C string; a zero byte inside ends it.
+/// Converts to a C string, truncating at the first NUL byte.
 pub(crate) fn c_string(text: impl AsRef<[u8]>) -> CString {
     let bytes = text.as_ref();
     let end = bytes.iter().position(|&byte| byte == 0).unwrap_or(bytes.len());
     CString::new(&bytes[..end]).unwrap_or_default()
 }
 
-/// A pipe that is closed on exec: the end to read, the end to write.
+/// Creates a close-on-exec pipe. Returns (read end, write end).
 pub(crate) fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let mut fds = [0; 2];
-    // SAFETY: the array has room for the two descriptors that the call makes, which nobody else owns.
+    // SAFETY: the array holds two descriptors, and the new ones have no other owner.
     unsafe {
         check(libc::pipe2(fds.as_mut_ptr(), libc::O_CLOEXEC))?;
         Ok((OwnedFd::from_raw_fd(fds[0]), OwnedFd::from_raw_fd(fds[1])))
     }
 }
 
-/// Forks, with new namespaces: the child's pid in the parent, `None` in the child.
+/// Forks with new namespaces. Returns the child's PID in the parent and `None` in the child.
 pub(crate) fn clone(flags: libc::c_int) -> io::Result<Option<i32>> {
     let flags = libc::c_ulong::try_from(flags | libc::SIGCHLD).unwrap_or(0);
-    // SAFETY: without CLONE_VM this is a fork; this program has one thread, so the child may go on with anything.
+    // SAFETY: without CLONE_VM this is a fork. The program is single-threaded, so the child may run any code.
     forked(unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) })
 }
 
-/// As `clone`; the child is in this version-2 cgroup from the beginning.
+/// Like `clone`, but creates the child in this v2 cgroup.
 pub(crate) fn clone_into(flags: libc::c_int, cgroup: BorrowedFd<'_>) -> io::Result<Option<i32>> {
     const INTO_CGROUP: u64 = 0x2_0000_0000;
-    // SAFETY: a structure of numbers, for which zero means nothing.
+    // SAFETY: the structure holds only integers, and zero means unset.
     let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
     arguments.flags = u64::try_from(flags).unwrap_or(0) | INTO_CGROUP;
     arguments.exit_signal = u64::try_from(libc::SIGCHLD).unwrap_or(0);
     arguments.cgroup = u64::try_from(cgroup.as_raw_fd()).unwrap_or(0);
-    // SAFETY: as `clone`; the structure lives through the call, and its size goes with it.
+    // SAFETY: as for `clone`. The structure outlives the call, and its size is passed with it.
     forked(unsafe { libc::syscall(libc::SYS_clone3, &raw mut arguments, size_of::<libc::clone_args>()) })
 }
 
@@ -59,7 +59,7 @@ fn forked(result: libc::c_long) -> io::Result<Option<i32>> {
 }
 
 pub(crate) fn unshare(flags: libc::c_int) -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     check(unsafe { libc::unshare(flags) }).map(drop)
 }
 
@@ -69,11 +69,11 @@ pub(crate) fn setns(fd: BorrowedFd<'_>, kind: libc::c_int) -> io::Result<()> {
 }
 
 pub(crate) fn kill(pid: i32, signal: i32) -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     check(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
-/// A child that ended, and its wait status; `None` if none has.
+/// Reaps one exited child without blocking. Returns its PID and wait status.
 pub(crate) fn reap() -> Option<(i32, i32)> {
     let mut status = 0;
     // SAFETY: the call writes one integer.
@@ -81,49 +81,49 @@ pub(crate) fn reap() -> Option<(i32, i32)> {
     (pid > 0).then_some((pid, status))
 }
 
-/// Closes all descriptors but the standard ones and `kept` more: what the daemon's parent left open must not live as long as a
-/// pod.
+/// Closes all descriptors except stdio and the next `preserved`, so that the pod does not hold those of the daemon's
+/// parent.
 pub(crate) fn close_inherited(kept: u32) {
-    // SAFETY: called first of all, when nothing in this program owns a descriptor yet.
+    // SAFETY: called at startup, before anything in this program owns a descriptor.
     let _ = unsafe { libc::close_range(3 + kept, libc::c_uint::MAX, 0) };
 }
 
-/// Whether there is such a descriptor.
+/// Returns whether this descriptor number is open.
 pub(crate) fn is_open(number: u32) -> bool {
-    // SAFETY: asks for a flag; a number that is no descriptor is an error.
+    // SAFETY: only reads the flags. An invalid descriptor is an error.
     libc::c_int::try_from(number).is_ok_and(|number| unsafe { libc::fcntl(number, libc::F_GETFD) } >= 0)
 }
 
-/// Lets go of the keys of whoever started this process.
+/// Joins a new session keyring, dropping access to the parent's keys.
 pub(crate) fn forget_keys() {
     const JOIN_SESSION_KEYRING: libc::c_int = 1;
-    // SAFETY: no memory is involved: the new keyring has no name. A kernel without keys has none to leak.
+    // SAFETY: the keyring is anonymous, so the name is null. A kernel without keyrings has no keys to leak.
     let _ = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, 0_usize, 0_usize, 0_usize) };
 }
 
-/// Sets what this process and those that come from it may have at most.
+/// Sets an rlimit for this process and its descendants.
 pub(crate) fn set_limit(limit: &corten_shim::Limit) -> io::Result<()> {
     let (value, none) = ([limit.soft, limit.hard], std::ptr::null_mut::<u64>());
-    // SAFETY: the kernel reads two numbers of 64 bits, which live through the call, and writes nothing.
+    // SAFETY: the kernel reads two 64-bit integers, which outlive the call, and writes nothing.
     let result = unsafe { libc::syscall(libc::SYS_prlimit64, 0, limit.resource, &raw const value, none) };
     check(i32::try_from(result).unwrap_or(-1)).map(drop)
 }
 
-/// Makes a descriptor standard input, output or error.
+/// Duplicates a descriptor onto stdin, stdout or stderr.
 pub(crate) fn become_fd(fd: BorrowedFd<'_>, number: libc::c_int) -> io::Result<()> {
     // SAFETY: both numbers are descriptors; dup2 also clears the close-on-exec flag.
     check(unsafe { libc::dup2(fd.as_raw_fd(), number) }).map(drop)
 }
 
-/// Ends a forked child without running what the parent registered.
+/// Exits a forked child without running the parent's exit handlers.
 pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: ends the process.
     unsafe { libc::_exit(code) }
 }
 
-/// Sets the loopback interface of this network namespace up.
+/// Brings up the loopback interface of the current network namespace.
 pub(crate) fn loopback_up() -> io::Result<()> {
-    // SAFETY: a socket for ioctl alone; the request is zeroed and lives through the calls.
+    // SAFETY: the socket is used only for the ioctl, and the zeroed request outlives the calls.
     unsafe {
         let socket = check(libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0))?;
         let socket = OwnedFd::from_raw_fd(socket);
@@ -137,17 +137,17 @@ pub(crate) fn loopback_up() -> io::Result<()> {
 }
 
 pub(crate) fn set_hostname(name: &str) -> io::Result<()> {
-    // SAFETY: pointer and length belong together.
+    // SAFETY: the length matches the pointer.
     check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }).map(drop)
 }
 
 pub(crate) fn set_window(fd: BorrowedFd<'_>, columns: u16, rows: u16) {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the structure lives through the call. A terminal that is gone has no size to set.
+    // SAFETY: the structure outlives the call. The error for a closed terminal is ignored.
     let _ = unsafe { libc::ioctl(fd.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
 }
 
-/// A pseudo terminal: the end of the one who looks on, and the other end.
+/// Opens a pseudoterminal. Returns (master, slave).
 pub(crate) fn open_pty() -> io::Result<(OwnedFd, OwnedFd)> {
     let master = open_device(Path::new("/dev/ptmx"), (5, 2), OFlags::RDWR)?;
     unlockpt(&master)?;
@@ -155,8 +155,8 @@ pub(crate) fn open_pty() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((master, slave))
 }
 
-/// Opens a stream of characters that must have this number, major and minor. A container may have put anything else at its
-/// path, and this process may still read what the container may not: /proc/kcore, or what its own descriptors lead to.
+/// Opens a character device and verifies its major and minor number. A container may have replaced the path, and this
+/// process can still read files that the container cannot, such as /proc/kcore or its own open descriptors.
 pub(crate) fn open_device(path: &Path, number: (u32, u32), flags: OFlags) -> io::Result<OwnedFd> {
     let flags = flags | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?;
@@ -168,14 +168,14 @@ pub(crate) fn open_device(path: &Path, number: (u32, u32), flags: OFlags) -> io:
     Err(io::Error::other(format!("{} is not the device {major}:{minor}", path.display())))
 }
 
-/// Opens the null device, to read.
+/// Opens /dev/null for reading.
 pub(crate) fn open_null() -> io::Result<OwnedFd> {
     open_device(Path::new("/dev/null"), (1, 3), OFlags::RDONLY | OFlags::NONBLOCK)
 }
 
-/// Makes standard input the terminal of this (new) session.
+/// Makes stdin the controlling terminal of this new session.
 pub(crate) fn take_terminal() {
-    // SAFETY: no memory is involved. Without a terminal the call does nothing.
+    // SAFETY: the call takes no pointers. It has no effect if stdin is not a terminal.
     let _ = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn exec(program: &str, args: &[String], env: &[String]) -> io::Error 
     io::Error::last_os_error()
 }
 
-/// Replaces this process by a program without environment that a descriptor is open on; returns only if that fails.
+/// Execs the program open on a descriptor, with an empty environment. Returns only on failure.
 pub(crate) fn exec_fd(program: BorrowedFd<'_>, name: &str) -> io::Error {
     let name = c_string(name);
     let (args, env) = ([name.as_ptr(), std::ptr::null()], [std::ptr::null::<libc::c_char>()]);
@@ -215,7 +215,7 @@ pub(crate) fn exec_fd(program: BorrowedFd<'_>, name: &str) -> io::Error {
     io::Error::last_os_error()
 }
 
-/// Lets the kernel reap children.
+/// Ignores SIGCHLD, so that the kernel reaps children.
 pub(crate) fn ignore_children() {
     // SAFETY: no handler is called.
     unsafe {
@@ -223,7 +223,7 @@ pub(crate) fn ignore_children() {
     }
 }
 
-/// Lets all signals through and gives them their usual meaning, as a new program expects.
+/// Unblocks all signals and restores their default actions, as a new program expects.
 pub(crate) fn reset_signals() {
     // SAFETY: the set and the zeroed action, which has the size of the kernel's `sigaction`, live through the calls.
     unsafe {
@@ -240,22 +240,22 @@ pub(crate) fn reset_signals() {
 
 const LAST_SIGNAL: libc::c_int = 64;
 
-/// Keeps processes of a container from looking into this one (and from opening its program by /proc/<pid>/exe) while it
-/// is on its way into the container. The next exec undoes it.
+/// Makes this process non-dumpable, so that container processes cannot trace it or open its /proc/<pid>/exe while it
+/// enters the container. The next exec resets this.
 pub(crate) fn hide() -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) }).map(drop)
 }
 
-/// Marks all descriptors but the standard ones and `kept` more to be closed by exec.
+/// Marks all descriptors except stdio and the next `preserved` as close-on-exec.
 pub(crate) fn close_on_exec(kept: u32) -> io::Result<()> {
     let flags = libc::c_int::try_from(libc::CLOSE_RANGE_CLOEXEC).unwrap_or(0);
-    // SAFETY: the descriptors stay open as long as their owners are here.
+    // SAFETY: only flags change, so the descriptors stay valid for their owners.
     check(unsafe { libc::close_range(3 + kept, libc::c_uint::MAX, flags) }).map(drop)
 }
 
-/// Gives standard input, output and error to a user, so that the program may open /dev/stdout anew. What cannot be given
-/// (a device, a read-only file) stays as it is.
+/// Changes the owner of stdio to `uid`, so that the program can reopen /dev/stdout. Devices such as /dev/null and
+/// read-only files are left unchanged.
 pub(crate) fn give_streams(uid: u32) {
     for number in 0..=2 {
         // SAFETY: the structure lives through the calls; the numbers are descriptors of this process.
@@ -270,33 +270,33 @@ pub(crate) fn give_streams(uid: u32) {
     }
 }
 
-/// A change of a mount that changes nothing.
+/// Mount attributes that change nothing.
 const UNCHANGED: libc::mount_attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: 0, userns_fd: 0 };
 
-/// Makes a mount read-only, by a descriptor of it; with `recursive`, also what is mounted below.
+/// Makes a mount read-only, including its submounts if `recursive` is set.
 pub(crate) fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> io::Result<()> {
     change_mount(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, ..UNCHANGED }, recursive)
 }
 
-/// Lets nobody write in a mount, run programs from it, or use its devices.
+/// Makes a mount read-only, `noexec`, `nosuid` and `nodev`.
 pub(crate) fn only_look(mount: BorrowedFd<'_>) -> io::Result<()> {
     let no_programs = libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID;
     let attr_set = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV | no_programs;
     change_mount(mount, libc::mount_attr { attr_set, ..UNCHANGED }, false)
 }
 
-/// Says what becomes of later mounts below a mount, and below those that are there: `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED`.
+/// Recursively sets the propagation type of a mount: `MS_PRIVATE`, `MS_SLAVE` or `MS_SHARED`.
 pub(crate) fn propagate(mount: BorrowedFd<'_>, kind: libc::c_ulong) -> io::Result<()> {
     change_mount(mount, libc::mount_attr { propagation: kind, ..UNCHANGED }, true)
 }
 
-/// Shows owners of files as this user namespace has them. The mount must be attached to nothing yet.
+/// Idmaps a mount with the mappings of a user namespace. The mount must still be detached.
 pub(crate) fn map_ids(mount: BorrowedFd<'_>, users: BorrowedFd<'_>) -> io::Result<()> {
     let userns_fd = u64::try_from(users.as_raw_fd()).map_err(io::Error::other)?;
     change_mount(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED }, false)
 }
 
-/// Changes a mount as a bundle wants it.
+/// Applies mount attributes.
 pub(crate) fn change(mount: BorrowedFd<'_>, change: &Change) -> io::Result<()> {
     let Change { set, clear, propagation, recursive } = *change;
     change_mount(mount, libc::mount_attr { attr_set: set, attr_clr: clear, propagation, userns_fd: 0 }, recursive)
@@ -304,7 +304,7 @@ pub(crate) fn change(mount: BorrowedFd<'_>, change: &Change) -> io::Result<()> {
 
 fn change_mount(mount: BorrowedFd<'_>, mut change: libc::mount_attr, recursive: bool) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
-    // SAFETY: an empty path with AT_EMPTY_PATH means the descriptor; the structure's size goes with it.
+    // SAFETY: an empty path with AT_EMPTY_PATH refers to the descriptor, and the structure's size is passed with it.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -318,7 +318,7 @@ fn change_mount(mount: BorrowedFd<'_>, mut change: libc::mount_attr, recursive: 
     check(i32::try_from(result).unwrap_or(-1)).map(drop)
 }
 
-/// Nanoseconds of Unix time.
+/// Returns the Unix time in nanoseconds.
 pub(crate) fn now() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)

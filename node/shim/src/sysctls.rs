@@ -1,10 +1,10 @@
-//! Settings of the kernel that belong to namespaces.
+//! Namespaced sysctls.
 
 use std::path::Path;
 
 use crate::users::Users;
 
-/// Sets them in the namespaces of this process, for users who may have namespaces of their own.
+/// Sets sysctls in this process's namespaces, as root of the user namespace if there is one.
 pub(crate) fn set(sysctls: &[(String, String)], users: Option<&Users>) -> Result<(), String> {
     let set = || {
         sysctls.iter().try_for_each(|(name, value)| {

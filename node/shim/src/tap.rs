@@ -1,30 +1,30 @@
-//! A copy of a container's output for one who is attached.
+//! A copy of a container's output stream for an attached client.
 
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// How long a reader may keep the container waiting before it gets nothing any more, nanoseconds.
+/// How long a reader may stall before it is dropped, in nanoseconds.
 const PATIENCE: i64 = 10_000_000_000;
 
 /// One stream of one container, for one connection.
 ///
-/// A reader that is slow slows the container down, as it does with other runtimes: nothing is lost. One that has stopped
-/// reading is dropped.
+/// A slow reader applies backpressure to the container, as in other runtimes, so no output is lost. A stalled reader is
+/// dropped.
 pub(crate) struct Tap {
     container: String,
     stream: usize,
     pub(crate) connection: u64,
     writer: File,
     pending: Vec<u8>,
-    /// Since when nothing went through.
+    /// Time of the last progress.
     stuck_since: i64,
     ended: bool,
     broken: bool,
 }
 
 impl Tap {
-    /// `writer` is a pipe that does not block.
+    /// `writer` must be a non-blocking pipe.
     pub(crate) fn new(container: &str, stream: usize, connection: u64, writer: OwnedFd) -> Self {
         let (container, writer) = (container.to_owned(), File::from(writer));
         let (pending, stuck_since, ended, broken) = (Vec::new(), 0, false, false);
@@ -35,12 +35,12 @@ impl Tap {
         self.stream == stream && self.container == container
     }
 
-    /// Whether it waits for its reader.
+    /// Returns whether output is waiting for the reader.
     pub(crate) fn waits(&self) -> bool {
         !self.pending.is_empty() && !self.broken
     }
 
-    /// Whether this stream must not be read on, or memory would have to hold what is read.
+    /// Returns whether reading this stream must pause, to avoid buffering without bound.
     pub(crate) fn holds_up(&self, container: &str, stream: usize) -> bool {
         self.waits() && self.is_of(container, stream)
     }
@@ -73,7 +73,7 @@ impl Tap {
         }
     }
 
-    /// The container says no more on this stream.
+    /// Records that the container's stream reached EOF.
     pub(crate) fn end(&mut self) {
         self.ended = true;
     }
@@ -82,7 +82,7 @@ impl Tap {
         self.ended
     }
 
-    /// Whether it can be let go of.
+    /// Returns whether the tap can be dropped.
     pub(crate) fn is_done(&self, now: i64) -> bool {
         self.broken || (self.ended && self.pending.is_empty()) || (self.waits() && now - self.stuck_since > PATIENCE)
     }
@@ -108,7 +108,7 @@ mod tests {
         let said: Vec<u8> = (0..300_000_u32).map(|number| u8::try_from(number % 251).expect("small")).collect();
         tap.write(&said, 0);
         assert!(tap.holds_up("c", 0) && !tap.holds_up("c", 1) && !tap.is_done(PATIENCE));
-        assert!(tap.is_done(PATIENCE + 1), "it waits no longer");
+        assert!(tap.is_done(PATIENCE + 1), "a stalled reader times out");
         tap.end();
         let mut reader = File::from(reader);
         let (mut heard, mut buffer) = (Vec::new(), [0; 4096]);

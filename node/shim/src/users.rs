@@ -1,8 +1,7 @@
-//! Users of a pod's own: its root is nobody on the machine.
+//! User namespaces, in which container root is an unprivileged user on the host.
 //!
-//! The shim stays among the machine's users, so that it can mount what a container sees; only the programs of containers
-//! become the pod's. All other namespaces of the pod belong to the user namespace, so that its root may do there what root
-//! may do elsewhere.
+//! The shim stays in the host's user namespace so that it can set up mounts; only container processes enter the pod's.
+//! The pod's other namespaces are owned by its user namespace, so container root has the usual privileges over them.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -15,32 +14,32 @@ use corten_shim::bundle::IdMap;
 use crate::security::{self, Ids};
 use crate::sys;
 
-/// What a process of `Users::run` says at the end if nothing failed.
+/// Success message of a helper process, such as that of `UserNamespace::run`.
 const DONE: &str = "done";
 
-/// A user namespace of a pod, or of a bundle.
+/// The user namespace of a pod or a bundle.
 pub(crate) struct Users {
     namespace: OwnedFd,
     ids: Vec<IdMap>,
 }
 
-/// Whom the kernel shows for an id that is not mapped.
+/// The ID that the kernel shows for unmapped IDs.
 const NOBODY: u32 = 65_534;
 
 impl Users {
-    /// Makes that of a pod, whose ids are the machine's from `first` on, and others that belong to it. This process joins
-    /// those others.
+    /// Creates a pod's user namespace, mapped to host IDs from `first` up, and the `others` namespaces owned by it.
+    /// This process joins only the latter.
     pub(crate) fn of_pod(first: u32, others: libc::c_int) -> io::Result<Self> {
         let (own, others) = Self::make(vec![IdMap { inside: 0, outside: first, size: IDS }], others)?;
         others.iter().try_for_each(|(namespace, kind)| sys::setns(namespace.as_fd(), *kind))?;
         Ok(own)
     }
 
-    /// Makes the namespace, and others that belong to it: those come with their flags.
+    /// Creates the user namespace and the `others` namespaces owned by it, which are returned with their clone flags.
     pub(crate) fn make(ids: Vec<IdMap>, others: libc::c_int) -> io::Result<(Self, Vec<(OwnedFd, libc::c_int)>)> {
         let (reader, writer) = sys::pipe()?;
         let Some(pid) = sys::clone(libc::CLONE_NEWUSER | others)? else {
-            // Keeps the namespaces until somebody else is in them.
+            // Keep the namespaces alive until the parent has opened them.
             drop(writer);
             let _ = File::from(reader).read(&mut [0]);
             sys::exit_now(0)
@@ -62,12 +61,12 @@ impl Users {
         Ok((Self { namespace, ids }, made))
     }
 
-    /// Opens one that is there.
+    /// Opens an existing user namespace.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let namespace = OwnedFd::from(File::open(path)?);
         let (reader, writer) = sys::pipe()?;
         let (joined, joined_end) = sys::pipe()?;
-        // Its ids are told by the processes in it.
+        // The mappings can only be read from a process in the namespace.
         let Some(pid) = sys::clone(0)? else {
             drop((writer, joined));
             let _ = sys::hide();
@@ -86,7 +85,7 @@ impl Users {
         Ok(Self { namespace, ids: map.lines().filter_map(range).collect() })
     }
 
-    /// The machine's number of one of these users, and of the group of the same number.
+    /// Maps a container UID, or the GID of the same number, to the host ID.
     pub(crate) fn on_machine(&self, id: u32) -> u32 {
         let found = self.ids.iter().find_map(|own| {
             let distance = id.checked_sub(own.inside).filter(|distance| *distance < own.size)?;
@@ -95,15 +94,15 @@ impl Users {
         found.unwrap_or(NOBODY)
     }
 
-    /// Makes this process the pod's root, who has all capabilities there and none on the machine.
+    /// Enters the namespace as its root, with all capabilities there and none on the host.
     pub(crate) fn enter(&self) -> io::Result<()> {
         sys::setns(self.namespace.as_fd(), libc::CLONE_NEWUSER)?;
         security::switch(&Ids { uid: 0, gid: 0, groups: Vec::new(), home: String::new() })
     }
 
-    /// Does something as the pod's root, in a process of its own. Some of what belongs to the pod only that user may change.
+    /// Runs `work` in a child process as the namespace's root. Some pod settings can be changed only by that user.
     pub(crate) fn run(&self, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-        let failed = |error: io::Error| format!("cannot become the pod's root: {error}");
+        let failed = |error: io::Error| format!("cannot become root in the user namespace: {error}");
         let (reader, writer) = sys::pipe().map_err(failed)?;
         let Some(pid) = sys::clone(0).map_err(failed)? else {
             let _ = sys::hide();
@@ -117,12 +116,12 @@ impl Users {
         let _ = rustix::process::waitpid(rustix::process::Pid::from_raw(pid), rustix::process::WaitOptions::empty());
         match said.as_str() {
             DONE => Ok(()),
-            "" => Err("the process of the pod's root died".to_owned()),
+            "" => Err("the helper process in the user namespace died".to_owned()),
             _ => Err(said),
         }
     }
 
-    /// Shows the files of a mount, which is attached to nothing yet, as those of the pod's users with the same numbers.
+    /// Idmaps a detached mount, so that file owners appear with the same numbers in this namespace.
     pub(crate) fn map(&self, mount: BorrowedFd<'_>, path: &Path) -> Result<(), String> {
         let path = path.display();
         sys::map_ids(mount, self.namespace.as_fd()).map_err(|error| match error.raw_os_error() {
@@ -134,7 +133,7 @@ impl Users {
     }
 }
 
-/// A line of `uid_map`.
+/// Parses a line of `uid_map`.
 fn range(line: &str) -> Option<IdMap> {
     let mut numbers = line.split_whitespace().map(str::parse::<u32>);
     let mut next = || numbers.next()?.ok();

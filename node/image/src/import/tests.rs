@@ -42,7 +42,7 @@ fn docker_archive() -> Vec<u8> {
     tar_of(&[("config.json", config), ("l/layer.tar", layer), ("manifest.json", manifest.to_string().into_bytes())])
 }
 
-/// Other images with the same layer, which their configs say is this.
+/// Builds an archive of images that share one layer, given as (name, diff ID that the config claims).
 fn other_archive(images: &[(&str, &str)]) -> Vec<u8> {
     let mut files = vec![("layer".to_owned(), parts().0)];
     let mut manifest = Vec::new();
@@ -60,7 +60,7 @@ fn other_archive(images: &[(&str, &str)]) -> Vec<u8> {
     tar_of(&files)
 }
 
-/// How many names, blobs and layers a store has.
+/// Counts a store's references, blobs and layers.
 fn left(folder: &Path) -> [usize; 3] {
     let count = |place: &str| fs::read_dir(folder.join("store").join(place)).expect("a folder").count();
     ["refs", "blobs/sha256", "layers"].map(count)
@@ -135,7 +135,7 @@ fn what_fails_midway_leaves_nothing() {
     let manifest = json!([{"Config": "config.json", "RepoTags": ["No name"], "Layers": ["layer"]}]);
     let manifest = manifest.to_string().into_bytes();
     let nameless = tar_of(&[("config.json", config.clone()), ("layer", layer), ("manifest.json", manifest)]);
-    // Its first file takes two blocks; then comes no header.
+    // The first file takes two blocks and is followed by an invalid header.
     let broken = [&tar_of(&[("config.json", config)])[..1024], &[b'x'; 512][..]].concat();
     for archive in [nameless, broken] {
         let (folder, _, imported) = import(&archive);
@@ -241,7 +241,7 @@ fn layers_that_were_not_on_disk_when_the_power_went_are_unpacked_again() {
 
 #[test]
 fn a_layer_whose_name_is_a_path_takes_nothing_with_it() {
-    // From the folder of layers that is the archive itself.
+    // Relative to the layers directory, this path is the archive itself.
     let (folder, _, imported) = import(&other_archive(&[("localhost/evil:1", "../../image.tar")]));
     imported.expect_err("refused");
     assert!(folder.path().join("image.tar").exists());

@@ -19,7 +19,7 @@ use crate::blobs::{digest_hex, digest_of};
 use crate::manifest::{MAX_DOCUMENT_BYTES, SCHEMA_1};
 
 pub(super) const MAX_REDIRECTS: usize = 10;
-/// Challenges answered for one request.
+/// Maximum number of authentication challenges for one request.
 const MAX_CHALLENGES: usize = 3;
 /// Servers for which a token is remembered.
 const MAX_AUTHORIZATIONS: usize = 16;
@@ -154,7 +154,7 @@ impl Client {
             let mut headers = headers.clone();
             headers.extend(sent.clone().map(|value| (AUTHORIZATION, value)));
             let response = self.transport.send(method.clone(), &url, headers, None).await?;
-            // TLS servers answer plain HTTP with 400.
+            // TLS servers respond to plain HTTP with 400.
             self.has_responded.fetch_or(response.status() != StatusCode::BAD_REQUEST, Ordering::Relaxed);
             if let Some(target) = redirect(&response) {
                 url = target;

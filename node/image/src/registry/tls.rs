@@ -83,7 +83,7 @@ fn identity(cert: &Path, key: &Path) -> Result<CertifiedKey, String> {
         format!("{} contains no unencrypted RSA, ECDSA or Ed25519 key in PEM format: check tls.key_file", key.display())
     })?;
     let identity = CertifiedKey::new(chain, signer);
-    // Other errors are for the server to judge: rustls cannot parse the X.509 v1 certificates that many accept.
+    // Leave other errors to the server: rustls cannot parse the X.509 v1 certificates that many servers accept.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
         return Err(format!("tls.key_file {} does not match tls.cert_file {}", key.display(), cert.display()));
     }

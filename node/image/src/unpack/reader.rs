@@ -1,6 +1,6 @@
 //! Streaming tar reader that accepts what Go's `archive/tar` accepts: V7, ustar, star, GNU and PAX.
 //!
-//! The `tar` crate does not do for layers: it splits PAX records at newlines, which binary xattrs contain, reads PAX
+//! The `tar` crate is unsuitable for layers: it splits PAX records at newlines, which binary xattrs contain, reads PAX
 //! sparse files as regular ones, and rejects archives without final padding.
 
 use std::fs::File;

@@ -99,7 +99,7 @@ fn whiteouts_hide_other_layers_alone() {
     ]);
     layer(blob, folder.path(), &[]).expect("unpacked");
     let at = |name: &str| folder.path().join(name);
-    assert!(opaque(at("before")) && opaque(at("after")), "what lower layers have there is hidden");
+    assert!(opaque(at("before")) && opaque(at("after")), "the lower layers' contents are hidden");
     assert!(!opaque(folder.path().to_owned()));
     for name in ["before/file", "after/file", "file"] {
         assert_eq!(fs::read_to_string(at(name)).expect(name), "x");

@@ -1,9 +1,9 @@
-//! What all pods have together, and what each class of service has of it.
+//! Combined limits of all pods, and the cgroups of the QoS classes.
 //!
-//! A pod competes for processors with the pods of its class, and the class with the others. So a class weighs as much as its
-//! pods together: else a hundred of them would have no more than one of another class. Pods that ask for nothing get what is
-//! left. In the same way a class keeps the memory that its pods keep: what a cgroup keeps counts no further than what all
-//! above it keep.
+//! A pod competes for CPU within its class, and the classes compete with each other. So a class's weight is the sum of
+//! its pods' weights; otherwise a hundred pods would get no more than one pod of another class. BestEffort pods get
+//! what is left. Memory protection is summed in the same way, because a cgroup's protection is capped by its
+//! ancestors'.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,51 +15,51 @@ use std::sync::PoisonError;
 use super::{Cgroups, Hierarchy, LEAST_SHARES, MOST_SHARES, set, shares_of_weight};
 use crate::types::Resources;
 
-/// The folder of all pods, below the root.
+/// Name of the parent cgroup of all pods, under the root.
 pub(crate) const PODS: &str = "pods";
-/// Classes of service, as folders.
+/// Cgroup names of the QoS classes.
 const CLASSES: [&str; 3] = [GUARANTEED, BURSTABLE, BEST_EFFORT];
 const GUARANTEED: &str = "guaranteed";
 const BURSTABLE: &str = "burstable";
 const BEST_EFFORT: &str = "besteffort";
-/// Bytes that pods may still take where a new limit is less than what they have.
+/// Bytes of headroom above current usage when a new combined limit is lower than that.
 const ROOM: i64 = 64 << 20;
 
-/// What a pod has of its class.
+/// A pod's contribution to the totals of its QoS class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Claim {
-    /// Of the processors.
+    /// CPU shares.
     shares: u64,
-    /// Bytes that it keeps when others want more.
+    /// Bytes protected from reclaim.
     memory: i64,
 }
 
 impl Claim {
-    /// What changes by new limits.
+    /// Returns the requests updated with new limits.
     fn with(self, limits: &Resources) -> Self {
         let memory = limits.memory_min.or(limits.memory_low);
         Self { shares: limits.cpu_shares.unwrap_or(self.shares), memory: memory.unwrap_or(self.memory) }
     }
 }
 
-/// Claims of pods, by the folders of their class and their own. To read them from hundreds of files whenever a pod comes or
-/// goes would take longer than to make its cgroup.
+/// Cached requests by class cgroup and pod cgroup name. Reading hundreds of files whenever a pod is added or removed
+/// would take longer than creating its cgroup.
 pub(super) type Claims = BTreeMap<PathBuf, BTreeMap<OsString, Claim>>;
 
 impl Cgroups {
-    /// The folder of all pods.
+    /// Returns the parent cgroup of all pods.
     pub(super) fn pods(&self) -> PathBuf {
         self.root.join(PODS)
     }
 
-    /// The pods' folder, and one for each class of service, which weighs as much as the pods that are there already.
+    /// Creates the pods cgroup and one per QoS class, weighted by the pods that already exist.
     pub(crate) fn make_root(&self) -> io::Result<()> {
         let mut all = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
         for class in CLASSES {
             let path = self.pods().join(class);
             self.make_folders(&path, &Resources::default())?;
             let claim = |pod: String| Some((OsString::from(&pod), self.claim_of(&path.join(pod))?));
-            // Those that ask for nothing claim nothing.
+            // BestEffort pods have no requests.
             let names = if class == BEST_EFFORT { Vec::new() } else { self.children(&path) };
             let pods: BTreeMap<OsString, Claim> = names.into_iter().filter_map(claim).collect();
             self.share(&path, pods.values().map(|own| own.shares).sum());
@@ -70,19 +70,19 @@ impl Cgroups {
         Ok(())
     }
 
-    /// The cgroups of a pod whose class nobody remembers.
+    /// Returns the possible cgroup paths of a pod whose QoS class is unknown.
     pub(crate) fn of_pod(&self, uid: &str) -> [PathBuf; 3] {
         CLASSES.map(|class| self.pod(class, uid))
     }
 
-    /// Takes note of what a pod has, `None` if it is gone, and lets its class have as much as its pods together. Of other
-    /// cgroups there is nothing to note.
+    /// Records a pod's limits (`None` once it is removed) and updates the totals of its class. Does nothing for other
+    /// cgroups.
     pub(super) fn note(&self, path: &Path, limits: Option<&Resources>) {
         let (Some(class), Some(pod)) = (path.parent(), path.file_name()) else { return };
         if class.parent() != Some(&self.pods()) || class.ends_with(BEST_EFFORT) {
             return;
         }
-        // Held until it is written, so that an older sum is never the last.
+        // Hold the lock while writing, so that a stale sum never overwrites a newer one.
         let mut all = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
         let pods = all.entry(class.to_owned()).or_default();
         let before = pods.get(pod).copied().unwrap_or_default();
@@ -106,15 +106,15 @@ impl Cgroups {
         }
     }
 
-    /// Lets an engine within another one weigh as much as its pods, beside the classes of the other. What all pods of a node
-    /// weigh is told by `limit_all`.
+    /// Weights a nested engine's root by the sum of its pods, since it competes with the outer engine's classes. The
+    /// weight of the node's root is set by `limit_all`.
     fn share_within(&self, all: &Claims) {
         if self.is_inner {
             self.share(&self.root, all.values().flat_map(BTreeMap::values).map(|own| own.shares).sum());
         }
     }
 
-    /// Lets each class, and what is above them, keep what the pods below keep.
+    /// Sets the memory protection of each class and its ancestors to the sum of their pods'.
     fn keep_memory(&self, all: &Claims) {
         let sum = |class: &str| {
             let pods = all.get(&self.pods().join(class)).into_iter().flat_map(BTreeMap::values);
@@ -128,17 +128,17 @@ impl Cgroups {
         self.change(&self.pods().join(BURSTABLE), &Resources { memory_min: None, ..both });
     }
 
-    /// Limits what all pods have together, so that what is reserved stays free. `None` takes a limit away that an earlier
+    /// Sets the combined limits of all pods, to keep reserved resources free. `None` removes a limit that an earlier
     /// engine may have set.
     pub(crate) fn limit_all(&self, limits: &Resources) {
         let pods = self.pods();
-        // Pods that have more already would be killed for less: some are evicted first.
+        // A limit below current usage would cause OOM kills. Stay above it and let eviction free memory first.
         let used = i64::try_from(self.usage(&pods).working_set).unwrap_or(i64::MAX);
         let memory = limits.memory_limit.map(|limit| limit.max(used.saturating_add(ROOM)));
         let text = |limit: Option<i64>, none: &str| limit.map_or_else(|| none.to_owned(), |limit| limit.to_string());
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.place().join(&pods);
-            // Not as for a pod, which has no swap beside its memory.
+            // Unlike a pod's limit, this one does not restrict swap.
             let memory = match hierarchy {
                 Hierarchy::V1(..) => ("memory.limit_in_bytes", text(memory, "-1")),
                 Hierarchy::V2(_) => ("memory.max", text(memory, "max")),
@@ -154,12 +154,12 @@ impl Cgroups {
             }
         }
         if let Some(shares) = limits.cpu_shares {
-            // They have no neighbours, but their parent has: the rest of the machine.
+            // The pods cgroup has no siblings to compete with; its parent competes with the rest of the host.
             self.share(&self.root, shares);
         }
     }
 
-    /// Bytes of memory that all pods together may still take; `None` without a limit.
+    /// Returns the bytes of memory left under the combined pod limit, or `None` if there is no limit.
     pub(crate) fn memory_left(&self) -> Option<u64> {
         let pods = self.pods();
         let read = |file: PathBuf| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
@@ -167,12 +167,12 @@ impl Cgroups {
             Hierarchy::V1(place, _) => read(place.join(&pods).join("memory.limit_in_bytes")),
             Hierarchy::V2(place) => read(place.join(&pods).join("memory.max")),
         });
-        // Without one, version 1 shows the largest number that it knows.
+        // Cgroup v1 reports no limit as a very large number.
         let limit = limit.filter(|limit| *limit < 1 << 60)?;
         Some(limit.saturating_sub(self.usage(&pods).working_set))
     }
 
-    /// Lets a cgroup weigh so much beside its neighbours.
+    /// Sets a cgroup's CPU shares.
     fn share(&self, path: &Path, shares: u64) {
         let shares = shares.clamp(LEAST_SHARES, MOST_SHARES);
         self.change(path, &Resources { cpu_shares: Some(shares), ..Resources::default() });
@@ -184,7 +184,7 @@ impl Cgroups {
         }
     }
 
-    /// What a pod has of its class, by its cgroup; `None` where nobody shares processors.
+    /// Reads a pod's requests from its cgroup. Returns `None` without a CPU controller.
     fn claim_of(&self, path: &Path) -> Option<Claim> {
         let read =
             |place: &Path, file: &str| fs::read_to_string(place.join(path).join(file)).ok()?.trim().parse::<i64>().ok();
@@ -232,12 +232,12 @@ mod tests {
         cgroups.update(&web, &Resources::default()).expect("nothing changed");
         assert_eq!(read("burstable"), 1124);
 
-        // An engine that finds them.
+        // A restarted engine reads the existing pods.
         fs::write(place.join("corten/pods/burstable/cpu.shares"), "1024").expect("written");
         let next = Cgroups { claims: std::sync::Arc::default(), ..cgroups };
         next.make_root().expect("made");
         assert_eq!(CLASSES.map(read), [2, 1124, 2]);
-        // The kernel's files go with their folder.
+        // On cgroupfs the files would disappear with their directory.
         fs::remove_dir_all(place.join(&db)).expect("removed");
         next.remove(&db).expect("removed");
         assert_eq!(read("burstable"), 100);
@@ -276,7 +276,7 @@ mod tests {
         cgroups.update(&cgroups.pod("Burstable", "b"), &keep(50, "Burstable")).expect("changed");
         assert_eq!(read("corten")[1], "53");
 
-        // An engine that finds them, and a pod that goes.
+        // Restart the engine, then remove a pod.
         let next = Cgroups { claims: std::sync::Arc::default(), ..cgroups };
         next.make_root().expect("made");
         assert_eq!(read("corten/pods"), ["100", "53"].map(str::to_owned));
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(cgroups.memory_left(), Some((1 << 30) - 5000));
         assert_eq!(fs::read_to_string(root.join("cpu.weight")).expect("written"), "174");
         cgroups.limit_all(&limits(1000));
-        assert_eq!(read("memory.max"), (5000 + ROOM).to_string(), "nobody is killed for it");
+        assert_eq!(read("memory.max"), (5000 + ROOM).to_string(), "the limit stays above usage");
         cgroups.limit_all(&Resources::default());
         assert_eq!((read("memory.max"), read("pids.max")), ("max".to_owned(), "max".to_owned()));
         assert_eq!(cgroups.memory_left(), None);
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(read(&next.root).as_deref(), Some("600"));
         outer.make(&outer.pod("Burstable", "d"), &shares(700)).expect("made");
         assert_eq!(read(&outer.root), None, "that is for `limit_all`");
-        // A node whose cgroups somebody has put into a folder of that name.
+        // A node whose configured cgroup root happens to be under a `pods` directory.
         let other = Cgroups { root: PathBuf::from("pods/corten"), claims: std::sync::Arc::default(), ..outer };
         other.make_root().expect("made");
         other.make(&other.pod("Burstable", "e"), &shares(700)).expect("made");

@@ -1,4 +1,4 @@
-//! Settings of a cgroup by the names of the kernel's files, its processes, and whether they go on.
+//! Access to a cgroup's interface files, process list and freezer.
 
 use std::fs;
 use std::io;
@@ -8,9 +8,10 @@ use std::time::Duration;
 use super::{Cgroups, Hierarchy, below};
 
 impl Cgroups {
-    /// Writes values into files of a cgroup, in whichever hierarchy has them; fails if one is not taken.
+    /// Writes values to a cgroup's files, in whichever hierarchy has them. Fails if the kernel rejects one.
     pub(crate) fn write(&self, path: &Path, values: &[(String, String)]) -> io::Result<()> {
-        // What is refused for what another file says, such as a limit above that of memory and swap, may be taken after it.
+        // Retry rejected values once: they may depend on a later file, such as a memory limit on the memory-plus-swap
+        // limit.
         let refused: Vec<_> = values.iter().filter(|own| self.write_one(path, own).is_err()).collect();
         refused.into_iter().try_for_each(|own| self.write_one(path, own))
     }
@@ -23,26 +24,26 @@ impl Cgroups {
         fs::write(place, value).map_err(|error| failed(error.to_string()))
     }
 
-    /// What a file of a cgroup says, in whichever hierarchy has it.
+    /// Reads a cgroup's file from whichever hierarchy has it.
     pub(crate) fn read(&self, path: &Path, file: &str) -> Option<String> {
         let text =
             self.hierarchies.iter().find_map(|own| fs::read_to_string(own.place().join(path).join(file)).ok())?;
         Some(text.trim().to_owned())
     }
 
-    /// The processes of a cgroup and all below it. A unit of systemd may have some in one hierarchy alone.
+    /// Returns the PIDs in a cgroup and its descendants. A systemd unit may have processes in only one hierarchy.
     pub(crate) fn processes(&self, path: &Path) -> Vec<i32> {
         let dirs = self.hierarchies.iter().flat_map(|own| below(&own.place().join(path)));
         let texts = dirs.filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
         let pids = texts.flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>());
-        // 0 is one that cannot be seen from here. To whoever sends a signal it would mean itself.
+        // PID 0 is a process outside this PID namespace. Signalling it would hit the caller's own process group.
         let mut all: Vec<i32> = pids.filter(|pid| *pid > 0).collect();
         all.sort_unstable();
         all.dedup();
         all
     }
 
-    /// The file that holds up a cgroup, what it is told, and the file and the line that say that all stand still.
+    /// Returns the freezer's control file, its freeze and thaw values, and the status file and line that mean frozen.
     fn freezer(&self) -> [&'static str; 5] {
         if self.hierarchies.iter().any(|own| matches!(own, Hierarchy::V2(_))) {
             ["cgroup.freeze", "1", "0", "cgroup.events", "frozen 1"]
@@ -51,7 +52,7 @@ impl Cgroups {
         }
     }
 
-    /// Holds up all processes of a cgroup, or lets them go on.
+    /// Freezes all processes of a cgroup if `stop` is set, and thaws them otherwise.
     pub(crate) fn freeze(&self, path: &Path, stop: bool) -> io::Result<()> {
         let [file, frozen, thawed, ..] = self.freezer();
         self.write(path, &[(file.to_owned(), if stop { frozen } else { thawed }.to_owned())])?;
@@ -61,10 +62,10 @@ impl Cgroups {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        Err(io::Error::other("the processes of the cgroup do not stand still"))
+        Err(io::Error::other("timed out waiting for the cgroup freezer"))
     }
 
-    /// Whether its processes stand still.
+    /// Returns whether the cgroup is frozen.
     pub(crate) fn is_frozen(&self, path: &Path) -> bool {
         let [.., file, line] = self.freezer();
         self.read(path, file).is_some_and(|text| text.lines().any(|own| own == line))
@@ -100,9 +101,9 @@ mod tests {
         fs::create_dir_all(dir.path().join("freezer/a")).expect("made");
         fs::write(dir.path().join("freezer/a/freezer.state"), "THAWED\n").expect("written");
         assert!(!cgroups.is_frozen(Path::new("a")));
-        cgroups.freeze(Path::new("a"), true).expect("held up");
+        cgroups.freeze(Path::new("a"), true).expect("frozen");
         assert!(cgroups.is_frozen(Path::new("a")));
-        cgroups.freeze(Path::new("a"), false).expect("goes on");
+        cgroups.freeze(Path::new("a"), false).expect("thawed");
         assert!(!cgroups.is_frozen(Path::new("a")));
     }
 }

@@ -1,4 +1,4 @@
-//! Limits of huge pages, by their size such as `2MB`: of those in use, and of those that a program has reserved.
+//! Huge page limits by page size, such as `2MB`, for both usage and reservations.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{Hierarchy, set};
 
 impl Hierarchy {
-    /// Sets the limits of a cgroup. Nothing is touched where nobody has such pages.
+    /// Sets a cgroup's huge page limits. Does nothing if `limits` is empty.
     pub(super) fn limit_huge_pages(&self, path: &Path, limits: &[(String, u64)]) {
         let dir = self.place().join(path);
         for (size, limit) in limits {
@@ -22,21 +22,21 @@ impl Hierarchy {
                     files
                 }
             };
-            // Older kernels do not know the second one, and of version 1 one hierarchy has them.
+            // Older kernels lack the `rsvd` file, and in v1 only one hierarchy has these files.
             let known = files.iter().filter(|file| dir.join(file).exists());
             set(&dir, known.map(|file| (file.as_str(), limit.to_string())).collect());
         }
     }
 }
 
-/// Lets a version-2 cgroup have limits of huge pages, and so all above it. Done only here: each cgroup would have dozens of
-/// files more. At the top, too, where cgroups are systemd's: it does not know of these limits, so it neither gives nor takes
-/// them.
+/// Enables the v2 hugetlb controller on all ancestors of a cgroup. This is done on demand, because it adds dozens of
+/// files to each cgroup. It includes cgroups that systemd manages: systemd ignores this controller and neither enables
+/// nor disables it.
 fn delegate(place: &Path, path: &Path) {
     let mut above: Vec<&Path> = path.ancestors().skip(1).collect();
     above.reverse();
     for parent in above {
-        // Whether it worked is seen by the files.
+        // The caller detects failure by the missing files.
         let _ = fs::write(place.join(parent).join("cgroup.subtree_control"), "+hugetlb");
     }
 }
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(files.map(read), ["4194304", "4194304", "0"]);
         assert_eq!(fs::read_to_string(second.join("hugetlb.2MB.max")).expect("written"), "4194304");
         assert!(!second.join("hugetlb.1GB.max").exists());
-        // It was asked for at every level, the top included.
+        // The controller was enabled at every level, including the root.
         for parent in ["", "corten", "corten/pods", "corten/pods/burstable"] {
             let asked = dir.path().join("unified").join(parent).join("cgroup.subtree_control");
             assert_eq!(fs::read_to_string(asked).expect("written"), "+hugetlb", "{parent:?}");

@@ -1,9 +1,9 @@
-//! A place for our cgroups on a machine whose cgroups are systemd's.
+//! A delegated systemd scope for the runtime's cgroups.
 //!
-//! With version 2 every cgroup has one writer, and at the top that is systemd: it may take away controllers, and so limits,
-//! that others count on. So it is asked for a place of our own: a scope that it leaves alone (`Delegate`). It is a unit beside
-//! the one in which corten runs, so that containers outlive `systemctl restart corten`, and a process that sleeps keeps it
-//! while there are no pods. What is set on the scope itself stays systemd's to write.
+//! In cgroup v2 each cgroup has a single writer, and at the top that is systemd, which may disable controllers and so
+//! remove limits. The runtime therefore asks for a scope with `Delegate=yes`. It is a separate unit from Corten's own,
+//! so containers survive `systemctl restart corten`. A sleeping process keeps it alive while there are no pods.
+//! Settings of the scope itself must go through systemd.
 //!
 //! Spec: <https://systemd.io/CGROUP_DELEGATION/>
 
@@ -17,37 +17,38 @@ use std::sync::{Mutex, PoisonError};
 
 use super::{Cgroups, Hierarchy, Settings};
 
-/// Where version 2 is if it is alone. On a machine with both versions this is a folder of hierarchies, whose limits systemd
-/// does not take away.
+/// Mount point of cgroup v2 in unified mode. On a hybrid host it contains the hierarchies, and systemd does not remove
+/// v1 limits.
 const ALONE: &str = "/sys/fs/cgroup";
-/// By custom there if systemd is the machine's init.
+/// By convention, this directory exists if systemd is the host's init.
 const SYSTEMD: &str = "/run/systemd/system";
-/// Keeps a scope, which goes with its last process.
+/// Keeps a scope alive, since systemd removes a scope when its last process exits.
 const KEEPER: &str = "sleep infinity >/dev/null 2>&1 &";
 
-/// One asks for a unit at a time.
+/// Serializes the creation of scopes.
 static ASKING: Mutex<()> = Mutex::new(());
 
-/// The cgroup to use for who wants this one: a unit of systemd, unless nobody else writes there.
+/// Returns the cgroup root to use for a configured path: a systemd scope if systemd manages that path, otherwise the
+/// path itself.
 #[must_use]
 pub fn cgroup_root(wanted: &Path) -> PathBuf {
     let top = Path::new(ALONE);
     let systemd = Path::new(SYSTEMD).is_dir() && top.join("cgroup.controllers").exists();
     place(wanted, systemd, |path| {
         let dir = top.join(path.strip_prefix("/").unwrap_or(path));
-        // Where pods are already, by an earlier corten, they stay until they are stopped.
+        // Pods that an earlier version put here stay until they are stopped.
         is_delegated(&dir) || dir.join("pods").is_dir()
     })
 }
 
 fn place(wanted: &Path, systemd: bool, is_ours: impl Fn(&Path) -> bool) -> PathBuf {
-    // The top never is: in a container it was given to the systemd in there.
+    // The top cgroup never counts: in a container it is delegated to the systemd inside.
     let ours = || wanted.ancestors().any(|path| path.parent().is_some() && is_ours(path));
     let scope = if systemd && !ours() { scope(wanted) } else { None };
     scope.unwrap_or_else(|| wanted.to_owned())
 }
 
-/// The scope that stands for a cgroup: in the slices in which that is, under its name.
+/// Returns the scope that corresponds to a cgroup path: in the same slices, and named after the rest of the path.
 fn scope(wanted: &Path) -> Option<PathBuf> {
     let mut parts = wanted.components();
     parts.next().filter(|first| *first == Component::RootDir)?;
@@ -61,7 +62,7 @@ fn scope(wanted: &Path) -> Option<PathBuf> {
     let name = match rest {
         [] if slices.is_empty() => return None,
         [] => "corten".to_owned(),
-        // A scope has no cgroups of other units in it.
+        // Units cannot nest under a scope, so the path is flattened.
         _ => rest.join(":"),
     };
     let mut place = PathBuf::from("/");
@@ -74,9 +75,9 @@ fn is_kind(name: &str, kind: &str) -> bool {
     Path::new(name).extension() == Some(OsStr::new(kind))
 }
 
-/// Whether systemd leaves to others what is below a cgroup.
+/// Returns whether systemd has delegated a cgroup's subtree.
 fn is_delegated(dir: &Path) -> bool {
-    // Older versions set the first one alone; in some containers only the second can be read.
+    // Older systemd versions set only the first; in some containers only the second is readable.
     ["trusted.delegate", "user.delegate"].iter().any(|name| {
         let mut value = [0_u8; 8];
         let length = rustix::fs::getxattr(dir, *name, &mut value[..]);
@@ -84,7 +85,7 @@ fn is_delegated(dir: &Path) -> bool {
     })
 }
 
-/// A scope, and the slice that it is in.
+/// A systemd scope and its parent slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unit<'a> {
     slice: &'a str,
@@ -92,7 +93,8 @@ pub(super) struct Unit<'a> {
 }
 
 impl<'a> Unit<'a> {
-    /// The unit whose cgroup this is, below a hierarchy's mount; `None` for what is below a unit, or has none.
+    /// Returns the scope whose cgroup is `path`, relative to the mount point, or `None` if it is not a scope's own
+    /// cgroup.
     pub(super) fn of(path: &'a Path) -> Option<Self> {
         let name = path.file_name()?.to_str().filter(|name| is_kind(name, "scope"))?;
         let slice = match path.parent().and_then(Path::file_name) {
@@ -102,7 +104,7 @@ impl<'a> Unit<'a> {
         Some(Self { slice, name })
     }
 
-    /// Arguments of `systemd-run`, which returns when the scope is there.
+    /// Returns the arguments of `systemd-run`, which exits once the scope exists.
     fn start(self) -> Vec<String> {
         let Self { slice, name } = self;
         let options = [
@@ -113,15 +115,15 @@ impl<'a> Unit<'a> {
             &format!("--slice={slice}"),
             "--description=Containers of corten",
             "--property=Delegate=yes",
-            // By default all pods together would have a few thousand processes.
+            // The default would limit all pods together to a few thousand tasks.
             "--property=TasksMax=infinity",
-            // Else the machine's shutdown would end the pods while `corten shutdown` does so in order.
+            // Otherwise host shutdown would kill the pods while `corten shutdown` is stopping them gracefully.
             "--property=DefaultDependencies=no",
         ];
         options.into_iter().chain(["--", "sh", "-c", KEEPER]).map(str::to_owned).collect()
     }
 
-    /// Arguments of `systemctl` that set these files of the scope's cgroup; `None` if there is nothing to set.
+    /// Returns the `systemctl` arguments that apply these settings to the scope, or `None` if there is nothing to set.
     fn change(self, settings: &Settings) -> Option<Vec<String>> {
         let properties = settings.iter().filter_map(|(file, value)| {
             let property = match *file {
@@ -137,7 +139,7 @@ impl<'a> Unit<'a> {
         (!properties.is_empty()).then(|| command.into_iter().chain(properties).collect())
     }
 
-    /// Has systemd set what is not so yet. What cannot be set is no reason not to run.
+    /// Has systemd apply the settings that differ from the current values. Failures are only logged.
     pub(super) fn set(self, dir: &Path, mut settings: Settings) {
         settings.retain(|(file, value)| fs::read_to_string(dir.join(file)).is_ok_and(|own| own.trim() != value));
         if let Some(command) = self.change(&settings)
@@ -149,7 +151,7 @@ impl<'a> Unit<'a> {
 }
 
 impl Cgroups {
-    /// Has systemd make our root, if it is a unit and not there: at the first start, or since somebody has stopped it.
+    /// Has systemd create the root if it is a missing scope: at the first start, or after the scope was stopped.
     pub(super) fn ask_for_root(&self) {
         let Some(unit) = Unit::of(&self.root) else { return };
         let _one = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -157,12 +159,12 @@ impl Cgroups {
         if self.hierarchies.iter().any(is_missing)
             && let Err(error) = run("systemd-run", &unit.start())
         {
-            // We make it ourselves, and it works as long as systemd does not mind.
-            tracing::warn!(unit = unit.name, %error, "systemd gives no cgroup for the pods");
+            // The caller creates the cgroup directly, which works unless systemd interferes.
+            tracing::warn!(unit = unit.name, %error, "cannot create a systemd scope for pods");
         }
     }
 
-    /// Gives our root back, if systemd made it.
+    /// Stops the root's scope, if systemd created it.
     pub(super) fn return_root(&self) -> io::Result<()> {
         let is_given = |own: &Hierarchy| matches!(own, Hierarchy::V2(place) if is_delegated(&place.join(&self.root)));
         match Unit::of(&self.root) {
@@ -173,13 +175,13 @@ impl Cgroups {
 }
 
 fn run(program: &str, arguments: &[String]) -> io::Result<()> {
-    // In a process group of its own: Ctrl-C is meant for corten, not for what keeps the scope.
+    // Use a separate process group, so that Ctrl-C does not kill the scope's keepalive process.
     let output = Command::new(program).args(arguments).process_group(0).output()?;
     if output.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program} ended with {}: {}", output.status, said.trim())))
+    Err(io::Error::other(format!("{program} failed with {}: {}", output.status, said.trim())))
 }
 
 #[cfg(test)]
@@ -195,11 +197,11 @@ mod tests {
             ("/a/b", "/a:b.scope"),
             ("/a.slice/a-b.slice/pods", "/a.slice/a-b.slice/pods.scope"),
             ("/a.slice", "/a.slice/corten.scope"),
-            // An earlier corten's, and what systemd has given away.
+            // Roots used by an earlier version, and delegated ones.
             ("/corten", "/corten"),
             ("/given.scope", "/given.scope"),
             ("/system.slice/own.service/pods", "/system.slice/own.service/pods"),
-            // These are refused later.
+            // These are rejected later.
             ("/", "/"),
             ("/a/../b", "/a/../b"),
             ("corten", "corten"),

@@ -1,4 +1,4 @@
-//! What cgroups use, as the kernel counts it.
+//! Resource usage of cgroups.
 //!
 //! Names and units: Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst of Linux.
 
@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use super::{Cgroups, Hierarchy};
 use crate::types::Usage;
 
-/// Version 1 counts a program's time in these, nanoseconds.
+/// Unit of v1's `cpuacct.stat`, in nanoseconds.
 const TICK: u64 = 10_000_000;
 
 impl Cgroups {
-    /// What a cgroup and all below it use.
+    /// Returns the usage of a cgroup and its descendants.
     pub(crate) fn usage(&self, path: &Path) -> Usage {
         let mut usage = Usage::default();
         for hierarchy in &self.hierarchies {
@@ -25,12 +25,12 @@ impl Cgroups {
         usage
     }
 
-    /// Whether there is such a cgroup.
+    /// Returns whether the cgroup exists in any hierarchy.
     pub(crate) fn exists(&self, path: &Path) -> bool {
         self.hierarchies.iter().any(|hierarchy| hierarchy.place().join(path).is_dir())
     }
 
-    /// Names of the cgroups in a cgroup.
+    /// Returns the names of a cgroup's children.
     pub(crate) fn children(&self, path: &Path) -> Vec<String> {
         let Some(hierarchy) = self.hierarchies.first() else { return Vec::new() };
         let entries = fs::read_dir(hierarchy.place().join(path)).into_iter().flatten().flatten();
@@ -38,7 +38,7 @@ impl Cgroups {
         folders.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
-    /// A process that is in a cgroup itself.
+    /// Returns the first PID that is directly in a cgroup.
     pub(crate) fn first_process(&self, path: &Path) -> Option<i32> {
         let place = self.hierarchies.first()?.place().join(path);
         fs::read_to_string(place.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
@@ -88,7 +88,7 @@ impl Files {
         }
     }
 
-    /// On a machine with both versions this one has few controllers, or none: version 1 knows the rest.
+    /// On a hybrid host v2 has few or no controllers, and v1 supplies the rest.
     fn version_2(&self, usage: &mut Usage) {
         let has = |file: &str| self.0.join(file).exists();
         if usage.cpu_nanos == 0 {
@@ -120,7 +120,7 @@ impl Files {
     }
 }
 
-/// Lines of a name and a number.
+/// A flat-keyed file: one name and number per line.
 struct Table(String);
 
 impl Table {
@@ -134,7 +134,7 @@ impl Table {
 mod tests {
     use super::*;
 
-    /// A tree of plain files where the kernel would have its own: mounts, and the files of one cgroup in them.
+    /// Creates fake hierarchies made of regular files, with the given files in them.
     fn fake(mounts: &[(&str, &str, &str)], files: &[(&str, &str)]) -> (tempfile::TempDir, Cgroups) {
         let dir = tempfile::tempdir().expect("a folder");
         let line = |(place, kind, options): &(&str, &str, &str)| {

@@ -41,14 +41,14 @@ impl Engine {
         Ok(pods)
     }
 
-    /// Follows the pods that an earlier engine started. To be called once, before `events` is read.
+    /// Watches the pods that an earlier engine started. Call it once, before reading `events`.
     pub async fn adopt(&self) -> Result<()> {
         // A pod whose shim is gone is listed as broken.
         join_all(self.folders.pods().iter().map(|uid| self.watch(uid))).await;
         Ok(())
     }
 
-    /// Sends a signal to a container's first process.
+    /// Sends a signal to a container's init process.
     pub async fn signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<()> {
         let dir = self.folders.pod(pod_uid);
         if !self.probe(pod_uid).await.is_err_and(|error| error.reason == UNRESPONSIVE) {
@@ -82,7 +82,7 @@ impl Engine {
 
     fn cgroup_of(&self, pod_uid: &str, id: &str) -> Result<PathBuf> {
         if !is_name(id) {
-            return Err(Error::new("ContainerNotFound", format!("there is no container {id}")));
+            return Err(Error::new("ContainerNotFound", format!("container {id} not found")));
         }
         Ok(self.cgroups.pod(&self.folders.spec(pod_uid)?.qos, pod_uid).join(id))
     }
@@ -207,7 +207,7 @@ fn record_exit(folders: &Folders, uid: &str, id: &str, exit: Exit) {
     }
 }
 
-/// The kubelet reports an exit that nobody observed as a kill.
+/// The kubelet reports an unobserved exit as a kill.
 fn unknown_exit() -> Exit {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     let at = i64::try_from(now.as_nanos()).unwrap_or(i64::MAX);

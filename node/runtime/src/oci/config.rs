@@ -1,6 +1,7 @@
-//! `config.json` of a bundle, as far as it is honoured, and a list of what it may say that is not.
+//! The supported parts of a bundle's `config.json`, and the list of unsupported fields.
 //!
-//! Spec: <https://github.com/opencontainers/runtime-spec/blob/v1.2.1/config.md>. What it does not know is ignored, as it wants.
+//! Spec: <https://github.com/opencontainers/runtime-spec/blob/v1.2.1/config.md>. Unknown fields are ignored, as it
+//! requires.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,10 +10,10 @@ use corten_shim::bundle::{Hooks, IdMap, Namespace};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What a section says that has no field here.
+/// The fields of a section that have no struct field here.
 type Others = BTreeMap<String, Value>;
 
-/// What the specification names and this runtime does not do, by section.
+/// Fields of the specification that this runtime does not support, by section.
 const REFUSED: [(&str, &[&str]); 5] = [
     ("process", &["selinuxLabel", "scheduler", "ioPriority", "execCPUAffinity"]),
     ("linux", &["mountLabel", "intelRdt", "personality", "netDevices", "memoryPolicy"]),
@@ -54,7 +55,7 @@ pub(super) struct Mount {
     pub(super) gid_mappings: Vec<IdMap>,
 }
 
-/// A process of a container: the first one, or what `exec --process` is given.
+/// A container process: the init process, or the input of `exec --process`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Process {
@@ -146,7 +147,7 @@ pub(super) struct Device {
     pub(super) gid: u32,
 }
 
-/// What a cgroup is to allow. `update` is given the same.
+/// Cgroup limits. Also the input of `update`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Resources {
@@ -179,7 +180,7 @@ pub(super) struct DeviceRule {
 pub(super) struct Memory {
     pub(super) limit: Option<i64>,
     pub(super) reservation: Option<i64>,
-    /// Of memory and swap together.
+    /// Limit on memory plus swap.
     pub(super) swap: Option<i64>,
     pub(super) swappiness: Option<u64>,
     #[serde(rename = "disableOOMKiller")]
@@ -252,7 +253,7 @@ pub(super) struct Priority {
 }
 
 impl Config {
-    /// Reads that of a bundle.
+    /// Reads a bundle's `config.json`.
     pub(super) fn load(bundle: &Path) -> Result<Self, String> {
         let path = bundle.join("config.json");
         let text = std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
@@ -272,7 +273,7 @@ impl Config {
 }
 
 impl Process {
-    /// Reads one that stands alone.
+    /// Parses a standalone process specification.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
         let own: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         own.check().map(|()| own)
@@ -284,7 +285,7 @@ impl Process {
 }
 
 impl Resources {
-    /// Reads those that stand alone.
+    /// Parses a standalone resources specification.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
         let own: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         own.check().map(|()| own)
@@ -297,7 +298,7 @@ impl Resources {
     }
 }
 
-/// Says what is asked for and not done. Callers written in Go often name what they do not ask for.
+/// Rejects unsupported fields that are set. Zero values are accepted, because Go callers often serialize them.
 fn refuse(section: &str, others: &Others) -> Result<(), String> {
     let mut names = REFUSED.iter().filter(|(own, _)| *own == section).flat_map(|(_, names)| *names);
     let asks = |value: &Value| match value {

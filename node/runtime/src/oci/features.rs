@@ -1,4 +1,4 @@
-//! What this runtime can do, for callers that ask before they do.
+//! The features that this runtime reports to its callers.
 //!
 //! Spec: <https://github.com/opencontainers/runtime-spec/blob/v1.2.1/features.md>
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{SPECIFICATION, mounts};
 use crate::capabilities;
 
-/// The answer to `features`.
+/// Returns the output of the `features` command.
 #[must_use]
 pub fn features() -> Value {
     json!({

@@ -1,20 +1,20 @@
-//! Limits of a bundle: which files of its cgroup get which values, and which devices it may use.
+//! Translates a bundle's resources into cgroup file values and device rules.
 //!
-//! Names and units: Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst of Linux. What a machine does not have is refused when
-//! it is written.
+//! Names and units: Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst of Linux. A setting that the host lacks fails
+//! when it is written.
 
 use super::config::{DeviceRule, Resources, Throttle};
 use crate::cgroup::{most, weight};
 use crate::devices::{ANY, Allowed};
 
-/// Microseconds for which a quota of CPU time is given, unless it says.
+/// Default CFS period in microseconds.
 const PERIOD: u64 = 100_000;
 
-/// Names of files, and values.
+/// Cgroup file names and values.
 type Values = Vec<(String, String)>;
 
-/// What is to be written into the files of a cgroup; `second` says whether the machine's limits are version 2's. Huge pages are
-/// not among it: they may be limited by the other version.
+/// Returns the values to write to a cgroup's files, for v2 if `is_v2` and otherwise for v1. Huge pages are excluded,
+/// because the other version may control them.
 pub(super) fn values(resources: &Resources, second: bool) -> Result<Values, String> {
     let mut values = if second { second_version(resources)? } else { first_version(resources) };
     let Resources { cpu, pids, network, unified, .. } = resources;
@@ -27,7 +27,7 @@ pub(super) fn values(resources: &Resources, second: bool) -> Result<Values, Stri
     if let Some(idle) = cpu.idle {
         add("cpu.idle", idle.to_string());
     }
-    // 0 is what callers write that do not limit it.
+    // Callers use 0 for no limit.
     if let Some(limit) = pids.limit.filter(|limit| *limit != 0) {
         add("pids.max", most(limit));
     }
@@ -81,7 +81,7 @@ fn second_version(resources: &Resources) -> Result<Values, String> {
         ("memory.disableOOMKiller", memory.disable_oom_killer),
     ];
     if let Some((name, _)) = unknown.iter().find(|(_, is_asked)| *is_asked) {
-        return Err(format!("linux.resources.{name} needs cgroups of version 1"));
+        return Err(format!("linux.resources.{name} requires cgroup v1"));
     }
     let bytes = |value: Option<i64>| value.filter(|value| *value != 0).map(most);
     let time = (cpu.quota.is_some_and(|quota| quota != 0) || cpu.period.is_some_and(|period| period != 0)).then(|| {
@@ -91,9 +91,9 @@ fn second_version(resources: &Resources) -> Result<Values, String> {
     let swap = match (memory.swap, memory.limit) {
         (None | Some(0), _) => None,
         (Some(..0), _) => Some("max".to_owned()),
-        // There it is memory and swap, here it is swap.
+        // The specification limits memory plus swap; v2 limits swap alone.
         (Some(both), Some(limit)) if limit > 0 && both >= limit => Some((both - limit).to_string()),
-        _ => return Err("linux.resources.memory.swap needs a limit that is not above it".to_owned()),
+        _ => return Err("linux.resources.memory.swap requires a memory limit that does not exceed it".to_owned()),
     };
     let plain = [
         ("cpu.weight", cpu.shares.filter(|shares| *shares != 0).map(|shares| weight(shares).to_string())),
@@ -120,21 +120,21 @@ fn second_version(resources: &Resources) -> Result<Values, String> {
     Ok(values)
 }
 
-/// The devices that a container may use beyond those that belong to no machine; `None` is all there are. Rules count in their
-/// order, and begin with a machine that forbids nothing.
+/// Returns the devices allowed in addition to the defaults, or `None` if all are allowed. Rules apply in order,
+/// starting from allow-all.
 pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<Allowed>>, String> {
     let mut allowed: Option<Vec<Allowed>> = None;
     for rule in rules {
         let number = |number: Option<i64>| match number {
             None | Some(-1) => Ok(ANY),
-            Some(number) => u32::try_from(number).map_err(|_| format!("{number} is no number of a device")),
+            Some(number) => u32::try_from(number).map_err(|_| format!("invalid device number {number}")),
         };
         let number = (number(rule.major)?, number(rule.minor)?);
         let kinds: &[bool] = match rule.kind.as_str() {
             "" | "a" => &[true, false],
             "b" => &[true],
             "c" | "u" => &[false],
-            other => return Err(format!("{other:?} is no type of a device")),
+            other => return Err(format!("invalid device type {other:?}")),
         };
         let access = rule.access.clone().filter(|access| !access.is_empty()).unwrap_or_else(|| "rwm".to_owned());
         if kinds.len() == 2 && number == (ANY, ANY) {
@@ -148,13 +148,13 @@ pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<Allowed>>, Stri
             }
             (Some(list), false)
                 if !list.iter().any(|own| kinds.contains(&own.is_block) && meets(own.number, number)) => {}
-            (_, false) => return Err("a rule that forbids a device after it was allowed is not supported".to_owned()),
+            (_, false) => return Err("a rule that denies a device after it was allowed is not supported".to_owned()),
         }
     }
     Ok(allowed)
 }
 
-/// Whether there are devices that both numbers mean.
+/// Returns whether two device numbers, which may contain wildcards, match a common device.
 fn meets(one: (u32, u32), other: (u32, u32)) -> bool {
     let same = |one: u32, other: u32| one == other || one == ANY || other == ANY;
     same(one.0, other.0) && same(one.1, other.1)
@@ -219,7 +219,7 @@ mod tests {
         let free = json!({"memory": {"limit": -1, "swap": -1}, "cpu": {"quota": -1}, "pids": {"limit": -1}});
         assert_eq!(lines(&free, true), ["cpu.max=max 100000", "memory.max=max", "memory.swap.max=max", "pids.max=max"]);
         let old = resources(&json!({"memory": {"swappiness": 60}}));
-        assert!(values(&old, true).is_err_and(|why| why.contains("swappiness needs cgroups of version 1")));
+        assert!(values(&old, true).is_err_and(|why| why.contains("swappiness requires cgroup v1")));
     }
 
     #[test]

@@ -1,12 +1,13 @@
-//! Containers of OCI bundles, for callers that know how to use runc: containerd, podman, docker.
+//! A runc-compatible runtime for OCI bundles, for callers such as containerd, podman and docker.
 //!
-//! Nothing stays between a container and its caller, so there is no engine and no shim here: every call looks at the
-//! container's folder (`record.rs`), does one thing, and ends. What a container is made of happens in the shim program, which is
-//! run once for each process (`node/shim/src/oci.rs`); this side reads `config.json`, makes the cgroup, and keeps the record.
+//! No process stays between a container and its caller, so there is no engine or long-lived shim. Each call reads the
+//! container's state directory (`record.rs`), performs one operation and exits. The shim binary, run once per process,
+//! sets up the container (`node/shim/src/oci.rs`). This module reads `config.json`, creates the cgroup and maintains
+//! the record.
 //!
 //! Spec: <https://github.com/opencontainers/runtime-spec/blob/v1.2.1/runtime.md>
 
-#![expect(unsafe_code, reason = "the safe wrapper of kill(2) knows no real-time signals")]
+#![expect(unsafe_code, reason = "the safe wrapper of kill(2) does not support real-time signals")]
 
 mod config;
 mod features;
@@ -38,59 +39,59 @@ use program::run;
 use record::Folder;
 pub use signals::signal;
 
-/// Version of the specification.
+/// Supported version of the OCI runtime specification.
 pub const SPECIFICATION: &str = "1.2.1";
 
-/// Failures are sentences: callers look for some of them.
+/// Errors are plain strings, and callers match on some of them.
 pub type Result<T, E = String> = std::result::Result<T, E>;
 
-/// What becomes of [`START`] when somebody starts the container: only one may.
+/// New name of [`START_SOCKET`] once the container is started. The rename ensures that only one caller starts it.
 const STARTED: &str = "started.sock";
-/// How long a killed process may take to be gone: 10 s.
+/// Number of 10 ms polls to wait for a killed process to exit: 10 s in total.
 const PATIENCE: u32 = 1000;
 
-/// Containers that have their records in one folder.
+/// The containers whose state is under one root directory.
 #[derive(Clone, Debug)]
 pub struct Bundles {
     root: PathBuf,
     by_systemd: bool,
 }
 
-/// How a process is given to its caller.
+/// Options from the caller for a new process.
 #[derive(Clone, Debug, Default)]
 pub struct Ties {
-    /// Socket that gets the terminal.
+    /// Console socket that receives the terminal's master descriptor.
     pub console: Option<PathBuf>,
-    /// Descriptors from 3 on that the process is handed.
+    /// Number of extra file descriptors to preserve, starting at 3.
     pub descriptors: u32,
-    /// It goes on with the caller's keys.
+    /// Keep the caller's session keyring.
     pub keeps_keys: bool,
-    /// The machine's root cannot be left, since it is the first one of all.
+    /// Do not use `pivot_root`, which fails when the host's root is the initial ramfs.
     pub covers_root: bool,
 }
 
 /// A command to run in a container.
 #[derive(Clone, Debug)]
 pub enum Order {
-    /// All about it, as `process` in `config.json`.
+    /// A complete process specification, like `process` in `config.json`.
     Whole(Vec<u8>),
-    /// As the container's own process, but for this.
+    /// The container's own process specification with these overrides.
     Like {
         /// Program and arguments.
         args: Vec<String>,
-        /// More variables, as `NAME=value`.
+        /// Additional variables, as `NAME=value`.
         env: Vec<String>,
-        /// Another working directory.
+        /// Working directory.
         cwd: Option<PathBuf>,
-        /// Another user, and group.
+        /// UID and optional GID.
         user: Option<(u32, Option<u32>)>,
-        /// With a terminal.
+        /// Allocate a terminal.
         tty: bool,
     },
 }
 
 impl Bundles {
-    /// Those whose records are below `root`. With `by_systemd`, new ones have their cgroups in units of systemd.
+    /// Uses `root` as the state directory. With `systemd_cgroup`, new containers get their cgroups in systemd scopes.
     #[must_use]
     pub fn at(root: &Path, by_systemd: bool) -> Self {
         Self { root: root.to_owned(), by_systemd }
@@ -104,7 +105,7 @@ impl Bundles {
         Ok(Folder(self.root.join(id)))
     }
 
-    /// Makes a container, which then waits to be started; its first process. The streams of this process become its own.
+    /// Creates a container, which waits for `start`, and returns its init PID. It inherits this process's stdio.
     pub fn create(&self, id: &str, bundle: &Path, ties: Ties) -> Result<i32> {
         let folder = self.folder(id)?;
         let bundle = fs::canonicalize(bundle).map_err(|error| format!("bundle {}: {error}", bundle.display()))?;
@@ -119,16 +120,16 @@ impl Bundles {
         self.claim(&folder)?;
         if !cgroups.processes(&place.whole).is_empty() {
             let _ = fs::remove_dir_all(&folder.0);
-            return Err(format!("the cgroup {} has other processes already", place.whole.display()));
+            return Err(format!("the cgroup {} already contains processes", place.whole.display()));
         }
         let made = (|| -> Result<i32> {
             let unkept = |error: io::Error| format!("cannot write the container's record: {error}");
             folder.keep(&place, 0).map_err(unkept)?;
             process.container.cgroups = cgroups
                 .make(&place.own, &huge_pages(&limits))
-                .map_err(|error| format!("cannot make the cgroup {}: {error}", place.own.display()))?;
+                .map_err(|error| format!("cannot create the cgroup {}: {error}", place.own.display()))?;
             restrict(&cgroups, &place.own, &limits)?;
-            // A unit of systemd goes with its last process; until now it had one for that.
+            // A scope needs at least one process. Its keepalive process is killed once the container's init has joined.
             let keepers = cgroups.processes(&place.whole);
             let pid = run(&folder.0, &process)?;
             keepers.into_iter().for_each(|keeper| drop(send(keeper, libc::SIGKILL)));
@@ -141,18 +142,18 @@ impl Bundles {
         })
     }
 
-    /// Makes the folder of a container, which nobody else may have.
+    /// Creates a container's state directory, failing if it already exists.
     fn claim(&self, folder: &Folder) -> Result<()> {
-        let failed = |error: io::Error| format!("cannot make {}: {error}", folder.0.display());
+        let failed = |error: io::Error| format!("cannot create {}: {error}", folder.0.display());
         fs::create_dir_all(&self.root).map_err(failed)?;
-        // It tells of environments, and whoever can write in it can start the container.
+        // Private, because it contains the environment and write access allows starting the container.
         DirBuilder::new().mode(0o700).create(&folder.0).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => "container with given ID already exists".to_owned(),
             _ => failed(error),
         })
     }
 
-    /// Lets the program of a container begin.
+    /// Starts the command of a created container.
     pub fn start(&self, id: &str) -> Result<()> {
         let (folder, state) = (self.folder(id)?, self.state(id)?);
         let running = || "cannot start an already running container".to_owned();
@@ -169,7 +170,7 @@ impl Bundles {
         })?;
         let socket = corten_shim::SocketPath::new(&folder.0, STARTED).map_err(failed)?;
         let mut said = String::new();
-        // Its end comes when the program begins.
+        // The connection closes when the command is executed.
         UnixStream::connect(socket).and_then(|mut stream| stream.read_to_string(&mut said)).map_err(failed)?;
         if let Some((_, why)) = said.split_once('\n') {
             return Err(why.to_owned());
@@ -178,13 +179,13 @@ impl Bundles {
         Ok(())
     }
 
-    /// How a container is.
+    /// Returns the state of a container.
     pub fn state(&self, id: &str) -> Result<State> {
         let folder = self.folder(id)?;
         folder.state(|cgroup| Cgroups::find(cgroup).is_ok_and(|cgroups| cgroups.is_frozen(cgroup)))
     }
 
-    /// All containers.
+    /// Returns the states of all containers.
     #[must_use]
     pub fn list(&self) -> Vec<State> {
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
@@ -193,10 +194,10 @@ impl Bundles {
         ids.iter().filter_map(|id| self.state(id).ok()).collect()
     }
 
-    /// Sends a signal to a container's first process, or to `all` of them.
+    /// Sends a signal to a container's init process, or to all its processes if `all` is set.
     pub fn kill(&self, id: &str, signal: i32, all: bool) -> Result<()> {
         let (state, folder) = (self.state(id)?, self.folder(id)?);
-        // Without a namespace of their own, others go on when the first one has ended.
+        // Without a private PID namespace, the other processes would survive the init process.
         let ends_all = signal == libc::SIGKILL && !folder.process()?.has_new(Kind::Pid);
         if all || ends_all {
             let (cgroups, place) = self.cgroup(id)?;
@@ -212,14 +213,14 @@ impl Bundles {
         })
     }
 
-    /// Removes a container that has ended or was never started, or any with `force`.
+    /// Deletes a container that is stopped or was never started, or any container with `force`.
     pub fn delete(&self, id: &str, force: bool) -> Result<()> {
         let folder = self.folder(id)?;
         if force && !folder.0.exists() {
             return Ok(());
         }
         let state = match self.state(id) {
-            // Left by a call that was killed: there may be files missing.
+            // An interrupted call may have left files missing.
             Err(_) if force => State::default(),
             state => state?,
         };
@@ -244,7 +245,7 @@ impl Bundles {
         Ok(())
     }
 
-    /// Runs a command in a container; its process. The streams of this process become its own.
+    /// Runs a command in a container and returns its PID. It inherits this process's stdio.
     pub fn exec(&self, id: &str, order: Order, ties: Ties) -> Result<i32> {
         let (folder, state) = (self.folder(id)?, self.state(id)?);
         match state.status {
@@ -256,7 +257,7 @@ impl Bundles {
         let mut container = first.container.clone();
         let window = match order {
             Order::Whole(text) => {
-                let process = config::Process::parse(&text).map_err(|why| format!("the process file: {why}"))?;
+                let process = config::Process::parse(&text).map_err(|why| format!("invalid process file: {why}"))?;
                 translate::describe(process, &mut container)?
             }
             Order::Like { args, env, cwd, user, tty } => {
@@ -276,7 +277,7 @@ impl Bundles {
         process.window = window;
         tie(&mut process, ties)?;
         let place = folder.0.join(format!("exec-{}", std::process::id()));
-        fs::create_dir_all(&place).map_err(|error| format!("cannot make {}: {error}", place.display()))?;
+        fs::create_dir_all(&place).map_err(|error| format!("cannot create {}: {error}", place.display()))?;
         let made = run(&place, &process);
         let _ = fs::remove_dir_all(&place);
         made.map_err(|why| format!("exec failed: {why}"))
@@ -287,12 +288,12 @@ impl Bundles {
         Cgroups::find(&place.whole).map(|cgroups| (cgroups, place)).map_err(|error| error.to_string())
     }
 
-    /// All processes of a container.
+    /// Returns the PIDs of all processes in a container.
     pub fn processes(&self, id: &str) -> Result<Vec<i32>> {
         self.cgroup(id).map(|(cgroups, place)| cgroups.processes(&place.own))
     }
 
-    /// Holds up a container, or lets it go on.
+    /// Pauses a container if `stop` is set, and resumes it otherwise.
     pub fn pause(&self, id: &str, stop: bool) -> Result<()> {
         let wanted = if stop { [Status::Running, Status::Created] } else { [Status::Paused; 2] };
         if !wanted.contains(&self.state(id)?.status) {
@@ -302,14 +303,14 @@ impl Bundles {
         cgroups.freeze(&place.own, stop).map_err(|error| error.to_string())
     }
 
-    /// Changes the limits of a container, which come as `linux.resources` in `config.json`.
+    /// Updates a container's limits from JSON in the format of `linux.resources`.
     pub fn update(&self, id: &str, resources: &[u8]) -> Result<()> {
-        let limits = config::Resources::parse(resources).map_err(|why| format!("the resources: {why}"))?;
+        let limits = config::Resources::parse(resources).map_err(|why| format!("invalid resources: {why}"))?;
         let (cgroups, Place { own: path, .. }) = self.cgroup(id)?;
         if let Some(limit) = limits.memory.limit.filter(|limit| limits.memory.check_before_update && *limit > 0)
             && u64::try_from(limit).is_ok_and(|limit| limit < cgroups.usage(&path).memory)
         {
-            return Err(format!("the memory limit {limit} is below what is used"));
+            return Err(format!("the memory limit {limit} is below current usage"));
         }
         let values = limits::values(&limits, cgroups.is_second())?;
         if !limits.devices.is_empty() {
@@ -319,13 +320,13 @@ impl Bundles {
         written.map_err(|error| error.to_string())
     }
 
-    /// What a container uses.
+    /// Returns a container's resource usage.
     pub fn usage(&self, id: &str) -> Result<Usage> {
         self.cgroup(id).map(|(cgroups, place)| cgroups.usage(&place.own))
     }
 }
 
-/// Limits that `Cgroups` knows how to set.
+/// Returns the huge page limits, which `Cgroups` sets itself.
 fn huge_pages(limits: &config::Resources) -> Resources {
     let pages = limits.hugepage_limits.iter().map(|own| (own.page_size.clone(), own.limit));
     Resources { huge_pages: pages.collect(), ..Resources::default() }
@@ -339,17 +340,17 @@ fn restrict(cgroups: &Cgroups, path: &Path, limits: &config::Resources) -> Resul
 fn restrict_devices(cgroups: &Cgroups, path: &Path, limits: &config::Resources) -> Result<()> {
     match limits::devices(&limits.devices)? {
         Some(allowed) if !cgroups.restrict_devices(path, &allowed) => {
-            Err("this machine cannot keep a container from its devices".to_owned())
+            Err("cannot restrict device access on this host".to_owned())
         }
         _ => Ok(()),
     }
 }
 
-/// Ties a process to its caller.
+/// Validates the caller's options and applies them to a process.
 fn tie(process: &mut Process, ties: Ties) -> Result<()> {
     match (process.container.tty, &ties.console) {
-        (true, None) => return Err("a process with a terminal needs a --console-socket to give it to".to_owned()),
-        (false, Some(_)) => return Err("there is a --console-socket, but the process has no terminal".to_owned()),
+        (true, None) => return Err("a process with a terminal requires --console-socket".to_owned()),
+        (false, Some(_)) => return Err("--console-socket is set, but the process has no terminal".to_owned()),
         _ => {}
     }
     process.console = ties.console;
@@ -358,7 +359,7 @@ fn tie(process: &mut Process, ties: Ties) -> Result<()> {
     Ok(())
 }
 
-/// Tells hooks of what cannot be undone: if one fails, that changes nothing.
+/// Runs `poststart` or `poststop` hooks. Failures are only logged.
 fn announce(state: &State, hooks: &[Hook]) {
     for hook in hooks {
         if let Err(why) = state.tell(std::slice::from_ref(hook)) {
@@ -368,11 +369,11 @@ fn announce(state: &State, hooks: &[Hook]) {
 }
 
 fn send(pid: i32, signal: i32) -> io::Result<()> {
-    // SAFETY: no memory is involved.
+    // SAFETY: the call takes no pointers.
     if unsafe { libc::kill(pid, signal) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Waits until a killed process is gone, or at least over: its caller may not have asked for its end yet.
+/// Waits until a killed process is gone or a zombie; the caller may not have reaped it yet.
 fn wait_for_end(pid: i32) -> Result<()> {
     for _ in 0..PATIENCE {
         if pid == 0 || record::look(pid).is_none_or(|life| life.is_over) {
@@ -380,5 +381,5 @@ fn wait_for_end(pid: i32) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    Err(format!("the process {pid} does not end"))
+    Err(format!("process {pid} did not exit"))
 }

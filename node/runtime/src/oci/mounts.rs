@@ -1,4 +1,4 @@
-//! Mounts of a bundle: from words that people know from mount(8) to what the kernel is told.
+//! Translates a bundle's mount(8)-style options into mount attributes.
 
 use std::path::Path;
 
@@ -6,8 +6,7 @@ use corten_shim::bundle::{Change, FileSystem};
 
 use super::config::Mount;
 
-/// Words that set attributes of a mount, and those that take them away again. With an `r` before them they are about all that
-/// is mounted below as well.
+/// Options that set and clear each mount attribute. An `r` prefix makes them recursive.
 const ATTRIBUTES: [(&str, &str, u64); 6] = [
     ("ro", "rw", libc::MOUNT_ATTR_RDONLY),
     ("nosuid", "suid", libc::MOUNT_ATTR_NOSUID),
@@ -17,7 +16,7 @@ const ATTRIBUTES: [(&str, &str, u64); 6] = [
     ("nosymfollow", "symfollow", libc::MOUNT_ATTR_NOSYMFOLLOW),
 ];
 
-/// Words about when the time of a look at a file is written: they exclude each other.
+/// Access time options, which are mutually exclusive.
 const TIMES: [(&str, u64); 6] = [
     ("relatime", libc::MOUNT_ATTR_RELATIME),
     ("noatime", libc::MOUNT_ATTR_NOATIME),
@@ -34,16 +33,16 @@ const PROPAGATIONS: [(&str, u64); 4] = [
     ("unbindable", libc::MS_UNBINDABLE),
 ];
 
-/// Words that ask for what is so anyway.
+/// Options that only restate the default.
 const USUAL: [&str; 8] = ["defaults", "async", "nomand", "noiversion", "nolazytime", "loud", "silent", "notmpcopyup"];
 
-/// Words that some other runtime takes, and this one does not.
+/// Options that other runtimes accept but this one does not support.
 const REFUSED: [&str; 6] = ["remount", "sync", "dirsync", "mand", "iversion", "lazytime"];
 
-/// Has a tmpfs begin with a copy of what it covers.
+/// Option that fills a tmpfs with a copy of its mount point.
 const COPIES: &str = "tmpcopyup";
 
-/// What a mount of `config.json` comes to.
+/// Translates a mount of `config.json`.
 pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, String> {
     let has = |word: &str| mount.options.iter().any(|own| own == word);
     let is_bind = mount.kind == "bind" || has("bind") || has("rbind");
@@ -52,7 +51,7 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
     if !is_bind && mount.kind.is_empty() {
         return Err(failed("it has no type".to_owned()));
     }
-    // Attributes of this mount alone, and of all below it.
+    // Non-recursive and recursive attributes.
     let mut changes = [Change::default(), Change { recursive: true, ..Change::default() }];
     let mut tie = is_bind.then_some(Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() });
     let (mut data, mut maps_owners) = (Vec::new(), false);
@@ -72,13 +71,13 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
         } else if REFUSED.contains(&word.as_str()) {
             return Err(failed(format!("the option {word} is not supported")));
         } else if is_bind {
-            return Err(failed(format!("{word} is no option of a bind mount")));
+            return Err(failed(format!("invalid bind mount option {word}")));
         } else {
             data.push(word.as_str());
         }
     }
     if mount.kind == "cgroup" {
-        // It may be a tree of several.
+        // Cgroup v1 is a tree of several mounts.
         changes[0].recursive = true;
     }
     let changes = changes.into_iter().filter(|own| own.set | own.clear != 0).chain(tie).collect();
@@ -99,7 +98,7 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
     })
 }
 
-/// All words that are understood.
+/// Returns all supported mount options.
 pub(super) fn words() -> Vec<String> {
     let attributes = ATTRIBUTES.iter().flat_map(|(set, clear, _)| [*set, *clear]);
     let own = attributes.chain(TIMES.iter().map(|(own, _)| *own)).chain(PROPAGATIONS.iter().map(|(own, _)| *own));
@@ -110,7 +109,7 @@ pub(super) fn words() -> Vec<String> {
     all
 }
 
-/// What a word says of who sees later mounts below this one.
+/// Parses a propagation option.
 pub(super) fn propagation(word: &str) -> Option<Change> {
     let find = |word: &str| PROPAGATIONS.iter().find(|(own, _)| *own == word).map(|(_, kind)| *kind);
     let (kind, recursive) = match find(word) {
@@ -120,7 +119,7 @@ pub(super) fn propagation(word: &str) -> Option<Change> {
     Some(Change { propagation: kind, recursive, ..Change::default() })
 }
 
-/// Adds what a word says to a change; `None` if it says nothing of attributes. The last word counts.
+/// Adds an attribute option to `change`; later options override earlier ones. Returns `None` for any other option.
 fn attribute(word: &str, change: &mut Change) -> Option<()> {
     if let Some((_, value)) = TIMES.iter().find(|(own, _)| *own == word) {
         change.clear |= libc::MOUNT_ATTR__ATIME;
@@ -184,7 +183,7 @@ mod tests {
         for (made, why) in [
             (check("", "", &[]), "it has no type"),
             (check("tmpfs", "", &["lazytime"]), "the option lazytime is not supported"),
-            (check("bind", "/a", &["size=5"]), "size=5 is no option of a bind mount"),
+            (check("bind", "/a", &["size=5"]), "invalid bind mount option size=5"),
         ] {
             assert_eq!(made, Err(format!("mount on /there: {why}")));
         }

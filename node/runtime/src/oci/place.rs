@@ -1,4 +1,4 @@
-//! Where the container of a bundle has its cgroup: where its caller says, or in a unit of systemd that it names.
+//! Resolves a bundle's `linux.cgroupsPath`, as a plain path or as a systemd scope.
 
 use std::path::PathBuf;
 
@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::folders::is_name;
 
-/// A unit's slice if its caller does not care.
+/// Default parent slice.
 const SLICE: &str = "system.slice";
 
-/// Paths below each hierarchy's mount.
+/// Cgroup paths of a container, relative to each hierarchy's mount point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
-    /// The container's cgroup, whose limits are ours.
+    /// The container's cgroup, where its limits are set.
     pub(super) own: PathBuf,
-    /// What is there for its sake and goes with it: the same, or the unit that it is in.
+    /// The cgroup removed with the container: the same as `own`, or the enclosing scope.
     pub(super) whole: PathBuf,
 }
 
 impl Place {
-    /// By `linux.cgroupsPath`. With systemd that is `slice:prefix:name`, which stands for the scope `prefix-name`.
+    /// Resolves `linux.cgroupsPath`. With systemd it is `slice:prefix:name`, which means the scope `prefix-name`.
     pub(super) fn find(given: &str, id: &str, by_systemd: bool) -> Result<Self, String> {
         if !by_systemd {
             let own = if given.is_empty() { id } else { given.strip_prefix('/').unwrap_or(given) };
@@ -38,12 +38,12 @@ impl Place {
             return Err(wrong());
         }
         let whole = slices.join(unit);
-        // What is set on the unit itself is systemd's to write.
+        // Only systemd may write to the scope's own cgroup, so the container gets a child.
         Ok(Self { own: whole.join("container"), whole })
     }
 }
 
-/// The cgroup of a slice, which is in those that its name begins with.
+/// Returns the cgroup path of a slice, which is nested in the slices named by its dash-separated prefixes.
 fn slices(name: &str) -> Option<PathBuf> {
     let stem = name.strip_suffix(".slice").filter(|stem| is_name(stem))?;
     if stem == "-" {
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_cgroup_is_where_its_caller_says() {
         for (given, expected) in [("", "web"), ("/docker/5", "docker/5"), ("k8s/5", "k8s/5")] {
-            let place = Place::find(given, "web", false).expect("a place");
+            let place = Place::find(given, "web", false).expect("valid paths");
             assert_eq!((place.own.as_path(), place.whole.as_path()), (Path::new(expected), Path::new(expected)));
         }
     }
@@ -80,7 +80,7 @@ mod tests {
         ] {
             assert_eq!(whole(given).as_deref(), Ok(Path::new(expected)), "{given}");
         }
-        let place = Place::find("", "web", true).expect("a place");
+        let place = Place::find("", "web", true).expect("valid paths");
         assert_eq!(place.own, place.whole.join("container"));
         for wrong in
             ["/docker/5", "a.slice:b", "a:b:c", "a--b.slice:c:d", ".slice:c:d", "../a.slice:c:d", "a.slice:b:c/d"]

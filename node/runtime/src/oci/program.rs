@@ -1,4 +1,4 @@
-//! The shim program, which is run once for each process and ends when that is there.
+//! Runs the shim binary, which creates one process and exits.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -8,17 +8,18 @@ use corten_shim::bundle::{ANSWER, Answer, PROGRAM, Process, TOLD};
 
 use crate::shim;
 
-/// Has it make a process, which belongs to whoever adopts orphans when this returns. `folder` is where the two talk.
+/// Creates a process and returns its PID. It is reparented to the nearest subreaper. The request and response files are
+/// in `dir`.
 pub(super) fn run(folder: &Path, process: &Process) -> Result<i32, String> {
     let failed = |error: io::Error| format!("cannot run the shim program: {error}");
     fs::write(folder.join(TOLD), serde_json::to_vec(process).map_err(|error| error.to_string())?).map_err(failed)?;
     let program = shim::executable().map_err(failed)?;
     let status = program.command().arg0(PROGRAM).arg(folder).env_clear().status().map_err(failed)?;
     let answer =
-        fs::read(folder.join(ANSWER)).map_err(|_| format!("the shim program ended without a word: {status}"))?;
+        fs::read(folder.join(ANSWER)).map_err(|_| format!("the shim exited without a response: {status}"))?;
     match serde_json::from_slice(&answer) {
         Ok(Answer::Made(pid)) => Ok(pid),
         Ok(Answer::Failed(why)) => Err(why),
-        Err(error) => Err(format!("the shim program's answer: {error}")),
+        Err(error) => Err(format!("invalid response from the shim: {error}")),
     }
 }

@@ -1,9 +1,9 @@
-//! What is known of a bundle's container: files in a folder of its own, and what the kernel says of its first process.
+//! State of a bundle's container: the files in its directory, and the status of its init process in /proc.
 //!
 //! ```text
-//! <root>/<id>/process.json    what the shim program was told, for commands that come later
-//!             record.json     its cgroup and first process, once it is there
-//!             start.sock      has this name until it is started
+//! <root>/<id>/process.json    the shim's input, reused for exec
+//!             record.json     the cgroup and, once it exists, the init process
+//!             start.sock      renamed when the container is started
 //! ```
 
 use std::fs;
@@ -18,17 +18,17 @@ use super::place::Place;
 
 const RECORD: &str = "record.json";
 
-/// A container's first process, and its cgroup.
+/// A container's init process and cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) place: Place,
-    /// 0 until it is there.
+    /// PID of the init process; 0 until it exists.
     pub(super) pid: i32,
-    /// When it began, in ticks since the machine did: ids are used again.
+    /// Start time in clock ticks since boot, to detect PID reuse.
     pub(super) since: u64,
 }
 
-/// A container's folder.
+/// A container's state directory.
 #[derive(Clone, Debug)]
 pub(super) struct Folder(pub(super) PathBuf);
 
@@ -41,7 +41,7 @@ impl Folder {
         read(&self.0.join(RECORD))
     }
 
-    /// Takes note of the first process, or of its absence by 0.
+    /// Writes the record. `pid` is 0 if there is no init process yet.
     pub(super) fn keep(&self, place: &Place, pid: i32) -> io::Result<()> {
         let record = Record { place: place.clone(), pid, since: look(pid).map_or(0, |life| life.since) };
         let temporary = self.0.join("record.tmp");
@@ -49,7 +49,7 @@ impl Folder {
         fs::rename(&temporary, self.0.join(RECORD))
     }
 
-    /// The container as it is; `frozen` says whether its cgroup stands still.
+    /// Returns the container's current state. `frozen` reports whether a cgroup is frozen.
     pub(super) fn state(&self, frozen: impl Fn(&Path) -> bool) -> Result<State, String> {
         let (told, record) = (self.process()?.state, self.record()?);
         let waits = self.0.join(START).exists();
@@ -69,10 +69,10 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// A process as the kernel shows it.
+/// Fields of `/proc/<pid>/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Life {
-    /// It has ended, and nobody has asked how.
+    /// The process has exited but has not been reaped.
     pub(super) is_over: bool,
     pub(super) since: u64,
 }
@@ -82,13 +82,13 @@ pub(super) fn look(pid: i32) -> Option<Life> {
 }
 
 fn parse(stat: &str) -> Option<Life> {
-    // The program's name comes before, in parentheses, and may hold anything.
+    // Skip the command name, which is in parentheses and may contain any character.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let is_over = matches!(fields.next()?, "Z" | "X");
     Some(Life { is_over, since: fields.nth(18)?.parse().ok()? })
 }
 
-/// How far a container is, by its record and what runs; `waits` says whether it was not started yet.
+/// Derives a container's status from its record and its init process.
 fn status(record: &Record, life: Option<Life>, waits: bool) -> Status {
     match life {
         _ if record.pid == 0 => Status::Creating,

@@ -1,15 +1,15 @@
-//! Signals by the names and numbers that people type.
+//! Parses signal names and numbers.
 
-/// Names without `SIG`, by number from 1 on.
+/// Signal names without `SIG`, starting at number 1.
 const NAMES: [&str; 31] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM", "TERM",
     "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO",
     "PWR", "SYS",
 ];
-/// The first one without a meaning of its own, as C libraries count, and the last.
+/// `SIGRTMIN`, as C libraries define it, and `SIGRTMAX`.
 const REAL_TIME: (i32, i32) = (34, 64);
 
-/// The number of a signal such as `15`, `TERM`, `SIGTERM` or `RTMIN+3`.
+/// Parses a signal such as `15`, `TERM`, `SIGTERM` or `RTMIN+3`.
 #[must_use]
 pub fn signal(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse() {

@@ -1,4 +1,4 @@
-//! From `config.json` to what the shim program is told: one description of a container, whoever asks for it.
+//! Translates `config.json` into the shim's input, which shares its container description with pods.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use super::config::{self, Config};
 use super::mounts::{file_system, propagation};
 use crate::capabilities;
 
-/// Resources that a process has at most so much of, by their names and the kernel's numbers.
+/// Rlimit names, indexed by the kernel's resource number.
 const LIMITS: [&str; 16] = [
     "RLIMIT_CPU",
     "RLIMIT_FSIZE",
@@ -28,10 +28,10 @@ const LIMITS: [&str; 16] = [
     "RLIMIT_RTPRIO",
     "RLIMIT_RTTIME",
 ];
-/// Permissions that new files do not get, unless the bundle says.
+/// Default umask.
 const UMASK: u32 = 0o022;
 
-/// The first process of a bundle, with everything that is made for it. Its cgroups come later.
+/// Returns the specification of a bundle's init process. The caller fills in the cgroups.
 pub(super) fn first_process(config: Config, id: &str, bundle: &Path) -> Result<Process, String> {
     let root = root(&config, bundle)?;
     check_namespaces(&config)?;
@@ -65,7 +65,7 @@ pub(super) fn first_process(config: Config, id: &str, bundle: &Path) -> Result<P
     })
 }
 
-/// Takes over what a process is to be; the size of its terminal.
+/// Copies a process specification into `container`, and returns the terminal size.
 pub(super) fn describe(process: config::Process, container: &mut Container) -> Result<Option<(u16, u16)>, String> {
     let config::Process { user, capabilities, rlimits, console_size, apparmor_profile, .. } = process;
     if process.args.is_empty() {
@@ -84,7 +84,7 @@ pub(super) fn describe(process: config::Process, container: &mut Container) -> R
         uid: Some(user.uid),
         gid: Some(user.gid),
         groups: user.additional_gids,
-        // The groups of the image count for nothing.
+        // Ignore the groups in the image.
         strict: true,
         ..User::default()
     };
@@ -102,18 +102,18 @@ pub(super) fn describe(process: config::Process, container: &mut Container) -> R
     Ok(console_size.map(|size| (size.width, size.height)).filter(|size| *size != (0, 0)))
 }
 
-/// Callers may name capabilities of other machines: those are no reason not to run.
+/// Converts capability names to numbers. Unknown names, which may exist on other kernels, are logged and ignored.
 fn numbers(names: &[String]) -> Vec<u32> {
     let (known, unknown): (Vec<_>, Vec<_>) = names.iter().partition(|name| capabilities::number(name).is_some());
     if !unknown.is_empty() {
-        tracing::warn!(?unknown, "there are no such capabilities");
+        tracing::warn!(?unknown, "ignoring unknown capabilities");
     }
     known.into_iter().filter_map(|name| capabilities::number(name)).collect()
 }
 
 fn limit(own: &config::Rlimit) -> Result<Limit, String> {
     let found = LIMITS.iter().zip(0..).find(|(name, _)| **name == own.kind);
-    let (_, resource) = found.ok_or_else(|| format!("{:?} is no limit of resources", own.kind))?;
+    let (_, resource) = found.ok_or_else(|| format!("unknown rlimit {:?}", own.kind))?;
     Ok(Limit { resource, soft: own.soft, hard: own.hard })
 }
 
@@ -135,7 +135,7 @@ fn root(config: &Config, bundle: &Path) -> Result<Root, String> {
         None => return Err(format!("linux.rootfsPropagation cannot be {word:?}")),
         Some(tie) => tie,
     };
-    // A root that is shared cannot be entered; so it becomes that afterwards.
+    // `pivot_root` fails on a shared mount, so these types are applied after entering the root.
     let is_late = [libc::MS_SHARED, libc::MS_UNBINDABLE].contains(&tie.propagation);
     let private = Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() };
     let map = &config.linux.uid_mappings;
@@ -148,7 +148,7 @@ fn root(config: &Config, bundle: &Path) -> Result<Root, String> {
     Ok(Root {
         path: bundle.join(&given.path),
         ties: if is_late { [private, tie] } else { [tie, Change::default()] },
-        // In the machine's own nothing is to be made.
+        // Do not create device nodes in a bind-mounted host /dev.
         own_devices: !mounts.iter().any(|own| own.kind.is_none() && own.target == Path::new("/dev")),
         mounts,
         hidden: config.linux.masked_paths.clone(),
@@ -157,7 +157,7 @@ fn root(config: &Config, bundle: &Path) -> Result<Root, String> {
     })
 }
 
-/// Keeps what is the machine's from being changed through a container that shares it.
+/// Rejects configurations that would modify the host through a shared namespace.
 fn check_namespaces(config: &Config) -> Result<(), String> {
     let linux = &config.linux;
     let find = |kind: Kind| linux.namespaces.iter().find(|own| own.kind == kind);
@@ -167,12 +167,12 @@ fn check_namespaces(config: &Config) -> Result<(), String> {
     }
     match find(Kind::Mount) {
         Some(Namespace { path: None, .. }) => {}
-        Some(_) => return Err("a mount namespace that is there already is not supported".to_owned()),
-        None => return Err("linux.namespaces needs one of mounts".to_owned()),
+        Some(_) => return Err("joining an existing mount namespace is not supported".to_owned()),
+        None => return Err("linux.namespaces must include a mount namespace".to_owned()),
     }
     let mut names = [&config.hostname, &config.domainname].into_iter().flatten();
     if names.any(|name| !name.is_empty()) && find(Kind::Uts).is_none() {
-        return Err("hostname and domainname need a namespace of their own (uts)".to_owned());
+        return Err("hostname and domainname need a UTS namespace".to_owned());
     }
     let maps = !linux.uid_mappings.is_empty() || !linux.gid_mappings.is_empty();
     match find(Kind::User) {
@@ -190,18 +190,18 @@ fn check_namespaces(config: &Config) -> Result<(), String> {
         let path = sysctl_path(name);
         let is_own = sysctl_namespace(&path).is_some_and(|kind| find(kind).is_some());
         if !is_own || Path::new(&path).components().any(|part| part.as_os_str() == "..") {
-            return Err(format!("the sysctl {name:?} is not in a namespace of the container's own"));
+            return Err(format!("the sysctl {name:?} is not in one of the container's namespaces"));
         }
     }
     Ok(())
 }
 
-/// `net.ipv4.ip_forward` and `net/ipv4/ip_forward` are the same.
+/// Converts a sysctl name to a path. `net.ipv4.ip_forward` and `net/ipv4/ip_forward` are equivalent.
 fn sysctl_path(name: &str) -> String {
     if name.contains('/') { name.to_owned() } else { name.replace('.', "/") }
 }
 
-/// The namespace that a setting of the kernel belongs to.
+/// Returns the namespace that a sysctl belongs to.
 fn sysctl_namespace(path: &str) -> Option<Kind> {
     const IPC: [&str; 8] = ["msgmax", "msgmnb", "msgmni", "sem", "shmall", "shmmax", "shmmni", "shm_rmid_forced"];
     match path.split_once('/')? {
@@ -214,7 +214,7 @@ fn sysctl_namespace(path: &str) -> Option<Kind> {
     }
 }
 
-/// A command in a container: where its first process is, and as `container` says.
+/// Returns the specification of an exec process that joins the namespaces of the init process `pid`.
 pub(super) fn command(first: &Process, pid: i32, container: Container) -> Process {
     let place = |kind: Kind| Some(PathBuf::from(format!("/proc/{pid}/ns/{}", kind.file())));
     let namespaces = first.namespaces.iter().map(|own| Namespace { kind: own.kind, path: place(own.kind) });
@@ -227,7 +227,7 @@ mod tests {
 
     use super::*;
 
-    /// A bundle with these changes, as JSON merge patch has it in one level of `linux`.
+    /// Translates a base configuration with `top` merged into its top level and `linux` into its `linux` section.
     fn translate(top: Value, linux: Value) -> Result<Process, String> {
         let mut config = json!({
             "ociVersion": "1.0.2", "root": {"path": "rootfs", "readonly": true},
@@ -297,7 +297,7 @@ mod tests {
             (json!({}), json!({"sysctl": {"kernel.panic": "1"}}), "the sysctl \"kernel.panic\" is not in"),
             (json!({}), json!({"sysctl": {"kernel.shmmax": "1"}}), "the sysctl \"kernel.shmmax\" is not in"),
             (json!({}), json!({"sysctl": {"net/../kernel/panic": "1"}}), "the sysctl"),
-            (json!({}), json!({"namespaces": []}), "linux.namespaces needs one of mounts"),
+            (json!({}), json!({"namespaces": []}), "linux.namespaces must include a mount namespace"),
             (json!({}), json!({"namespaces": [{"type": "mount"}, {"type": "mount"}]}), "linux.namespaces has more"),
             (json!({}), json!({"uidMappings": map}), "linux.uidMappings need a user namespace"),
             (json!({"mounts": [{"type": "bind", "uidMappings": map}]}), json!({}), "uidMappings of a mount"),
@@ -306,7 +306,7 @@ mod tests {
             (
                 json!({"process": {"args": ["a"], "rlimits": [{"type": "X", "soft": 1, "hard": 1}]}}),
                 json!({}),
-                "\"X\" is no",
+                "unknown rlimit \"X\"",
             ),
         ] {
             let why = translate(top, linux).expect_err("refused");

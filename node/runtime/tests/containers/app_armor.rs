@@ -1,4 +1,4 @@
-//! Profiles of AppArmor, on kernels that have it (`cargo xtask vm` boots one).
+//! AppArmor profiles, on kernels that support them (`cargo xtask vm` boots one).
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use corten_runtime::{AppArmor, ExecSpec, PodSpec};
 
 use crate::place::{Place, read, run};
 
-/// A profile that is in the kernel as long as this lives.
+/// A profile that stays loaded until it is dropped.
 struct Profile(String);
 
 impl Profile {

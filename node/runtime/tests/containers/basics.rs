@@ -1,4 +1,4 @@
-//! What containers are for.
+//! Basic container lifecycle.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ async fn a_container_runs_says_something_and_ends() {
     let engine = place.engine().await;
     let mut events = engine.events();
     engine.create_pod(Place::pod("u")).await.expect("a pod");
-    engine.create_pod(Place::pod("u")).await.expect("again: the same");
+    engine.create_pod(Place::pod("u")).await.expect("creation is idempotent");
     let state = engine.start_container(place.container("one", &["testbox", "env"])).await.expect("starts");
     assert!(state.pid.is_some());
     assert_eq!(ended(&mut events, "one").await.code, 0);
@@ -29,7 +29,7 @@ async fn a_container_runs_says_something_and_ends() {
     engine.remove_container("u", "one").await.expect("removed");
     assert_eq!(engine.list().await.expect("lists")[0].containers.len(), 1);
     engine.remove_pod("u").await.expect("removed");
-    engine.remove_pod("u").await.expect("again: nothing");
+    engine.remove_pod("u").await.expect("removal is idempotent");
     assert!(engine.list().await.expect("lists").is_empty());
 }
 
@@ -83,7 +83,7 @@ async fn a_container_is_confined() {
     engine.start_container(place.container("ls", &["testbox", "ls", "/proc"])).await.expect("starts");
     ended(&mut events, "ls").await;
     let processes = place.said("ls").split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
-    assert_eq!(processes, 1, "it sees itself alone");
+    assert_eq!(processes, 1, "it sees only its own process");
     let volume = place.folder.path().join("volume");
     std::fs::create_dir_all(&volume).expect("made");
     std::fs::write(volume.join("greeting"), "hello").expect("written");
@@ -154,7 +154,7 @@ async fn containers_outlive_the_engine_and_leave_nothing_behind() {
     let root = place.config.cgroup_root.display().to_string();
     for entry in std::fs::read_dir("/proc").expect("processes").flatten() {
         let cgroup = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
-        // A shim that has just ended may still wait to be reaped; its cgroup is gone.
+        // An exited shim may not have been reaped yet; its cgroup is already deleted.
         let left = cgroup.lines().any(|line| line.contains(&root) && !line.ends_with("(deleted)"));
         assert!(!left, "{} is left", entry.path().display());
     }

@@ -1,4 +1,4 @@
-//! OCI bundles, as containerd and podman have them run: no engine, and nothing between a container and its caller.
+//! OCI bundles, run as containerd and podman do: with no engine and no process between a container and its caller.
 
 use std::io::{IoSliceMut, Read};
 use std::mem::MaybeUninit;
@@ -14,7 +14,7 @@ use crate::place::Place;
 
 const ID: &str = "one";
 
-/// A bundle of the test application, and where its container is kept.
+/// A testbox bundle and the state directory of its container.
 struct Bundle {
     place: Place,
     bundles: Bundles,
@@ -22,11 +22,11 @@ struct Bundle {
 }
 
 impl Bundle {
-    /// `None` where containers cannot be made. `process` is what its `config.json` says beyond the usual, `top` the same beside
-    /// the process.
+    /// Returns `None` where containers cannot be created. `process` is merged into the process section of the default
+    /// `config.json`, and `top` into its top level.
     fn new(args: &[&str], process: Value, top: Value) -> Option<Self> {
         let place = Place::new()?;
-        // Containers are nobody's children when `create` has made them.
+        // After `create`, a container is reparented to the nearest subreaper.
         set_child_subreaper(Some(getpid())).expect("a subreaper");
         let mount = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
         let namespaces = ["pid", "network", "ipc", "uts", "mount", "cgroup"].map(|kind| json!({ "type": kind }));
@@ -70,7 +70,7 @@ impl Bundle {
         self.bundles.state(ID).expect("a state").status
     }
 
-    /// What a file of the container says.
+    /// Reads a file in the container's root.
     fn file(&self, name: &str) -> Option<String> {
         std::fs::read_to_string(self.place.layer.join(name)).ok()
     }
@@ -84,7 +84,7 @@ impl Drop for Bundle {
     }
 }
 
-/// Waits for the end of a process that has no other parent; its exit code.
+/// Reaps a reparented process and returns its exit code.
 fn wait(pid: i32) -> Option<i32> {
     let (_, status) = waitpid(Pid::from_raw(pid), WaitOptions::empty()).expect("a child").expect("an end");
     status.exit_status()
@@ -125,7 +125,7 @@ fn nothing_is_hidden_behind_a_link_of_the_root() {
     std::fs::create_dir_all(null.parent().expect("a folder")).expect("made");
     std::os::unix::fs::symlink("/proc/sys/kernel/core_pattern", &null).expect("linked");
     let why = bundle.bundles.create(ID, &bundle.folder, Ties::default()).expect_err("refused");
-    assert_eq!(why, "cannot hide /proc/version: /dev/null is not the device 1:3");
+    assert_eq!(why, "cannot mask /proc/version: /dev/null is not the device 1:3");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_process_is_whom_its_bundle_says_and_its_terminal_is_given_away() {
     bundle.bundles.start(ID).expect("started");
     assert_eq!(wait(pid), Some(0));
     let mut said = Vec::new();
-    // A terminal that nobody has open any more says EIO.
+    // Reading a terminal whose slave is closed returns EIO.
     let _ = terminal.read_to_end(&mut said);
     let said = String::from_utf8_lossy(&said).replace('\t', " ");
     for line in
@@ -174,7 +174,7 @@ fn hooks_run_at_their_stages() {
         let script = format!("read -r state; echo \"{stage} ${{state%%,*}}\" >> {}", log.display());
         json!([{"path": "/bin/sh", "args": ["sh", "-c", script], "env": ["PATH=/bin:/usr/bin"], "timeout": 10}])
     };
-    // What is done is done, whatever they say.
+    // Failures of `poststart` and `poststop` hooks are ignored.
     let late = |stage: &str| json!([{"path": "/bin/false"}, tell(stage)[0]]);
     let hooks = json!({
         "prestart": tell("prestart"), "createRuntime": tell("createRuntime"), "createContainer": tell("createContainer"),
@@ -197,7 +197,7 @@ fn hooks_run_at_their_stages() {
     bundle.bundles.delete(ID, false).expect("deleted");
     assert_eq!(stages()[3..], ["poststart", "poststop"]);
 
-    // One that fails leaves nothing.
+    // A failed create hook leaves nothing behind.
     config["hooks"] = json!({"createRuntime": [{"path": "/bin/sh", "args": ["sh", "-c", "echo no room >&2; exit 3"]}]});
     std::fs::write(&path, config.to_string()).expect("written");
     let why = bundle.bundles.create(ID, &bundle.folder, Ties::default()).expect_err("refused");
@@ -227,9 +227,9 @@ fn commands_run_in_a_container_and_it_can_be_held_up() {
     assert_eq!(why, "exec failed: exec: \"nothing\": executable file not found in $PATH");
 
     assert_eq!(bundles.processes(ID), Ok(vec![first]));
-    bundles.pause(ID, true).expect("held up");
+    bundles.pause(ID, true).expect("paused");
     assert_eq!(bundle.status(), Status::Paused);
-    bundles.pause(ID, false).expect("goes on");
+    bundles.pause(ID, false).expect("resumed");
     bundles.update(ID, json!({"memory": {"limit": 32 << 20}}).to_string().as_bytes()).expect("changed");
     let refused = bundles.delete(ID, false).expect_err("it runs");
     assert_eq!(refused, format!("cannot delete container {ID} that is not stopped: running"));

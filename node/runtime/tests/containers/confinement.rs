@@ -1,4 +1,4 @@
-//! What a container must not see, reach or become.
+//! Container isolation and privilege restrictions.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -28,13 +28,13 @@ async fn nothing_of_the_machine_leaks_in() {
     let hides = |line: &&str| ["/proc/", "/sys/firmware", "/sys/devices/"].iter().any(|place| line.contains(place));
     let hiding = said.lines().filter(|line| line.contains(" - tmpfs ") && line.contains("nr_inodes=2")).filter(hides);
     let file_systems: BTreeSet<_> = hiding.filter_map(|line| line.split(' ').nth(2)).collect();
-    assert_eq!(file_systems.len(), 1, "one empty folder hides all folders: {said}");
+    assert_eq!(file_systems.len(), 1, "one empty tmpfs masks all directories: {said}");
     let (_, said) = run(&place, &engine, &mut events, place.container("id", &["testbox", "id"])).await;
     assert!(said.contains("Seccomp:\t2") && said.contains("NoNewPrivs:\t1"), "{said}");
     assert!(said.contains("CapEff:\t00000000a80425fb") && said.contains("CapBnd:\t00000000a80425fb"), "{said}");
     let (_, said) =
         run(&place, &engine, &mut events, place.container("cg", &["testbox", "cat", "/proc/self/cgroup"])).await;
-    assert!(said.lines().all(|line| line.ends_with(":/")), "a namespace of its own: {said}");
+    assert!(said.lines().all(|line| line.ends_with(":/")), "a private cgroup namespace: {said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +71,7 @@ async fn another_user_has_no_capabilities_but_its_own_streams() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn devices_are_nodes_of_its_own_and_only_the_harmless_ones_open() {
     let Some(place) = Place::new() else { return };
-    // /dev/net/tun: anybody may open it, if nothing forbids it.
+    // /dev/net/tun is world-accessible unless the device cgroup denies it.
     let number = rustix::fs::makedev(10, 200);
     let mode = rustix::fs::Mode::from_raw_mode(0o666);
     let node = place.layer.join("tun");
@@ -89,11 +89,11 @@ async fn devices_are_nodes_of_its_own_and_only_the_harmless_ones_open() {
     std::fs::set_permissions(&theirs, std::fs::Permissions::from_mode(0o600)).expect("set");
     let ours = std::fs::metadata("/dev/null").expect("there");
     assert!(ours.file_type().is_char_device());
-    assert_eq!(ours.permissions().mode() & 0o777, 0o666, "the machine's own is as it was");
+    assert_eq!(ours.permissions().mode() & 0o777, 0o666, "the host's node is unchanged");
     let mut spec = place.container("all", &["testbox", "cat", "/tun"]);
     spec.privileged = true;
     let (_, said) = run(&place, &engine, &mut events, spec).await;
-    assert!(!said.contains("not permitted"), "a privileged one may: {said}");
+    assert!(!said.contains("not permitted"), "a privileged container may open it: {said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,7 +108,7 @@ async fn a_command_reads_nothing_that_its_container_calls_dev_null() {
         engine.exec("u", "c", ExecSpec { args, tty: false, stdin: false })
     };
     assert_eq!(run().await.expect("runs").exit.await, Ok(0));
-    // The last one is the machine's own /dev/null, by the shim's standard input.
+    // The last target is the host's /dev/null, reached through the shim's stdin.
     for (target, why) in [
         ("/proc/version", "/dev/null is not the device 1:3"),
         ("/dev/zero", "/dev/null is not the device 1:3"),
@@ -149,14 +149,14 @@ async fn links_in_an_image_lead_nowhere_else() {
     spec.mounts =
         vec![mount(&volume, "/data/in"), mount(&volume.join("greeting"), "/etc/resolv.conf"), mount(&volume, "/alias")];
     assert_eq!(run(&place, &engine, &mut events, spec).await, (0, "hellohellohello".to_owned()));
-    assert_eq!(std::fs::read_dir(&outside).expect("read").count(), 0, "nothing was made outside");
+    assert_eq!(std::fs::read_dir(&outside).expect("read").count(), 0, "nothing was created outside the root");
     let mut spec = place.container("ro", &["testbox", "write", "/alias/file", "x"]);
     spec.mounts = vec![mount(&volume, "/alias")];
     assert_ne!(run(&place, &engine, &mut events, spec).await.0, 0, "it is read-only");
     let mut spec = place.container("magic", &["testbox", "exit", "0"]);
     spec.mounts = vec![mount(&volume, "/magic/in")];
     let error = engine.start_container(spec).await.expect_err("refused");
-    assert!(error.message.contains("cannot make the mount point /magic/in"), "{error}");
+    assert!(error.message.contains("cannot create the mount point /magic/in"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -171,7 +171,7 @@ async fn an_image_cannot_have_its_own_proc_or_dev() {
         let error =
             engine.start_container(place.container(name, &["testbox", "exit", "0"])).await.expect_err("refused");
         assert!(error.message.contains(&format!("/{name} of the image must be an ordinary folder")), "{error}");
-        assert!(!outside.exists(), "made on the machine: {}", outside.display());
+        assert!(!outside.exists(), "created on the host: {}", outside.display());
         std::fs::remove_file(&link).expect("removed");
     }
 }
@@ -185,7 +185,7 @@ async fn an_image_of_many_layers_mounts() {
     engine.create_pod(Place::pod("u")).await.expect("a pod");
     let mut spec = place.container("many", &["testbox", "exit", "0"]);
     for number in 0..100 {
-        // As long as layers' names are, and with what separates them in mount options.
+        // Names of realistic length that contain the separators of mount options.
         let layer = place.folder.path().join(format!("{number:0>64},:"));
         std::fs::create_dir_all(&layer).expect("made");
         spec.layers.insert(0, layer);

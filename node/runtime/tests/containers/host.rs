@@ -50,7 +50,7 @@ async fn pods_run_with_noexec_directories_under_every_memfd_policy() {
         if sysctl.exists() {
             fs::write(sysctl, policy.to_string()).expect("set");
         }
-        let place = Place::new().expect("a place");
+        let place = Place::new().expect("a fixture");
         let directory = place.folder.path();
         mount_bind(directory, directory).expect("mounted");
         let flags = MountFlags::BIND | MountFlags::NOEXEC | MountFlags::NOSUID | MountFlags::NODEV;
@@ -74,7 +74,7 @@ async fn containers_inherit_nothing_from_the_engines_parent() {
     if !under(&["sh", "-c", script, "sh"]) {
         return;
     }
-    let place = Place::new().expect("a place");
+    let place = Place::new().expect("a fixture");
     let engine = place.engine().await;
     let mut one_cpu = rustix::thread::CpuSet::new();
     let cpus = rustix::thread::sched_getaffinity(None).expect("read").count();

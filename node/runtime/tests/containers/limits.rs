@@ -1,4 +1,4 @@
-//! What the kernel holds containers to, by its own files: of cgroups of version 1 or 2, whichever the machine has.
+//! Resource limits, verified in the cgroup files of whichever version the host has.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use corten_runtime::{PodSpec, Resources};
 
 use crate::place::Place;
 
-/// A file of a cgroup below the engine's, in whichever hierarchy has it.
+/// Reads a file of a cgroup under the engine's root, from whichever hierarchy has it.
 fn limit(place: &Place, path: &str, file: &str) -> Option<String> {
     let root = place.config.cgroup_root.strip_prefix("/").expect("an absolute path");
     let top = PathBuf::from("/sys/fs/cgroup");
@@ -43,7 +43,7 @@ async fn the_kernel_knows_all_limits() {
         let found = limit(&place, container, second).or_else(|| limit(&place, container, first));
         assert!(values.into_iter().any(|value| found.as_deref() == Some(value)), "{second}: {found:?}");
     }
-    // Version 1 has nothing like these.
+    // Cgroup v1 has no equivalent of these.
     if limit(&place, container, "memory.max").is_some() {
         assert_eq!(limit(&place, container, "memory.high").as_deref(), Some("50331648"));
         for path in [container, "pods/burstable/podu", "pods/burstable", "pods", ""] {

@@ -1,4 +1,5 @@
-//! Real containers of the test application. Needs root and `cargo xtask testbox`; says so and passes where it lacks them.
+//! Tests that run real containers of the testbox image. They need root and `cargo xtask testbox`, and are skipped with
+//! a message otherwise.
 
 mod app_armor;
 mod basics;

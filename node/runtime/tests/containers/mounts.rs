@@ -1,4 +1,4 @@
-//! What a container sees of the machine and of images, and what of later changes.
+//! Host path mounts, mount propagation and image volumes.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, moun
 
 use crate::place::{Place, read, run};
 
-/// A tmpfs on the machine, which goes with this.
+/// A tmpfs on the host that is unmounted on drop.
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
@@ -146,7 +146,7 @@ async fn files_of_images_can_be_looked_at_and_nothing_else() {
     spec.mounts = vec![image(std::slice::from_ref(&place.layer), "")];
     let error = engine.start_container(spec).await.expect_err("no programs");
     assert!(error.message.contains("permission denied"), "{error}");
-    // What the machine has at such a path is no part of an image, least of all of one without layers.
+    // A subpath never resolves on the host, even for an image without layers.
     for (layers, part) in [(&layers[..], "none"), (&layers[..1], "etc"), (&[], "etc"), (&[], "proc/self/root")] {
         let mut spec = place.container("missing", &["testbox", "id"]);
         spec.mounts = vec![image(layers, part)];

@@ -1,10 +1,10 @@
-//! Containers that see each other's processes, and limits that change while they run.
+//! Shared PID namespaces, and updating limits at run time.
 
 use corten_runtime::Resources;
 
 use crate::place::{Place, ended, run};
 
-/// How many processes a container has listed.
+/// Counts the PIDs in a listing of /proc.
 fn processes(said: &str) -> usize {
     said.split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count()
 }
@@ -19,8 +19,8 @@ async fn a_pod_may_share_one_pid_namespace() {
     engine.create_pod(pod).await.expect("a pod");
     engine.start_container(place.container("main", &["testbox", "sleep"])).await.expect("starts");
     let (code, said) = run(&place, &engine, &mut events, place.container("ls", &["testbox", "ls", "/proc"])).await;
-    assert_eq!((code, processes(&said)), (0, 3), "the first process, the other container and itself: {said}");
-    // Even who may trace processes finds nothing of the machine behind the first one.
+    assert_eq!((code, processes(&said)), (0, 3), "the pause process, the other container and itself: {said}");
+    // Even with `SYS_PTRACE`, no host files are reachable through the pause process.
     let mut spec = place.container("root", &["testbox", "ls", "/proc/1/root"]);
     spec.cap_add = vec!["SYS_PTRACE".to_owned()];
     let (_, said) = run(&place, &engine, &mut events, spec).await;
@@ -50,7 +50,7 @@ async fn a_container_may_join_another_ones_processes() {
     let mut spec = place.container("late", &["testbox", "sleep"]);
     spec.target = Some("nobody".to_owned());
     assert!(engine.start_container(spec).await.is_err());
-    // With the target all that joined it ends.
+    // Containers that joined the target's namespace exit with it.
     let mut spec = place.container("long", &["testbox", "sleep"]);
     spec.target = Some("main".to_owned());
     engine.start_container(spec).await.expect("starts");
@@ -68,7 +68,7 @@ async fn limits_change_while_a_container_runs() {
     let limit = |mib: i64| Resources { memory_limit: Some(mib << 20), cpu_shares: Some(512), ..Resources::default() };
     engine.update("u", Some("main"), limit(128)).await.expect("more");
     engine.update("u", None, limit(256)).await.expect("the pod, too");
-    // It may take a moment to use what it wants.
+    // Wait until it has allocated its memory.
     while engine.usage("u").await.expect("usage").containers["main"].working_set < 40 << 20 {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }

@@ -1,4 +1,4 @@
-//! Folders and cgroups of a test's own, and what most tests do with them.
+//! Test fixture with private directories and cgroups, and common helpers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,13 +16,13 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// `None` where containers cannot be made.
+    /// Returns `None` where containers cannot be created.
     pub(crate) fn new() -> Option<Self> {
         let testbox =
             std::env::var_os("CORTEN_TESTBOX").map(|dir| Path::new(&dir).join("testbox")).filter(|path| path.exists());
         let (true, Some(testbox)) = (rustix::process::geteuid().is_root(), testbox) else {
-            // Under `cargo xtask test` a machine that cannot make containers leaves this test out.
-            assert!(std::env::var_os("CORTEN_MUST_RUN").is_none(), "cannot make containers here");
+            // `cargo xtask test` does not run this test on a host that cannot create containers.
+            assert!(std::env::var_os("CORTEN_MUST_RUN").is_none(), "cannot create containers here");
             eprintln!("skipped: needs root and $CORTEN_TESTBOX (cargo xtask test sets it)");
             return None;
         };
@@ -103,7 +103,7 @@ impl Place {
         self.folder.path().join(format!("{id}.log"))
     }
 
-    /// What a container said, without times.
+    /// Returns a container's log without the line prefixes.
     pub(crate) fn said(&self, id: &str) -> String {
         let text = std::fs::read_to_string(self.log(id)).unwrap_or_default();
         text.lines().filter_map(|line| line.splitn(4, ' ').nth(3)).collect::<Vec<_>>().join("\n")
@@ -146,7 +146,7 @@ pub(crate) async fn read(fd: std::os::fd::OwnedFd) -> String {
     .expect("read")
 }
 
-/// Runs a container to its end: its exit code and what it said.
+/// Runs a container to completion. Returns its exit code and output.
 pub(crate) async fn run(
     place: &Place,
     engine: &Engine,
@@ -154,7 +154,7 @@ pub(crate) async fn run(
     spec: ContainerSpec,
 ) -> (i32, String) {
     let id = spec.id.clone();
-    engine.start_container(spec).await.unwrap_or_else(|error| panic!("{id} does not start: {error}"));
+    engine.start_container(spec).await.unwrap_or_else(|error| panic!("{id} failed to start: {error}"));
     let exit = ended(events, &id).await;
     (exit.code, place.said(&id))
 }

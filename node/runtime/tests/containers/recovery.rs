@@ -1,4 +1,4 @@
-//! What is left when somebody dies in the middle, and who clears it away.
+//! Recovery and cleanup after crashes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ async fn a_removal_that_was_cut_short_is_finished() {
     first.create_pod(Place::pod("u")).await.expect("a pod");
     first.start_container(place.container("long", &["testbox", "sleep"])).await.expect("starts");
     let dir = place.config.run_dir.join("pods/u");
-    std::fs::rename(dir.join("pod.json"), dir.join("removing.json")).expect("as if it had begun");
+    std::fs::rename(dir.join("pod.json"), dir.join("removing.json")).expect("marked for removal");
     drop(first);
     let second = place.engine().await;
     assert!(second.list().await.expect("lists").is_empty());
@@ -46,12 +46,12 @@ async fn a_pod_that_was_not_made_to_the_end_is_made_anew() {
     let mut events = first.events();
     rustix::process::kill_process(rustix::process::Pid::from_raw(shim).expect("a pid"), rustix::process::Signal::KILL)
         .expect("killed");
-    let event = tokio::time::timeout(Duration::from_secs(5), events.recv()).await.expect("told");
+    let event = tokio::time::timeout(Duration::from_secs(5), events.recv()).await.expect("an event");
     assert_eq!(event, Some(corten_runtime::Event::PodLost { pod_uid: "u".to_owned() }));
     let listed = first.list().await.expect("lists");
     assert!(listed[0].broken);
     drop(first);
-    // Also what a machine that was switched off leaves.
+    // Add the leftovers of a power loss.
     std::fs::create_dir_all(place.config.data_dir.join("containers/lost/upper")).expect("made");
     std::fs::create_dir_all(place.config.run_dir.join("pods/half")).expect("made");
     let second = place.engine().await;
@@ -116,7 +116,7 @@ async fn without_a_pid_namespace_children_end_with_their_container() {
     assert_eq!(code, Ok(137));
 }
 
-/// Lets a container ask for something.
+/// Enables a feature in a container spec.
 type Ask = fn(&mut ContainerSpec);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +125,7 @@ async fn an_older_pod_is_not_asked_for_what_it_would_leave_out() {
     let engine = place.engine().await;
     let mut events = engine.events();
     let asks: [(&str, Ask); 6] = [
-        ("a seccomp profile of its own", |spec| spec.seccomp = Seccomp::File("/none".into())),
+        ("a custom seccomp profile", |spec| spec.seccomp = Seccomp::File("/none".into())),
         ("supplementalGroupsPolicy Strict", |spec| spec.user.strict = true),
         ("recursiveReadOnly", |spec| spec.mounts[0].recursive = true),
         ("mountPropagation Bidirectional", |spec| spec.mounts[0].propagation = Propagation::Bidirectional),
@@ -141,17 +141,17 @@ async fn an_older_pod_is_not_asked_for_what_it_would_leave_out() {
     let mut spec = container("new");
     asks[1].1(&mut spec);
     asks[5].1(&mut spec);
-    assert_eq!(run(&place, &engine, &mut events, spec).await.0, 0, "a pod of today");
+    assert_eq!(run(&place, &engine, &mut events, spec).await.0, 0, "a pod with the current shim");
     let file = place.config.run_dir.join("pods/u/pod.json");
     let mut kept: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).expect("read")).expect("JSON");
     kept.as_object_mut().expect("an object").remove("shim").expect("a version");
     std::fs::write(&file, kept.to_string()).expect("written");
-    assert_eq!(run(&place, &engine, &mut events, container("old")).await.0, 0, "nothing new is asked for");
+    assert_eq!(run(&place, &engine, &mut events, container("old")).await.0, 0, "no new feature is needed");
     for (what, ask) in asks {
         let mut spec = container("refused");
         ask(&mut spec);
         let error = engine.start_container(spec).await.expect_err("refused");
-        let wanted = format!("container \"c\" asks for {what}, but its pod was made by an older corten");
+        let wanted = format!("container \"c\" needs {what}, but its pod was created by an older corten");
         assert!(error.message.starts_with(&wanted), "{error}");
     }
 }
@@ -184,12 +184,12 @@ async fn whatever_is_purged_may_end_by_itself_first() {
     let took = start.elapsed().as_secs_f64();
     assert!(place.said("well-behaved").contains("got SIGTERM"), "{}", place.said("well-behaved"));
     assert!(place.said("stubborn").contains("ignored SIGTERM"), "{}", place.said("stubborn"));
-    assert!((1.0..6.0).contains(&took), "all at once, and no longer than their pods allow: {took} s");
+    assert!((1.0..6.0).contains(&took), "stopped concurrently, within their grace periods: {took} s");
     assert_eq!(corten_runtime::running_pods(&place.config).await, 0);
     assert_eq!(processes_in(&place.config.cgroup_root.display().to_string()), 0);
 }
 
-/// Kills what is in the cgroup of a pod's shim, so long after the shim has begun to listen.
+/// Kills the processes in the cgroup of a pod's shim, `delay` after the shim starts listening.
 fn kill_shim(config: &corten_runtime::EngineConfig, delay: Duration) {
     let root = config.cgroup_root.strip_prefix("/").expect("an absolute path").join("pods/burstable/podu/shim");
     let socket = config.run_dir.join("pods/u").join(corten_shim::SOCKET);
@@ -221,7 +221,7 @@ async fn a_shim_that_dies_while_its_pod_is_made_is_told_of() {
         if made.is_ok() {
             let event = tokio::time::timeout(Duration::from_secs(5), events.recv()).await;
             let lost = corten_runtime::Event::PodLost { pod_uid: "u".to_owned() };
-            assert_eq!(event.expect("nobody tells"), Some(lost), "attempt {attempt}");
+            assert_eq!(event.expect("an event"), Some(lost), "attempt {attempt}");
         }
         engine.remove_pod("u").await.expect("removed");
     }

@@ -1,4 +1,4 @@
-//! Settings of the kernel that are a pod's own.
+//! Namespaced sysctls of pods.
 
 use corten_runtime::PodSpec;
 
@@ -24,7 +24,7 @@ async fn a_pod_has_the_settings_that_it_asks_for_and_the_machine_keeps_its_own()
         let before = std::fs::read_to_string(&path).expect("readable");
         engine.create_pod(PodSpec { own_users, ..pod(name, value) }).await.expect("a pod");
         let (_, said) = run(&place, &engine, &mut events, place.container("cat", &["testbox", "cat", &path])).await;
-        assert_eq!(said.trim(), value, "{name} with own users: {own_users}");
+        assert_eq!(said.trim(), value, "{name} with a user namespace: {own_users}");
         assert_eq!(std::fs::read_to_string(&path).expect("readable"), before, "{name}");
         engine.remove_pod("u").await.expect("removed");
         std::fs::remove_file(place.log("cat")).expect("removed");

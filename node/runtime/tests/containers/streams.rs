@@ -1,4 +1,4 @@
-//! What goes in and out of containers, to the last byte.
+//! Stdio streams of containers and exec processes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn no_line_is_lost_when_a_container_ends_at_once() {
     engine.create_pod(Place::pod("u")).await.expect("a pod");
     let spec = place.container("talk", &["testbox", "log", "20000", "100"]);
     let (code, said) = run(&place, &engine, &mut events, spec).await;
-    // The end is told when everything is in the log.
+    // The exit is reported only after all output is in the log.
     assert_eq!((code, said.lines().count()), (0, 20_000));
 }
 
@@ -84,7 +84,7 @@ async fn a_command_that_nobody_waits_for_is_killed() {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("it runs on");
+    panic!("the exec process is still running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

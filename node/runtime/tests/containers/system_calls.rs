@@ -1,4 +1,4 @@
-//! Seccomp profiles that people write.
+//! Custom seccomp profiles.
 
 use corten_runtime::{ExecSpec, Seccomp};
 
@@ -16,7 +16,8 @@ async fn a_container_and_its_commands_are_held_to_their_profile() {
     let engine = place.engine().await;
     let mut events = engine.events();
     engine.create_pod(Place::pod("u")).await.expect("a pod");
-    // Files may be opened, but not made (O_CREAT is 64). Whoever becomes another user needs the rest: not the program.
+    // Files may be opened but not created (O_CREAT is 64). The other calls are needed only to switch users, before the
+    // filter applies.
     let text = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
         {"names": ["openat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 17,
             "args": [{"index": 2, "value": 64, "valueTwo": 64, "op": "SCMP_CMP_MASKED_EQ"}]},
@@ -42,7 +43,7 @@ async fn a_container_and_its_commands_are_held_to_their_profile() {
         ExecSpec { args, tty: false, stdin: false }
     };
     let made = engine.exec("u", "stay", command("/file")).await.expect("runs").exit.await;
-    assert_ne!(made, Ok(0), "a command is held to it, too");
+    assert_ne!(made, Ok(0), "the profile applies to exec too");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

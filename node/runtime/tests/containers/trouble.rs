@@ -1,4 +1,4 @@
-//! Containers that cannot run, and those that harm whom they can.
+//! Containers that fail to start or misbehave, and broken hosts.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ async fn what_cannot_run_is_named() {
     let Some(place) = Place::new() else { return };
     let odd = place.layer.join("odd");
     std::fs::write(&odd, "for another machine").expect("written");
-    std::fs::set_permissions(&odd, std::fs::Permissions::from_mode(0o755)).expect("made a program");
+    std::fs::set_permissions(&odd, std::fs::Permissions::from_mode(0o755)).expect("executable");
     let engine = place.engine().await;
     engine.create_pod(Place::pod("u")).await.expect("a pod");
     let mut lost = place.container("lost", &["testbox", "id"]);
@@ -44,18 +44,18 @@ async fn who_takes_all_processes_takes_only_his_own() {
     let started: usize = said.trim_end_matches(" started").parse().unwrap_or_default();
     assert!(code == 0 && (10..20).contains(&started), "{code}: {said}");
     let next = place.container("next", &["testbox", "spawn", "3"]);
-    assert_eq!(run(&place, &engine, &mut events, next).await, (0, "3 started".to_owned()), "others have theirs");
+    assert_eq!(run(&place, &engine, &mut events, next).await, (0, "3 started".to_owned()), "other containers can still fork");
     engine.signal("u", "other", 9).await.expect("it is still there");
     assert_eq!(ended(&mut events, "other").await.code, 137);
 }
 
-/// The process that has started others as the supervisor of a pod.
+/// Returns the PID of a pod's shim, given the pod's network namespace path.
 fn shim(netns: Option<&Path>) -> String {
     let pid = netns.and_then(|path| path.components().nth(2)).expect("a pid");
     pid.as_os_str().to_string_lossy().into_owned()
 }
 
-/// The one process that another has started.
+/// Returns the PID of a process's only child.
 fn child(parent: &str) -> String {
     let wanted = format!("PPid:\t{parent}");
     let is_child = |entry: &std::fs::DirEntry| {
@@ -81,7 +81,7 @@ async fn who_kills_his_parent_loses_no_pod_but_his_own() {
     let pause = child(&shim(shared.netns.as_deref()));
     engine.create_pod(PodSpec { host_pid: true, ..Place::pod("open") }).await.expect("a pod");
 
-    // The kernel protects the first process of a namespace from all others in it.
+    // The kernel protects a PID namespace's init from signals sent inside the namespace.
     for (pod, id) in [("u", "main"), ("shared", "neighbour")] {
         engine.start_container(container(pod, id, &["testbox", "sleep"])).await.expect("starts");
         let args = ["testbox", "kill", "1"].map(str::to_owned).to_vec();
@@ -89,27 +89,27 @@ async fn who_kills_his_parent_loses_no_pod_but_his_own() {
         let code = tokio::time::timeout(Duration::from_secs(5), session.exit).await.expect("it ends");
         assert_eq!(code, Ok(0), "{pod}");
     }
-    // Who sees the machine's processes may kill them.
+    // A container in the host's PID namespace can kill host processes.
     for (id, victim, lost) in [("stranger", &*pause, "shared"), ("child", "parent", "open")] {
-        // Nobody may be left to say that it has started.
+        // The shim may die before it reports the start.
         let _ = engine.start_container(container("open", id, &["testbox", "kill", victim])).await;
         let told =
             async { while events.recv().await.expect("events") != (Event::PodLost { pod_uid: lost.to_owned() }) {} };
-        tokio::time::timeout(Duration::from_secs(10), told).await.expect("its end is told");
+        tokio::time::timeout(Duration::from_secs(10), told).await.expect("the loss is reported");
         engine.remove_pod(lost).await.expect("removed");
         if lost == "shared" {
-            engine.create_pod(Place::pod(lost)).await.expect("made anew");
+            engine.create_pod(Place::pod(lost)).await.expect("recreated");
         }
     }
     engine.signal("u", "main", 9).await.expect("it is still there");
     assert_eq!(ended(&mut events, "main").await.code, 137);
 }
 
-/// Where the machine has a hierarchy of cgroups.
+/// Returns the mount point of one of the host's cgroup hierarchies.
 fn hierarchy() -> PathBuf {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     let line = mounts.lines().find(|line| line.contains(" - cgroup")).expect("cgroups");
-    line.split(' ').nth(4).expect("its place").into()
+    line.split(' ').nth(4).expect("a mount point").into()
 }
 
 async fn break_cgroups(place: &Place) {
@@ -124,7 +124,7 @@ async fn break_cgroups(place: &Place) {
     let error = engine.create_pod(Place::pod("v")).await.expect_err("it has no cgroup");
     assert_eq!(error.reason, "CreatePodSandboxError");
     assert!(error.message.contains("Read-only file system"), "{error}");
-    assert!(start.elapsed() < Duration::from_secs(2), "nothing of it is left that could end");
+    assert!(start.elapsed() < Duration::from_secs(2), "cleanup does not wait for processes");
     let listed = engine.list().await.expect("lists");
     assert_eq!(listed.iter().map(|pod| (&*pod.uid, pod.broken)).collect::<Vec<_>>(), [("u", false)]);
     unmount(&*mount, UnmountFlags::DETACH).expect("as before");
@@ -140,8 +140,8 @@ fn broken_cgroups_are_told_of_and_hold_up_new_pods_alone() {
     let with_own_mounts = || {
         // SAFETY: only mounts and the working directory are unshared, which no pointer or descriptor of others depends on.
         unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.expect("a namespace");
-        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE).expect("the machine keeps its");
-        // Its threads are born here, and so are the supervisors of pods.
+        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE).expect("private mounts");
+        // The runtime's threads and the shims inherit this mount namespace.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.expect("a runtime").block_on(break_cgroups(&place));
     };

@@ -1,4 +1,4 @@
-//! Pods whose root is nobody on the machine.
+//! Pods in user namespaces.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ async fn root_inside_is_nobody_outside_and_files_stay_whose_they_are() {
     assert_eq!(said.split_whitespace().collect::<Vec<_>>(), ["0", "65536", "65536"]);
     let (_, said) = run(&place, &engine, &mut events, place.container("id", &["testbox", "id"])).await;
     assert!(said.contains("Uid:\t0\t0") && said.contains("CapEff:\t00000000a80425fb"), "{said}");
-    // A root file system of its own, and a volume: each shows root's files as root's.
+    // In both the root file system and a volume, root's files appear as owned by root.
     let mut spec = place.container("write", &["testbox", "write", "/v/new", "x"]);
     spec.mounts = vec![volume(&data)];
     assert_eq!(run(&place, &engine, &mut events, spec).await, (0, String::new()));
@@ -41,7 +41,7 @@ async fn root_inside_is_nobody_outside_and_files_stay_whose_they_are() {
     let mut spec = place.container("stay", &["testbox", "sleep"]);
     spec.mounts = vec![volume(&data)];
     let pid = engine.start_container(spec).await.expect("starts").pid.expect("it runs");
-    assert_eq!(std::fs::metadata(format!("/proc/{pid}")).expect("there").uid(), 65536, "on the machine");
+    assert_eq!(std::fs::metadata(format!("/proc/{pid}")).expect("there").uid(), 65536, "on the host");
     let args = ["testbox", "cat", "/v/secret"].map(str::to_owned).into();
     let session = engine.exec("u", "stay", ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
     assert_eq!(read(session.stdout.expect("stdout")).await, "hello");
@@ -68,7 +68,7 @@ async fn devices_stay_whose_they_are_on_the_machine() {
         }
         let args = ["testbox", "write", "/dev/null", "x"].map(str::to_owned).into();
         let session = engine.exec("u", name, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
-        assert_eq!(session.exit.await, Ok(0), "{name}: anybody may");
+        assert_eq!(session.exit.await, Ok(0), "{name}: /dev/null is world-writable");
     }
 }
 
@@ -79,7 +79,7 @@ async fn a_mount_can_lie_in_a_volume_whose_owners_are_mapped() {
     std::fs::create_dir_all(&outer).expect("made");
     std::fs::create_dir_all(&inner).expect("made");
     std::fs::write(inner.join("token"), "hello").expect("written");
-    // Where only its owner may write, and that is not the pod's root.
+    // Writable only by its owner, which is not the pod's root.
     std::os::unix::fs::chown(&outer, Some(1000), Some(1000)).expect("given");
     let engine = place.engine().await;
     let mut events = engine.events();

@@ -1,7 +1,7 @@
-//! The file system of an OCI bundle: a folder that somebody has prepared, and mounts of any kind in their order.
+//! The file system of an OCI bundle: a prepared root directory, and mounts of any type in order.
 //!
-//! Hooks want to see all of it while the machine's root is still there, and add to it. So it is made first, as mounts that are
-//! put in their places one by one, and entered later.
+//! Hooks need to see and extend the mounts while the host's root is still accessible. So all mounts are attached first,
+//! and the root is entered in a later step.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
@@ -22,12 +22,12 @@ use super::{
 use crate::sys;
 use crate::users::Users;
 
-/// Mounts the root over its own folder, and all else in it. Runs in the container's new mount namespace, as root of the
-/// machine. `scratch` is a folder to mount things on for a moment.
+/// Bind-mounts the root onto itself and attaches all mounts under it. Runs in the container's new mount namespace, as
+/// host root. `scratch` is a temporary mount point.
 pub(crate) fn mount(root: &Root, scratch: &Path, users: Option<&Users>) -> Result<()> {
-    // What is the machine's is taken while this process's mounts are still tied to it: it may stay so.
+    // Clone host mounts before making this namespace private, so that the clones can keep their propagation.
     let whole = clone_of(&root.path).map_err(said(format!("cannot mount the root {}", root.path.display())))?;
-    sys::change(whole.as_fd(), &root.ties[0]).map_err(said_io("cannot tie the root"))?;
+    sys::change(whole.as_fd(), &root.ties[0]).map_err(said_io("cannot set the root's mount propagation"))?;
     let found = root.mounts.iter().map(|spec| of_machine(spec, users)).collect::<Result<Vec<_>>>()?;
     let hierarchies = kernel::cgroup_hierarchies();
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
@@ -49,7 +49,7 @@ pub(crate) fn mount(root: &Root, scratch: &Path, users: Option<&Users>) -> Resul
     Ok(())
 }
 
-/// What the machine has at a path; `None` for a file system of its own.
+/// Returns a detached clone of a bind mount's source, or `None` for other mount types.
 fn of_machine(spec: &FileSystem, users: Option<&Users>) -> Result<Option<OwnedFd>> {
     if spec.kind.is_some() {
         return Ok(None);
@@ -61,13 +61,13 @@ fn of_machine(spec: &FileSystem, users: Option<&Users>) -> Result<Option<OwnedFd
     }
     let made = open_tree(CWD, path, flags).map_err(said(format!("cannot mount {}", path.display())))?;
     if spec.maps_owners {
-        let users = users.ok_or("owners can be mapped only to users of the container's own")?;
+        let users = users.ok_or("an idmapped mount requires a user namespace")?;
         users.map(made.as_fd(), path)?;
     }
     Ok(Some(made))
 }
 
-/// A file system of its own, which is attached to nothing yet.
+/// Creates a new file system as a detached mount.
 fn new(
     spec: &FileSystem,
     root: &Path,
@@ -79,7 +79,7 @@ fn new(
     let kind = spec.kind.as_deref().unwrap_or_default();
     let covered = if kind == "tmpfs" { place::find(root, &spec.target).ok() } else { None };
     if kind == "cgroup" {
-        // Whatever the machine has, by the name that the specification has for it.
+        // The specification's `cgroup` type means whichever cgroup version the host uses.
         kernel::cgroups(scratch, hierarchies, MountFlags::NOSUID | MountFlags::NOEXEC | MountFlags::NODEV);
     } else {
         let mode = covered.as_ref().and_then(|covered| Some(fstat(covered).ok()?.st_mode & 0o7777));
@@ -94,8 +94,8 @@ fn new(
     Ok(made)
 }
 
-/// Options of a file system, with owners as the machine has them: it is mounted by the machine's root. Unless it says, a tmpfs
-/// belongs to the container's root and has the permissions of what it covers.
+/// Returns the mount options with owners translated to host IDs, because host root does the mount. By default a tmpfs
+/// is owned by container root and has the mode of its mount point.
 fn data(spec: &FileSystem, covered: Option<u32>, users: Option<&Users>) -> String {
     let mut options: Vec<String> = covered.map(|mode| format!("mode={mode:o}")).into_iter().collect();
     if let Some(users) = users.filter(|_| spec.kind.as_deref() == Some("tmpfs")) {
@@ -111,7 +111,7 @@ fn data(spec: &FileSystem, covered: Option<u32>, users: Option<&Users>) -> Strin
     options.join(",")
 }
 
-/// A link in the image would lead these elsewhere, and leave what is hidden in them to be seen (CVE-2019-19921).
+/// A symlink in the image would redirect procfs or sysfs and leave their masked paths exposed (CVE-2019-19921).
 fn refuse_links(root: &Path, spec: &FileSystem) -> Result<()> {
     let is_kernels = matches!(spec.kind.as_deref(), Some("proc" | "sysfs"));
     let target = root.join(spec.target.strip_prefix("/").unwrap_or(&spec.target));
@@ -121,11 +121,11 @@ fn refuse_links(root: &Path, spec: &FileSystem) -> Result<()> {
     Ok(())
 }
 
-/// Makes it the root of this process, with the devices that belong there, and hides and protects what is to be.
+/// Enters the root, creates its devices and applies the masked and read-only paths.
 pub(crate) fn enter(root: &Root, container: &Container, users: Option<&Users>) -> Result<()> {
     if root.covers {
         std::env::set_current_dir(&root.path).map_err(said_io("cannot enter the root"))?;
-        mount_move(".", "/").map_err(said("cannot cover the old root"))?;
+        mount_move(".", "/").map_err(said("cannot move the new root over the old one"))?;
         rustix::process::chroot(".").map_err(said("cannot change the root"))?;
         std::env::set_current_dir("/").map_err(said_io("cannot enter the new root"))?;
     } else {
@@ -134,12 +134,12 @@ pub(crate) fn enter(root: &Root, container: &Container, users: Option<&Users>) -
     if root.own_devices {
         let owner = users.map_or(0, |users| users.on_machine(0));
         devices::make(&devices::usual())?;
-        // What is there may be in a folder of the machine by now.
+        // Skip existing paths, which may now be in a bind-mounted host directory.
         let mut missing = container.devices.iter().filter(|device| device.target.symlink_metadata().is_err());
         missing.try_for_each(|device| devices::give(device, owner))?;
         kernel::links()?;
     }
-    sys::change(open_root()?.as_fd(), &root.ties[1]).map_err(said_io("cannot tie the root"))?;
+    sys::change(open_root()?.as_fd(), &root.ties[1]).map_err(said_io("cannot set the root's mount propagation"))?;
     if container.read_only_root {
         protect_root()?;
     }
@@ -151,7 +151,7 @@ fn protect_paths(root: &Root) -> Result<()> {
     kernel::hide(root.hidden.iter().cloned())
 }
 
-/// Shows the terminal of a container's first process as its console.
+/// Bind-mounts the init process's terminal on /dev/console.
 pub(crate) fn show_terminal(terminal: &OwnedFd) -> Result<()> {
     const CONSOLE: &str = "/dev/console";
     let failed = || format!("cannot mount the terminal on {CONSOLE}");

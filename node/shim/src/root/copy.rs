@@ -1,4 +1,4 @@
-//! Copying what a root has in a folder into a file system that is to cover it.
+//! Copies a directory of the root into the file system that will be mounted over it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! Devices of a container: nodes of its own, so that nothing it does to them reaches the machine's.
+//! Container device nodes. They are created rather than bind-mounted, so changes to them do not affect the host's.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -18,7 +18,7 @@ pub(super) struct Device {
     owner: (u32, u32),
 }
 
-/// What every container has.
+/// Returns the devices that every container gets.
 pub(super) fn usual() -> Vec<Device> {
     [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)]
         .map(|(name, major, minor)| Device {
@@ -31,7 +31,7 @@ pub(super) fn usual() -> Vec<Device> {
         .into()
 }
 
-/// All that the machine has: what a privileged container sees.
+/// Returns all host devices, for a privileged container.
 pub(super) fn of_machine() -> Vec<Device> {
     let mut found = Vec::new();
     collect(Path::new("/dev"), &mut found);
@@ -66,12 +66,12 @@ fn collect(dir: &Path, found: &mut Vec<Device>) {
     }
 }
 
-/// Makes the nodes in the container's /dev, unless they are there. They belong to whom they belong to on the machine: the root
-/// of a pod with users of its own may use what anybody may, and no disk.
+/// Creates the missing nodes in the container's /dev. They keep their host owners, so root in a user namespace can use
+/// world-accessible devices but not disks.
 pub(super) fn make(devices: &[Device]) -> Result<()> {
     for device in devices {
         let path = Path::new("/dev").join(&device.path);
-        let what = || format!("cannot make {}", path.display());
+        let what = || format!("cannot create {}", path.display());
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent).map_err(said_io(what()))?;
         }
@@ -80,7 +80,7 @@ pub(super) fn make(devices: &[Device]) -> Result<()> {
             Err(Errno::EXIST) => continue,
             made => made.map_err(said(what()))?,
         }
-        // The mask may have taken bits away.
+        // The umask may have cleared some bits.
         chmodat(CWD, &path, mode, AtFlags::empty()).map_err(said(what()))?;
         if device.owner != (0, 0) {
             let (uid, gid) = (Uid::from_raw(device.owner.0), Gid::from_raw(device.owner.1));
@@ -90,13 +90,13 @@ pub(super) fn make(devices: &[Device]) -> Result<()> {
     Ok(())
 }
 
-/// Makes the node of a device that the container was given, in the place of whatever is there. It belongs to the same user and
-/// group as on the machine; those of a pod with users of its own begin at `first`.
+/// Creates the node of an allocated device, replacing any existing file. It has the same UID and GID as on the host,
+/// offset by `first` in a user namespace.
 pub(super) fn give(device: &corten_shim::Device, first: u32) -> Result<()> {
     let target = &device.target;
-    let what = || format!("cannot make the device {}", target.display());
+    let what = || format!("cannot create the device {}", target.display());
     let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
-        return Err(format!("{}: {} is no place for a device", what(), target.display()));
+        return Err(format!("{}: {} is not a valid device path", what(), target.display()));
     };
     let folder = place::in_container(parent, true, first).map_err(said(what()))?;
     match unlinkat(&folder, name, AtFlags::empty()) {
@@ -106,7 +106,7 @@ pub(super) fn give(device: &corten_shim::Device, first: u32) -> Result<()> {
     let kind = if device.is_block { FileType::BlockDevice } else { FileType::CharacterDevice };
     let (mode, number) = (Mode::from_raw_mode(device.mode), makedev(device.number.0, device.number.1));
     mknodat(&folder, name, kind, mode, number).map_err(said(what()))?;
-    // The mask may have taken bits away.
+    // The umask may have cleared some bits.
     chmodat(&folder, name, mode, AtFlags::empty()).map_err(said(what()))?;
     let own = |id: u32| first.saturating_add(id);
     let (uid, gid) = (Uid::from_raw(own(device.owner.0)), Gid::from_raw(own(device.owner.1)));

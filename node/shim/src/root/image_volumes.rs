@@ -47,7 +47,7 @@ fn populate(container: &Container, target: &Path, directory: &Path, owner: u32) 
     Ok(mount)
 }
 
-/// Whether a mount of the pod takes the volume's place: it has the same target, or holds files that the volume would hide.
+/// Returns whether a pod mount replaces the volume: it has the same target, or holds files that the volume would hide.
 fn replaces(mount: &Mount, target: &Path) -> bool {
     let Ok(rest) = target.strip_prefix(normalize(&mount.target)) else { return false };
     let has_files =

@@ -1,4 +1,4 @@
-//! The kernel's file systems in a container, and what is hidden of them.
+//! Kernel file systems in a container, and their masked and read-only paths.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use super::devices::{self, Device};
 use super::{Result, clone_of, clone_of_file, move_to, said, said_io};
 use crate::sys;
 
-/// Names of version 1's controllers in mount options, which hold other words as well.
+/// Cgroup v1 controller names, to separate them from other mount options.
 const CONTROLLERS: [&str; 15] = [
     "cpu",
     "cpuacct",
@@ -31,7 +31,8 @@ const CONTROLLERS: [&str; 15] = [
     "name=systemd",
 ];
 
-/// Mounts all of them, for a root that is `owner` on the machine. Runs in the new root, before anything else is mounted there.
+/// Mounts the kernel file systems. `owner` is the host ID of container root. Runs in the new root, before any other
+/// mount.
 pub(super) fn file_systems(
     container: &Container,
     devices: &[Device],
@@ -64,7 +65,7 @@ pub(super) fn file_systems(
     Ok(())
 }
 
-/// Makes the links that every program may expect in /dev, unless something is there.
+/// Creates the standard symlinks in /dev, unless they exist.
 pub(super) fn links() -> Result<()> {
     for (link, target) in [
         ("/dev/ptmx", "pts/ptmx"),
@@ -75,26 +76,26 @@ pub(super) fn links() -> Result<()> {
     ] {
         match std::os::unix::fs::symlink(target, link) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(said_io(format!("cannot make {link}")))?,
+            made => made.map_err(said_io(format!("cannot create {link}")))?,
         }
     }
     Ok(())
 }
 
-/// Sees to it that a folder is there. A link would lead what is mounted elsewhere, and leave the kernel's files
-/// unhidden (CVE-2019-19921), so it is refused.
+/// Ensures that a directory exists. A symlink is rejected, because it would redirect the mount and leave kernel files
+/// unmasked (CVE-2019-19921).
 fn folder(path: &str) -> Result<()> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => Ok(()),
         Ok(_) => Err(format!("{path} of the image must be an ordinary folder")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            fs::create_dir(path).map_err(said_io(format!("cannot make {path}")))
+            fs::create_dir(path).map_err(said_io(format!("cannot create {path}")))
         }
-        Err(error) => Err(format!("cannot look at {path}: {error}")),
+        Err(error) => Err(format!("cannot stat {path}: {error}")),
     }
 }
 
-/// Hides and protects what an unprivileged container must not see or write.
+/// Applies the default masked and read-only paths of an unprivileged container.
 pub(super) fn confine() -> Result<()> {
     let processors = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let heat = processors.map(|processor| processor.path().join("thermal_throttle"));
@@ -102,9 +103,9 @@ pub(super) fn confine() -> Result<()> {
     protect(READ_ONLY)
 }
 
-/// Lets nobody see what is at these paths.
+/// Masks these paths.
 pub(super) fn hide(paths: impl IntoIterator<Item = PathBuf>) -> Result<()> {
-    // One for all: there may be hundreds of processors.
+    // Reuse one empty tmpfs, because there may be hundreds of CPUs.
     let mut empty_folder: Option<PathBuf> = None;
     for path in paths {
         let hidden = match (fs::metadata(&path), &empty_folder) {
@@ -116,23 +117,23 @@ pub(super) fn hide(paths: impl IntoIterator<Item = PathBuf>) -> Result<()> {
                 mount("tmpfs", &path, "tmpfs", MountFlags::RDONLY, c"size=0,nr_inodes=2").map_err(io::Error::from)
             }
         };
-        hidden.map_err(said_io(format!("cannot hide {}", path.display())))?;
+        hidden.map_err(said_io(format!("cannot mask {}", path.display())))?;
     }
     Ok(())
 }
 
-/// Puts the null device over a file. A root with a /dev of its own may have a link there, to what the container must not write
-/// (CVE-2025-31133).
+/// Mounts /dev/null over a file. The device is verified, because a root with its own /dev could have a symlink there to
+/// a file that the container must not write (CVE-2025-31133).
 fn cover(path: &Path) -> io::Result<()> {
     let copy = clone_of_file(&sys::open_null()?)?;
     Ok(move_to(&copy, &super::place::in_container(path, false, 0)?)?)
 }
 
-/// Lets nobody write what is at these paths.
+/// Makes these paths read-only.
 pub(super) fn protect(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<()> {
     for path in paths {
         let path = path.as_ref();
-        let what = || format!("cannot protect {}", path.display());
+        let what = || format!("cannot make {} read-only", path.display());
         let copy = match clone_of(path) {
             Err(rustix::io::Errno::NOENT) => continue,
             other => other.map_err(said(what()))?,
@@ -144,10 +145,10 @@ pub(super) fn protect(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Resu
     Ok(())
 }
 
-/// A cgroup hierarchy of the machine: where it is mounted, and what it controls (empty for version 2).
+/// A host cgroup hierarchy: its mount point and its controllers (empty for v2).
 pub(super) type Hierarchy = (PathBuf, String);
 
-/// All of them, as this process sees them.
+/// Returns the cgroup hierarchies mounted in this process's namespace.
 pub(super) fn cgroup_hierarchies() -> Vec<Hierarchy> {
     let text = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     text.lines()
@@ -168,10 +169,10 @@ pub(super) fn cgroup_hierarchies() -> Vec<Hierarchy> {
         .collect()
 }
 
-/// Where cgroups are, on the machine and in containers.
+/// Cgroup mount point on the host and in containers.
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Shows the container its own cgroups, at `top`. Best effort: programs read their limits there if they can.
+/// Mounts the container's cgroups at `top`, so that programs can read their limits. Best effort.
 pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) {
     if let [(place, controllers)] = hierarchies
         && controllers.is_empty()
@@ -192,7 +193,7 @@ pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) 
         let (kind, options) =
             if controllers.is_empty() { ("cgroup2", String::new()) } else { ("cgroup", controllers.clone()) };
         let _ = mount("cgroup", &target, kind, flags, &*sys::c_string(&options));
-        // Programs look for `cpu`, also where it is a part of `cpu,cpuacct`.
+        // Programs look for `cpu` even when it is co-mounted as `cpu,cpuacct`.
         for alias in aliases(name, controllers) {
             let _ = std::os::unix::fs::symlink(name, top.join(alias));
         }
@@ -200,15 +201,15 @@ pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) 
     let _ = mount_remount(top, MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV, "mode=755");
 }
 
-/// The hierarchies that a container is shown. Where the machine has both versions, limits are in version 1, and programs would
-/// take a mount of version 2 for a sign that they are there.
+/// Returns the hierarchies to mount in a container. On a hybrid host the limits are in v1, and a v2 mount would make
+/// programs look for them there.
 fn with_limits(hierarchies: &[Hierarchy]) -> impl Iterator<Item = &Hierarchy> {
     let is_limit = |controller: &str| ["cpu", "memory"].contains(&controller);
     let in_first = hierarchies.iter().any(|(_, controllers)| controllers.split(',').any(is_limit));
     hierarchies.iter().filter(move |(_, controllers)| !in_first || !controllers.is_empty())
 }
 
-/// Controllers of a hierarchy that is mounted under another name than theirs.
+/// Returns the controllers whose names differ from their hierarchy's directory name.
 fn aliases<'a>(name: &'a Path, controllers: &'a str) -> impl Iterator<Item = &'a str> {
     let is_one = |controller: &&str| !controller.is_empty() && !controller.starts_with("name=");
     controllers.split(',').filter(is_one).filter(move |controller| Path::new(controller) != name)

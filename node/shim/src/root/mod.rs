@@ -1,8 +1,8 @@
-//! A container's file system: an overlay of its layers, the kernel's file systems, its mounts.
+//! A container's root file system: an overlay of its layers, the kernel file systems and its mounts.
 //!
-//! All of it is mounted in the container's own mount namespace, so that it ends with the container. The old root is left
-//! before anything is looked up in the image, so that no link in it leads to the machine: not even `/..` does. What hides
-//! parts of /proc and /sys is mounted while nothing but the kernel's own files can be below those paths.
+//! Everything is mounted in the container's mount namespace, so it disappears with the container. The old root is
+//! detached before any path is resolved in the image, so no symlink can reach the host, not even through `/..`. Parts
+//! of /proc and /sys are masked while only kernel files can be under those paths.
 
 mod bundle;
 mod copy;
@@ -40,21 +40,21 @@ fn said_io(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }
 
-/// Makes the file system and moves into it. Runs in the container's new mount namespace, as root of the machine.
+/// Builds the root file system and pivots into it. Runs in the container's new mount namespace, as host root.
 pub(crate) fn enter(container: &Container, users: Option<&Users>) -> Result<()> {
     let found = container.mounts.iter().map(|spec| source::of_machine(spec, users)).collect::<Result<Vec<_>>>()?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
         .map_err(said("cannot make mounts private"))?;
-    // Over the container's own folder, here alone: a folder less to make, which costs more than a mount.
+    // Mount over the container's directory, in this namespace only. That saves a mkdir, which costs more than a mount.
     let root = &container.dir;
-    fs::create_dir_all(root).map_err(said_io(format!("cannot make {}", root.display())))?;
+    fs::create_dir_all(root).map_err(said_io(format!("cannot create {}", root.display())))?;
     let new = |spec| source::new(spec, root, users);
     let sources = found.into_iter().zip(&container.mounts).map(|(found, spec)| found.map_or_else(|| new(spec), Ok));
     let sources = sources.collect::<Result<Vec<_>>>()?;
     let storage = layers::folder(root)?;
     overlay(container, root, users)?;
     let hierarchies = kernel::cgroup_hierarchies();
-    // Whom the container's root is on the machine: what is made here is to be its own.
+    // Host ID of container root, which owns everything created here.
     let owner = users.map_or(0, |users| users.on_machine(0));
     let devices = if container.privileged { devices::of_machine() } else { devices::usual() };
     let mut mounts = image_volumes::create(container, &storage, owner)?;
@@ -69,7 +69,7 @@ pub(crate) fn enter(container: &Container, users: Option<&Users>) -> Result<()> 
     if !container.privileged && !container.unmasked {
         kernel::confine()?;
     }
-    // Before the volumes are there: no node is to be left in one.
+    // Before mounting the volumes, so that no device node is left in one.
     container.devices.iter().try_for_each(|device| devices::give(device, owner))?;
     for (source, target) in &mounts {
         attach(source, Path::new("/"), target, owner)?;
@@ -77,16 +77,16 @@ pub(crate) fn enter(container: &Container, users: Option<&Users>) -> Result<()> 
     if container.read_only_root { protect_root() } else { Ok(()) }
 }
 
-/// Makes what is mounted at a path the root of this process, and lets go of all else.
+/// Pivots to the mount at `root` and detaches the old root.
 fn change_root(root: &Path) -> Result<()> {
     std::env::set_current_dir(root).map_err(said_io("cannot enter the root"))?;
-    // The old root then lies over the new one: "." is the old one, and so is "/..", until it is unmounted.
+    // The old root is stacked on the new one: "." and "/.." refer to it until it is unmounted.
     rustix::process::pivot_root(".", ".").map_err(said("cannot change the root"))?;
-    unmount(".", UnmountFlags::DETACH).map_err(said("cannot leave the old root"))?;
+    unmount(".", UnmountFlags::DETACH).map_err(said("cannot unmount the old root"))?;
     std::env::set_current_dir("/").map_err(said_io("cannot enter the new root"))
 }
 
-/// Opens the root of this process for nothing but to be changed.
+/// Opens the current root with `O_PATH`, for changing its mount attributes.
 fn open_root() -> Result<OwnedFd> {
     rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(said("cannot open the root"))
 }
@@ -98,16 +98,16 @@ fn protect_root() -> Result<()> {
 fn overlay(container: &Container, root: &Path, users: Option<&Users>) -> Result<()> {
     let (upper, work) = (container.dir.join("upper"), container.dir.join("work"));
     for dir in [&upper, &work] {
-        fs::create_dir_all(dir).map_err(said_io(format!("cannot make {}", dir.display())))?;
+        fs::create_dir_all(dir).map_err(said_io(format!("cannot create {}", dir.display())))?;
     }
     if let Some(owner) = users.map(|users| users.on_machine(0)) {
-        std::os::unix::fs::chown(&upper, Some(owner), Some(owner)).map_err(said_io("cannot give the root away"))?;
+        std::os::unix::fs::chown(&upper, Some(owner), Some(owner)).map_err(said_io("cannot change the owner of the root"))?;
     }
     let lower = layers::open(&container.layers, root, users)?;
     let (upper, work) = (layers::folder(&upper)?, layers::folder(&work)?);
     let lowerdir = layers::option(&lower);
     let options = format!("{lowerdir},upperdir={},workdir={}", layers::name(&upper), layers::name(&work));
-    // What a container wrote is never mounted again: nothing need be synced for it, least of all at its end.
+    // The upper directory is never mounted again, so `volatile` can skip all syncs, including the one at unmount.
     let volatile = sys::c_string(format!("{options},volatile"));
     let plain = sys::c_string(&options);
     let flags = if container.no_devices { MountFlags::NODEV } else { MountFlags::empty() };
@@ -121,18 +121,19 @@ fn clone_of(path: &Path) -> rustix::io::Result<OwnedFd> {
     open_tree(CWD, path, flags)
 }
 
-/// A mount of its own of what a descriptor is open on.
+/// Returns a detached bind mount of the file that a descriptor refers to.
 fn clone_of_file(file: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     open_tree(file, "", flags)
 }
 
-/// Puts a mount in its place below a root, which is made if it is not there: a file for a file, else a folder.
+/// Attaches a mount at `target` under `root`. A missing mount point is created as a file or directory to match the
+/// source.
 fn attach(source: &OwnedFd, root: &Path, target: &Path, owner: u32) -> Result<()> {
-    let stat = rustix::fs::fstat(source).map_err(said("cannot look at a mount"))?;
+    let stat = rustix::fs::fstat(source).map_err(said("cannot stat the mount source"))?;
     let is_folder = rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir();
     let place = place::open_place(root, target, is_folder, owner)
-        .map_err(said(format!("cannot make the mount point {}", target.display())))?;
+        .map_err(said(format!("cannot create the mount point {}", target.display())))?;
     move_to(source, &place).map_err(said(format!("cannot mount on {}", target.display())))
 }
 

@@ -1,4 +1,4 @@
-//! Where in the container something is mounted.
+//! Resolves and creates mount points inside a container's root.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -8,16 +8,16 @@ use rustix::io::{Errno, Result};
 
 use crate::security;
 
-/// As many links as the kernel follows in one path.
+/// The kernel's limit on symlinks followed in one path.
 const MOST_LINKS: u32 = 40;
 
-/// Opens the place at a path of the container, following its links, and makes what is missing, for `owner`. Nothing is
-/// followed that leads out of the root, the links of /proc included.
+/// Opens `target` under `root`, following symlinks and creating missing components owned by `owner`. Resolution never
+/// leaves the root, not even through /proc magic links.
 pub(super) fn open_place(root: &Path, target: &Path, is_folder: bool, owner: u32) -> Result<OwnedFd> {
     make(&open_root(root)?, target, is_folder, owner, MOST_LINKS)
 }
 
-/// `open_place` if there is one.
+/// Like `open_or_create`, but only for an existing path.
 pub(super) fn find(root: &Path, target: &Path) -> Result<OwnedFd> {
     resolve(&open_root(root)?, target)
 }
@@ -26,7 +26,7 @@ fn open_root(root: &Path) -> Result<OwnedFd> {
     open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// `open_place` in this process's own root.
+/// Like `open_or_create`, under this process's root.
 pub(super) fn in_container(target: &Path, is_folder: bool, owner: u32) -> Result<OwnedFd> {
     open_place(Path::new("/"), target, is_folder, owner)
 }
@@ -45,11 +45,11 @@ fn make(root: &OwnedFd, target: &Path, is_folder: bool, owner: u32, links: u32) 
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         openat(&above, name, flags, Mode::from_raw_mode(0o644)).map(drop)
     };
-    // Where owners are mapped, the machine's root is nobody who could own a file.
+    // Host root is unmapped on an idmapped mount and cannot own files there.
     let made = if owner == 0 { make_it() } else { security::with_files_of(owner, make_it)? };
     match made {
         Ok(()) => resolve(root, target),
-        // Something is there that leads nowhere: a link whose end is to be made.
+        // A dangling symlink: create its target.
         Err(Errno::EXIST) if links > 0 => {
             let link = readlinkat(&above, name, Vec::new())?;
             let next = parent.join(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(link.as_bytes()));
@@ -65,7 +65,7 @@ fn resolve(root: &OwnedFd, path: &Path) -> Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     loop {
         match openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
-            // Something was renamed meanwhile, somewhere on the machine: the kernel could not be sure.
+            // A concurrent rename anywhere on the host kept the kernel from verifying the path; retry.
             Err(Errno::AGAIN) => {}
             other => return other,
         }
@@ -106,12 +106,12 @@ mod tests {
         assert!(root.join("srv/data/more").is_dir());
         assert!(root.join("above").is_dir());
         assert!(open_place(&root, Path::new("/round"), true, 0).is_err());
-        // /proc is no procfs here, so the link dangles and its end is made inside.
+        // /proc is not a procfs here, so the link dangles and its target is created inside the root.
         there("/magic/tmp", true);
         assert!(root.join("proc/self/root/tmp").is_dir());
         let mut left: Vec<_> = fs::read_dir(&outer).expect("read").flatten().map(|entry| entry.file_name()).collect();
         left.retain(|name| name != "root");
         fs::remove_dir_all(&outer).expect("removed");
-        assert!(left.is_empty(), "made outside: {left:?}");
+        assert!(left.is_empty(), "created outside the root: {left:?}");
     }
 }

@@ -1,5 +1,4 @@
-//! What a pod wants to see in a container: something of the machine, the files of an image, or a new tmpfs. Each becomes a
-//! mount that is attached to nothing yet.
+//! Mount sources of a pod's container: a host path, an image volume or a new tmpfs. Each becomes a detached mount.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -16,8 +15,8 @@ use super::{Result, clone_of, clone_of_file, layers, said, said_io};
 use crate::sys;
 use crate::users::Users;
 
-/// What is the machine's; `None` for anything else. To be called while this process's mounts are still tied to the machine's:
-/// the new one may stay so.
+/// Returns a detached clone of a host path, or `None` for other sources. Must be called before this mount namespace is
+/// made private, so that the clone can keep its propagation.
 pub(super) fn of_machine(spec: &Mount, users: Option<&Users>) -> Result<Option<OwnedFd>> {
     let path = &spec.source;
     if path.as_os_str().is_empty() || spec.image.is_some() {
@@ -36,7 +35,7 @@ pub(super) fn of_machine(spec: &Mount, users: Option<&Users>) -> Result<Option<O
         return Err(format!("path {path:?} is mounted on {place:?} but it is not {what}"));
     }
     let made = clone_of(path).map_err(said(format!("cannot mount {}", path.display())))?;
-    sys::propagate(made.as_fd(), tie).map_err(said_io(format!("cannot tie the mount of {}", path.display())))?;
+    sys::propagate(made.as_fd(), tie).map_err(said_io(format!("cannot set the mount propagation of {}", path.display())))?;
     if let Some(users) = users {
         users.map(made.as_fd(), path)?;
     }
@@ -44,7 +43,8 @@ pub(super) fn of_machine(spec: &Mount, users: Option<&Users>) -> Result<Option<O
     Ok(Some(made))
 }
 
-/// Where the mount is that holds a path, if it has none of these tags.
+/// Returns the mount point of the mount that contains `path`, if its mountinfo entry has none of these propagation
+/// tags.
 fn untied(path: &Path, tags: &[&str]) -> Result<Option<String>> {
     let failed = |what: &str| said_io(format!("cannot read {what}"));
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
@@ -52,16 +52,16 @@ fn untied(path: &Path, tags: &[&str]) -> Result<Option<String>> {
     let about = format!("/proc/self/fdinfo/{}", file.as_raw_fd());
     let about = fs::read_to_string(&about).map_err(failed(&about))?;
     let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
-    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("the mounts"))?;
+    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("/proc/self/mountinfo"))?;
     let own =
         table.lines().map(|line| line.split(' ').collect::<Vec<_>>()).find(|fields| fields.first().copied() == id);
-    let Some(own) = own else { return Ok(Some("a mount that is not to be seen here".to_owned())) };
+    let Some(own) = own else { return Ok(Some("a mount that is not visible in this namespace".to_owned())) };
     let is_tied = |tag: &&str| tags.iter().any(|wanted| tag.starts_with(wanted));
     let tied = own.iter().skip(6).take_while(|tag| **tag != "-").any(is_tied);
     Ok((!tied).then(|| own.get(4).copied().unwrap_or_default().to_owned()))
 }
 
-/// What is not the machine's. `dir` is a folder to mount an image on for a moment.
+/// Creates an image volume or tmpfs mount. `dir` is a temporary mount point for the image.
 pub(super) fn new(spec: &Mount, dir: &Path, users: Option<&Users>) -> Result<OwnedFd> {
     if let Some(files) = &spec.image {
         return image(files, dir, users).map_err(|why| format!("ImageVolumeMountFailed: {why}"));
@@ -79,7 +79,7 @@ fn protect(mount: &OwnedFd, spec: &Mount) -> Result<()> {
     Ok(())
 }
 
-/// The files of an image, or a part of them, to be looked at alone.
+/// Returns a read-only mount of an image or of a subpath in it.
 fn image(files: &ImageFiles, dir: &Path, users: Option<&Users>) -> Result<OwnedFd> {
     let all = layers::open(&files.layers, dir, users)?;
     match &all[..] {
@@ -91,21 +91,21 @@ fn image(files: &ImageFiles, dir: &Path, users: Option<&Users>) -> Result<OwnedF
         [layer] => return part(layer, &files.path),
         _ => {}
     }
-    // An overlay without an upper folder takes two layers at least.
+    // An overlay without an upper directory needs at least two layers.
     let options = sys::c_string(layers::option(&all));
     mount("overlay", dir, "overlay", MountFlags::RDONLY, &*options)
-        .map_err(said(format!("cannot mount its {} layers", all.len())))?;
+        .map_err(said(format!("cannot mount the image's {} layers", all.len())))?;
     let whole = rustix::fs::open(dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-    let part = whole.map_err(said("cannot open it")).and_then(|whole| part(&whole, &files.path));
-    unmount(dir, UnmountFlags::DETACH).map_err(said("cannot put it aside"))?;
+    let part = whole.map_err(said("cannot open the image")).and_then(|whole| part(&whole, &files.path));
+    unmount(dir, UnmountFlags::DETACH).map_err(said("cannot unmount the image"))?;
     part
 }
 
 fn part(whole: &OwnedFd, path: &Path) -> Result<OwnedFd> {
-    only_look(clone_of_file(&find(whole, path)?).map_err(said("cannot mount it"))?)
+    only_look(clone_of_file(&find(whole, path)?).map_err(said("cannot mount the image path"))?)
 }
 
-/// Opens what is at a path of an image. No link leads out of it.
+/// Opens a path in an image. Symlinks cannot leave the image.
 fn find(whole: &OwnedFd, path: &Path) -> Result<OwnedFd> {
     let name = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -114,7 +114,7 @@ fn find(whole: &OwnedFd, path: &Path) -> Result<OwnedFd> {
 }
 
 fn only_look(mount: OwnedFd) -> Result<OwnedFd> {
-    sys::only_look(mount.as_fd()).map_err(said_io("cannot make it read-only"))?;
+    sys::only_look(mount.as_fd()).map_err(said_io("cannot make the image read-only"))?;
     Ok(mount)
 }
 

@@ -1,9 +1,9 @@
-//! Profiles that people write: the seccomp section of the OCI runtime specification, as a file of its own.
+//! Custom seccomp profiles: the seccomp section of the OCI runtime specification as a separate file.
 //!
-//! They mean what they mean to runc: names that this machine does not know are left out; several conditions on one argument
-//! are alternatives; calls that are newer than all that a profile names get ENOSYS, unless it lets unknown calls pass.
-//! Of rules about one call, one without conditions holds, else the first whose conditions do.
-//! 32-bit programs run if `architectures` lists their ABI. Any other ABI, and x32, gets ENOSYS for every call.
+//! The semantics match runc. Call names unknown on this architecture are ignored. Several conditions on one argument
+//! are alternatives. Calls newer than any in the profile get ENOSYS, unless the default action is permissive. For each
+//! call, an unconditional rule wins, otherwise the first matching rule. 32-bit programs run if `architectures` lists
+//! their ABI. Any other ABI, and x32, gets ENOSYS for every call.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{
     RETURN, UNKNOWN, by_number, step,
 };
 
-// Codes of classic BPF.
+// Classic BPF opcodes.
 const IF_GREATER: u16 = 0x25;
 const JUMP: u16 = 0x05;
 
@@ -27,7 +27,7 @@ const TRACE: u32 = 0x7ff0_0000;
 const LOG: u32 = 0x7ffc_0000;
 const EPERM: u32 = 1;
 
-/// Longest filter that the kernel takes.
+/// The kernel's limit on filter length.
 const MAX_STEPS: usize = 4096;
 
 #[derive(Deserialize)]
@@ -49,7 +49,7 @@ struct Entry {
     args: Option<Vec<Condition>>,
 }
 
-/// What an argument of a call has to be.
+/// A condition on a system call argument.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Condition {
@@ -82,7 +82,7 @@ pub(super) struct Rule<'a> {
     pub(super) action: u32,
 }
 
-/// The filter that a profile stands for.
+/// Compiles a JSON profile to a filter.
 pub(super) fn compile(text: &str) -> Result<Filter, String> {
     let profile: Profile = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let otherwise = answer(&profile.default_action, profile.default_errno_ret)?;
@@ -112,7 +112,7 @@ impl Policy<'_> {
         }
         steps.push(step(RETURN, UNKNOWN, 0, 0));
         if steps.len() > MAX_STEPS {
-            return Err(format!("it takes {} steps, and the kernel {MAX_STEPS} at most", steps.len()));
+            return Err(format!("the filter has {} instructions; the kernel allows {MAX_STEPS}", steps.len()));
         }
         Ok(steps)
     }
@@ -157,7 +157,7 @@ fn traces(answer: u32) -> bool {
     answer & 0xffff_0000 == TRACE
 }
 
-/// What the kernel is told to do with a call.
+/// Converts an action name to the filter's return value.
 fn answer(action: &str, errno: Option<u32>) -> Result<u32, String> {
     let errno = errno.unwrap_or(EPERM) & 0xffff;
     Ok(match action {
@@ -168,8 +168,8 @@ fn answer(action: &str, errno: Option<u32>) -> Result<u32, String> {
         "SCMP_ACT_KILL_PROCESS" => KILL_PROCESS,
         "SCMP_ACT_TRAP" => TRAP,
         "SCMP_ACT_TRACE" => TRACE | errno,
-        "SCMP_ACT_NOTIFY" => return Err("SCMP_ACT_NOTIFY is not supported: nobody here listens".to_owned()),
-        other => return Err(format!("{other:?} is no action")),
+        "SCMP_ACT_NOTIFY" => return Err("SCMP_ACT_NOTIFY is not supported: there is no notification listener".to_owned()),
+        other => return Err(format!("unknown action {other:?}")),
     })
 }
 
@@ -191,22 +191,23 @@ fn alternatives(conditions: &[Condition]) -> Vec<Vec<Condition>> {
     vec![conditions.to_vec()]
 }
 
-/// Steps that answer if all conditions hold, and else go on behind themselves.
+/// Returns instructions that return `action` if all conditions hold, and fall through otherwise.
 fn conditional(abi: &Abi, conditions: &[Condition], answer: u32) -> Result<Vec<libc::sock_filter>, String> {
     let mut steps = vec![step(RETURN, answer, 0, 0)];
     for condition in conditions.iter().rev() {
-        // Six arguments at most, of six steps each.
+        // At most six arguments, of six instructions each.
         let rest = u8::try_from(steps.len()).map_err(|_| "a rule has too many conditions".to_owned())?;
         steps.splice(0..0, test(abi, condition, rest)?);
     }
     Ok(steps)
 }
 
-/// Steps that go on behind themselves if a condition holds, and else skip `rest` more. The kernel compares 32 bits at a time.
+/// Returns instructions that fall through if the condition holds, and otherwise skip the next `rest`. BPF compares 32
+/// bits at a time.
 fn test(abi: &Abi, condition: &Condition, rest: u8) -> Result<Vec<libc::sock_filter>, String> {
     let Condition { index, value, value_two, op } = condition;
     if *index > 5 {
-        return Err(format!("a call has no argument {index}: they are 0 to 5"));
+        return Err(format!("invalid argument index {index}: must be 0 to 5"));
     }
     let low = step(LOAD, FIRST_ARGUMENT + 8 * index, 0, 0);
     // A 32-bit call ignores the upper half of a register, so the filter must too.
@@ -238,7 +239,7 @@ fn test(abi: &Abi, condition: &Condition, rest: u8) -> Result<Vec<libc::sock_fil
                 step(IF_EQUAL, wanted.1, 0, rest),
             ]
         }
-        other => return Err(format!("{other:?} is no comparison")),
+        other => return Err(format!("unknown comparison operator {other:?}")),
     })
 }
 
@@ -325,7 +326,7 @@ mod tests {
             let args = json!([{"index": 1, "value": value, "valueTwo": 5, "op": op}]);
             json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{"names": ["ioctl"], "action": "SCMP_ACT_ALLOW", "args": args}]})
         };
-        // Each with what is less by its upper half, less, the same, more, and more by its upper half.
+        // Values: smaller in the upper half, smaller, equal, greater, greater in the upper half.
         let values = [5, BIG - 1, BIG, BIG + 1, 0x8_0000_0000];
         for (op, wanted) in [
             ("SCMP_CMP_LT", [true, true, false, false, false]),
@@ -361,13 +362,13 @@ mod tests {
         let rule = |rule: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]});
         let test = |condition| rule(json!({"names": ["read"], "action": "SCMP_ACT_LOG", "args": [condition]}));
         for (profile, wanted) in [
-            (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "SCMP_ACT_NOTIFY is not supported: nobody here listens"),
-            (json!({"defaultAction": "allow"}), "\"allow\" is no action"),
+            (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "SCMP_ACT_NOTIFY is not supported: there is no notification listener"),
+            (json!({"defaultAction": "allow"}), "unknown action \"allow\""),
             (json!({"syscalls": []}), "missing field `defaultAction`"),
             (json!({"defaultAction": "SCMP_ACT_ALLOW", "flags": ["X"]}), "the flag \"X\" is not supported"),
             (rule(json!({"action": "SCMP_ACT_LOG"})), "missing field `names`"),
-            (test(json!({"index": 6, "value": 1, "op": "SCMP_CMP_EQ"})), "a call has no argument 6"),
-            (test(json!({"index": 0, "value": 1, "op": "="})), "\"=\" is no comparison"),
+            (test(json!({"index": 6, "value": 1, "op": "SCMP_CMP_EQ"})), "invalid argument index 6"),
+            (test(json!({"index": 0, "value": 1, "op": "="})), "unknown comparison operator \"=\""),
         ] {
             let why = compile(&profile.to_string()).err().expect("refused");
             assert!(why.starts_with(wanted), "{why}");
