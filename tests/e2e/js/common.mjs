@@ -1,6 +1,6 @@
-// What all suites share: the client, a namespace that ends with its tests, and patience.
+// Shared helpers: API clients, temporary namespaces and polling.
 //
-// The client lives where `cargo xtask test` put it ($CORTEN_NODE), not beside these files.
+// The client library is loaded from $CORTEN_NODE, where `cargo xtask test` installs it.
 
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -16,7 +16,7 @@ config.loadFromFile(process.env.KUBECONFIG);
 export const core = config.makeApiClient(k8s.CoreV1Api);
 export const apps = config.makeApiClient(k8s.AppsV1Api);
 
-/** Tries until `attempt` throws no more; what it returned. */
+/** Retries `attempt` until it stops throwing and returns its result. */
 export async function eventually(attempt, seconds = 20) {
     const deadline = Date.now() + seconds * 1000;
     for (;;) {
@@ -29,7 +29,7 @@ export async function eventually(attempt, seconds = 20) {
     }
 }
 
-/** A new namespace in which pods can be made; call the second to end it. */
+/** Creates a namespace that admits pods. Returns its name and a function that deletes it. */
 export async function namespaced(name) {
     const namespace = `${name}-${Math.random().toString(36).slice(2, 8)}`;
     await core.createNamespace({ body: { metadata: { name: namespace } } });
@@ -37,10 +37,10 @@ export async function namespaced(name) {
     return [namespace, () => core.deleteNamespace({ name: namespace })];
 }
 
-/** The API's Status of a call that must be refused with this code and reason. */
-export async function refused(code, reason, call) {
+/** Asserts that a call fails with this code and reason, and returns the Status. */
+export async function assertFails(code, reason, call) {
     const error = await call().then(
-        () => assert.fail(`it was not refused with ${code} ${reason}`),
+        () => assert.fail(`expected ${code} ${reason}, but the call succeeded`),
         (error) => error,
     );
     const status = typeof error.body === "string" ? JSON.parse(error.body) : error.body;
@@ -48,7 +48,7 @@ export async function refused(code, reason, call) {
     return status;
 }
 
-/** Sends a patch of this kind. */
+/** Returns request options that select a patch type. */
 export const as = (strategy) => k8s.setHeaderOptions("Content-Type", strategy);
 
 export const configMap = (name, data) => ({ apiVersion: "v1", kind: "ConfigMap", metadata: { name }, data });
@@ -60,16 +60,16 @@ export const pod = (name, args = ["serve"]) => ({
     spec: { containers: [{ name: "main", image: IMAGE, args }], terminationGracePeriodSeconds: 1 },
 });
 
-/** Returns once a pod is ready. */
+/** Waits until a pod is ready. */
 export const ready = (namespace, name) =>
     eventually(async () => {
         const { status } = await core.readNamespacedPod({ name, namespace });
-        const isReady = (status.conditions ?? []).some((own) => own.type === "Ready" && own.status === "True");
+        const isReady = (status.conditions ?? []).some(({ type, status }) => type === "Ready" && status === "True");
         assert.ok(isReady, `${name} is not ready: ${JSON.stringify(status)}`);
     });
 
-/** A stream that keeps what is written to it. */
-export class Kept extends Writable {
+/** A writable stream that collects its input in `text`. */
+export class TextSink extends Writable {
     text = "";
     _write(chunk, _encoding, done) {
         this.text += chunk;

@@ -1,4 +1,4 @@
-// Watches and informers: what changes is told, in order and once.
+// Watches and informers deliver each change once and in order.
 
 import assert from "node:assert/strict";
 import { after, before, suite, test } from "node:test";
@@ -6,17 +6,17 @@ import { after, before, suite, test } from "node:test";
 import { as, config, configMap, core, eventually, k8s, namespaced } from "./common.mjs";
 
 suite("watches", () => {
-    let namespace, end, path;
+    let namespace, cleanUp, path;
     before(async () => {
-        [namespace, end] = await namespaced("watches");
+        [namespace, cleanUp] = await namespaced("watches");
         path = `/api/v1/namespaces/${namespace}/configmaps`;
     });
-    after(() => end());
+    after(() => cleanUp());
 
     const touch = (name, data) =>
         core.patchNamespacedConfigMap({ name, namespace, body: { data } }, as(k8s.PatchStrategy.MergePatch));
 
-    test("a watch goes on where a list ended", async () => {
+    test("a watch resumes from a list's resourceVersion", async () => {
         const { metadata } = await core.listNamespacedConfigMap({ namespace });
         const seen = [];
         let finished;
@@ -38,14 +38,14 @@ suite("watches", () => {
         await done;
     });
 
-    test("a watch ends in its time", async () => {
+    test("a watch ends after timeoutSeconds", async () => {
         let finished;
         const done = new Promise((resolve) => (finished = resolve));
         await new k8s.Watch(config).watch(path, { timeoutSeconds: 1, labelSelector: "none=at-all" }, () => {}, finished);
         await done;
     });
 
-    test("a list in a watch ends with a bookmark", async () => {
+    test("initial events end with a bookmark", async () => {
         await core.createNamespacedConfigMap({ namespace, body: configMap("there", { a: "1" }) });
         const seen = [];
         const query = {
@@ -65,12 +65,12 @@ suite("watches", () => {
         controller.abort();
     });
 
-    test("an informer's cache follows", async () => {
+    test("an informer's cache tracks changes", async () => {
         const list = () => core.listNamespacedConfigMap({ namespace, labelSelector: "cached=yes" });
         const informer = k8s.makeInformer(config, path, list, "cached=yes");
-        const told = [];
+        const events = [];
         for (const verb of ["add", "update", "delete"]) {
-            informer.on(verb, (object) => told.push(`${verb} ${object.metadata.name}`));
+            informer.on(verb, (object) => events.push(`${verb} ${object.metadata.name}`));
         }
         const errors = [];
         informer.on("error", (error) => errors.push(error));
@@ -86,9 +86,9 @@ suite("watches", () => {
         await eventually(() => assert.equal(informer.list(namespace).length, 2));
         await core.deleteNamespacedConfigMap({ name: "cached-1", namespace });
         await eventually(() => assert.equal(informer.get("cached-1", namespace), undefined));
-        // To stop is an error to it.
+        // Check first, because the informer reports being stopped as an error.
         assert.deepEqual(errors, []);
         await informer.stop();
-        assert.deepEqual(told, ["add cached-1", "update cached-1", "add cached-2", "delete cached-1"]);
+        assert.deepEqual(events, ["add cached-1", "update cached-1", "add cached-2", "delete cached-1"]);
     });
 });

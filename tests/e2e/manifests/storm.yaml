@@ -1,4 +1,4 @@
-# One pod of each kind that has something of its own in the kernel.
+# One pod for each feature that holds kernel resources.
 apiVersion: v1
 kind: Service
 metadata:

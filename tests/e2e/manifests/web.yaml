@@ -110,7 +110,7 @@ metadata:
   name: client
   namespace: demo
 spec:
-  # It does not end by SIGTERM.
+  # The container does not exit on SIGTERM.
   terminationGracePeriodSeconds: 1
   terminationGracePeriodSeconds: 0
   containers:

@@ -1,4 +1,4 @@
-"""What all suites share: a client, a namespace that ends with its tests, and marks for what is still to come."""
+"""Shared helpers: API clients, a temporary namespace per test class, and a marker for expected failures."""
 
 import json
 import os
@@ -13,14 +13,14 @@ IMAGE = "localhost/testbox:v1"
 config.load_kube_config(os.environ["KUBECONFIG"])
 
 
-def pending(why):
-    """Marks a test that has to fail until a part lands; once it passes, that is a failure, and the mark has to go."""
-    assert why
+def pending(reason):
+    """Marks a test as an expected failure until a feature lands. Once it passes, the marker must be removed."""
+    assert reason
     return unittest.expectedFailure
 
 
 class Namespaced(unittest.TestCase):
-    """Tests in a namespace of their own."""
+    """Base class that runs its tests in a temporary namespace."""
 
     @classmethod
     def setUpClass(cls):
@@ -29,24 +29,24 @@ class Namespaced(unittest.TestCase):
         cls.dynamic = dynamic.DynamicClient(client.ApiClient())
         cls.namespace = f"{cls.__name__.lower()}-{uuid.uuid4().hex[:6]}"
         cls.core.create_namespace({"metadata": {"name": cls.namespace}})
-        # Pods need it; a controller makes it.
+        # Pods need the default service account, which a controller creates.
         cls.eventually(lambda: cls.core.read_namespaced_service_account("default", cls.namespace))
 
     @classmethod
     def tearDownClass(cls):
         cls.core.delete_namespace(cls.namespace)
 
-    def refused(self, code, reason, call, *args, **words):
-        """The API's Status of a call that must be refused with this code and reason."""
+    def refused(self, code, reason, call, *args, **kwargs):
+        """Asserts that a call fails with this code and reason, and returns the Status."""
         with self.assertRaises(client.ApiException) as caught:
-            call(*args, **words)
+            call(*args, **kwargs)
         status = json.loads(caught.exception.body)
         self.assertEqual((caught.exception.status, status["reason"]), (code, reason), status)
         return status
 
     @staticmethod
     def eventually(attempt, seconds=20):
-        """Tries until the assertions of `attempt` hold; what it returned."""
+        """Retries `attempt` until its assertions hold and returns its result."""
         deadline = time.monotonic() + seconds
         while True:
             try:

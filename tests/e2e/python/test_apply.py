@@ -1,4 +1,4 @@
-"""Server-side apply between managers: who owns what, and exactly which conflicts there are."""
+"""Server-side apply with several field managers: field ownership and conflicts."""
 
 import contextlib
 import unittest
@@ -10,7 +10,7 @@ MERGE = "application/merge-patch+json"
 
 
 class Apply(Namespaced):
-    """Every test has an object of its own."""
+    """Each test uses a separate object, named after the test."""
 
     def setUp(self):
         self.maps = self.dynamic.resources.get(api_version="v1", kind="ConfigMap")
@@ -23,9 +23,9 @@ class Apply(Namespaced):
         return api.server_side_apply(body=body, name=self.name, namespace=self.namespace, field_manager=manager,
                                      **({"force_conflicts": True} if force else {})).to_dict()
 
-    def conflicts(self, manager, **words):
-        """The causes of a refused apply as (message, field)."""
-        status = self.refused(409, "Conflict", self.apply, manager, **words)
+    def conflicts(self, manager, **kwargs):
+        """Asserts that an apply conflicts and returns the causes as (message, field)."""
+        status = self.refused(409, "Conflict", self.apply, manager, **kwargs)
         causes = status["details"]["causes"]
         self.assertEqual({one["reason"] for one in causes}, {"FieldManagerConflict"})
         self.message = status["message"]
@@ -37,29 +37,29 @@ class Apply(Namespaced):
         self.assertLessEqual(len(found), 1)
         return found[0] if found else None
 
-    def fields(self, body, manager, **words):
-        entry = self.entry(body, manager, **words)
+    def fields(self, body, manager, **kwargs):
+        entry = self.entry(body, manager, **kwargs)
         return entry and entry["fieldsV1"]
 
     def get(self, api=None):
         return (api or self.maps).get(name=self.name, namespace=self.namespace).to_dict()
 
     def release(self):
-        """Lets an object go that a test gave finalizers."""
+        """Removes the finalizers that a test added."""
         with contextlib.suppress(client.ApiException):
             self.maps.patch(name=self.name, namespace=self.namespace, content_type=MERGE,
                             body={"metadata": {"finalizers": None}})
 
-    def test_who_applies_owns(self):
-        made = self.apply("one", a="1", b="2")
-        self.assertEqual(self.fields(made, "one"), {"f:data": {"f:a": {}, "f:b": {}}})
-        entry = self.entry(made, "one")
+    def test_applier_owns_its_fields(self):
+        created = self.apply("one", a="1", b="2")
+        self.assertEqual(self.fields(created, "one"), {"f:data": {"f:a": {}, "f:b": {}}})
+        entry = self.entry(created, "one")
         self.assertEqual((entry["apiVersion"], entry["fieldsType"]), ("v1", "FieldsV1"))
         self.assertTrue(entry["time"])
 
-    def test_the_same_again_writes_nothing(self):
-        made = self.apply("one", a="1")
-        self.assertEqual(self.apply("one", a="1"), made)
+    def test_repeated_apply_is_a_no_op(self):
+        created = self.apply("one", a="1")
+        self.assertEqual(self.apply("one", a="1"), created)
 
     def test_another_value_is_a_conflict(self):
         self.apply("one", a="1")
@@ -88,16 +88,16 @@ class Apply(Namespaced):
         self.assertEqual(self.fields(taken, "one"), {"f:data": {"f:b": {}}})
         self.assertEqual(self.fields(taken, "two"), {"f:data": {"f:a": {}}})
 
-    def test_a_manager_that_loses_all_is_forgotten(self):
+    def test_manager_without_fields_is_removed(self):
         self.apply("one", a="1")
         taken = self.apply("two", force=True, a="2")
         self.assertIsNone(self.entry(taken, "one"))
 
-    def test_what_is_left_out_is_removed(self):
+    def test_omitted_fields_are_removed(self):
         self.apply("one", a="1", b="1")
         self.assertEqual(self.apply("one", a="1")["data"], {"a": "1"})
 
-    def test_what_another_holds_too_stays(self):
+    def test_omitted_shared_fields_are_kept(self):
         self.apply("one", a="1", b="1")
         self.apply("two", b="1")
         left = self.apply("one", a="1")
@@ -108,16 +108,16 @@ class Apply(Namespaced):
         self.apply("one", a="1")
         self.apply("two", a="1")
         self.apply("one", body={"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": self.name}})
-        alone = self.apply("two", a="2")  # no conflict: one has let go
+        alone = self.apply("two", a="2")  # no conflict: "one" gave up the field
         self.assertEqual(alone["data"], {"a": "2"})
 
-    def test_updates_own_too(self):
+    def test_update_operations_own_fields(self):
         self.maps.create(body=config_map(self.name, a="1"), namespace=self.namespace, field_manager="creator")
         self.assertEqual(self.conflicts("one", a="2"), [('conflict with "creator" using v1', ".data.a")])
-        made = self.get()
-        self.assertEqual(self.fields(made, "creator", operation="Update"), {"f:data": {".": {}, "f:a": {}}})
+        created = self.get()
+        self.assertEqual(self.fields(created, "creator", operation="Update"), {"f:data": {".": {}, "f:a": {}}})
 
-    def test_an_update_takes_what_it_changes(self):
+    def test_update_takes_over_changed_fields(self):
         self.apply("one", a="1", b="1")
         self.maps.patch(name=self.name, namespace=self.namespace, body={"data": {"a": "9"}}, content_type=MERGE,
                         field_manager="editor")
@@ -150,15 +150,15 @@ class Apply(Namespaced):
 
         one, two = {"containerPort": 80}, {"containerPort": 80, "protocol": "UDP"}
         self.apply("one", api=self.deployments, body=with_ports(one, two))
-        made = self.get(self.deployments)
-        container = self.fields(made, "one")["f:spec"]["f:template"]["f:spec"]["f:containers"]['k:{"name":"c"}']
+        created = self.get(self.deployments)
+        container = self.fields(created, "one")["f:spec"]["f:template"]["f:spec"]["f:containers"]['k:{"name":"c"}']
         self.assertEqual(sorted(container["f:ports"]), ['k:{"containerPort":80,"protocol":"TCP"}',
                                                         'k:{"containerPort":80,"protocol":"UDP"}'])
 
     def test_sets_merge_by_value(self):
         def with_finalizers(*values):
             body = config_map(self.name)
-            del body["data"]  # An empty map is owned and not stored: the next who applies one is in conflict.
+            del body["data"]  # An empty map is owned but not stored, so the next manager would conflict.
             body["metadata"]["finalizers"] = list(values)
             return body
 
@@ -169,7 +169,7 @@ class Apply(Namespaced):
         left = self.apply("one", body=config_map(self.name))
         self.assertEqual(left["metadata"]["finalizers"], ["example.com/b"])
 
-    def test_atomic_values_are_taken_whole(self):
+    def test_atomic_maps_are_replaced_whole(self):
         services = self.dynamic.resources.get(api_version="v1", kind="Service")
 
         def service(**selector):
@@ -182,7 +182,7 @@ class Apply(Namespaced):
         taken = self.apply("two", api=services, body=service(tier="b"), force=True)
         self.assertEqual(taken["spec"]["selector"], {"tier": "b"})
 
-    def test_scale_has_owners(self):
+    def test_scale_subresource_tracks_ownership(self):
         self.apply("one", api=self.deployments, body=deployment(self.name, replicas=0))
         scale = {"spec": {"replicas": 1}}
         client.AppsV1Api().patch_namespaced_deployment_scale(self.name, self.namespace, scale, field_manager="scaler")
@@ -196,7 +196,7 @@ class Apply(Namespaced):
         del body["spec"]["replicas"]
         self.assertEqual(self.apply("one", api=self.deployments, body=body)["spec"]["replicas"], 1)
 
-    def test_status_is_applied_apart(self):
+    def test_status_is_applied_separately(self):
         services = self.dynamic.resources.get(api_version="v1", kind="Service")  # no controller writes its status
         condition = {"type": "Tested", "status": "True", "reason": "Tested", "message": "",
                      "lastTransitionTime": "2026-01-01T00:00:00Z"}
@@ -204,12 +204,12 @@ class Apply(Namespaced):
         status = {"conditions": [condition]}
         self.apply("one", api=services, body={**head, "spec": {"ports": [{"port": 80}]}})
         self.apply("two", api=services.status, body={**head, "spec": {"ports": [{"port": 81}]}, "status": status})
-        there = self.get(services)
-        self.assertEqual((there["status"]["conditions"], there["spec"]["ports"][0]["port"]), ([condition], 80))
-        self.assertEqual(list(self.fields(there, "two", subresource="status")), ["f:status"])
-        self.assertNotIn("f:status", self.fields(there, "one"))
+        stored = self.get(services)
+        self.assertEqual((stored["status"]["conditions"], stored["spec"]["ports"][0]["port"]), ([condition], 80))
+        self.assertEqual(list(self.fields(stored, "two", subresource="status")), ["f:status"])
+        self.assertNotIn("f:status", self.fields(stored, "one"))
 
-    def test_what_apply_cannot_do_is_refused(self):
+    def test_invalid_apply_is_rejected(self):
         self.refused(422, "Invalid", self.apply, "x" * 129, a="1")
         body = config_map(self.name, a="1")
         body["metadata"]["managedFields"] = []
@@ -229,7 +229,7 @@ class Apply(Namespaced):
         body = {"metadata": {"managedFields": [{}]}}
         self.maps.patch(name=self.name, namespace=self.namespace, body=body, content_type=MERGE, field_manager="x")
         self.assertFalse(self.get()["metadata"].get("managedFields"))
-        # What nobody is known to own was there before the first apply.
+        # Fields without a manager are attributed to "before-first-apply".
         self.assertEqual(self.conflicts("two", a="2"), [('conflict with "before-first-apply" using v1', ".data.a")])
 
 

@@ -1,4 +1,4 @@
-"""What programs written with the typed client do every day."""
+"""Common operations through the typed client."""
 
 import base64
 import unittest
@@ -9,7 +9,7 @@ from kubernetes.stream import portforward, stream
 
 
 class Lists(Namespaced):
-    """Lists in pages, by selectors, and watches that go on from them."""
+    """Pagination, selectors and watches."""
 
     @classmethod
     def setUpClass(cls):
@@ -19,11 +19,11 @@ class Lists(Namespaced):
             body["metadata"]["labels"] = {"suite": "lists", "even": str(number % 2 == 0)}
             cls.core.create_namespaced_config_map(cls.namespace, body)
 
-    def names(self, **words):
+    def names(self, **kwargs):
         return [one.metadata.name for one in self.core.list_namespaced_config_map(
-            self.namespace, label_selector=words.pop("label_selector", "suite=lists"), **words).items]
+            self.namespace, label_selector=kwargs.pop("label_selector", "suite=lists"), **kwargs).items]
 
-    def test_pages_are_of_one_revision(self):
+    def test_pages_share_one_resource_version(self):
         page = self.core.list_namespaced_config_map(self.namespace, label_selector="suite", limit=3)
         self.assertEqual([one.metadata.name for one in page.items], ["m-0", "m-1", "m-2"])
         body = config_map("m-3a")
@@ -50,7 +50,7 @@ class Lists(Namespaced):
         self.refused(400, "BadRequest", self.names, field_selector="data.n=1")
         self.refused(400, "BadRequest", self.names, label_selector="a in")
 
-    def test_a_watch_goes_on_where_a_list_ended(self):
+    def test_watch_resumes_from_a_list(self):
         version = self.core.list_namespaced_config_map(self.namespace).metadata.resource_version
         name = "watched"
         self.core.create_namespaced_config_map(self.namespace, config_map(name, a="1"))
@@ -64,7 +64,7 @@ class Lists(Namespaced):
                 break
         self.assertEqual(seen, [("ADDED", name, "1"), ("MODIFIED", name, "2"), ("DELETED", name, "2")])
 
-    def test_a_watch_ends_in_its_time(self):
+    def test_watch_ends_after_its_timeout(self):
         stream = watch.Watch().stream(self.core.list_namespaced_config_map, self.namespace,
                                       label_selector="suite=none", timeout_seconds=1)
         self.assertEqual(list(stream), [])
@@ -77,8 +77,8 @@ class Lists(Namespaced):
                                           timeout_seconds=10):
             types.append(event["type"])
             if event["type"] == "BOOKMARK":
-                notes = event["raw_object"]["metadata"]["annotations"]
-                self.assertEqual(notes, {"k8s.io/initial-events-end": "true"})
+                annotations = event["raw_object"]["metadata"]["annotations"]
+                self.assertEqual(annotations, {"k8s.io/initial-events-end": "true"})
                 break
         self.assertEqual(types, ["ADDED"] * 4 + ["BOOKMARK"])
 
@@ -94,7 +94,7 @@ class Lists(Namespaced):
 class Patches(Namespaced):
     """The three patch types."""
 
-    def test_a_body_chooses_its_type(self):
+    def test_patch_type_follows_the_body(self):
         # The client sends a list as JSON patch and a dict as strategic merge patch.
         self.apps.create_namespaced_deployment(self.namespace, deployment("patched", replicas=0))
         patch = self.apps.patch_namespaced_deployment
@@ -107,20 +107,20 @@ class Patches(Namespaced):
         merged = patch("patched", self.namespace, {"spec": {"template": {"spec": {"containers": [gone]}}}})
         self.assertEqual([one.name for one in merged.spec.template.spec.containers], ["c"])
 
-    def test_a_failed_test_changes_nothing(self):
+    def test_failed_json_patch_test_changes_nothing(self):
         self.core.create_namespaced_config_map(self.namespace, config_map("tested", a="1"))
         patch = [{"op": "test", "path": "/data/a", "value": "2"}, {"op": "remove", "path": "/data/a"}]
         self.refused(422, "Invalid", self.core.patch_namespaced_config_map, "tested", self.namespace, patch)
         self.assertEqual(self.core.read_namespaced_config_map("tested", self.namespace).data, {"a": "1"})
 
-    def test_a_status_is_not_created(self):
+    def test_status_is_ignored_on_create(self):
         for version, kind, spec, status in (
                 ("apps/v1", "Deployment", deployment("x", replicas=0)["spec"], {"replicas": 7}),
                 ("v1", "Service", {"ports": [{"port": 80}]}, {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}})):
             api = self.dynamic.resources.get(api_version=version, kind=kind)
             body = {"apiVersion": version, "kind": kind, "metadata": {"name": "status"}, "spec": spec, "status": status}
-            made = api.create(body=body, namespace=self.namespace).to_dict()
-            self.assertNotEqual({**made.get("status", {}), **status}, made.get("status"), kind)
+            created = api.create(body=body, namespace=self.namespace).to_dict()
+            self.assertNotEqual({**created.get("status", {}), **status}, created.get("status"), kind)
 
     def test_dry_runs_change_nothing(self):
         self.core.create_namespaced_config_map(self.namespace, config_map("dry", a="1"))
@@ -132,14 +132,14 @@ class Patches(Namespaced):
         self.refused(404, "NotFound", self.core.read_namespaced_config_map, "never", self.namespace)
 
     def test_preconditions_hold(self):
-        made = self.core.create_namespaced_config_map(self.namespace, config_map("guarded"))
+        created = self.core.create_namespaced_config_map(self.namespace, config_map("guarded"))
         wrong = client.V1DeleteOptions(preconditions=client.V1Preconditions(uid="00000000-0000-0000-0000-000000000000"))
         self.refused(409, "Conflict", self.core.delete_namespaced_config_map, "guarded", self.namespace, body=wrong)
         right = client.V1DeleteOptions(preconditions=client.V1Preconditions(
-            uid=made.metadata.uid, resource_version=made.metadata.resource_version))
+            uid=created.metadata.uid, resource_version=created.metadata.resource_version))
         self.core.delete_namespaced_config_map("guarded", self.namespace, body=right)
 
-    def test_unknown_fields_are_told(self):
+    def test_unknown_fields_are_reported(self):
         body = {**config_map("strict"), "datum": {}}
         path = f"/api/v1/namespaces/{self.namespace}/configmaps"
 
@@ -162,7 +162,7 @@ class Patches(Namespaced):
         self.assertEqual(status["details"]["causes"], [cause])
         self.assertEqual(status["details"]["name"], "invalid")
 
-    def test_scale_is_a_view(self):
+    def test_scale_subresource(self):
         self.apps.create_namespaced_deployment(self.namespace, deployment("scaled", replicas=0))
         scale = self.apps.read_namespaced_deployment_scale("scaled", self.namespace)
         self.assertEqual((scale.kind, scale.spec.replicas, scale.status.selector), ("Scale", None, "app=scaled"))
@@ -172,7 +172,7 @@ class Patches(Namespaced):
     def scaled(self, replicas):
         scale = self.apps.read_namespaced_deployment_scale("scaled", self.namespace)
         scale.spec.replicas = replicas
-        # The controller writes too: then it is a conflict.
+        # This can conflict with the controller's writes.
         return self.apps.replace_namespaced_deployment_scale("scaled", self.namespace, scale)
 
 
@@ -190,14 +190,14 @@ class Pods(Namespaced):
                 return
         raise AssertionError("the pod is not ready")
 
-    def exec(self, *command, **words):
+    def exec(self, *command, **kwargs):
         return stream(self.core.connect_get_namespaced_pod_exec, "pod", self.namespace, command=list(command),
-                      stderr=True, stdout=True, stdin=words.pop("stdin", False), tty=False, **words)
+                      stderr=True, stdout=True, stdin=kwargs.pop("stdin", False), tty=False, **kwargs)
 
     def test_exec_prints(self):
         self.assertEqual(self.exec("/testbox", "echo", "hello").strip(), "hello")
 
-    def test_exec_tells_the_exit_code(self):
+    def test_exec_reports_the_exit_code(self):
         session = self.exec("/testbox", "exit", "7", _preload_content=False)
         session.run_forever(timeout=10)
         self.assertEqual(session.returncode, 7)
@@ -208,10 +208,10 @@ class Pods(Namespaced):
         self.assertEqual(session.readline_stdout(timeout=10), "typed")
         session.close()
 
-    def test_exec_of_nothing_is_refused(self):
+    def test_exec_of_a_missing_command_fails(self):
         session = self.exec("/nothing", _preload_content=False)
         session.run_forever(timeout=10)
-        # The client takes every failure for an exit code, and this one has none.
+        # The client parses every failure as an exit code, and this one has none.
         with self.assertRaisesRegex(ValueError, "/nothing"):
             _ = session.returncode
 
@@ -229,8 +229,8 @@ class Pods(Namespaced):
         socket.settimeout(10)
         socket.sendall(b"GET /forwarded HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         text = b""
-        while piece := socket.recv(4096):
-            text += piece
+        while chunk := socket.recv(4096):
+            text += chunk
         self.assertIn(b"GET /forwarded", text)
         self.assertIsNone(forward.error(8080))
 
@@ -254,7 +254,7 @@ class Identity(Namespaced):
             audiences=spec.pop("audiences", []), **spec))
         return self.core.create_namespaced_service_account_token(account, self.namespace, request).status
 
-    def test_a_token_is_who_it_was_made_for(self):
+    def test_token_names_its_service_account(self):
         status = self.token("tokened", expiration_seconds=600)
         payload = status.token.split(".")[1]
         claims = base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4)).decode()
@@ -266,7 +266,7 @@ class Identity(Namespaced):
         self.assertTrue(review.status.authenticated)
         self.assertEqual(review.status.user.username, f"system:serviceaccount:{self.namespace}:reviewed")
 
-    def test_rules_decide(self):
+    def test_rbac_rules_are_enforced(self):
         rbac, authorization = client.RbacAuthorizationV1Api(), client.AuthorizationV1Api()
         user = f"system:serviceaccount:{self.namespace}:ruled"
         rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"]}
@@ -283,11 +283,11 @@ class Identity(Namespaced):
         self.assertEqual((allowed("get"), allowed("delete")), (True, False))
 
     def test_every_namespace_has_the_ca(self):
-        def there():
+        def has_ca():
             data = self.core.read_namespaced_config_map("kube-root-ca.crt", self.namespace).data
             self.assertIn("BEGIN CERTIFICATE", data["ca.crt"])
 
-        self.eventually(there)
+        self.eventually(has_ca)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""Create, get, list, watch, patch, replace and delete objects of many kinds, as the dynamic client finds them."""
+"""Create, get, list, watch, patch, replace and delete objects of many kinds, through the dynamic client."""
 
 import unittest
 
 from common import Namespaced, deployment, labels, pending, template
 
-# apiVersion, kind, the rest of an object, and what has to land before its test can pass.
+# apiVersion, kind, the remaining fields, and the reason if the test is pending.
 KINDS = [
     ("v1", "ConfigMap", {"data": {"a": "1"}}, None),
     ("v1", "Secret", {"stringData": {"a": "1"}}, None),
@@ -71,58 +71,60 @@ KINDS = [
 
 
 class Kinds(Namespaced):
-    """A test per kind, made below."""
+    """One test per kind, generated below."""
 
     def all_verbs(self, version, kind, rest):
         api = self.dynamic.resources.get(api_version=version, kind=kind)
-        place = {"namespace": self.namespace} if api.namespaced else {}
+        scope = {"namespace": self.namespace} if api.namespaced else {}
         name = f"{self.namespace}-{kind.lower()}"
         body = {"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": {"suite": "kinds"}}, **rest}
         if kind == "Event":
             body["involvedObject"] = {**body["involvedObject"], "namespace": self.namespace}
-        made = api.create(body=body, **place)
-        self.assertEqual((made.kind, made.apiVersion, made.metadata.name), (kind, version, name))
-        self.assertTrue(made.metadata.uid and made.metadata.creationTimestamp and made.metadata.resourceVersion)
-        self.refused(409, "AlreadyExists", api.create, body=body, **place)
-        self.assertEqual(api.get(name=name, **place).metadata.uid, made.metadata.uid)
-        listed = api.get(label_selector="suite=kinds", field_selector=f"metadata.name={name}", **place)
-        self.assertEqual([one.metadata.name for one in listed.items], [name])
+        created = api.create(body=body, **scope)
+        self.assertEqual((created.kind, created.apiVersion, created.metadata.name), (kind, version, name))
+        self.assertTrue(created.metadata.uid and created.metadata.creationTimestamp
+                        and created.metadata.resourceVersion)
+        self.refused(409, "AlreadyExists", api.create, body=body, **scope)
+        self.assertEqual(api.get(name=name, **scope).metadata.uid, created.metadata.uid)
+        listed = api.get(label_selector="suite=kinds", field_selector=f"metadata.name={name}", **scope)
+        self.assertEqual([item.metadata.name for item in listed.items], [name])
         self.assertEqual(listed.kind, f"{kind}List")
-        for event in api.watch(resource_version="0", field_selector=f"metadata.name={name}", timeout=5, **place):
+        for event in api.watch(resource_version="0", field_selector=f"metadata.name={name}", timeout=5, **scope):
             self.assertEqual((event["type"], event["object"].metadata.name), ("ADDED", name))
             break
         merge = "application/merge-patch+json"
-        patched = api.patch(name=name, body={"metadata": {"labels": {"patched": "yes"}}}, content_type=merge, **place)
-        self.assertEqual(self.own_labels(patched), {"suite": "kinds", "patched": "yes"})
-        body["metadata"] = {"name": name, "labels": {"suite": "replaced"}, "resourceVersion": made.metadata.resourceVersion}
-        self.refused(409, "Conflict", api.replace, body=body, **place)
-        replaced = self.eventually(lambda: self.relabelled(api, name, place))  # controllers write too
-        self.assertEqual(self.own_labels(replaced), {"suite": "replaced"})
-        api.delete(name=name, body={"gracePeriodSeconds": 0}, **place)
-        if kind != "Namespace":  # it ends in its own time
-            self.eventually(lambda: self.refused(404, "NotFound", api.get, name=name, **place))
+        patched = api.patch(name=name, body={"metadata": {"labels": {"patched": "yes"}}}, content_type=merge, **scope)
+        self.assertEqual(self.user_labels(patched), {"suite": "kinds", "patched": "yes"})
+        body["metadata"] = {"name": name, "labels": {"suite": "replaced"},
+                            "resourceVersion": created.metadata.resourceVersion}
+        self.refused(409, "Conflict", api.replace, body=body, **scope)
+        replaced = self.eventually(lambda: self.relabelled(api, name, scope))  # controllers write too
+        self.assertEqual(self.user_labels(replaced), {"suite": "replaced"})
+        api.delete(name=name, body={"gracePeriodSeconds": 0}, **scope)
+        if kind != "Namespace":  # namespace deletion is asynchronous
+            self.eventually(lambda: self.refused(404, "NotFound", api.get, name=name, **scope))
 
 
     @staticmethod
-    def own_labels(made):
-        return {key: value for key, value in made.metadata.labels.to_dict().items() if "/" not in key}
+    def user_labels(obj):
+        return {key: value for key, value in obj.metadata.labels.to_dict().items() if "/" not in key}
 
     @staticmethod
-    def relabelled(api, name, place):
-        latest = api.get(name=name, **place).to_dict()
+    def relabelled(api, name, scope):
+        latest = api.get(name=name, **scope).to_dict()
         latest["metadata"]["labels"] = {"suite": "replaced"}
-        return api.replace(body=latest, **place)
+        return api.replace(body=latest, **scope)
 
 
-def made(version, kind, rest, why):
+def make_test(version, kind, rest, reason):
     def test(self):
         self.all_verbs(version, kind, rest)
 
-    return pending(why)(test) if why else test
+    return pending(reason)(test) if reason else test
 
 
-for version, kind, rest, why in KINDS:
-    setattr(Kinds, f"test_{kind}_{version.split('/')[-1]}", made(version, kind, rest, why))
+for version, kind, rest, reason in KINDS:
+    setattr(Kinds, f"test_{kind}_{version.split('/')[-1]}", make_test(version, kind, rest, reason))
 
 if __name__ == "__main__":
     unittest.main()
