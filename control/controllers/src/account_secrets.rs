@@ -1,4 +1,4 @@
-//! Deletes the secrets that hold tokens of service accounts that are gone. The API server fills them.
+//! Deletes the token Secrets of deleted ServiceAccounts. The API server populates these Secrets.
 
 use corten_api::api::core::v1::{Secret, ServiceAccount};
 use corten_client::{Api, Informer, Key, Next};
@@ -26,7 +26,7 @@ pub(crate) async fn run(cx: Context) {
     cx.work(1, move |cx, key| sync(cx, accounts.clone(), secrets.clone(), key)).await;
 }
 
-/// Whether a secret is of this account, and not of an earlier one of the same name.
+/// Whether a Secret belongs to this account rather than to an earlier one with the same name.
 fn is_of(secret: &Secret, account: &ServiceAccount) -> bool {
     secret.annotations().get(UID).is_none_or(|uid| uid.is_empty() || account.uid().as_ref() == Some(uid))
 }
@@ -42,7 +42,7 @@ async fn sync(
     if accounts.get(&key.namespace, name).is_some_and(|account| is_of(&secret, &account)) {
         return Ok(Next::Wait);
     }
-    // The cache may not have a new account yet, and what is deleted is gone.
+    // The cache may not have a new account yet and deletion is irreversible, so check with the API server.
     let api: Api<ServiceAccount> = Api::namespaced(cx.client.clone(), &key.namespace);
     if api.get_opt(name).await?.is_some_and(|account| is_of(&secret, &account)) {
         return Ok(Next::Wait);

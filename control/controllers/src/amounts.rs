@@ -1,8 +1,8 @@
-//! Numbers that may be percents.
+//! `IntOrString` values that are a number or a percentage.
 
 use corten_api::IntOrString;
 
-/// The amount out of `total`. Percents are rounded up or down; text that is no percent counts as nothing.
+/// Resolves `amount` against `total`, rounding percentages up or down. A string that is not a percentage counts as 0.
 pub(crate) fn of(total: i32, amount: Option<&IntOrString>, round_up: bool) -> i32 {
     match amount {
         Some(IntOrString::Int(number)) => *number,

@@ -1,8 +1,7 @@
-//! Says which CSI volumes are to be attached to which nodes, for the drivers that attach them.
+//! Attach/detach controller: manages the VolumeAttachments of CSI drivers that require attaching.
 //!
-//! Behaviour: pkg/controller/volume/attachdetach of Kubernetes v1.36, as far as CSI goes.
-//! Invariant: a volume for one node is never attached to two, and none is taken away while its node is well and says that
-//! it uses it.
+//! Behaviour: the CSI part of pkg/controller/volume/attachdetach of Kubernetes v1.36. Invariant: a single-node volume
+//! is never attached to two nodes, and no volume is detached while its node is ready and reports it in use.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,7 +22,7 @@ use crate::nodes::{is_out_of_service, is_ready};
 use crate::persistent_volumes::facts::{claim_of, phase_of_claim, volume_of};
 use crate::pods::{claims_of, has_ended};
 
-/// So long a node that is not well may take to let go of a volume that nobody needs there. As upstream.
+/// Time an unready node gets to unmount an unneeded volume before it is force-detached. Same as upstream.
 const PATIENCE: Duration = Duration::from_secs(6 * 60);
 
 pub(crate) async fn run(cx: Context) {
@@ -59,37 +58,37 @@ pub(crate) async fn run(cx: Context) {
     .await;
 }
 
-/// A volume that pods of a node need attached.
+/// A volume that the pods of a node need attached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Need {
     driver: String,
     handle: String,
-    /// Only one node may have it.
+    /// Can be attached to only one node.
     exclusive: bool,
     pods: Vec<String>,
 }
 
-/// What a node needs, has and uses.
+/// Desired and actual volume state of one node.
 #[derive(Debug, Default)]
 struct View {
     node: String,
-    /// By the volume's name.
+    /// By PersistentVolume name.
     needs: BTreeMap<String, Need>,
-    /// Those of all nodes.
+    /// Attachments of this node, and those of the desired volumes on other nodes.
     attachments: Vec<Attachment>,
-    /// What the node says that it uses, as `driver^handle`.
+    /// The node's `volumesInUse`, as `driver^handle`.
     in_use: Vec<String>,
     holder: Holder,
 }
 
-/// What becomes of the volumes that a node has.
+/// Node state, which determines when its volumes can be detached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Holder {
-    /// It is well, and says itself when it no longer uses them.
+    /// Ready; reports when it stops using a volume.
     Well,
-    /// It is not, and may never say so.
+    /// Not ready; may never report that it stopped using a volume.
     Unwell,
-    /// It is not there, or somebody has declared that nothing runs on it any more.
+    /// Deleted, or not ready and tainted out-of-service.
     #[default]
     Gone,
 }
@@ -114,23 +113,23 @@ struct Attachment {
     attached: bool,
     leaving: bool,
     error: Option<String>,
-    /// For how long no pod of its node has needed it.
+    /// How long no pod on its node has needed the volume.
     unneeded: Duration,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
-    /// Name of the attachment, driver and volume.
+    /// Attachment name, driver and volume.
     attach: Vec<(String, String, String)>,
     detach: Vec<String>,
-    /// What the node's status is to say, as `driver^handle`.
+    /// The node's desired `volumesAttached`, as `driver^handle`.
     attached: Vec<String>,
     trouble: Vec<Trouble>,
-    /// When a node has had time enough to let go.
+    /// Time until the next force-detach is due.
     again: Option<Duration>,
 }
 
-/// A pod and what hinders it.
+/// A pod and the message of its `FailedAttachVolume` event.
 type Trouble = (String, String);
 
 fn plan(view: &View) -> Plan {
@@ -178,7 +177,7 @@ fn plan(view: &View) -> Plan {
     plan
 }
 
-/// Names of attachments: there may be many thousands, of which few matter to a node.
+/// Index of attachment names. There may be many thousands, of which few are relevant to one node.
 #[derive(Debug, Default)]
 struct Index {
     by_node: HashMap<String, BTreeSet<String>>,
@@ -204,7 +203,7 @@ impl Index {
         }
     }
 
-    /// Those of a node, and others' of what it needs.
+    /// Returns the attachments of a node, and those of `volumes` on any node.
     fn of<'a>(&self, node: &str, volumes: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
         let wanted = volumes.filter_map(|volume| self.by_volume.get(volume));
         self.by_node.get(node).into_iter().chain(wanted).flatten().cloned().collect()
@@ -220,9 +219,9 @@ struct Caches {
     attachments: Informer<VolumeAttachment>,
     nodes: Informer<Node>,
     index: Arc<Mutex<Index>>,
-    /// Since when nobody needs an attachment, by its name.
+    /// When each attachment became unneeded, by name.
     unneeded: Arc<Mutex<HashMap<String, Instant>>>,
-    /// What pods were told last, by node.
+    /// Warnings last recorded, by node.
     told: Arc<Mutex<HashMap<String, Vec<Trouble>>>>,
 }
 
@@ -242,7 +241,7 @@ impl Caches {
             let concerned = [old, new].into_iter().flatten().filter(|pod| !claims_of(pod).is_empty());
             concerned.filter_map(node_of).for_each(|node| own.add(Key::new("", node)));
         });
-        // A claim that was bound, or a volume that somebody else may have now.
+        // Enqueues a claim's nodes when it becomes bound or its volume is detached elsewhere.
         let (own, pods) = (queue.clone(), self.pods.clone());
         let users = move |namespace: &str, claim: &str| {
             let users = pods.find_in(namespace, |pod| claims_of(pod).iter().any(|name| name == claim));
@@ -352,7 +351,7 @@ impl Caches {
         view
     }
 
-    /// Brings a node's attachments to where they should be; returns when to look again.
+    /// Reconciles the attachments of a node and returns the requeue delay.
     async fn sync(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<Option<Duration>, Error> {
         let plan = plan(&self.view(&key.name));
         let api: Api<VolumeAttachment> = Api::all(cx.client.clone());
@@ -390,7 +389,7 @@ impl Caches {
         Ok(plan.again)
     }
 
-    /// Tells pods what hinders them, once.
+    /// Records each warning once as an event on its pod.
     fn tell(&self, cx: &Context, node: &str, trouble: Vec<Trouble>) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         let before = told.remove(node).unwrap_or_default();
@@ -489,7 +488,7 @@ mod tests {
         assert_eq!(found(&index), "b");
         index.change(Some(&all[1]), None);
         assert_eq!(found(&index), "");
-        assert_eq!((index.by_node.len(), index.by_volume.len()), (1, 1), "nothing is left of what is gone");
+        assert_eq!((index.by_node.len(), index.by_volume.len()), (1, 1), "empty index entries are removed");
     }
 
     #[test]

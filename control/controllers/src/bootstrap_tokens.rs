@@ -1,7 +1,7 @@
-//! Deletes tokens for new nodes when their time is over.
+//! Token cleaner: deletes expired bootstrap tokens.
 //!
-//! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/#token-cleaner>
-//! Invariant: a token that does not say when it ends, or says it in a way that cannot be understood, stays.
+//! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/#token-cleaner> Invariant: a token
+//! with a missing or invalid expiration is kept.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(cx: Context) {
     .await;
 }
 
-/// When a token ends.
+/// Returns the expiration time of a bootstrap token.
 fn end(secret: &Secret) -> Option<Timestamp> {
     if secret.metadata.namespace.as_deref() != Some(NAMESPACE) || secret.type_.as_deref() != Some(TYPE) {
         return None;

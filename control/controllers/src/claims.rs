@@ -1,8 +1,8 @@
-//! Which objects are an owner's: those that it controls and that its selector selects. A selected orphan is adopted, and
-//! what is no longer selected is released.
+//! Controller reference management. An owner claims the objects that it controls and that match its selector. Matching
+//! orphans are adopted; objects that no longer match are released.
 //!
-//! Behaviour: pkg/controller/controller_ref_manager.go of Kubernetes v1.36.
-//! Invariant: nothing of another controller is touched, and nothing is adopted for an owner that is gone or going.
+//! Behaviour: pkg/controller/controller_ref_manager.go of Kubernetes v1.36. Invariant: objects of another controller
+//! are never modified, and a deleted or terminating owner adopts nothing.
 
 use std::sync::Arc;
 
@@ -17,17 +17,17 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error, or_gone};
 use crate::owners;
 
-/// How an owner stands to the objects that could be its own.
+/// The objects that an owner keeps, adopts and releases.
 #[derive(Debug)]
 pub(crate) struct Claims<K> {
-    /// The owner's, among them those that it is yet to adopt.
+    /// Owned objects, including those still to be adopted.
     pub(crate) own: Vec<Arc<K>>,
     pub(crate) adopt: Vec<Arc<K>>,
     pub(crate) release: Vec<Arc<K>>,
 }
 
 impl<K: Resource> Claims<K> {
-    /// Sorts objects of the owner's namespace.
+    /// Classifies objects in the owner's namespace.
     pub(crate) fn of<'a>(owner: &ObjectMeta, selector: &Labels, objects: impl IntoIterator<Item = &'a Arc<K>>) -> Self
     where
         K: 'a,
@@ -35,7 +35,7 @@ impl<K: Resource> Claims<K> {
         Self::fitting(owner, selector, objects, |_| true)
     }
 
-    /// The same for an owner that has more to ask of its objects than its selector.
+    /// Like [`Self::new`], with an additional filter that objects must pass.
     pub(crate) fn fitting<'a>(
         owner: &ObjectMeta,
         selector: &Labels,
@@ -65,13 +65,14 @@ impl<K: Resource> Claims<K> {
     }
 }
 
-/// What an owner may claim, as the cache has it: `Claims` are made of these.
+/// Returns the cached objects that an owner may claim; the input for `Claims`.
 pub(crate) fn candidates<K: Kind>(owner: &ObjectMeta, cache: &Informer<K>) -> Vec<Arc<K>> {
     cache.claimable(owner.namespace.as_deref().unwrap_or_default(), owner.uid.as_slice())
 }
 
-/// Asks the API whether an owner is still there, and stays. The cache may show one that is gone: what that one adopts or
-/// makes is collected, and it would make more for as long as the cache is late.
+/// Checks with the API server that an owner exists and is not terminating. A stale cache may still show a deleted
+/// owner: whatever it adopts or creates is garbage-collected, and it would keep creating objects until the cache
+/// catches up.
 pub(crate) async fn can_own<O>(cx: &Context, owner: &O) -> Result<bool, Error>
 where
     O: Kind + Resource<Scope = NamespaceResourceScope>,
@@ -81,7 +82,7 @@ where
     Ok(live.is_some_and(|live| live.uid() == owner.uid() && live.meta().deletion_timestamp.is_none()))
 }
 
-/// Adopts and releases. The adopted get `finalizers`, and the released lose them.
+/// Adopts and releases objects. `finalizers` are added on adoption and removed on release.
 pub(crate) async fn settle<O, K>(
     cx: &Context,
     owner: &O,
@@ -96,7 +97,7 @@ where
 {
     let namespace = owner.namespace().unwrap_or_default();
     if !claims.adopt.is_empty() && !can_own(cx, owner).await? {
-        return Err(Error::from(format!("{} is not there any more to adopt anything", owner.name_any())));
+        return Err(Error::from(format!("cannot adopt objects: owner {} has been deleted", owner.name_any())));
     }
     let adoptions = claims.adopt.iter().map(|object| (object, adoption(owner, object.meta(), finalizers)));
     let releases = claims.release.iter().map(|object| (object, release(owner.meta(), object.meta(), finalizers)));
@@ -108,7 +109,7 @@ where
     Ok(())
 }
 
-/// A strategic patch that makes `owner` the object's controller.
+/// Returns a strategic merge patch that makes `owner` the object's controller.
 fn adoption<O: Resource<DynamicType = ()>>(owner: &O, object: &ObjectMeta, finalizers: &[&str]) -> Value {
     let mut patch = json!({"metadata": {"uid": object.uid, "ownerReferences": [owners::reference(owner)]}});
     if !finalizers.is_empty() {
@@ -117,7 +118,7 @@ fn adoption<O: Resource<DynamicType = ()>>(owner: &O, object: &ObjectMeta, final
     patch
 }
 
-/// A strategic patch that takes the owner away from the object.
+/// Returns a strategic merge patch that removes the owner reference.
 fn release(owner: &ObjectMeta, object: &ObjectMeta, finalizers: &[&str]) -> Value {
     let gone = json!([{"$patch": "delete", "uid": owner.uid}]);
     let mut patch = json!({"metadata": {"uid": object.uid, "ownerReferences": gone}});

@@ -1,6 +1,6 @@
-//! Puts right what somebody did to the IPAddresses of services: each address of a service has one, and none is left over.
+//! IPAddress repair controller: ensures that every cluster IP of a Service has an IPAddress and that none is leaked.
 //!
-//! The API server makes and deletes them with their services; here is only what others break.
+//! The API server creates and deletes IPAddresses with their Services; this only repairs changes made by others.
 //!
 //! Behaviour: pkg/registry/core/service/ipallocator/controller/repairip.go of Kubernetes v1.36.
 
@@ -18,12 +18,12 @@ use crate::context::{Context, Error, or_gone, or_there};
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
-/// Whether an address was given to a service by the API server.
+/// Whether the API server allocated this address to a Service.
 pub(crate) fn is_managed(address: &IPAddress) -> bool {
     address.labels().get(MANAGED_BY.0).is_some_and(|by| by == MANAGED_BY.1)
 }
 
-/// Keys without a namespace are addresses, the others services.
+/// Keys without a namespace are IPAddresses; the others are Services.
 pub(crate) async fn run(cx: Context) {
     let (services, addresses) = (cx.informers.of::<Service>(), cx.informers.of::<IPAddress>());
     tokio::join!(services.synced(), addresses.synced());
@@ -61,7 +61,7 @@ fn addresses_of(service: &Service) -> Vec<String> {
     listed.filter(|ip| !ip.is_empty() && *ip != "None").cloned().collect()
 }
 
-/// Whether an address is as the API server makes it for this service.
+/// Whether an IPAddress matches what the API server creates for this Service.
 fn is_right(address: &IPAddress, service: &Key) -> bool {
     let is_service = address.spec.parent_ref.resource == "services"
         && address.spec.parent_ref.group.as_deref().is_none_or(str::is_empty);
@@ -78,7 +78,7 @@ async fn repair(
     if !services.by_key(key).is_some_and(|service| addresses_of(&service).iter().any(wrong)) {
         return Ok(());
     }
-    // The cache may lag behind a service that went with its address.
+    // The cache may still show a Service that was deleted along with its address.
     let Some(service) = Api::<Service>::namespaced(cx.client.clone(), &key.namespace).get_opt(&key.name).await? else {
         return Ok(());
     };
@@ -86,7 +86,7 @@ async fn repair(
     for ip in addresses_of(&service) {
         match api.get_opt(&ip).await? {
             Some(address) if is_right(&address, key) => continue,
-            // Another service was there first: two have the same address, which only people can decide.
+            // Two Services have the same IP, which needs manual intervention.
             Some(other)
                 if services
                     .by_key(&parent(&other))
@@ -107,7 +107,7 @@ async fn repair(
     Ok(())
 }
 
-/// Deletes an address that names a service which has it not.
+/// Deletes an IPAddress whose parent Service does not use it.
 async fn drop_orphan(
     cx: &Context,
     services: &Informer<Service>,

@@ -1,4 +1,4 @@
-//! Keeps the rules of aggregating ClusterRoles the sum of those that they select.
+//! ClusterRole aggregation: sets the rules of an aggregated role to the union of the roles it selects.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/rbac/#aggregated-clusterroles>
 
@@ -16,7 +16,7 @@ use crate::context::{Context, Error, or_gone};
 pub(crate) async fn run(cx: Context) {
     let roles = cx.informers.of::<ClusterRole>();
     let queue = cx.queue.clone();
-    // Any role may be part of any other: they are looked at together.
+    // Any role may be aggregated into any other, so one key covers them all.
     roles.on_change(move |_, _| queue.add(Key::new("", "all")));
     roles.synced().await;
     cx.work(1, move |cx, _| sync(cx, roles.clone())).await;
@@ -26,7 +26,7 @@ async fn sync(cx: Context, roles: Informer<ClusterRole>) -> Result<Next, Error> 
     let api: Api<ClusterRole> = Api::all(cx.client.clone());
     let seen = roles.list();
     for (name, rules) in plan(&seen) {
-        // Of the role that was looked at and no newer one, which may aggregate no more.
+        // Require the cached resourceVersion: a newer role may no longer be aggregated.
         let version = seen.iter().find(|role| role.name_any() == name).and_then(|role| role.resource_version());
         let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "rules": rules}));
         or_gone(api.patch(&name, &PatchParams::default(), &patch).await)?;
@@ -34,7 +34,7 @@ async fn sync(cx: Context, roles: Informer<ClusterRole>) -> Result<Next, Error> 
     Ok(Next::Wait)
 }
 
-/// Names of the roles whose rules are not the sum of those they select, and that sum.
+/// Returns the name and desired rules of each role whose aggregated rules are out of date.
 fn plan(roles: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
     let mut roles: Vec<&ClusterRole> = roles.iter().map(AsRef::as_ref).collect();
     roles.sort_by_key(|role| role.name_any());
@@ -45,12 +45,12 @@ fn plan(roles: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
     changed.collect()
 }
 
-/// The rules of the roles that this one selects, each once; `None` if it selects none at all.
+/// Returns the deduplicated rules of the roles that `role` selects; `None` if it has no aggregation rule.
 fn sum(role: &ClusterRole, roles: &[&ClusterRole]) -> Option<Vec<PolicyRule>> {
     let aggregation = role.aggregation_rule.as_ref()?;
     let mut sum: Vec<PolicyRule> = Vec::new();
     for selector in aggregation.cluster_role_selectors.iter().flatten() {
-        // One that cannot be read selects nothing; validation keeps such out.
+        // An invalid selector selects nothing; validation rejects such selectors.
         let selector = Labels::from_selector(selector).unwrap_or_else(|_| Labels::nothing());
         let selected = roles.iter().filter(|other| {
             let label =

@@ -1,4 +1,4 @@
-//! What every controller is given.
+//! Shared controller context and error handling.
 
 use std::fmt::{self, Display};
 use std::future::Future;
@@ -32,12 +32,12 @@ impl Context {
         Self { client, informers, config, cancel, recorder, queue: Queue::default(), name }
     }
 
-    /// The same with a queue of its own, for a second kind of keys.
+    /// Returns a copy with another work queue, for a second type of key.
     pub(crate) fn with_queue(&self, queue: Queue) -> Self {
         Self { queue, ..self.clone() }
     }
 
-    /// Works on the queue until the end.
+    /// Reconciles the keys of the queue until cancelled.
     pub(crate) async fn work<F, R>(self, workers: usize, work: F)
     where
         F: Fn(Self, Key) -> R + Send + Sync + 'static,
@@ -48,7 +48,7 @@ impl Context {
     }
 }
 
-/// Why a key could not be brought to where it should be; it is tried again.
+/// A reconcile error; the key is retried.
 #[derive(Debug)]
 pub(crate) struct Error(String);
 
@@ -61,7 +61,7 @@ impl Display for Error {
 impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {
         match error {
-            // What the API says is made for people, and events and conditions show it.
+            // Use the API server's message as it is, because events and conditions show it.
             kube::Error::Api(status) if !status.message.is_empty() => Self(status.message.clone()),
             error => Self(corten_base::chain(&error)),
         }
@@ -80,13 +80,13 @@ impl From<serde_json::Error> for Error {
     }
 }
 
-/// Whether nothing can be made because the namespace is being deleted.
+/// Whether a create failed because the namespace is terminating.
 pub(crate) fn namespace_ends(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// Success if the object was gone already.
+/// Maps a `NotFound` error to `Ok(None)`.
 pub(crate) fn or_gone<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -95,7 +95,7 @@ pub(crate) fn or_gone<T>(result: Result<T, kube::Error>) -> Result<Option<T>, ku
     }
 }
 
-/// Success if the object was there already.
+/// Maps an `AlreadyExists` error to `Ok(None)`.
 pub(crate) fn or_there<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,4 +1,4 @@
-//! Removes the oldest pods that have ended, where there are too many of them.
+//! Deletes the oldest terminated pods when their number exceeds a threshold.
 //!
 //! Behaviour: terminated pods in pkg/controller/podgc of Kubernetes v1.36.
 
@@ -14,9 +14,9 @@ use crate::context::{Context, Error};
 use crate::lost_pods::end;
 use crate::pods::has_ended;
 
-/// So many are kept.
+/// Number of terminated pods to keep.
 const KEPT: usize = 12_500;
-/// Between the first that is too many and the removal.
+/// Delay between exceeding the threshold and collecting.
 const PACE: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(cx: Context) {
@@ -38,7 +38,7 @@ async fn sync(cx: Context, pods: Informer<Pod>) -> Result<Next, Error> {
     Ok(Next::Wait)
 }
 
-/// Those that go: evicted ones first, then the oldest.
+/// Returns the pods to delete: evicted ones first, then the oldest.
 fn surplus(pods: Vec<Arc<Pod>>, kept: usize) -> Vec<Arc<Pod>> {
     let gone = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
     let mut ended: Vec<Arc<Pod>> = pods.into_iter().filter(|pod| has_ended(pod) && !gone(pod)).collect();

@@ -1,4 +1,4 @@
-//! Copies Endpoints that people write by hand, for services without a selector, into EndpointSlices.
+//! Mirrors the user-managed Endpoints of Services without a selector into EndpointSlices.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/services-networking/service/#endpointslice-mirroring>
 //! Invariant: touches only slices that carry its own managed-by label.
@@ -18,14 +18,14 @@ use crate::own_slices::{MANAGED_BY, OwnSlices, Plan, SERVICE_NAME};
 use crate::owners;
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Endpoints with this label are left alone.
+/// Endpoints with this label are not mirrored.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// So are those by which old clients elect leaders.
+/// Endpoints with this annotation are legacy leader election locks and are not mirrored.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that say something of the Endpoints alone.
+/// Annotations that are not copied to the slices.
 const OWN_ANNOTATIONS: [&str; 2] =
     ["kubectl.kubernetes.io/last-applied-configuration", "endpoints.kubernetes.io/last-change-trigger-time"];
-/// Addresses of a subset that are copied.
+/// Maximum addresses mirrored per subset.
 const MOST: usize = 1000;
 
 pub(crate) async fn run(cx: Context) {
@@ -39,14 +39,14 @@ pub(crate) async fn run(cx: Context) {
     cx.work(2, move |cx, key| sync(cx, services.clone(), endpoints.clone(), slices.clone(), key)).await;
 }
 
-/// Whether these are for this controller to copy.
+/// Whether these Endpoints should be mirrored.
 fn is_mirrored(endpoints: &Endpoints, service: &Service) -> bool {
     let selects = service.spec.as_ref().is_some_and(|spec| spec.selector.as_ref().is_some_and(|all| !all.is_empty()));
     let skipped = endpoints.labels().get(SKIP).is_some_and(|value| value == "true");
     !selects && !skipped && !endpoints.annotations().contains_key(LEADER)
 }
 
-/// The slices that show these Endpoints, without names, by the ports and the family of their addresses.
+/// Returns the desired slices, unnamed: one per subset and address family.
 fn wanted(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut labels = endpoints.labels().clone();
     labels.insert(SERVICE_NAME.to_owned(), endpoints.name_any());

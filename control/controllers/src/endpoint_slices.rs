@@ -1,4 +1,4 @@
-//! Publishes the pods behind every service as EndpointSlices, at most a hundred endpoints each.
+//! EndpointSlice controller: publishes the pods of each Service in slices of at most 100 endpoints.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/>
 //! Invariant: touches only slices that carry its own managed-by label.
@@ -22,10 +22,10 @@ use crate::services::{Backend, Port, backends, feed, selected, stamp, triggered}
 
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Label of a node: where it is.
+/// Node label with its zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 const MOST: usize = 100;
-/// How long until a node is looked for again that has pods and is not there.
+/// Requeue delay when a pod's node is missing from the cache.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(cx: Context) {
@@ -55,7 +55,7 @@ fn zone(node: &Node) -> Option<&String> {
     node.labels().get(ZONE).filter(|zone| !zone.is_empty())
 }
 
-/// `zone_of` knows the zones of nodes.
+/// `zone_of` returns the zone of a node.
 fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -66,7 +66,7 @@ fn plan(
     let endpoint = |backend: &Backend| endpoint(service, backend, backend.node.as_deref().and_then(&zone_of));
     let mut plan = Plan::default();
     if groups.is_empty() {
-        // An empty slice says that the service is known and nobody is behind it.
+        // A placeholder slice shows that the Service was reconciled and has no endpoints.
         groups.insert(Vec::new(), Vec::new());
     }
     let mut kept: BTreeSet<String> = BTreeSet::new();
@@ -77,7 +77,7 @@ fn plan(
         let same_ports =
             existing.iter().filter(|slice| slice.ports.as_deref().unwrap_or_default() == endpoint_ports(ports));
         for slice in same_ports {
-            // What is there stays in its slice, so that a change of one pod is a change of one slice.
+            // Endpoints stay in their slice, so that a change to one pod updates only one slice.
             let stay = slice.endpoints.iter().flatten().filter_map(|old| left.remove(old.addresses.first()?.as_str()));
             let mut slice = (**slice).clone();
             slice.endpoints = Some(stay.map(&endpoint).collect());
@@ -118,7 +118,7 @@ fn plan(
     plan
 }
 
-/// The addresses that slices have, and whether their pods are ready.
+/// Returns the addresses in the slices, each with its pod's readiness.
 fn shown(slices: &[Arc<EndpointSlice>]) -> HashSet<(&str, bool)> {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     endpoints
@@ -143,7 +143,7 @@ fn endpoint(service: &Service, backend: &Backend, zone: Option<String>) -> Endpo
     }
 }
 
-/// Whom the endpoint should serve before others, if the service wants short ways.
+/// Returns the topology hints of an endpoint, if the Service sets `trafficDistribution`.
 fn hints(service: &Service, backend: &Backend, zone: Option<&String>) -> Option<EndpointHints> {
     let wish = service.spec.as_ref()?.traffic_distribution.as_ref().filter(|_| backend.ready)?;
     let node = backend.node.as_ref().filter(|_| wish == "PreferSameNode");
@@ -163,12 +163,12 @@ fn endpoint_ports(ports: &[Port]) -> Vec<EndpointPort> {
     ports.iter().map(port).collect()
 }
 
-/// The labels of a service's slices: the service's own, and those by which they are found.
+/// Returns the labels of a Service's slices: its own, plus the service-name and managed-by labels.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.to_owned(), service.name_any());
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-    // Whether the service has an address is what this label says, whatever the service's own say.
+    // The headless label follows `clusterIP`, regardless of the Service's labels.
     labels.remove(HEADLESS);
     if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.to_owned(), String::new());
@@ -193,7 +193,7 @@ fn slice(service: &Service, ports: &[Port], endpoints: Vec<Endpoint>) -> Endpoin
 
 async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     let Caches { services, pods, slices, nodes } = caches;
-    // The slices of a service that is gone go by garbage collection.
+    // The garbage collector deletes the slices of a deleted Service.
     let Some(service) = services.by_key(&key).filter(|own| own.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Wait);
     };
@@ -205,7 +205,7 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
         node.is_some_and(|node| nodes.get("", node).is_none())
     };
-    // Its zone is missing in the slices.
+    // Retry if a node is missing, because its zone is not in the slices yet.
     Ok(if pods.iter().any(is_lost) { Next::After(PATIENCE) } else { Next::Wait })
 }
 
@@ -297,12 +297,12 @@ mod tests {
         let pods = [1, 2, 3].map(|number| ready_at(number, &format!("2026-01-01T00:00:0{number}Z")));
         let time = |slice: &EndpointSlice| slice.annotations().values().cloned().collect::<String>();
         let first = plan(&service, &pods[..1], &[], nowhere);
-        assert_eq!(time(&first.create[0]), "2026-01-01T00:00:00Z", "all is new");
+        assert_eq!(time(&first.create[0]), "2026-01-01T00:00:00Z", "the creation time of the service");
         let existing = named(first.create);
         let more = plan(&service, &pods, &existing, nowhere);
-        assert_eq!(time(&more.update[0]), "2026-01-01T00:00:02Z", "the first of those that came");
+        assert_eq!(time(&more.update[0]), "2026-01-01T00:00:02Z", "the earliest of the added pods");
         let fewer = plan(&service, &pods[..1], &named(more.update), nowhere);
-        assert_eq!(time(&fewer.update[0]), "", "nobody says when pods went");
+        assert_eq!(time(&fewer.update[0]), "", "pod deletions have no timestamp");
     }
 
     #[test]

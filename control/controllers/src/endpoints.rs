@@ -1,6 +1,6 @@
-//! Publishes the pods behind every service as Endpoints, for older clients.
+//! Endpoints controller: publishes the pods of each Service as Endpoints, for older clients.
 //!
-//! Invariant: touches only services with a selector; the others' endpoints belong to whoever made them.
+//! Invariant: handles only Services with a selector; the Endpoints of other Services are user-managed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::endpoint_slices::HEADLESS;
 use crate::services::{Backend, backends, feed, selected, stamp, triggered};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// Annotation that says that not all addresses are there.
+/// Annotation set when the addresses are truncated.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// So many addresses are published: these objects are written as a whole with each change. The slices have them all.
+/// Maximum addresses published, because every change rewrites the whole object. EndpointSlices have all of them.
 const MOST: usize = 1000;
 
 pub(crate) async fn run(cx: Context) {
@@ -31,10 +31,10 @@ pub(crate) async fn run(cx: Context) {
     cx.work(4, move |cx, key| sync(cx, services.clone(), pods.clone(), endpoints.clone(), key)).await;
 }
 
-/// The endpoints of a service, and whether they are all; `None` if it selects nothing itself.
+/// Returns the subsets of a Service and whether they are complete; `None` if it has no selector.
 fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bool)> {
     let groups = backends(service, pods)?;
-    // A pod that has none of the ports serves nobody, unless the service is only a name.
+    // Skip pods that have none of the ports, unless the Service has no ports.
     let has_ports =
         service.spec.as_ref().is_some_and(|spec| spec.ports.as_ref().is_some_and(|ports| !ports.is_empty()));
     let serving = groups.iter().filter(|(ports, _)| !has_ports || !ports.is_empty());
@@ -62,7 +62,7 @@ fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bo
     Some((subsets, is_whole))
 }
 
-/// Leaves out what is too much, first those that are not ready. Whether nothing was.
+/// Truncates the addresses to the limit, dropping unready ones first. Returns `true` if none was dropped.
 fn cut(subsets: &mut [EndpointSubset]) -> bool {
     let (mut room, mut is_whole) = (MOST, true);
     let mut keep = |addresses: &mut Option<Vec<EndpointAddress>>| {
@@ -86,7 +86,7 @@ fn address(backend: &Backend) -> EndpointAddress {
     }
 }
 
-/// The addresses that there are, and whether their pods are ready.
+/// Returns the addresses in the Endpoints, each with its pod's readiness.
 fn shown(endpoints: &Endpoints) -> HashSet<(&str, bool)> {
     let all = endpoints.subsets.iter().flatten().flat_map(|subset| {
         let ready = subset.addresses.iter().flatten().map(|address| (address.ip.as_str(), true));
@@ -105,7 +105,7 @@ async fn sync(
     let api: Api<Endpoints> = Api::namespaced(cx.client.clone(), &key.namespace);
     let existing = endpoints.by_key(&key);
     let Some(service) = services.by_key(&key) else {
-        // They bear the service's name and have no owner, so nobody else takes them away.
+        // Endpoints have no owner reference, so the garbage collector does not delete them.
         if existing.is_some_and(|own| own.labels().contains_key(MANAGED_BY)) {
             or_gone(api.delete(&key.name, &DeleteParams::default()).await)?;
         }
@@ -192,9 +192,9 @@ mod tests {
         let (own, none) = (json!([{"name": "http", "containerPort": 8080, "protocol": "TCP"}]), json!([]));
         let pods = [pod(1, &own, true), pod(2, &own, false), pod(3, &none, true)];
         let port = |target: Value| json!({"name": "a", "port": 80, "protocol": "TCP", "targetPort": target});
-        assert_eq!(show(json!([port(json!("http"))]), &pods), "1+1 at [8080]", "one does not have it");
+        assert_eq!(show(json!([port(json!("http"))]), &pods), "1+1 at [8080]", "one pod lacks the port");
         assert_eq!(show(json!([port(json!(9))]), &pods), "2+1 at [9]");
-        assert_eq!(show(json!([]), &pods), "2+1 at []", "a service that is only a name");
+        assert_eq!(show(json!([]), &pods), "2+1 at []", "a service without ports");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Makes a claim for every ephemeral volume of a pod. It is the pod's own and goes with it.
+//! Ephemeral volume controller: creates a PVC, owned by the pod, for each generic ephemeral volume.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/storage/ephemeral-volumes/#generic-ephemeral-volumes>
-//! Invariant: a claim of that name that belongs to somebody else is left alone.
+//! Spec: <https://kubernetes.io/docs/concepts/storage/ephemeral-volumes/#generic-ephemeral-volumes> Invariant: a PVC
+//! with the same name that the pod does not own is never modified.
 
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::meta::ObjectMeta;
@@ -13,7 +13,7 @@ use crate::context::{Context, Error, or_there};
 use crate::owners;
 use crate::pods::{claim_made_for, is_active};
 
-/// When to look again for a name that somebody else's claim has.
+/// Requeue delay while a PVC that the pod does not own has the required name.
 const LOOK_AGAIN: std::time::Duration = std::time::Duration::from_secs(30);
 
 pub(crate) async fn run(cx: Context) {
@@ -26,7 +26,7 @@ pub(crate) async fn run(cx: Context) {
     });
     let queue = cx.queue.clone();
     claims.on_change(move |old, new| {
-        // Somebody deleted a claim that a pod still needs, or one that stood in the way.
+        // A deleted PVC may have to be recreated for the pod that owned it.
         if let (Some(claim), None) = (old, new) {
             let owner = owners::controller(&claim.metadata).filter(|owner| owner.kind == "Pod");
             let pod = owner.map(|owner| owner.name.clone());
@@ -45,7 +45,7 @@ fn has_any(pod: &Pod) -> bool {
 #[derive(Debug, Default)]
 struct Plan {
     create: Vec<PersistentVolumeClaim>,
-    /// Claims of other people that have a name which a pod's own should have.
+    /// Names of required PVCs that exist but are not owned by the pod.
     foreign: Vec<String>,
 }
 
@@ -114,7 +114,7 @@ async fn sync(
     writes.settle().await;
     match failure {
         Some(error) => Err(error.into()),
-        // The claim of that name may go without a word to this pod.
+        // Deleting the conflicting PVC does not enqueue this pod.
         None if is_taken => Ok(Next::After(LOOK_AGAIN)),
         None => Ok(Next::Wait),
     }

@@ -1,4 +1,4 @@
-//! Deletes jobs that have been over for as long as they asked to be kept.
+//! TTL-after-finished controller: deletes finished Jobs after `ttlSecondsAfterFinished`.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/ttlafterfinished/>
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(cx: Context) {
     cx.work(2, move |cx, key| sync(cx, jobs.clone(), key)).await;
 }
 
-/// When a job may go.
+/// Returns when a Job's TTL expires.
 fn expiry(job: &Job) -> Option<Timestamp> {
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let end = finished(job).filter(|_| job.metadata.deletion_timestamp.is_none())?;
@@ -40,7 +40,7 @@ async fn sync(cx: Context, jobs: Informer<Job>, key: Key) -> Result<Next, Error>
     if !left.is_zero() {
         return Ok(Next::After(left));
     }
-    // Only as it was looked at: its time may have been changed, and then the watch tells.
+    // Delete only the cached version. If the TTL has changed, the watch enqueues the Job again.
     let only = Preconditions { uid: job.uid(), resource_version: job.resource_version() };
     let api: Api<Job> = Api::namespaced(cx.client.clone(), &key.namespace);
     match or_gone(api.delete(&key.name, &DeleteParams::foreground().preconditions(only)).await) {

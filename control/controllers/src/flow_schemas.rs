@@ -1,4 +1,4 @@
-//! Says of each FlowSchema whether its priority level is there (`Dangling`).
+//! Maintains the `Dangling` condition of each FlowSchema: whether its priority level is missing.
 //!
 //! Behaviour: `syncFlowSchemaStatus` in k8s.io/apiserver/pkg/util/flowcontrol/apf_controller.go.
 
@@ -16,7 +16,7 @@ const DANGLING: &str = "Dangling";
 
 pub(crate) async fn run(cx: Context) {
     let (schemas, levels) = (cx.informers.of::<FlowSchema>(), cx.informers.of::<PriorityLevelConfiguration>());
-    // There are few: they are looked at together.
+    // There are few of them, so one key covers them all.
     let queue = cx.queue.clone();
     schemas.on_change(move |_, _| queue.add(Key::default()));
     let queue = cx.queue.clone();
@@ -29,7 +29,7 @@ pub(crate) async fn run(cx: Context) {
     cx.work(1, move |cx, _| sync(cx, schemas.clone(), levels.clone())).await;
 }
 
-/// The conditions that a schema should have, if it has others.
+/// Returns the desired conditions of a schema, or `None` if they are up to date.
 fn plan(schema: &FlowSchema, is_there: bool, now: Timestamp) -> Option<Vec<FlowSchemaCondition>> {
     let level = schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.as_str()).unwrap_or_default();
     let references = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");

@@ -1,8 +1,7 @@
-//! Revisions: what a template was over time, so that a rollout can be undone. StatefulSets and DaemonSets keep theirs in
-//! ControllerRevisions.
+//! ControllerRevision history of StatefulSet and DaemonSet templates, used for rollbacks.
 //!
-//! Behaviour: pkg/controller/history of Kubernetes v1.36.
-//! Invariant: one template has one revision; going back to it gives that revision the newest number.
+//! Behaviour: pkg/controller/history of Kubernetes v1.36. Invariant: each template has one revision; rolling back to it
+//! gives that revision the highest number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,13 +21,13 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error, or_gone, or_there};
 use crate::owners;
 
-/// The label by which pods name their revision.
+/// Pod label that identifies its revision.
 pub(crate) const HASH: &str = "controller-revision-hash";
-/// As long as this the name of an owner may be in the name of its revision.
+/// Maximum length of the owner's name within a revision name.
 const LONGEST_PREFIX: usize = 223;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// A short name for a template. Same alphabet as upstream's; the value is ours.
+/// Returns a short hash of a template. It uses upstream's alphabet, but the value differs from upstream's.
 pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let text = template.to_json().unwrap_or_default();
@@ -42,8 +41,8 @@ pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
     letters
 }
 
-/// What a revision keeps of a template: a strategic patch that puts it back, which is how clients undo a rollout. Its keys
-/// are in order, since clients (kubectl, upstream's tests) compare its bytes with those that they make themselves.
+/// Returns a revision's `data`: the strategic merge patch that clients apply to restore the template. Keys are sorted,
+/// because clients (kubectl, upstream's tests) compare the bytes with their own patch.
 fn data(template: &PodTemplateSpec) -> Value {
     let mut template = template.to_value().unwrap_or_default();
     template["$patch"] = "replace".into();
@@ -62,21 +61,21 @@ fn in_order(value: Value) -> Value {
     }
 }
 
-/// The template that a revision keeps.
+/// Returns the template stored in a revision.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
     PodTemplateSpec::from_value(template.clone()).ok()
 }
 
-/// A template as the API server stores it now. Earlier ones kept empty fields that mean nothing, and lacked some that are always
-/// there: that makes no other template.
+/// Normalizes a template to the form the API server stores. Templates stored by older versions may differ in
+/// meaningless empty fields, and must still compare equal.
 pub(crate) fn settled(template: &PodTemplateSpec) -> Value {
     let mut template = template.to_value().unwrap_or_default();
     Protobuf::shared().settle_empty("v1", "PodTemplateSpec", &mut template);
     template
 }
 
-/// Revisions of an owner, oldest first.
+/// Sorts revisions, oldest first.
 pub(crate) fn sorted(mut revisions: Vec<Arc<ControllerRevision>>) -> Vec<Arc<ControllerRevision>> {
     revisions.sort_by_key(|own| {
         let created = own.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -85,18 +84,18 @@ pub(crate) fn sorted(mut revisions: Vec<Arc<ControllerRevision>>) -> Vec<Arc<Con
     revisions
 }
 
-/// How the template that an owner has now stands to its revisions.
+/// How an owner's current template relates to its revisions.
 #[derive(Debug)]
 pub(crate) enum Standing {
-    /// It is the newest.
+    /// It matches the latest revision.
     Newest(Arc<ControllerRevision>),
-    /// It had its turn before, and gets this number now.
+    /// It matches an older revision, which gets this number.
     Again(Arc<ControllerRevision>, i64),
-    /// It is new and gets this number.
+    /// It needs a new revision with this number.
     New(i64),
 }
 
-/// `revisions` are sorted.
+/// Matches a template against the sorted `revisions`.
 pub(crate) fn standing(revisions: &[Arc<ControllerRevision>], template: &PodTemplateSpec) -> Standing {
     let newest = revisions.last().map_or(0, |revision| revision.revision);
     let data = data(template);
@@ -107,7 +106,7 @@ pub(crate) fn standing(revisions: &[Arc<ControllerRevision>], template: &PodTemp
     });
     match same {
         None => Standing::New(newest.saturating_add(1)),
-        // Not by its number: others may have made one that has the same, and clients show one of a number.
+        // Compare by identity: another revision may have the same number, and clients show only one per number.
         Some(same) if revisions.last().is_some_and(|last| Arc::ptr_eq(last, same)) => {
             Standing::Newest(Arc::clone(same))
         }
@@ -115,7 +114,7 @@ pub(crate) fn standing(revisions: &[Arc<ControllerRevision>], template: &PodTemp
     }
 }
 
-/// Revisions beyond the limit that nothing lives by, the oldest first. `revisions` are sorted.
+/// Returns the unused revisions that exceed the history limit, oldest first. `revisions` must be sorted.
 pub(crate) fn surplus(
     revisions: &[Arc<ControllerRevision>],
     limit: Option<i32>,
@@ -126,16 +125,16 @@ pub(crate) fn surplus(
     dead.iter().take(dead.len().saturating_sub(limit)).map(|revision| Arc::clone(revision)).collect()
 }
 
-/// The revisions that pods name in their label.
+/// Returns the revisions that the pods' labels refer to.
 pub(crate) fn named_by<'a>(pods: impl IntoIterator<Item = &'a ObjectMeta>) -> BTreeSet<&'a str> {
     pods.into_iter().filter_map(|meta| meta.labels.as_ref()?.get(HASH)).map(String::as_str).collect()
 }
 
-/// The revisions of one owner, in the API.
+/// Manages the ControllerRevisions of one owner.
 pub(crate) struct History<'a, O> {
     pub(crate) cx: &'a Context,
     pub(crate) owner: &'a O,
-    /// The label in which its revisions carry their hash.
+    /// Label that holds a revision's hash.
     pub(crate) label: &'a str,
     pub(crate) cache: &'a Informer<ControllerRevision>,
 }
@@ -148,8 +147,8 @@ where
         Api::namespaced(self.cx.client.clone(), &self.owner.namespace().unwrap_or_default())
     }
 
-    /// Sees to it that the template is the newest revision; returns that. `collisions` counts the names that were taken
-    /// by revisions of other templates.
+    /// Ensures that the template is the latest revision and returns it. `collisions` counts name collisions with
+    /// revisions of other templates.
     pub(crate) async fn record(
         &self,
         revisions: &[Arc<ControllerRevision>],
@@ -184,7 +183,7 @@ where
             }
             let there = self.api().get_opt(&revision.name_any()).await?;
             match there {
-                // It was made by this owner before, and the cache did not know.
+                // This owner already created it; the cache is stale.
                 Some(there) if there.data == revision.data && self.owns(&there) => return Ok(Arc::new(there)),
                 _ => *collisions = Some(collisions.unwrap_or(0).saturating_add(1)),
             }
@@ -195,7 +194,7 @@ where
         owners::is_controlled_by(&revision.metadata, self.owner.meta())
     }
 
-    /// A revision of this template.
+    /// Builds a revision for this template.
     fn revision(&self, template: &PodTemplateSpec, number: i64, collisions: i32) -> ControllerRevision {
         let hash = hash(template, collisions);
         let owner = self.owner.name_any();
@@ -218,7 +217,7 @@ where
         }
     }
 
-    /// Drops revisions.
+    /// Deletes revisions.
     pub(crate) async fn drop(&self, revisions: Vec<Arc<ControllerRevision>>) -> Result<(), Error> {
         for revision in revisions {
             let only = Preconditions { uid: revision.uid(), resource_version: None };
@@ -260,9 +259,9 @@ mod tests {
         assert_eq!(show(three(), "c"), "newest c-3");
         assert_eq!(show(three(), "d"), "new 4");
         assert_eq!(show(three(), "a"), "a-1 becomes 4");
-        // Somebody made another one of the same template: the newer counts.
+        // Of two revisions of the same template, the newer is used.
         assert_eq!(show(vec![revision("a", 1), revision("a", 2)], "a"), "newest a-2");
-        // Or one of another template with the same number.
+        // Two templates with the same revision number.
         let two = || vec![revision("a", 2), revision("b", 2)];
         assert_eq!([show(two(), "a"), show(two(), "b")], ["a-2 becomes 3", "newest b-2"]);
     }
@@ -278,7 +277,7 @@ mod tests {
         let stands = |template: &PodTemplateSpec| standing(&[revision("a", 1)], template);
         assert!(matches!(stands(&stored(json!({"resources": {}, "tty": false, "args": []}))), Standing::Newest(_)));
         let own = json!({"securityContext": {"runAsUser": 0}});
-        assert!(matches!(stands(&stored(own)), Standing::New(2)), "root is somebody");
+        assert!(matches!(stands(&stored(own)), Standing::New(2)), "runAsUser 0 is not an empty field");
     }
 
     #[test]

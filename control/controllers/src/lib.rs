@@ -1,7 +1,7 @@
-//! The controllers: each keeps one promise of the API true, level-triggered.
+//! The built-in controllers, equivalent to kube-controller-manager. All are level-triggered.
 //!
-//! A controller is a pure `plan` over what its caches show, and a thin shell that carries it out. `CONTROLLERS` is the
-//! only list of all.
+//! A controller is a pure `plan` function over its informer caches, plus a thin layer that executes the plan.
+//! `CONTROLLERS` lists them all.
 
 mod account_secrets;
 mod amounts;
@@ -63,36 +63,36 @@ use tokio_util::sync::CancellationToken;
 pub use certificate_requests::{CertificateOrder, Signer};
 use context::Context;
 
-/// What the controllers are told.
+/// Controller configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Time of day.
+    /// Wall clock.
     pub clock: Clock,
-    /// Names.
+    /// Randomness for generated names.
     pub random: Random,
-    /// The cluster's certificate authority, which every namespace publishes.
+    /// The cluster CA certificate, published in every namespace.
     pub root_ca_pem: String,
-    /// Signs certificates for the cluster's certificate authority.
+    /// Signs certificates with the cluster CA.
     pub signer: Signer,
-    /// All pods' addresses.
+    /// Pod CIDR of the cluster.
     pub cluster_cidr: Ipv4Net,
-    /// Bits of the network that each node gets of them.
+    /// Prefix length of each node's pod CIDR.
     pub node_cidr_mask_size: u8,
-    /// Those that are not to run, by name, such as `service`, the load balancer.
+    /// Names of disabled controllers, such as `service`, the load balancer controller.
     pub left_out: Vec<String>,
 }
 
-/// The name of a controller, if there is one of that name.
+/// Validates a controller name.
 ///
 /// # Errors
 ///
-/// The names that there are.
+/// If there is no such controller; the message lists the valid names.
 pub fn controller(name: &str) -> Result<String, String> {
     let names: Vec<&str> = CONTROLLERS.iter().map(|(name, _)| *name).collect();
-    if names.contains(&name) { Ok(name.to_owned()) } else { Err(format!("there are {}", names.join(", "))) }
+    if names.contains(&name) { Ok(name.to_owned()) } else { Err(format!("valid controllers are {}", names.join(", "))) }
 }
 
-/// A controller: runs until the context's token fires.
+/// A controller's entry point. Runs until the context is cancelled.
 type Controller = fn(Context) -> BoxFuture<'static, ()>;
 
 const CONTROLLERS: &[(&str, Controller)] = &[
@@ -138,12 +138,12 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("node-ipam", |cx| node_ranges::run(cx).boxed()),
 ];
 
-/// Runs all controllers until `cancel` fires. They read from `informers`, whose own end is theirs too, and write as
-/// `client`.
+/// Runs all enabled controllers until `cancel` fires. They read from `informers`, which must outlive them, and write
+/// through `client`.
 pub fn run(client: Client, informers: Informers, config: Config, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     async move {
         let tasks = Tasks::new();
-        // Their own token, which the set itself fires when it stops them: an end after that is no surprise.
+        // Use the task set's token, so that it does not report an exit after shutdown as unexpected.
         let stop = tasks.cancelled();
         let informers = informers.until(stop.clone());
         for (name, controller) in CONTROLLERS.iter().filter(|(name, _)| !config.left_out.iter().any(|own| own == name))
@@ -153,7 +153,7 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
         }
         tokio::select! {
             () = cancel.cancelled() => {}
-            // A controller that died took the others along; whoever runs this must know.
+            // A controller exited and stopped the others; return so that the caller notices.
             () = stop.cancelled() => {}
         }
         tasks.stop(std::time::Duration::from_secs(1)).await;

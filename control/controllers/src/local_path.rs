@@ -1,9 +1,9 @@
-//! The built-in provisioner: a claim of its class gets a folder of the node on which it is first used.
+//! Built-in local-path provisioner: backs a PVC with a directory on the node that first uses it.
 //!
-//! This half makes the volume, which names the folder, and deletes it when it is released. The node's agent makes the
-//! folder itself, and removes it before it lets the volume go, so that a node that is away cleans up when it is back.
+//! This controller creates the PersistentVolume and deletes it once it is released. The node's agent creates the
+//! directory, and removes it before removing the volume's finalizer, so an offline node cleans up when it returns.
 //!
-//! Invariant: a volume's data is removed by the node that has it, or not at all.
+//! Invariant: only the node that holds a volume's data removes it.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use crate::persistent_volumes::facts::{
     PROVISIONED_BY, PROVISIONER as WANTED, SELECTED_NODE, annotation, class_of_claim, phase_of_volume, volume_of,
 };
 
-/// The provisioner's name in storage classes.
+/// Provisioner name in StorageClasses.
 pub(crate) const PROVISIONER: &str = "corten.dev/local-path";
-/// Where a node keeps the folders: an annotation of the node.
+/// Node annotation with the root directory for volumes.
 const FOLDER: &str = "corten.dev/local-path";
-/// Holds a volume until its node has removed the folder.
+/// Blocks deletion of a volume until its node has removed the directory.
 const FINALIZER: &str = "corten.dev/local-path";
-/// Label of a volume: the node that keeps its folder.
+/// Volume label naming the node that holds its directory.
 const NODE: &str = "corten.dev/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -76,7 +76,7 @@ struct Caches {
     nodes: Informer<Node>,
 }
 
-/// A claim for which this provisioner was asked, and which has no volume yet.
+/// Whether a claim requests this provisioner and is still unbound.
 fn is_ours(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, WANTED) == Some(PROVISIONER)
         && volume_of(claim).is_empty()
@@ -91,7 +91,7 @@ fn folder(node: &Node) -> Option<&str> {
     annotation(&node.metadata, FOLDER)
 }
 
-/// The volume for a claim, or why there is none.
+/// Returns the PersistentVolume for a claim, or the reason it cannot be provisioned.
 fn provision(
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
@@ -100,25 +100,25 @@ fn provision(
     let class = class.ok_or_else(|| format!("storageclass.storage.k8s.io {:?} not found", class_of_claim(claim)))?;
     let node = match node {
         Ok(node) => node,
-        Err("") => return Err("a folder of a node is made once a pod that uses the claim has a node".to_owned()),
+        Err("") => return Err("no node selected: waiting for a pod that uses the claim to be scheduled".to_owned()),
         Err(name) => return Err(format!("node {name:?} not found")),
     };
     let folder = folder(node).ok_or_else(|| {
-        format!("node {:?} keeps no folders for claims: it has no annotation {FOLDER}", node.name_any())
+        format!("node {:?} does not support local-path volumes: missing annotation {FOLDER}", node.name_any())
     })?;
     let spec = claim.spec.clone().unwrap_or_default();
     if spec.volume_mode.as_deref() == Some("Block") {
-        return Err("a folder is no block device: volumeMode must be Filesystem".to_owned());
+        return Err("block volumes are not supported: volumeMode must be Filesystem".to_owned());
     }
     if spec.selector.is_some() {
         return Err("claim.Spec.Selector is not supported".to_owned());
     }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        return Err("a folder cannot be filled from a dataSource".to_owned());
+        return Err("dataSource is not supported".to_owned());
     }
     let elsewhere = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
     if let Some(mode) = spec.access_modes.iter().flatten().find(elsewhere) {
-        return Err(format!("a folder of one node cannot be {mode}: only ReadWriteOnce and ReadWriteOncePod"));
+        return Err(format!("access mode {mode} is not supported: use ReadWriteOnce or ReadWriteOncePod"));
     }
     let size =
         spec.resources.and_then(|resources| resources.requests).and_then(|amounts| amounts.get("storage").cloned());
@@ -146,20 +146,20 @@ fn provision(
     }))
 }
 
-/// What a volume of ours needs.
+/// Action to take on a provisioned volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Care {
     Nothing,
-    /// Nobody wants its data any more.
+    /// The volume is released and its reclaim policy is `Delete`.
     Delete,
-    /// The node that had its data is gone for good.
+    /// Remove the finalizer, because the volume's node has been deleted.
     Release,
 }
 
 fn care(volume: &PersistentVolume, node_is_there: bool) -> Care {
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let has = |name: &str| volume.finalizers().iter().any(|own| own == name);
-    // A claim that holds the volume holds its data, too.
+    // While a claim still protects the volume, its data is protected too.
     let held = has(FINALIZER) && !has("kubernetes.io/pv-protection");
     match volume.metadata.deletion_timestamp {
         None if phase_of_volume(volume) == "Released" && policy == Some("Delete") => Care::Delete,
@@ -226,7 +226,7 @@ impl Caches {
                 let rest: Vec<&String> = volume.finalizers().iter().filter(|own| *own != FINALIZER).collect();
                 let patch = json!({"metadata": {"finalizers": rest, "resourceVersion": volume.resource_version()}});
                 or_gone(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
-                tracing::info!(volume = name, node, "a volume's node is gone, and with it the volume's data");
+                tracing::info!(volume = name, node, "node was deleted; removed the volume's finalizer without cleaning up its data");
             }
         }
         Ok(())
@@ -273,11 +273,11 @@ mod tests {
         .map(Option::unwrap_or_default)
         .collect();
         expect_test::expect![[r#"
-            node "n2" keeps no folders for claims: it has no annotation corten.dev/local-path
+            node "n2" does not support local-path volumes: missing annotation corten.dev/local-path
             node "gone" not found
-            a folder of a node is made once a pod that uses the claim has a node
-            a folder of one node cannot be ReadWriteMany: only ReadWriteOnce and ReadWriteOncePod
-            a folder is no block device: volumeMode must be Filesystem
+            no node selected: waiting for a pod that uses the claim to be scheduled
+            access mode ReadWriteMany is not supported: use ReadWriteOnce or ReadWriteOncePod
+            block volumes are not supported: volumeMode must be Filesystem
             claim.Spec.Selector is not supported
             storageclass.storage.k8s.io "local-path" not found"#]]
         .assert_eq(&lines.join("\n"));

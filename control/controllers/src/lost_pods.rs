@@ -1,9 +1,8 @@
-//! Removes pods that nobody is left to end: their node is no more, or is declared out of service, or they were deleted
-//! before they had one.
+//! Pod garbage collector: force-deletes pods that no node will terminate, because their node is deleted or out of
+//! service, or because they were deleted before being scheduled.
 //!
-//! Behaviour: pkg/controller/podgc of Kubernetes v1.36.
-//! Invariant: a node counts as gone only after it has been missing for a while, since a node that was deleted by hand
-//! registers again, and its pods run on.
+//! Behaviour: pkg/controller/podgc of Kubernetes v1.36. Invariant: a node counts as deleted only after a quarantine
+//! period, because a manually deleted node registers again and its pods keep running.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,21 +20,21 @@ use crate::context::{Context, Error, or_gone};
 use crate::nodes::is_out_of_service;
 use crate::pods::has_ended;
 
-/// So long a node may be missing before its pods go.
+/// How long a node may be missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
 
-/// Since when nodes are missing, as far as this process has seen.
+/// When this process first saw each node missing.
 #[derive(Debug, Default)]
 struct Missing(HashMap<String, Instant>);
 
 impl Missing {
-    /// How much longer the node may stay away. The time counts from the first call for it.
+    /// Returns the node's remaining quarantine time, counted from the first call for it.
     fn left(&mut self, node: &str, now: Instant) -> Duration {
         let since = *self.0.entry(node.to_owned()).or_insert(now);
         QUARANTINE.saturating_sub(now.duration_since(since))
     }
 
-    /// The node is there, or nothing is left on it.
+    /// Clears the entry of a node that exists or has no pods.
     fn forget(&mut self, node: &str) {
         self.0.remove(node);
     }
@@ -45,7 +44,7 @@ pub(crate) async fn run(cx: Context) {
     let (nodes, pods) = (cx.informers.of::<Node>(), cx.informers.of::<Pod>());
     let queue = cx.queue.clone();
     nodes.on_change(move |old, new| {
-        // Conditions change often and say nothing about whether the node is there.
+        // Ignore the frequent condition updates; only existence and out-of-service state matter.
         let out = |node: Option<&Node>| node.is_some_and(is_out_of_service);
         if old.is_none() != new.is_none() || out(old) != out(new) {
             new.or(old).into_iter().for_each(|node| queue.add(Key::of(node)));
@@ -71,13 +70,14 @@ pub(crate) async fn run(cx: Context) {
     );
 }
 
-/// Ordered to end, and not at its end: it has time left to come to it, or nobody has said yet that it did.
+/// Whether a pod is being deleted and either has grace period left or is not yet in a terminal phase.
 fn is_leaving(pod: &Pod) -> bool {
     let is_over = has_ended(pod) && pod.metadata.deletion_grace_period_seconds == Some(0);
     pod.metadata.deletion_timestamp.is_some() && !is_over
 }
 
-/// A pod that is deleted has no node that could end it. If something holds the object, it may wait for that end.
+/// Fails and deletes a terminating pod that was never scheduled. The owner of a finalizer may be waiting for its
+/// terminal phase.
 async fn end_unplaced(cx: Context, pods: Informer<Pod>, key: Key) -> Result<Next, Error> {
     if let Some(pod) = pods.by_key(&key).filter(|pod| is_leaving(pod) && node_of(pod).is_none()) {
         fail(&cx, &pod, None).await?;
@@ -120,7 +120,7 @@ async fn sync(
     if !left.is_zero() {
         return Ok(Next::After(left));
     }
-    // A live look: the cache may be behind a node that has just come back.
+    // Check with the API server: the node may just have registered again.
     if Api::<Node>::all(cx.client.clone()).get_opt(&node.name).await?.is_some() {
         missing.lock().unwrap_or_else(PoisonError::into_inner).forget(&node.name);
         return Ok(Next::Wait);
@@ -138,7 +138,7 @@ async fn sync(
     Ok(Next::Wait)
 }
 
-/// Says how a pod ended that did not end itself: if something holds the object, it is to know.
+/// Sets the phase of an unfinished pod to `Failed`, for the controllers that have a finalizer on it.
 async fn fail(cx: &Context, pod: &Pod, condition: Option<Value>) -> Result<(), Error> {
     if has_ended(pod) {
         return Ok(());
@@ -151,7 +151,7 @@ async fn fail(cx: &Context, pod: &Pod, condition: Option<Value>) -> Result<(), E
     Ok(())
 }
 
-/// Ends a pod in the API alone.
+/// Force-deletes a pod, without waiting for its node.
 pub(crate) async fn end(cx: &Context, pod: &Pod) -> Result<(), Error> {
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
     let only = Preconditions { uid: pod.uid(), resource_version: None };

@@ -1,7 +1,7 @@
-//! Empties namespaces that are being deleted, then lets them go.
+//! Namespace controller: deletes the content of terminating namespaces, then removes their finalizer.
 //!
-//! Pods go first, and the rest once they have gone: nothing that guards a pod, such as a network policy, may go before
-//! it. What holds a namespace up stands in its conditions.
+//! Pods are deleted first and everything else after them, so that nothing that protects a pod, such as a network
+//! policy, disappears before it. The namespace's conditions report what blocks its deletion.
 //!
 //! Behaviour: pkg/controller/namespace of Kubernetes v1.36.
 
@@ -18,13 +18,13 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error, or_gone};
 
-/// How often a namespace is looked at whose content has finalizers of its own.
+/// Requeue delay while a namespace has remaining content, such as objects with finalizers.
 const AGAIN: Duration = Duration::from_secs(2);
 const FINALIZER: &str = "kubernetes";
-/// Objects of a kind that are looked at for what holds them; the others are only counted.
+/// Objects per resource that are inspected for finalizers; the others are only counted.
 const LOOKED_AT: usize = 20;
 
-/// What is left of a kind.
+/// The remaining objects of one resource.
 #[derive(Debug, PartialEq, Eq)]
 struct Left {
     /// Such as `deployments.apps`.
@@ -33,11 +33,11 @@ struct Left {
     finalizers: BTreeSet<String>,
 }
 
-/// What emptying a namespace came to.
+/// Result of deleting a namespace's content.
 #[derive(Debug, Default)]
 struct Rest {
     left: Vec<Left>,
-    /// Kinds that could not be deleted, and why.
+    /// Resources that could not be deleted, with their errors.
     failures: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(cx: Context) {
             queue.add(Key::new("", own.name_any()));
         }
     });
-    // What takes longest to go are pods.
+    // Pods take the longest to delete.
     let (queue, known) = (cx.queue.clone(), namespaces.clone());
     pods.on_change(move |old, new| {
         if let (Some(pod), None) = (old, new) {
@@ -72,7 +72,7 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     let rest = empty(&cx.client, &namespaced_paths(&cx.client, &key.name).await?).await;
     if !rest.is_empty() {
         tell(&cx, &namespaces, &namespace, &rest).await?;
-        // Others must mend what fails, so that it is tried less and less often.
+        // Failures need outside intervention, so return an error to get exponential backoff.
         return if rest.failures.is_empty() { Ok(Next::After(AGAIN)) } else { Err(rest.failures.join(", ").into()) };
     }
     let kept = namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten()).filter(|own| *own != FINALIZER);
@@ -92,8 +92,8 @@ impl Rest {
     }
 }
 
-/// Deletes what is at these paths, and says what is left. As long as that is pods, the rest is not touched. A kind that
-/// cannot be deleted does not hold up the others.
+/// Deletes the collections at these paths and returns what remains. Other resources are left alone while pods remain. A
+/// resource that cannot be deleted does not block the others.
 async fn empty(client: &Client, paths: &[String]) -> Rest {
     let (pods, others): (Vec<&String>, Vec<&String>) = paths.iter().partition(|path| path.ends_with("/pods"));
     for paths in [pods, others] {
@@ -118,14 +118,14 @@ async fn empty(client: &Client, paths: &[String]) -> Rest {
     Rest::default()
 }
 
-/// The name of what is at a path, such as `deployments.apps`.
+/// Returns the resource name for a path, such as `deployments.apps`.
 fn resource(path: &str) -> String {
     let plural = path.rsplit('/').next().unwrap_or_default();
     let group = path.strip_prefix("/apis/").and_then(|rest| rest.split('/').next());
     group.map_or_else(|| plural.to_owned(), |group| format!("{plural}.{group}"))
 }
 
-/// What a list says of the objects at a path; `None` if there are none.
+/// Summarizes the list response for a path; `None` if the list is empty.
 fn left_of(path: &str, list: &Value) -> Option<Left> {
     let items = list["items"].as_array().filter(|items| !items.is_empty())?;
     let more = list["metadata"]["remainingItemCount"].as_u64().and_then(|more| usize::try_from(more).ok());
@@ -137,33 +137,33 @@ fn left_of(path: &str, list: &Value) -> Option<Left> {
     })
 }
 
-/// The conditions of a namespace of which so much is left, if it has others.
+/// Returns the namespace's conditions for this result, or `None` if they are up to date.
 fn conditions(namespace: &Namespace, rest: &Rest, now: Timestamp) -> Option<Vec<NamespaceCondition>> {
     let Rest { left, failures } = rest;
     let failed = if failures.is_empty() {
-        ("False", "ContentDeleted", "what is left is on its way out".to_owned())
+        ("False", "ContentDeleted", "all remaining content is being deleted".to_owned())
     } else {
         ("True", "ContentDeletionFailed", format!("cannot delete {}", failures.join(", ")))
     };
     let counts: Vec<String> = left.iter().map(|left| format!("{} {}", left.count, left.resource)).collect();
     let remaining = if counts.is_empty() {
-        ("False", "ContentRemoved", "nothing is known to be left".to_owned())
+        ("False", "ContentRemoved", "no remaining content found".to_owned())
     } else {
-        ("True", "SomeResourcesRemain", format!("still there: {}", counts.join(", ")))
+        ("True", "SomeResourcesRemain", format!("remaining resources: {}", counts.join(", ")))
     };
     let finalizers: BTreeSet<&str> = left.iter().flat_map(|left| &left.finalizers).map(String::as_str).collect();
     let held = if finalizers.is_empty() {
-        ("False", "ContentHasNoFinalizers", "no finalizer holds what is left".to_owned())
+        ("False", "ContentHasNoFinalizers", "remaining content has no finalizers".to_owned())
     } else {
         let finalizers: Vec<&str> = finalizers.into_iter().collect();
-        ("True", "SomeFinalizersRemain", format!("held by finalizers: {}", finalizers.join(", ")))
+        ("True", "SomeFinalizersRemain", format!("remaining finalizers: {}", finalizers.join(", ")))
     };
-    // Whoever comes here knows all kinds: what fails before is tried again, and logged.
+    // Discovery has succeeded at this point; earlier failures are logged and retried.
     let found = [
-        ("NamespaceDeletionDiscoveryFailure", ("False", "ResourcesDiscovered", "all kinds are known".to_owned())),
+        ("NamespaceDeletionDiscoveryFailure", ("False", "ResourcesDiscovered", "all resources discovered".to_owned())),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
-            ("False", "ParsedGroupVersions", "all groups are known".to_owned()),
+            ("False", "ParsedGroupVersions", "all group versions parsed".to_owned()),
         ),
         ("NamespaceDeletionContentFailure", failed),
         ("NamespaceContentRemaining", remaining),
@@ -189,7 +189,7 @@ fn conditions(namespace: &Namespace, rest: &Rest, now: Timestamp) -> Option<Vec<
     (after != before).then_some(after)
 }
 
-/// Says in the namespace's conditions what it waits for.
+/// Reports what blocks the deletion in the namespace's conditions.
 async fn tell(cx: &Context, namespaces: &Informer<Namespace>, namespace: &Namespace, rest: &Rest) -> Result<(), Error> {
     let Some(conditions) = conditions(namespace, rest, cx.config.clock.now()) else { return Ok(()) };
     let metadata = json!({"uid": namespace.uid(), "resourceVersion": namespace.resource_version()});
@@ -202,7 +202,7 @@ async fn tell(cx: &Context, namespaces: &Informer<Namespace>, namespace: &Namesp
     Ok(())
 }
 
-/// Paths of everything that may be in a namespace, as discovery tells.
+/// Returns the collection paths of all deletable namespaced resources, from API discovery.
 async fn namespaced_paths(client: &Client, namespace: &str) -> Result<Vec<String>, Error> {
     let mut roots = vec!["/api/v1".to_owned()];
     let groups = request(client, http::Method::GET, "/apis", Vec::new()).await?;
@@ -216,7 +216,7 @@ async fn namespaced_paths(client: &Client, namespace: &str) -> Result<Vec<String
         let list = request(client, http::Method::GET, &root, Vec::new()).await?;
         for resource in list["resources"].as_array().into_iter().flatten() {
             let deletable = resource["verbs"].as_array().into_iter().flatten().any(|verb| verb == "deletecollection");
-            // Other views of the same objects need no second deletion; the hash of what is stored tells.
+            // Skip other views of the same objects, identified by their storage version hash.
             let stored = resource["storageVersionHash"].as_str().unwrap_or_default().to_owned();
             let is_new = stored.is_empty() || seen.insert(stored);
             if resource["namespaced"] == true && deletable && is_new {
@@ -224,7 +224,7 @@ async fn namespaced_paths(client: &Client, namespace: &str) -> Result<Vec<String
             }
         }
     }
-    // Events tell of how the rest ends, so they go last.
+    // Delete events last, because deleting the other objects creates more of them.
     paths.sort_by_key(|path| path.ends_with("/events"));
     Ok(paths)
 }
@@ -246,7 +246,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that has nothing but config maps, and lets nobody delete them; and what was to be deleted, in order.
+    /// Returns a mock server that has only ConfigMaps and refuses to delete them, and its log of delete requests.
     fn server() -> (Client, Arc<Mutex<Vec<String>>>) {
         let deletions = Arc::new(Mutex::new(Vec::new()));
         let told = Arc::clone(&deletions);
@@ -274,7 +274,7 @@ mod tests {
         let paths = ["/api/v1/namespaces/n/configmaps", "/apis/apps/v1/namespaces/n/deployments"].map(str::to_owned);
         let rest = empty(&client, &paths).await;
         assert_eq!(*deletions.lock().expect("no panic"), ["configmaps", "deployments.apps"]);
-        let told = conditions(&Namespace::default(), &rest, Timestamp::UNIX_EPOCH).expect("something to tell");
+        let told = conditions(&Namespace::default(), &rest, Timestamp::UNIX_EPOCH).expect("changed conditions");
         let failure = told.iter().find(|own| own.type_ == "NamespaceDeletionContentFailure").expect("a condition");
         let (reason, message) = (failure.reason.as_deref(), failure.message.as_deref());
         assert_eq!(
@@ -308,12 +308,12 @@ mod tests {
         }
         expect_test::expect![[r"
             1:
-            NamespaceContentRemaining True still there: 5 pods Some(1)
-            NamespaceFinalizersRemaining True held by finalizers: a/b Some(1)
+            NamespaceContentRemaining True remaining resources: 5 pods Some(1)
+            NamespaceFinalizersRemaining True remaining finalizers: a/b Some(1)
             2:
             3:
-            NamespaceContentRemaining True still there: 1 replicasets.apps Some(1)
-            NamespaceFinalizersRemaining False no finalizer holds what is left Some(3)
+            NamespaceContentRemaining True remaining resources: 1 replicasets.apps Some(1)
+            NamespaceFinalizersRemaining False remaining content has no finalizers Some(3)
         "]]
         .assert_eq(&lines);
     }

@@ -1,4 +1,4 @@
-//! Gives every node its own range of pod addresses: a part of the cluster's.
+//! Node IPAM controller: allocates each node a pod CIDR from the cluster CIDR.
 
 use corten_api::api::core::v1::Node;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
@@ -18,7 +18,7 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     nodes.synced().await;
-    // One at a time: two nodes must not get the same range.
+    // A single worker, so that two nodes never get the same CIDR.
     cx.work(1, move |cx, key| sync(cx, nodes.clone(), key)).await;
 }
 
@@ -26,7 +26,8 @@ fn range(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref().filter(|range| !range.is_empty())
 }
 
-/// The first range of this size that nobody has. Others may have another size: it can be changed while a cluster lives.
+/// Returns the first free subnet with this prefix length. Allocated subnets may have other lengths, because the mask
+/// size can change during a cluster's lifetime.
 fn plan(cluster: Ipv4Net, size: u8, mut taken: Vec<Ipv4Net>) -> Option<Ipv4Net> {
     taken.sort_unstable();
     let mut free = cluster.subnets(size).ok()?;
@@ -45,8 +46,8 @@ async fn sync(cx: Context, nodes: Informer<Node>, key: Key) -> Result<Next, Erro
     let (cluster, size) = (cx.config.cluster_cidr, cx.config.node_cidr_mask_size);
     let Some(range) = plan(cluster, size, taken) else {
         let message = format!(
-            "no addresses are left for its pods: {cluster} holds {} ranges of /{size}; smaller ones for new nodes \
-             (corten up --node-cidr-mask-size) help, or a cluster with a larger --cluster-cidr",
+            "no pod CIDR available: {cluster} holds {} subnets of /{size}; use smaller subnets for new nodes \
+             (corten up --node-cidr-mask-size) or create a cluster with a larger --cluster-cidr",
             cluster.subnets(size).map_or(0, Iterator::count)
         );
         tracing::error!(node = key.name, "{message}");

@@ -1,4 +1,4 @@
-//! What controllers ask of nodes.
+//! Node helpers.
 
 use corten_api::api::core::v1::Node;
 
@@ -9,7 +9,7 @@ pub(crate) fn is_ready(node: &Node) -> bool {
     conditions.any(|own| own.type_ == "Ready" && own.status == "True")
 }
 
-/// Whether somebody has declared that nothing on the node runs any more, and the node does not contradict.
+/// Whether the node has the out-of-service taint and is not ready.
 pub(crate) fn is_out_of_service(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     !is_ready(node) && taints.any(|taint| taint.key == OUT_OF_SERVICE)

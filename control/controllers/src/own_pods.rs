@@ -1,4 +1,4 @@
-//! Pods that an owner makes and deletes, with the events that tell of it.
+//! Creates and deletes pods for an owner, and records the corresponding events.
 //!
 //! Behaviour: RealPodControl in pkg/controller/controller_utils.go of Kubernetes v1.36.
 
@@ -15,7 +15,7 @@ use kube::{Resource, ResourceExt};
 use crate::context::{Context, Error, namespace_ends, or_gone};
 use crate::{claims, owners};
 
-/// A pod of this template that `owner` controls. The API server gives it a name that begins with the owner's.
+/// Builds a pod from a template, controlled by `owner`. The API server generates its name from the owner's.
 pub(crate) fn of_template<O: Resource<DynamicType = ()>>(owner: &O, template: &PodTemplateSpec) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     Pod {
@@ -33,8 +33,8 @@ pub(crate) fn of_template<O: Resource<DynamicType = ()>>(owner: &O, template: &P
     }
 }
 
-/// Makes pods: one, then twice as many each time, so that a template that is refused is refused once, not a hundred
-/// times. For an owner or in a namespace that is ending nothing is made, and that is no failure.
+/// Creates pods with slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a
+/// hundred times. Stops without an error if the owner or the namespace is terminating.
 pub(crate) async fn create<O>(
     cx: &Context,
     owner: &O,
@@ -75,7 +75,7 @@ where
     Ok(())
 }
 
-/// Deletes pods, all at once; one that is gone already counts as deleted.
+/// Deletes pods concurrently, ignoring `NotFound`.
 pub(crate) async fn delete<O>(
     cx: &Context,
     owner: &O,

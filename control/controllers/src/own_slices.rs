@@ -1,4 +1,4 @@
-//! The EndpointSlices that one controller keeps, told from those of others by a label.
+//! The EndpointSlices of one controller, identified by the managed-by label.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use kube::api::{DeleteParams, PostParams};
 
 use crate::context::{Context, Error, or_gone};
 
-/// Label of a slice: who keeps it.
+/// Slice label naming the controller that manages it.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// Label of a slice: the service that it is of.
+/// Slice label naming its Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The slices of one controller. Clones share the cache.
@@ -21,7 +21,7 @@ pub(crate) struct OwnSlices {
     manager: &'static str,
 }
 
-/// What is to be done about the slices of a service.
+/// Changes to the slices of a Service.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) create: Vec<EndpointSlice>,
@@ -30,7 +30,7 @@ pub(crate) struct Plan {
 }
 
 impl OwnSlices {
-    /// Those that `manager` keeps. Services are added to the queue when one of their slices changes.
+    /// Watches the slices of `manager`, and enqueues a Service when one of its slices changes.
     pub(crate) fn follow(cx: &Context, manager: &'static str) -> Self {
         let own = Self { all: cx.informers.of(), manager };
         own.feed(&cx.queue);
@@ -48,12 +48,12 @@ impl OwnSlices {
         });
     }
 
-    /// Returns once the cache is complete.
+    /// Returns once the cache has synced.
     pub(crate) async fn synced(&self) {
         self.all.synced().await;
     }
 
-    /// The slices of a service.
+    /// Returns the slices of a Service.
     pub(crate) fn of_service(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
         let is_own = |slice: &Arc<EndpointSlice>| {
             is_kept_by(slice, self.manager) && slice.labels().get(SERVICE_NAME) == Some(&service.name)
@@ -61,7 +61,7 @@ impl OwnSlices {
         self.all.list_in(&service.namespace).into_iter().filter(is_own).collect()
     }
 
-    /// Does what is planned, and waits to see it.
+    /// Executes a plan and waits for the cache to reflect it.
     pub(crate) async fn carry_out(&self, cx: &Context, namespace: &str, plan: &Plan) -> Result<(), Error> {
         let api: Api<EndpointSlice> = Api::namespaced(cx.client.clone(), namespace);
         let mut writes = Writes::default();

@@ -1,20 +1,20 @@
-//! Who owns what.
+//! Owner reference helpers.
 
 use corten_api::meta::{ObjectMeta, OwnerReference};
 use corten_client::{Informer, Key, Kind, Queue};
 use kube::{Resource, ResourceExt};
 
-/// The owner that manages an object.
+/// Returns an object's controller reference.
 pub(crate) fn controller(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// Whether `owner` manages the object.
+/// Whether `owner` is the object's controller.
 pub(crate) fn is_controlled_by(meta: &ObjectMeta, owner: &ObjectMeta) -> bool {
     controller(meta).is_some_and(|reference| Some(&reference.uid) == owner.uid.as_ref())
 }
 
-/// A reference by which `owner` manages what it makes.
+/// Builds a controller reference to `owner`.
 pub(crate) fn reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::api_version(&()).into_owned(),
@@ -26,7 +26,7 @@ pub(crate) fn reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerRefere
     }
 }
 
-/// Has owners looked at when they change, and when an object does that they control or may adopt.
+/// Enqueues an owner when it changes, or when an object that it controls or may adopt changes.
 pub(crate) fn follow<O: Kind, K: Kind>(queue: &Queue, owners: &Informer<O>, objects: &Informer<K>) {
     let own = queue.clone();
     owners.on_change(move |old, new| new.or(old).into_iter().for_each(|owner| own.add(Key::of(owner))));

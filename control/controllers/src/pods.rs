@@ -1,4 +1,4 @@
-//! What controllers ask of pods.
+//! Pod helpers.
 
 use corten_api::api::core::v1::{Pod, PodCondition, Volume};
 use corten_base::Timestamp;
@@ -7,7 +7,7 @@ pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Neither ended nor about to.
+/// Whether a pod is neither terminal nor terminating.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()
 }
@@ -28,17 +28,17 @@ pub(crate) fn is_running_and_ready(pod: &Pod) -> bool {
     phase(pod) == "Running" && is_ready(pod)
 }
 
-/// When the pod became ready, if it is.
+/// Returns when the pod became ready; `None` if it is not ready.
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
     readiness_since(pod).filter(|_| is_ready(pod))
 }
 
-/// When the pod became ready, or ceased to be.
+/// Returns the last transition time of the `Ready` condition.
 pub(crate) fn readiness_since(pod: &Pod) -> Option<Timestamp> {
     ready_condition(pod)?.last_transition_time.as_ref().map(|time| time.0)
 }
 
-/// Seconds until the pod has been ready long enough; 0 if it has; `None` if it is not ready.
+/// Returns the seconds until the pod is available: 0 if it already is, `None` if it is not ready.
 pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<i64> {
     if !is_ready(pod) {
         return None;
@@ -50,7 +50,7 @@ pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
     Some((since.as_second() + i64::from(min_ready_seconds) - now.as_second()).max(0))
 }
 
-/// How often the container that ends most often was started again, and the same of its sidecars.
+/// Returns the highest restart count among the regular containers, and among the sidecars.
 pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
     let starting = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
     let sidecars: Vec<&String> =
@@ -63,14 +63,14 @@ pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
     (containers.unwrap_or(0), beside.unwrap_or(0))
 }
 
-/// Whether one of its containers waits because it ended again and again.
+/// Whether a container is in `CrashLoopBackOff`.
 pub(crate) fn keeps_crashing(pod: &Pod) -> bool {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let mut waiting = statuses.filter_map(|status| status.state.as_ref()?.waiting.as_ref());
     waiting.any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"))
 }
 
-/// The claims that a pod names, and those that are made for it.
+/// Returns the names of a pod's PVCs, including those of its ephemeral volumes.
 pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claim = |volume: &Volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -81,7 +81,7 @@ pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
     volumes.filter_map(claim).collect()
 }
 
-/// Name of the claim that is made for a pod's ephemeral volume.
+/// Returns the PVC name of a pod's ephemeral volume.
 pub(crate) fn claim_made_for(pod: &Pod, volume: &str) -> String {
     format!("{}-{volume}", pod.metadata.name.as_deref().unwrap_or_default())
 }

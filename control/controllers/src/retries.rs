@@ -1,4 +1,4 @@
-//! How long what fails again and again is left alone before it is replaced.
+//! Backoff before a repeatedly failing pod is replaced.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,29 +6,29 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The wait after the second failure; it doubles with each further one.
+/// Delay after the second failure; doubles with each further one.
 const FIRST: Duration = Duration::from_secs(1);
 const MOST: Duration = Duration::from_secs(15 * 60);
 
-/// Remembers failures by place (an ordinal, a node): the first is replaced at once. Clones share what they remember.
+/// Tracks failures per key (an ordinal or a node). The first failed pod is replaced immediately. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retries(Arc<Mutex<HashMap<String, Entry>>>);
 
 #[derive(Debug)]
 struct Entry {
-    /// The pod that failed last in this place.
+    /// The last pod that failed under this key.
     uid: String,
-    /// From when on it may be replaced.
+    /// When it may be replaced.
     due: Instant,
-    /// How long the next one will have to wait.
+    /// Backoff for the next failure.
     next: Duration,
 }
 
 impl Retries {
-    /// How much longer this failed pod stays in its place. A pod counts as a failure when it is first asked about.
+    /// Returns how long to wait before replacing this failed pod. The first call for a pod counts as a failure.
     pub(crate) fn left(&self, place: &str, uid: &str, now: Instant) -> Duration {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // What has not failed for long starts over, and is forgotten when there is much of it.
+        // Old entries restart their backoff anyway, so prune them when the map is large.
         if known.len() > 1000 {
             known.retain(|_, entry| now.saturating_duration_since(entry.due) <= 2 * MOST);
         }
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(retries.left("node-1", "b", start), second);
         assert_eq!(retries.left("node-1", "b", start + second), Duration::ZERO);
         assert_eq!(retries.left("node-1", "c", start + second), 2 * second);
-        assert_eq!(retries.left("node-2", "d", start), Duration::ZERO, "another place");
-        assert_eq!(retries.left("node-1", "e", start + 3 * MOST), Duration::ZERO, "long ago");
+        assert_eq!(retries.left("node-2", "d", start), Duration::ZERO, "another key");
+        assert_eq!(retries.left("node-1", "e", start + 3 * MOST), Duration::ZERO, "the backoff has reset");
     }
 }

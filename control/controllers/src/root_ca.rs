@@ -1,4 +1,4 @@
-//! Publishes the cluster's certificate in every namespace (`kube-root-ca.crt`), where pods find it.
+//! Root CA publisher: creates the `kube-root-ca.crt` ConfigMap in every namespace.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ async fn sync(
             or_there(api.create(&PostParams::default(), &map).await)?;
         }
         Some(map) if map.data.as_ref() != Some(&data) => {
-            // Whatever else was put there goes.
+            // Remove all other keys.
             let known = map.data.iter().flat_map(BTreeMap::keys).filter(|own| *own != FILE);
             let mut patch = json!({"data": data});
             known.for_each(|own| patch["data"][own] = serde_json::Value::Null);

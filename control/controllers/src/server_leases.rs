@@ -1,7 +1,7 @@
-//! Deletes the leases by which API servers said that they were there, once they are over.
+//! Deletes expired API server identity leases.
 //!
-//! Behaviour: pkg/controlplane/controller/apiserverleasegc of Kubernetes v1.36.
-//! Invariant: a lease that does not say when it ends stays.
+//! Behaviour: pkg/controlplane/controller/apiserverleasegc of Kubernetes v1.36. Invariant: a lease without a renew time
+//! or duration is kept.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::context::{Context, Error, or_gone};
 
 const NAMESPACE: &str = "kube-system";
 const SERVERS: &str = "apiserver.kubernetes.io/identity=kube-apiserver";
-/// They last an hour, and nothing tells of their end but time.
+/// Leases last an hour, and their expiry causes no watch event.
 const PERIOD: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn run(cx: Context) {
@@ -35,7 +35,7 @@ async fn sync(cx: Context) -> Result<Next, Error> {
     let api: Api<Lease> = Api::namespaced(cx.client.clone(), NAMESPACE);
     let now = cx.config.clock.now();
     for lease in api.list(&ListParams::default().labels(SERVERS)).await?.iter().filter(|lease| is_over(lease, now)) {
-        // One that is renewed meanwhile is another version.
+        // The precondition fails if the lease has been renewed in the meantime.
         let preconditions = Some(Preconditions { uid: lease.uid(), resource_version: lease.resource_version() });
         let params = DeleteParams { preconditions, ..DeleteParams::default() };
         or_gone(api.delete(&lease.name_any(), &params).await)?;

@@ -1,4 +1,4 @@
-//! Gives every namespace its `default` service account.
+//! Creates the `default` ServiceAccount in every namespace.
 
 use corten_api::api::core::v1::{Namespace, ServiceAccount};
 use corten_api::meta::ObjectMeta;

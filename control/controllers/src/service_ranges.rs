@@ -1,7 +1,7 @@
-//! Says which ServiceCIDRs are ready, and keeps one that is being deleted while services have addresses of no other.
+//! ServiceCIDR controller: maintains the `Ready` condition, and blocks deletion with a finalizer while a Service has an
+//! IP that no other ServiceCIDR covers.
 //!
-//! Behaviour: pkg/controller/servicecidrs of Kubernetes v1.36.
-//! Invariant: no service is left with an address that is in no range.
+//! Behaviour: pkg/controller/servicecidrs of Kubernetes v1.36. Invariant: every Service IP stays within a ServiceCIDR.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::cluster_addresses::is_managed;
 use crate::context::{Context, Error, or_gone};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// A service that was being made when the deletion began may still get an address of the range.
+/// A Service being created when the deletion started may still get an IP from the range.
 const GRACE: Duration = Duration::from_secs(10);
-/// When to look at the others after one was let go.
+/// Delay before reconciling the other ServiceCIDRs after one is released.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(cx: Context) {
     let (cidrs, addresses) = (cx.informers.of::<ServiceCIDR>(), cx.informers.of::<IPAddress>());
-    // There are few, and each may hold the other: they are looked at together.
+    // There are few of them and they depend on each other, so one key covers them all.
     let queue = cx.queue.clone();
     cidrs.on_change(move |_, _| queue.add(Key::default()));
     let queue = cx.queue.clone();
@@ -38,15 +38,15 @@ pub(crate) async fn run(cx: Context) {
     cx.work(1, move |cx, _| sync(cx, cidrs.clone(), addresses.clone())).await;
 }
 
-/// What a ServiceCIDR needs.
+/// Next action for a ServiceCIDR.
 #[derive(Debug, PartialEq)]
 enum Step {
     Nothing,
-    /// The finalizer.
+    /// Add the protection finalizer.
     Hold,
-    /// Its condition.
+    /// Set the `Ready` condition.
     Say(bool),
-    /// To be let go, after so much time.
+    /// Remove the finalizer after this delay.
     Release(Duration),
 }
 
@@ -73,7 +73,7 @@ fn plan(cidr: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAddress
     Step::Release(GRACE.saturating_sub(past))
 }
 
-/// Whether a service has an address that only this one holds.
+/// Whether a Service has an IP that only this ServiceCIDR covers.
 fn is_needed(cidr: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAddress>]) -> bool {
     let own = ranges(cidr);
     let others: Vec<_> =
@@ -115,7 +115,7 @@ fn condition(ready: bool, now: Timestamp) -> Value {
 
 async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPAddress>) -> Result<Next, Error> {
     let (all, now) = (cidrs.list(), cx.config.clock.now());
-    // Only one that is to go is held against them.
+    // Addresses matter only to a terminating ServiceCIDR.
     let some_go = all.iter().any(|cidr| cidr.metadata.deletion_timestamp.is_some());
     let addresses = if some_go { addresses.list() } else { Vec::new() };
     let api: Api<ServiceCIDR> = Api::all(cx.client.clone());
@@ -146,7 +146,7 @@ async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPA
                 patch["metadata"]["finalizers"] = json!(finalizers);
                 let written = api.patch(&name, &params, &Patch::Merge(patch)).await;
                 if goes {
-                    // Without it another one may be needed that was not before.
+                    // Without this one, another may now be needed.
                     or_gone(written)?.iter().for_each(|cidr| writes.note(&cidrs, cidr));
                     next = Next::After(LOOK_AGAIN);
                     break;

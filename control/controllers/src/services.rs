@@ -1,4 +1,4 @@
-//! Which pods stand behind a service, and at which ports.
+//! Service backends: the pods that a Service selects, and their ports.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use kube::ResourceExt;
 
 use crate::pods::{has_ended, is_active, is_ready, readiness_since};
 
-/// Annotation of endpoints: when that happened to a pod which their latest change shows. Clients measure by it how late they
-/// are told.
+/// Annotation with the time of the pod change behind the last endpoints update. Clients use it to measure propagation
+/// latency.
 const TRIGGERED: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// A port as endpoints have it: name, protocol, application protocol, number.
+/// An endpoint port: name, protocol, application protocol, number.
 pub(crate) type Port = (String, String, Option<String>, i32);
 
 /// A pod behind a service.
@@ -32,7 +32,7 @@ pub(crate) struct Backend {
     pub(crate) target: ObjectReference,
 }
 
-/// Adds a service to the queue when it or a pod that it might select changes.
+/// Enqueues a Service when it or a pod that it selects changes.
 pub(crate) fn feed(queue: &Queue, services: &Informer<Service>, pods: &Informer<Pod>) {
     let own = queue.clone();
     services.on_change(move |old, new| own.add(Key::of(new.or(old).unwrap_or(&Service::default()))));
@@ -53,7 +53,7 @@ pub(crate) fn feed(queue: &Queue, services: &Informer<Service>, pods: &Informer<
     });
 }
 
-/// What of a pod endpoints depend on.
+/// Returns the pod fields that endpoints depend on.
 fn relevant(pod: &Pod) -> impl PartialEq + use<> {
     let status = pod.status.as_ref();
     (
@@ -71,13 +71,14 @@ fn selects(service: &Service, pod: &Pod) -> bool {
     selector.is_some_and(|selector| Labels::from_map(selector).matches_optional(pod.metadata.labels.as_ref()))
 }
 
-/// The pods that a service selects.
+/// Returns the pods that a Service selects.
 pub(crate) fn selected(service: &Service, pods: &Informer<Pod>) -> Vec<Arc<Pod>> {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|own| !own.is_empty());
     selector.map(|own| pods.labelled(&service.namespace().unwrap_or_default(), own)).unwrap_or_default()
 }
 
-/// Backends by the ports they serve, by address. `None` if the service selects nothing itself.
+/// Returns the backends grouped by ports and sorted by address. `None` if the Service has no selector or is an
+/// ExternalName.
 pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<Vec<Port>, Vec<Backend>>> {
     let spec = service.spec.as_ref()?;
     spec.selector.as_ref().filter(|selector| !selector.is_empty())?;
@@ -94,8 +95,8 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
     Some(groups)
 }
 
-/// When what a change of endpoints is about to show came to be: that of the first pod that was not `shown` as it is now, by
-/// its address and whether it is ready. Where nothing was shown at all, that is when the service was made.
+/// Returns the trigger time of an endpoints update: the earliest readiness transition among the pods whose address and
+/// readiness are not yet in `published`. If nothing has been published, returns the Service's creation time.
 pub(crate) fn triggered(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -109,7 +110,7 @@ pub(crate) fn triggered(
     pods.iter().filter(is_new).filter_map(|pod| readiness_since(pod)).min()
 }
 
-/// Says so in the endpoints.
+/// Sets or removes the trigger time annotation.
 pub(crate) fn stamp(endpoints: &mut ObjectMeta, triggered: Option<Timestamp>) {
     let annotations = endpoints.annotations.get_or_insert_default();
     match triggered {
@@ -142,7 +143,7 @@ fn backend(spec: &ServiceSpec, service: &Service, pod: &Pod) -> Option<Backend> 
     })
 }
 
-/// The service's ports as numbers on this pod; a name that the pod lacks is left out.
+/// Resolves the Service's target ports for this pod, skipping named ports that the pod lacks.
 fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     let number = |port: &ServicePort| match port.target_port.as_ref() {
         None => Some(port.port),

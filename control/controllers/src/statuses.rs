@@ -1,4 +1,4 @@
-//! Statuses, written only when they differ and only over the object that was looked at.
+//! Status updates with optimistic concurrency.
 
 use corten_api::k8s_openapi::serde::Serialize;
 use corten_client::{Api, Informer, Kind, Writes};
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error, or_gone};
 
-/// Brings an object's status from `before` to `after`. Others may write conditions to it as well, and lists are written
-/// as a whole: so the write fails if the object has changed since.
+/// Patches an object's status from `before` to `after`, if they differ. Others may write conditions too and lists are
+/// replaced whole, so the patch fails if the object has changed.
 pub(crate) async fn write<K, S>(
     cx: &Context,
     object: &K,
@@ -30,7 +30,7 @@ where
     Ok(())
 }
 
-/// The same whether or not it differs; returns the object as it was written, if it is still there.
+/// Like [`update_if_changed`], but always writes. Returns the updated object; `None` if it no longer exists.
 pub(crate) async fn store<K, S>(
     cx: &Context,
     object: &K,
@@ -52,7 +52,7 @@ where
     Ok(patched)
 }
 
-/// A merge patch that makes `after` of `before`: what is no more becomes null, at any depth.
+/// Returns a merge patch from `before` to `after`; removed fields become null at any depth.
 fn replacing(before: &Value, after: Value) -> Value {
     let (Value::Object(before), Value::Object(mut patch)) = (before, after.clone()) else { return after };
     for (field, old) in before {

@@ -1,7 +1,7 @@
-//! Lets claims, volumes and volume attributes classes go that are being deleted, once nobody uses them.
+//! Removes the protection finalizer from terminating PVCs, PVs and VolumeAttributesClasses once they are unused.
 //!
-//! Behaviour: pkg/controller/volume/{pvcprotection,pvprotection,vacprotection} of Kubernetes v1.36.
-//! Invariant: takes away its own finalizer and nothing else.
+//! Behaviour: pkg/controller/volume/{pvcprotection,pvprotection,vacprotection} of Kubernetes v1.36. Invariant: removes
+//! only its own finalizer.
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::VolumeAttributesClass;
@@ -18,7 +18,7 @@ const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
 const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
 const OF_CLASSES: &str = "kubernetes.io/vac-protection";
 
-/// Claims stay as long as a pod that has a node mounts them.
+/// Protects a PVC while a scheduled pod uses it.
 pub(crate) async fn claims(cx: Context) {
     let (claims, pods) = (cx.informers.of::<PersistentVolumeClaim>(), cx.informers.of::<Pod>());
     let queue = cx.queue.clone();
@@ -43,7 +43,8 @@ pub(crate) async fn claims(cx: Context) {
             if !pods.find_in(&key.namespace, |pod| uses(pod, &key.name)).is_empty() {
                 return Ok(Next::Wait);
             }
-            // The cache may lag behind a pod that was just placed, and what is let go takes its data along.
+            // The cache may miss a newly scheduled pod, and deleting the PVC can delete its data, so check with the API
+            // server.
             let live = Api::<Pod>::namespaced(cx.client.clone(), &key.namespace).list(&ListParams::default()).await?;
             if !live.iter().any(|pod| uses(pod, &key.name)) {
                 let api = Api::<PersistentVolumeClaim>::namespaced(cx.client, &key.namespace);
@@ -55,7 +56,7 @@ pub(crate) async fn claims(cx: Context) {
     .await;
 }
 
-/// Volumes stay as long as they are bound to a claim.
+/// Protects a PV while it is bound.
 pub(crate) async fn volumes(cx: Context) {
     let volumes = cx.informers.of::<PersistentVolume>();
     let queue = cx.queue.clone();
@@ -78,7 +79,7 @@ pub(crate) async fn volumes(cx: Context) {
     .await;
 }
 
-/// Classes stay as long as a volume or a claim names them.
+/// Protects a VolumeAttributesClass while a PV or PVC refers to it.
 pub(crate) async fn classes(cx: Context) {
     let classes = cx.informers.of::<VolumeAttributesClass>();
     let (volumes, claims) = (cx.informers.of::<PersistentVolume>(), cx.informers.of::<PersistentVolumeClaim>());
@@ -112,18 +113,18 @@ pub(crate) async fn classes(cx: Context) {
     .await;
 }
 
-/// Whether it is being deleted, and the finalizer holds it.
+/// Whether an object is terminating and has this finalizer.
 fn waits(metadata: &ObjectMeta, finalizer: &str) -> bool {
     metadata.deletion_timestamp.is_some() && metadata.finalizers.iter().flatten().any(|own| own == finalizer)
 }
 
-/// Whether nothing of a deleted pod runs any more. Its object may still wait for others to go.
+/// Whether a deleted pod has stopped. The object may still be waiting for its dependents.
 fn is_over(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
-/// A pod without a node does not hold a claim: it will find it gone. Nor does one that is over hold the claims that were
-/// made for it: deleted in the foreground, it waits for these to go first.
+/// Whether a pod protects a PVC. An unscheduled pod does not. Nor does a stopped pod protect its ephemeral PVCs,
+/// because foreground deletion waits for those first.
 fn uses(pod: &Pod, claim: &str) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let placed = spec.node_name.as_deref().is_some_and(|node| !node.is_empty());
@@ -140,14 +141,14 @@ fn class_of_volume(volume: &PersistentVolume) -> Option<String> {
     volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone())
 }
 
-/// The class that a claim wants, and the one that its volume has.
+/// Returns the desired and the current VolumeAttributesClass of a PVC.
 fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
     let has = claim.status.as_ref().and_then(|status| status.current_volume_attributes_class_name.clone());
     [wanted, has].into_iter().flatten().collect()
 }
 
-/// Takes the finalizer away, unless the object changed meanwhile: then it is looked at again.
+/// Removes the finalizer. Fails with a conflict, and is retried, if the object has changed.
 async fn release<K: Kind>(api: &Api<K>, metadata: &ObjectMeta, finalizer: &str) -> Result<(), Error> {
     if !waits(metadata, finalizer) {
         return Ok(());
@@ -187,7 +188,7 @@ mod tests {
         for (volume, claim, used) in [(&named, "c", true), (&made, "p-v", false)] {
             let mut pod = pod("n", volume);
             pod.metadata = serde_json::from_value(over.clone()).expect("metadata");
-            assert_eq!(uses(&pod, claim), used, "{volume} of a pod that is over");
+            assert_eq!(uses(&pod, claim), used, "{volume} of a stopped pod");
         }
     }
 

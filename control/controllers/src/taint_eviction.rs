@@ -1,7 +1,7 @@
-//! Deletes pods from nodes whose taints they do not stand, or no longer do.
+//! Taint eviction controller: deletes pods that do not, or no longer, tolerate their node's `NoExecute` taints.
 //!
-//! Behaviour: pkg/controller/tainteviction of Kubernetes v1.36.
-//! Invariant: the time for which a pod stands a taint counts from when this controller first saw both.
+//! Behaviour: pkg/controller/tainteviction of Kubernetes v1.36. Invariant: `tolerationSeconds` counts from when this
+//! controller first saw the pod with the taint.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +21,7 @@ use crate::pods::has_ended;
 
 const REASON: &str = "TaintManagerEviction";
 
-/// Since when pods are on a node that they stand only for a time, by UID.
+/// Pods with a time-limited toleration, each with its UID and the start of the countdown.
 type Waiting = Arc<Mutex<HashMap<Key, (Option<String>, Instant)>>>;
 
 pub(crate) async fn run(cx: Context) {
@@ -41,7 +41,7 @@ pub(crate) async fn run(cx: Context) {
         let tainted =
             node_of(pod).and_then(|name| known.get("", name)).is_some_and(|node| !repelling(&node).is_empty());
         let news = new.is_none_or(|new| old.is_none_or(|old| asks(old) != asks(new)));
-        // One that waits to be deleted is remembered until it is gone.
+        // Also enqueue a pod with a pending eviction, so that its entry is cleaned up.
         let waits = || lock(&remembered).contains_key(&Key::of(pod));
         if news && (tainted || waits()) {
             queue.add(Key::of(pod));
@@ -59,18 +59,18 @@ fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// What decides whether a pod may stay.
+/// Returns the pod fields that affect eviction.
 fn asks(pod: &Pod) -> (Option<&str>, Option<&Vec<Toleration>>, Option<&String>) {
     (node_of(pod), pod.spec.as_ref().and_then(|spec| spec.tolerations.as_ref()), pod.metadata.uid.as_ref())
 }
 
-/// The taints that nothing may stay under without standing them.
+/// Returns a node's `NoExecute` taints.
 fn repelling(node: &Node) -> Vec<Taint> {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     taints.iter().filter(|taint| taint.effect == "NoExecute").cloned().collect()
 }
 
-/// How long a pod stands taints.
+/// How long a pod tolerates a set of taints.
 #[derive(Debug, PartialEq, Eq)]
 enum Stands {
     Forever,

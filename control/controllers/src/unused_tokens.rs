@@ -1,11 +1,10 @@
-//! Invalidates tokens without end that were made for service accounts by older clusters and that nobody uses, and deletes
-//! them a year later.
+//! Invalidates unused legacy (non-expiring) ServiceAccount tokens, and deletes them a year later.
 //!
-//! Only secrets that their account lists are meant: those are made by a machine. When a token was last used, the API
-//! server notes on its secret.
+//! Applies only to auto-generated Secrets, which their ServiceAccount lists. The API server records a token's last use
+//! on its Secret.
 //!
-//! Behaviour: pkg/controller/serviceaccount/legacy_serviceaccount_token_cleaner.go of Kubernetes v1.36.
-//! Invariant: no token goes that was used, made or invalidated within a year, or that a pod mounts.
+//! Behaviour: pkg/controller/serviceaccount/legacy_serviceaccount_token_cleaner.go of Kubernetes v1.36. Invariant: a
+//! token is never deleted if it was used, created or invalidated within a year, or if a pod mounts it.
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-/// Says since when uses are noted.
+/// The ConfigMap that records when usage tracking started.
 const TRACKING: (&str, &str) = ("kube-system", "kube-apiserver-legacy-service-account-token-tracking");
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -42,7 +41,7 @@ enum Step {
     Delete,
 }
 
-/// Days are compared as labels have them: `2026-01-31`.
+/// Formats a date as the labels do, `2026-01-31`, for comparison.
 fn day(time: Timestamp) -> String {
     time.to_string().chars().take(10).collect()
 }
@@ -51,7 +50,7 @@ fn is_day(text: &str) -> bool {
     format!("{text}T00:00:00Z").parse::<Timestamp>().is_ok()
 }
 
-/// What is to be done about a secret, as long as no pod mounts it. `year_ago` is the last day that does not count.
+/// Plans the cleanup of a Secret, assuming that no pod mounts it. Activity since `year_ago` counts as recent.
 fn plan(secret: &Secret, account: Option<&ServiceAccount>, year_ago: Timestamp) -> Step {
     let (name, border) = (secret.name_any(), day(year_ago));
     let listed = account.iter().flat_map(|account| account.secrets.iter().flatten());

@@ -1,7 +1,7 @@
-//! Lets claims grow whose volumes can.
+//! Volume expansion controller.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#expanding-persistent-volumes-claims>
-//! Invariant: the volume says its new size before its claim does.
+//! Invariant: the PV's capacity is updated before the PVC's.
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
@@ -53,7 +53,7 @@ fn plan(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
             waiting for an external controller to process this PVC.";
         return Plan { tell: Some(("ExternalExpanding", message)), ..Plan::default() };
     }
-    // A folder has the room of its disk: nothing has to happen but that all say so.
+    // A directory is limited only by its disk, so only the recorded sizes change.
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let size = resources.and_then(|resources| resources.requests.as_ref()).and_then(|amounts| amounts.get("storage"));
     let storage = json!({"storage": size});

@@ -1,7 +1,8 @@
-//! The objects of one kind at the API server.
+//! Typed API client for one kind.
 //!
-//! `kube::Api`, as far as it is used here, on a [`Client`] of kube. Its futures are generic, and each crate would compile
-//! all of them for each kind, with the code that decodes it; here a call is a few lines around one that knows no types.
+//! The subset of `kube::Api` used here, on top of kube's [`Client`]. The futures of `kube::Api` are generic, so every
+//! crate would compile them, and the decoding code, for every kind. Here each call is a thin wrapper around one untyped
+//! function.
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
@@ -19,7 +20,7 @@ use serde_json::value::RawValue;
 
 use crate::raw::Raw;
 
-/// The objects of a kind, in one namespace or in all. Cheap to clone.
+/// Client for one kind, in one namespace or in all. Cheap to clone.
 pub struct Api<K> {
     client: Client,
     request: Request,
@@ -33,13 +34,13 @@ impl<K> Clone for Api<K> {
 }
 
 impl<K: Resource<DynamicType = ()>> Api<K> {
-    /// Those of the cluster, or of all namespaces.
+    /// Creates a client for a cluster-scoped kind, or for all namespaces.
     #[must_use]
     pub fn all(client: Client) -> Self {
         Self { client, request: Request::new(K::url_path(&(), None)), kind: PhantomData }
     }
 
-    /// Those of one namespace.
+    /// Creates a client for one namespace.
     #[must_use]
     pub fn namespaced(client: Client, namespace: &str) -> Self
     where
@@ -49,19 +50,18 @@ impl<K: Resource<DynamicType = ()>> Api<K> {
     }
 }
 
-/// What a call ends with.
 type Result<T> = std::result::Result<T, Error>;
-/// A request, unless its parameters contradict each other.
+/// A request, or the error caused by conflicting parameters.
 type Built = std::result::Result<http::Request<Vec<u8>>, RequestError>;
 
-#[expect(clippy::missing_errors_doc, reason = "all fail if the server cannot be reached, or refuses")]
+#[expect(clippy::missing_errors_doc, reason = "all fail if the server is unreachable or rejects the request")]
 impl<K: Typed> Api<K> {
-    /// An object.
+    /// Gets an object.
     pub async fn get(&self, name: &str) -> Result<K> {
         self.call(self.request.get(name, &GetParams::default())).await
     }
 
-    /// An object, or none.
+    /// Gets an object; `None` if it is not found.
     pub async fn get_opt(&self, name: &str) -> Result<Option<K>> {
         match self.get(name).await {
             Ok(object) => Ok(Some(object)),
@@ -70,7 +70,7 @@ impl<K: Typed> Api<K> {
         }
     }
 
-    /// Those that are asked for.
+    /// Lists the objects that match `params`.
     pub async fn list(&self, params: &ListParams) -> Result<Vec<K>> {
         #[derive(Deserialize)]
         struct List {
@@ -86,17 +86,17 @@ impl<K: Typed> Api<K> {
         self.call(self.request.create(params, encode(object)?)).await
     }
 
-    /// Puts an object in the place of another.
+    /// Replaces an object.
     pub async fn replace(&self, name: &str, params: &PostParams, object: &K) -> Result<K> {
         self.call(self.request.replace(name, params, encode(object)?)).await
     }
 
-    /// Changes an object.
+    /// Patches an object.
     pub async fn patch<P: Serialize + Debug>(&self, name: &str, params: &PatchParams, patch: &Patch<P>) -> Result<K> {
         self.call(self.request.patch(name, params, patch)).await
     }
 
-    /// Changes an object's status.
+    /// Patches the status subresource.
     pub async fn patch_status<P: Serialize + Debug>(
         &self,
         name: &str,
@@ -106,7 +106,7 @@ impl<K: Typed> Api<K> {
         self.patch_part("status", name, params, patch).await
     }
 
-    /// Changes another part of an object.
+    /// Patches a subresource.
     pub async fn patch_part<P: Serialize + Debug>(
         &self,
         part: &str,
@@ -117,7 +117,7 @@ impl<K: Typed> Api<K> {
         self.call(self.request.patch_subresource(part, name, params, patch)).await
     }
 
-    /// Deletes an object: what the server shows of it, if anything.
+    /// Deletes an object. Returns the object if the response contains it rather than a `Status`.
     pub async fn delete(&self, name: &str, params: &DeleteParams) -> Result<Option<K>> {
         #[derive(Deserialize)]
         struct Kind {
@@ -128,12 +128,12 @@ impl<K: Typed> Api<K> {
         if kind.kind.as_deref() == Some("Status") { Ok(None) } else { decode(&text).map(Some) }
     }
 
-    /// Posts to a part of an object; what the server answers is not looked at.
+    /// Posts to a subresource and discards the response body.
     pub async fn post_part(&self, part: &str, name: &str, body: &impl Typed) -> Result<()> {
         self.text(self.request.create_subresource(part, name, &PostParams::default(), encode(body)?)).await.map(drop)
     }
 
-    /// A token for a ServiceAccount.
+    /// Requests a token for a ServiceAccount.
     pub async fn token(&self, name: &str, wanted: &TokenRequest) -> Result<TokenRequest> {
         let request = self.request.create_subresource("token", name, &PostParams::default(), encode(wanted)?);
         decode(&self.text(request).await?)
@@ -148,14 +148,14 @@ impl<K: Typed> Api<K> {
     }
 }
 
-/// Changes of one object.
+/// Stream of watch events for one object.
 pub type Changes<K> = BoxStream<'static, Result<WatchEvent<K>>>;
 
-/// What happens to one object: a state that is at least as new as the call, and then each change.
+/// Watches one object: yields a state at least as recent as the call, then every change.
 ///
 /// # Errors
 ///
-/// If the watch cannot begin.
+/// If the watch cannot be started.
 pub async fn changes<K>(client: &Client, namespace: &str, name: &str) -> Result<Changes<K>>
 where
     K: Typed + Resource<DynamicType = ()> + 'static,
@@ -181,7 +181,7 @@ fn watch(client: &Client, request: http::Result<http::Request<Vec<u8>>>) -> BoxF
     Box::pin(events.map_ok(|events| events.boxed()))
 }
 
-/// What the server answers. Boxed, so that it is compiled here and not wherever it is awaited.
+/// Sends a request and returns the response body. Boxed, so that it is compiled here and not at every call site.
 fn text(client: &Client, request: Built) -> BoxFuture<'_, Result<String>> {
     Box::pin(async move { client.request_text(request.map_err(Error::BuildRequest)?).await })
 }
@@ -217,7 +217,7 @@ mod tests {
         let left = api(200, map.clone()).delete("a", &params).await.expect("a deletion");
         assert_eq!(left.and_then(|map| map.metadata.name).as_deref(), Some("a"));
         assert_eq!(api(200, gone).delete("a", &params).await.expect("a deletion"), None);
-        assert_eq!(api(404, missing.clone()).get_opt("a").await.expect("an answer"), None);
+        assert_eq!(api(404, missing.clone()).get_opt("a").await.expect("a response"), None);
         assert!(api(404, missing).get("a").await.is_err());
         let list = async |items| api(200, json!({"items": items})).list(&ListParams::default()).await.expect("a list");
         assert_eq!(list(json!([map, map])).await.len(), 2);

@@ -1,11 +1,11 @@
-//! Leader election: of all processes that could do something, one does it.
+//! Leader election.
 //!
-//! A lease in `kube-system` says who leads. Candidates watch it: one that is given back is taken at once, one whose holder
-//! fell silent when its time is over, and one that bears a candidate's own name, left by a process that died, at once.
+//! A Lease in `kube-system` names the leader, and candidates watch it. A released lease is acquired immediately, as is
+//! one that a dead process left with the candidate's own identity. Any other lease is acquired when it expires.
 //!
-//! Behaviour: k8s.io/client-go/tools/leaderelection, but for the watch.
-//! Invariant: a leader has stopped before anybody else may take its lease, whatever clocks show: how long a lease has been
-//! silent each candidate counts on its own steady clock, from when it saw the last change.
+//! Behaviour: k8s.io/client-go/tools/leaderelection, except for the watch. Invariant: a leader stops before another
+//! candidate can acquire its lease, regardless of clock skew. Each candidate measures expiry on its own monotonic
+//! clock, from the last change it observed.
 
 use std::time::Duration;
 
@@ -22,16 +22,16 @@ use crate::api::Api;
 use crate::raw;
 
 const NAMESPACE: &str = "kube-system";
-/// A lease is free after so many seconds of silence.
+/// A lease expires after this many seconds without renewal.
 const SECONDS: i32 = 15;
-/// Half its time: an idle cluster writes no more than it has to.
+/// Half the lease duration, to minimize writes in an idle cluster.
 const RENEWAL: Duration = Duration::from_secs(7);
-/// A leader that could not renew its lease for so long stops, and has `STOP` left to do so.
+/// A leader that cannot renew its lease within this time stops; it then has `STOP_TIMEOUT` to do so.
 const DEADLINE: Duration = Duration::from_secs(12);
 const STOP: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Somebody who would lead.
+/// A leader election candidate.
 pub struct Candidate {
     client: Client,
     api: Api<Lease>,
@@ -40,22 +40,22 @@ pub struct Candidate {
     clock: Clock,
 }
 
-/// A lease that is ours, and when its last renewal began.
+/// A lease held by this candidate, and the start time of its last renewal.
 struct Term {
     lease: Lease,
     since: Instant,
 }
 
 impl Candidate {
-    /// A candidate for a lease, such as `kube-scheduler`. No two processes that live at a time may have the same identity.
+    /// Creates a candidate for a lease such as `kube-scheduler`. `identity` must be unique among running processes.
     #[must_use]
     pub fn new(client: Client, lease: &'static str, identity: &str, clock: Clock) -> Self {
         let api = Api::namespaced(client.clone(), NAMESPACE);
         Self { client, api, lease, identity: identity.to_owned(), clock }
     }
 
-    /// Works whenever this candidate leads, until `cancel` fires. Each work has a token that tells it to end; one that
-    /// ends by itself ends this, too.
+    /// Runs `work` whenever this candidate is the leader, until `cancel` fires. Each run gets a token that is cancelled
+    /// when it must stop. If a run finishes on its own, this function returns too.
     pub async fn lead<F: Future<Output = ()>>(self, cancel: CancellationToken, work: impl Fn(CancellationToken) -> F) {
         while let Some(mut term) = cancel.run_until_cancelled(self.elected()).await {
             tracing::debug!(lease = self.lease, "leading");
@@ -68,17 +68,17 @@ impl Candidate {
                 () = &mut running => return self.give_back(term).await,
             };
             stop.cancel();
-            // What does not end in time is dropped.
+            // Work that does not stop in time is dropped.
             let _ = tokio::time::timeout(STOP, &mut running).await;
             drop(running);
             if !lost {
                 return self.give_back(term).await;
             }
-            tracing::warn!(lease = self.lease, "the lease could not be renewed: somebody else may lead");
+            tracing::warn!(lease = self.lease, "failed to renew lease; leadership lost");
         }
     }
 
-    /// Returns once this candidate leads.
+    /// Returns once this candidate has acquired the lease.
     async fn elected(&self) -> Term {
         let (mut seen, mut since) = (self.look().await, Instant::now());
         let mut time = self.time_of(seen.as_ref());
@@ -88,7 +88,7 @@ impl Candidate {
             let now = if left.is_zero() {
                 match self.take(seen.as_ref()).await {
                     Ok(term) => return term,
-                    Err(error) => tracing::debug!(lease = self.lease, error = chain(&error), "did not get the lease"),
+                    Err(error) => tracing::debug!(lease = self.lease, error = chain(&error), "failed to acquire lease"),
                 }
                 tokio::time::sleep(RETRY).await;
                 self.look().await
@@ -103,7 +103,7 @@ impl Candidate {
                 }
             };
             if version(now.as_ref()) != version(seen.as_ref()) {
-                // Whose lease was deleted leads on, and makes it again.
+                // Keep the duration if the lease was deleted: its holder still leads and recreates it.
                 if now.is_some() {
                     time = self.time_of(now.as_ref());
                 }
@@ -112,7 +112,7 @@ impl Candidate {
         }
     }
 
-    /// The lease as it is now.
+    /// Reads the current lease, retrying on errors.
     async fn look(&self) -> Option<Lease> {
         loop {
             match self.api.get_opt(self.lease).await {
@@ -123,7 +123,7 @@ impl Candidate {
         }
     }
 
-    /// How long a lease that is silent stays its holder's.
+    /// Returns how long to wait for an unrenewed lease to expire; zero if it is free or held by this candidate.
     fn time_of(&self, lease: Option<&Lease>) -> Duration {
         let spec = lease.and_then(|lease| lease.spec.as_ref());
         if holder(lease).is_none_or(|holder| *holder == self.identity) {
@@ -133,7 +133,7 @@ impl Candidate {
         Duration::from_secs(seconds.unsigned_abs().into())
     }
 
-    /// Takes a lease, if it is still what it was.
+    /// Acquires the lease unless it has changed since `before`.
     async fn take(&self, before: Option<&Lease>) -> Result<Term, kube::Error> {
         let (since, now) = (Instant::now(), MicroTime(self.clock.now()));
         let changes = before.and_then(|lease| lease.spec.as_ref()?.lease_transitions).unwrap_or(0);
@@ -159,13 +159,13 @@ impl Candidate {
         self.api.replace(self.lease, &PostParams::default(), lease).await
     }
 
-    /// Renews a lease again and again; returns when it is lost, or may be.
+    /// Renews the lease periodically. Returns when it is, or may be, lost.
     async fn keep(&self, term: &mut Term) {
         let mut changes = raw::one(self.client.clone(), NAMESPACE, self.lease);
         loop {
             tokio::select! {
                 () = tokio::time::sleep_until(term.since + RENEWAL) => {}
-                // It has to be there again before somebody starts, who would take it for free.
+                // Recreate it before a newly started candidate finds it missing and acquires it.
                 () = deleted(&mut changes) => {}
             }
             let renewed = self.renewed(term.lease.clone());
@@ -176,14 +176,14 @@ impl Candidate {
         }
     }
 
-    /// Tries to renew a lease until that is done, or somebody else has it.
+    /// Retries the renewal until it succeeds or another candidate holds the lease.
     async fn renewed(&self, mut lease: Lease) -> Option<Term> {
         loop {
             let since = Instant::now();
             lease.spec.get_or_insert_default().renew_time = Some(MicroTime(self.clock.now()));
             match self.replace(&lease).await {
                 Ok(lease) => return Some(Term { lease, since }),
-                // Somebody wrote to it, if only a label, or deleted it.
+                // The lease was modified (possibly just a label) or deleted.
                 Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => match self.look().await {
                     Some(now) if holder(Some(&now)) == Some(&self.identity) => lease = now,
                     Some(_) => return None,
@@ -201,7 +201,7 @@ impl Candidate {
         }
     }
 
-    /// Lets others take the lease at once.
+    /// Releases the lease, so that another candidate can acquire it immediately.
     async fn give_back(&self, term: Term) {
         let mut lease = term.lease;
         let spec = lease.spec.get_or_insert_default();
@@ -212,13 +212,13 @@ impl Candidate {
             tracing::debug!(
                 lease = self.lease,
                 error = chain(&error),
-                "cannot give the lease back: its time must pass"
+                "failed to release lease; it will expire instead"
             );
         }
     }
 }
 
-/// Returns when a lease is not there.
+/// Returns once the lease does not exist.
 async fn deleted(changes: &mut raw::Events<Option<Lease>>) {
     while let Some(change) = changes.next().await {
         if matches!(change, Ok(None)) {

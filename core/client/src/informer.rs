@@ -1,4 +1,4 @@
-//! Shared caches of objects, kept by one watch each.
+//! Informers: shared object caches, each maintained by one watch.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
@@ -28,13 +28,13 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key from its parts.
+    /// Creates a key.
     #[must_use]
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
 
-    /// The key of an object.
+    /// Returns the key of an object.
     #[must_use]
     pub fn of(object: &impl ResourceExt) -> Self {
         Self { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
@@ -52,13 +52,14 @@ pub trait Kind: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync
 
 impl<K> Kind for K where K: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync + 'static {}
 
-/// Who is told of a change: the object before and after.
+/// Event handler; receives the old and the new object.
 type Listener<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
 
-/// The cache of one kind. Clones share it. The token says until when those who listen through this clone do so.
+/// The cache of one kind, shared by clones. Listeners added through this clone are dropped after its token is
+/// cancelled.
 ///
-/// Objects that nobody has used for a while are packed (`kept.rs`): reading one costs some microseconds more. Who looks
-/// for a few objects among many asks for them, not for all.
+/// Objects not used recently are compressed (`store.rs`), which adds a few microseconds to a read. To find a few
+/// objects among many, use a targeted query instead of listing all.
 pub struct Informer<K>(Arc<Shared<K>>, CancellationToken);
 
 impl<K> Clone for Informer<K> {
@@ -73,24 +74,24 @@ struct Shared<K> {
     seen: watch::Sender<Seen>,
 }
 
-/// How far a cache is.
+/// Sync progress of a cache.
 #[derive(Clone, Copy, Default)]
 struct Seen {
     /// The newest resourceVersion; `None` before the first list is complete.
     version: Option<u64>,
-    /// Lists that were begun, and the last of them that was completed.
+    /// Number of lists started, and the number of the last completed one.
     begun: u64,
     listed: u64,
 }
 
 impl<K: Kind> Informer<K> {
-    /// An object.
+    /// Returns an object by namespace and name.
     #[must_use]
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.by_key(&Key::new(namespace, name))
     }
 
-    /// An object.
+    /// Returns an object by key.
     #[must_use]
     pub fn by_key(&self, key: &Key) -> Option<Arc<K>> {
         let held = self.read().get(key)?;
@@ -100,38 +101,38 @@ impl<K: Kind> Informer<K> {
         }
     }
 
-    /// All objects, by key.
+    /// Returns all objects, sorted by key.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<K>> {
         self.find(|_| true)
     }
 
-    /// All objects of one namespace, by name.
+    /// Returns all objects in a namespace, sorted by name.
     #[must_use]
     pub fn list_in(&self, namespace: &str) -> Vec<Arc<K>> {
         self.find_in(namespace, |_| true)
     }
 
-    /// All objects that are wanted, by key. Each is looked at.
+    /// Returns the objects that match `predicate`, sorted by key. Scans every object.
     #[must_use]
     pub fn find(&self, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
         self.search(None, |_| true, wanted)
     }
 
-    /// All objects of one namespace that are wanted, by name. Each is looked at.
+    /// Returns the objects in a namespace that match `predicate`, sorted by name. Scans the whole namespace.
     #[must_use]
     pub fn find_in(&self, namespace: &str, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
         self.search(Some(namespace), |_| true, wanted)
     }
 
-    /// The objects of a namespace that one of these owners, by UID, controls or that nobody does: what they may claim.
+    /// Returns the objects in a namespace that one of these owners (by UID) controls, and the orphans they could adopt.
     #[must_use]
     pub fn claimable<T: AsRef<str>>(&self, namespace: &str, owners: &[T]) -> Vec<Arc<K>> {
         let owners: Vec<u64> = owners.iter().map(|uid| mark(uid.as_ref())).collect();
         self.search(Some(namespace), |marks| marks.is_claimable(&owners), |_| true)
     }
 
-    /// The objects of a namespace that have all of these labels.
+    /// Returns the objects in a namespace that have all of these labels.
     #[must_use]
     pub fn labelled(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<K>> {
         let bits = bits(labels);
@@ -152,7 +153,7 @@ impl<K: Kind> Informer<K> {
         self.open(found, wanted)
     }
 
-    /// Those that are wanted. Each is unpacked alone, and only what is wanted stays so.
+    /// Decodes the objects one at a time and returns those that match. Only matches stay decoded in the store.
     fn open(&self, found: Vec<(Option<Key>, Held<K>)>, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
         let (mut objects, mut reopened) = (Vec::new(), Vec::new());
         for (key, held) in found {
@@ -162,7 +163,7 @@ impl<K: Kind> Informer<K> {
             }
             objects.push(object);
         }
-        // Who goes through very many does not come back to them soon.
+        // A large scan is unlikely to revisit its objects soon, so do not promote them.
         if !reopened.is_empty() && reopened.len() <= MOST_TYPED / 2 {
             let mut kept = self.write();
             reopened.into_iter().for_each(|(key, packed, object)| kept.reopened(key, &packed, object));
@@ -172,28 +173,28 @@ impl<K: Kind> Informer<K> {
 
     /// Returns once the first list is complete.
     pub async fn synced(&self) {
-        // The sender lives in self, so waiting cannot fail.
+        // `self` owns the sender, so waiting cannot fail.
         let _ = self.0.seen.subscribe().wait_for(|seen| seen.version.is_some()).await;
     }
 
-    /// Returns once this cache has seen a resourceVersion that was written before: usually by oneself.
+    /// Returns once the cache reflects the write with this resourceVersion, usually the caller's own.
     pub async fn reached(&self, version: u64) {
         let mut seen = self.0.seen.subscribe();
         let begun = seen.borrow().begun;
-        // A list that begins from now on shows all that was written, though what was deleted since is not in it.
+        // A list that starts after this point reflects the write, even if the object has been deleted since.
         let shows = |seen: &Seen| seen.version.is_some_and(|seen| seen >= version) || seen.listed > begun;
         let _ = seen.wait_for(shows).await;
     }
 
-    /// Calls `listener` with each object that is there, and then with each change, before and after. It must be quick.
+    /// Calls `listener` for every existing object, then for every change with the old and new object. It must be fast.
     pub fn on_change(&self, listener: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) {
-        // Under the lock, so that no change falls between what is there and what comes.
+        // Hold the lock so that no change is missed between the replay and the registration.
         let mut listeners = self.0.listeners.write().unwrap_or_else(PoisonError::into_inner);
         let known = self.read().find(None, |_| true);
         for object in known.iter().filter_map(|(_, held)| held.open()) {
             listener(None, Some(&object));
         }
-        // Those who led before, and do no more.
+        // Drop the listeners of earlier leadership terms.
         listeners.retain(|(end, _)| !end.is_cancelled());
         listeners.push((self.1.clone(), Box::new(listener)));
     }
@@ -212,7 +213,7 @@ impl<K: Kind> Informer<K> {
         Self(Arc::new(shared), CancellationToken::new())
     }
 
-    /// A cache that a test fills by hand; it is complete.
+    /// Creates an already synced cache with these objects, for tests.
     #[must_use]
     pub fn fixed(objects: Vec<K>) -> Self {
         let informer = Self::new();
@@ -221,7 +222,7 @@ impl<K: Kind> Informer<K> {
         informer
     }
 
-    /// Takes in an object and tells the listeners; its version.
+    /// Stores an object, notifies the listeners and returns its resourceVersion.
     fn set(&self, object: K) -> u64 {
         let version = version_of(&object);
         let (key, object) = (Key::of(&object), Arc::new(object));
@@ -242,7 +243,7 @@ impl<K: Kind> Informer<K> {
         }
     }
 
-    /// A list is complete, up to this version: what was not in it is gone.
+    /// Completes a list at this version and removes the objects it did not contain.
     fn complete(&self, newest: u64) {
         let stale = self.read().stale();
         stale.iter().for_each(|key| self.remove(key));
@@ -287,7 +288,7 @@ impl<K: Kind> Informer<K> {
                     self.advance(version_of(&object));
                 }
                 Err(error) => {
-                    tracing::warn!(kind = %K::kind(&()), error = chain(&error), "a watch broke; starting it again");
+                    tracing::warn!(kind = %K::kind(&()), error = chain(&error), "watch failed; restarting");
                 }
             }
         }
@@ -295,7 +296,7 @@ impl<K: Kind> Informer<K> {
 }
 
 impl Informer<Pod> {
-    /// The pods of a node.
+    /// Returns the pods bound to a node.
     #[must_use]
     pub fn on_node(&self, node: &str) -> Vec<Arc<Pod>> {
         let here = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
@@ -304,7 +305,7 @@ impl Informer<Pod> {
     }
 }
 
-/// The resourceVersion of an object as a number; 0 if it has none.
+/// Returns the resourceVersion of an object as a number; 0 if it has none.
 fn version_of<K: Resource>(object: &K) -> u64 {
     object.meta().resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
@@ -312,44 +313,44 @@ fn version_of<K: Resource>(object: &K) -> u64 {
 /// Caches by type and field selector.
 type Known = HashMap<(TypeId, String), Box<dyn Any + Send>>;
 
-/// All caches of a process. Clones share them.
+/// Shared informer factory: all caches of a process. Clones share them.
 #[derive(Clone)]
 pub struct Informers {
     client: Client,
     cancel: CancellationToken,
-    /// Until when those listen who get their caches from here.
+    /// Lifetime of the listeners added through informers from this factory.
     listening: CancellationToken,
     known: Arc<Mutex<Known>>,
 }
 
 impl Informers {
-    /// Caches that are kept until `cancel` fires. None is filled before it is asked for.
+    /// Creates a factory whose informers run until `cancel` fires. Each starts on first use.
     #[must_use]
     pub fn new(client: Client, cancel: CancellationToken) -> Self {
         Self { client, listening: cancel.clone(), cancel, known: Arc::default() }
     }
 
-    /// The same caches for somebody who may end before they do: who listens through them is forgotten after `end`.
+    /// Returns a handle to the same caches whose listeners are dropped after `end` is cancelled.
     #[must_use]
     pub fn until(&self, end: CancellationToken) -> Self {
         Self { listening: end, ..self.clone() }
     }
 
-    /// The client behind the caches.
+    /// Returns the underlying client.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The cache of all objects of a kind, each without what no plan reads (`trim.rs`): patch them, never write one
-    /// back.
+    /// Returns the informer for all objects of a kind. Fields that no plan reads are dropped (`trim.rs`), so patch
+    /// these objects; never write one back.
     #[must_use]
     pub fn of<K: Kind>(&self) -> Informer<K> {
         self.filtered("")
     }
 
-    /// The cache of the objects that a field selector selects. They are whole; if it is empty, they are as in
-    /// [`Self::of`].
+    /// Returns the informer for the objects that match a field selector. Only `managedFields` is dropped from them. An
+    /// empty selector is the same as [`Self::get`].
     #[must_use]
     pub fn filtered<K: Kind>(&self, fields: &str) -> Informer<K> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -391,7 +392,7 @@ mod tests {
         let mut reached = Box::pin(cache.reached(7));
         assert!((&mut reached).now_or_never().is_none());
         cache.complete(0);
-        assert!((&mut reached).now_or_never().is_none(), "this list may have been made before");
+        assert!((&mut reached).now_or_never().is_none(), "this list may predate the write");
         cache.begin_list();
         cache.complete(0);
         reached.await;

@@ -1,7 +1,7 @@
-//! Where a cache keeps its objects: typed as long as somebody uses them, packed when nobody has for a while.
+//! Informer store: recently used objects are held decoded, the rest compressed ("packed").
 //!
-//! A typed pod takes several times its text. So a small cluster has all objects typed, and a large one pays for what is
-//! being worked on; the rest costs some hundred bytes each, with a few marks by which it is found without being unpacked.
+//! A decoded pod is several times the size of its JSON. A small cluster holds all objects decoded, and a large one only
+//! its working set. Every other object costs a few hundred bytes, plus index keys to find it without unpacking.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, VecDeque};
@@ -14,34 +14,34 @@ use corten_api::api::core::v1::{Node, Pod};
 use crate::informer::{Key, Kind};
 use crate::packer::{Packed, Packer};
 
-/// So many objects of a kind are typed at most, but for nodes: who plans with nodes plans with all of them.
+/// Maximum number of decoded objects per kind. Nodes are exempt, because plans that read nodes read all of them.
 pub(crate) const MOST_TYPED: usize = 1024;
 
-/// Objects of which the dictionary is made by which others are packed.
+/// Number of objects sampled for the compression dictionary.
 const SAMPLES: usize = 32;
 
 /// The objects of one kind, by key.
 pub(crate) struct Kept<K> {
     slots: BTreeMap<Key, Slot<K>>,
-    /// Objects in the order in which they came or were unpacked, each with the number of that. An object's last counts.
+    /// LRU queue: keys in order of insertion or unpacking, each with a sequence number. Only a key's last entry counts.
     used: VecDeque<(Key, u64)>,
     uses: u64,
-    /// Counts lists: what the newest does not show is gone.
+    /// List generation. Objects missing from the latest list are removed.
     round: u32,
-    /// Made when the first object is to be packed.
+    /// Created when the first object is packed.
     packer: Option<Arc<Packer>>,
 }
 
 struct Slot<K> {
     held: Held<K>,
     marks: Marks,
-    /// When it came or was unpacked last.
+    /// Sequence number of the last insertion or unpacking.
     used: u64,
-    /// The newest list that it was seen in or after.
+    /// List generation in which the object was last stored.
     round: u32,
 }
 
-/// An object as it is kept.
+/// A stored object, decoded or packed.
 pub(crate) enum Held<K> {
     Typed(Arc<K>),
     Packed(Packed),
@@ -57,27 +57,27 @@ impl<K> Clone for Held<K> {
 }
 
 impl<K: Kind> Held<K> {
-    /// The object, made anew if it was packed.
+    /// Returns the object, decoding it if it is packed.
     pub(crate) fn open(&self) -> Option<Arc<K>> {
         match self {
             Self::Typed(object) => Some(Arc::clone(object)),
             Self::Packed(packed) => packed
                 .open()
-                .inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "a cached object cannot be read"))
+                .inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot decode cached object"))
                 .ok()
                 .map(Arc::new),
         }
     }
 }
 
-/// What is known of an object while it is packed. Hashes; 0 stands for none.
+/// Index keys that can be checked without unpacking the object. All are hashes; 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marks {
-    /// UID of the owner that controls it.
+    /// UID of the controller owner.
     controller: u64,
     /// Name of a pod's node.
     node: u64,
-    /// Two bits for each label with its value.
+    /// Bloom filter with two bits per label key and value.
     labels: u64,
 }
 
@@ -93,7 +93,7 @@ impl Marks {
         }
     }
 
-    /// Whether an owner with one of these UIDs controls it, or nobody does.
+    /// Whether the object is an orphan or is controlled by one of these owners.
     pub(crate) fn is_claimable(&self, owners: &[u64]) -> bool {
         self.controller == 0 || owners.contains(&self.controller)
     }
@@ -102,18 +102,18 @@ impl Marks {
         self.node == node
     }
 
-    /// False if it lacks one of the labels; true means that it may have them all.
+    /// Whether the object may have all of these labels. False positives are possible.
     pub(crate) fn may_have(&self, labels: u64) -> bool {
         self.labels & labels == labels
     }
 }
 
-/// The mark of a UID or a name; never 0.
+/// Returns the index key of a UID or name; never 0.
 pub(crate) fn mark(text: &str) -> u64 {
     hash(text) | 1
 }
 
-/// The marks of labels.
+/// Returns the Bloom filter bits of a label set.
 pub(crate) fn bits(labels: &BTreeMap<String, String>) -> u64 {
     let of = |label| {
         let hash = hash(label);
@@ -139,7 +139,8 @@ impl<K: Kind> Kept<K> {
         self.slots.get(key).map(|slot| slot.held.clone())
     }
 
-    /// The objects of a namespace, or of all, that are marked as wanted, by key; with the keys of those that are packed.
+    /// Returns the objects in one or all namespaces whose index keys match, sorted by key. Packed objects come with
+    /// their key.
     pub(crate) fn find(&self, namespace: Option<&str>, wanted: impl Fn(&Marks) -> bool) -> Vec<(Option<Key>, Held<K>)> {
         let start = Key::new(namespace.unwrap_or_default(), "");
         let here = self.slots.range(start..).take_while(|(key, _)| namespace.is_none_or(|own| key.namespace == own));
@@ -148,7 +149,7 @@ impl<K: Kind> Kept<K> {
             .collect()
     }
 
-    /// Puts an object in its place; what was there.
+    /// Inserts an object and returns the previous one.
     pub(crate) fn insert(&mut self, key: Key, object: Arc<K>) -> Option<Held<K>> {
         let marks = Marks::of(&*object);
         let used = self.note(key.clone());
@@ -162,7 +163,7 @@ impl<K: Kind> Kept<K> {
         self.slots.remove(key).map(|slot| slot.held)
     }
 
-    /// Keeps an object typed that was unpacked, if it has not changed since.
+    /// Stores an unpacked object in decoded form, unless it has changed in the meantime.
     pub(crate) fn reopened(&mut self, key: Key, packed: &Packed, object: Arc<K>) {
         let used = self.uses + 1;
         let Some(slot) = self.slots.get_mut(&key) else { return };
@@ -173,12 +174,12 @@ impl<K: Kind> Kept<K> {
         }
     }
 
-    /// A new list begins.
+    /// Starts a new list generation.
     pub(crate) fn begin(&mut self) {
         self.round = self.round.wrapping_add(1);
     }
 
-    /// Keys of what the newest list did not show.
+    /// Returns the keys of the objects missing from the latest list.
     pub(crate) fn stale(&self) -> Vec<Key> {
         self.slots.iter().filter(|(_, slot)| slot.round != self.round).map(|(key, _)| key.clone()).collect()
     }
@@ -196,8 +197,8 @@ impl<K: Kind> Kept<K> {
                 && self.slots.get(&key).is_some_and(|slot| slot.used == used)
                 && let Err(error) = self.pack(&key)
             {
-                // It stays typed, which is only larger.
-                tracing::error!(kind = %K::kind(&()), %key, %error, "a cached object cannot be packed");
+                // It stays decoded, which only costs memory.
+                tracing::error!(kind = %K::kind(&()), %key, %error, "cannot compress cached object");
             }
         }
     }
@@ -249,10 +250,10 @@ mod tests {
         assert!(is_typed(&kept, &key(1)));
         let back = kept.get(&key(0)).and_then(|held| held.open()).expect("it opens");
         assert_eq!(back, map("00000", 0));
-        // Who uses it has it typed from then on, and the next oldest goes.
+        // Using it promotes it, and the next oldest is packed.
         kept.reopened(key(0), &packed, back);
         assert_eq!([0, 1, 2].map(|number| is_typed(&kept, &key(number))), [true, false, true]);
-        // An object that keeps changing is one object.
+        // Repeated updates of one object do not grow the store.
         for value in 0..3 * MOST_TYPED {
             kept.insert(key(2), map("00002", value));
         }

@@ -1,11 +1,11 @@
-//! How the parts of Corten speak to the API: one client, shared caches, work queues, events.
+//! Kubernetes client for Corten's components: typed API, shared informers, work queues and events.
 //!
-//! - [`Api`]: the objects of a kind at the server.
-//! - [`Informers`]: one list-and-watch per kind and filter, shared by all who read it.
-//! - [`Queue`] and [`run_controller`]: keys that need work, each worked on by one task at a time.
+//! - [`Api`]: typed requests for one kind.
+//! - [`Informers`]: one shared list-and-watch cache per kind and field selector.
+//! - [`Queue`] and [`run_controller`]: a work queue; each key is reconciled by one worker at a time.
 //! - [`Writes`]: writes that a controller waits to see in its cache before it plans again.
-//! - [`Recorder`]: events for people.
-//! - [`Candidate`]: leader election by leases.
+//! - [`Recorder`]: event recorder.
+//! - [`Candidate`]: lease-based leader election.
 //!
 //! Architecture invariant: nothing here polls; everything waits for a watch, a timer or a write.
 

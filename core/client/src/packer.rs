@@ -1,7 +1,7 @@
-//! Objects as compressed JSON.
+//! Compression of cached objects as JSON.
 //!
-//! Objects of a kind are much alike, and each is small: alone, none can be compressed much. So a few of them are the
-//! dictionary for all, and what is left of each is about what it alone has.
+//! Objects of one kind are small and similar, so they compress poorly on their own. A few samples serve as a shared
+//! dictionary, which leaves roughly the unique content of each object.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use corten_api::Typed;
 use zstd::bulk::{Compressor, Decompressor};
 
-/// The fastest: more effort saves little with a dictionary.
+/// The fastest level; higher ones gain little with a dictionary.
 const LEVEL: i32 = 1;
 
-/// Packs objects of one kind.
+/// Compresses objects of one kind.
 pub(crate) struct Packer(Mutex<(Compressor<'static>, Decompressor<'static>)>);
 
-/// An object that is packed. Clones share it.
+/// A compressed object. Clones share the bytes.
 #[derive(Clone)]
 pub(crate) struct Packed {
     packer: Arc<Packer>,
@@ -25,7 +25,7 @@ pub(crate) struct Packed {
 }
 
 impl Packer {
-    /// Packs objects that are like these.
+    /// Creates a packer whose dictionary is built from `samples`.
     pub(crate) fn like<'a, K: Typed + 'a>(samples: impl Iterator<Item = &'a K>) -> io::Result<Arc<Self>> {
         let mut dictionary = Vec::new();
         for sample in samples {
@@ -50,7 +50,7 @@ impl Packed {
         Ok(K::from_json(&text)?)
     }
 
-    /// Whether the two are one.
+    /// Whether both share the same allocation.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.bytes, &other.bytes)
     }
@@ -76,7 +76,7 @@ mod tests {
         let packed = packer.pack(&object(1234)).expect("packs");
         assert_eq!(packed.open::<Pod>().expect("opens"), object(1234));
         assert!(packed.bytes.len() * 3 < object(1234).to_json().expect("text").len(), "{} bytes", packed.bytes.len());
-        // What is like nothing before comes back as well.
+        // An object unlike the samples also round-trips.
         let other = ConfigMap::from_value(json!({"data": {"text": "ä\u{0}".repeat(10_000)}})).expect("a ConfigMap");
         assert_eq!(packer.pack(&other).expect("packs").open::<ConfigMap>().expect("opens"), other);
     }

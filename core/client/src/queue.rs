@@ -1,4 +1,4 @@
-//! Keys that need work.
+//! Rate-limited work queue and controller workers.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Display;
@@ -13,18 +13,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Key;
 
-/// First delay after a failure; doubles with each further one, as in client-go.
+/// Backoff after the first failure; doubles with each further failure, as in client-go.
 const FIRST_DELAY: Duration = Duration::from_millis(5);
-/// Nothing is put off for longer at a time: times that people write may be beyond what clocks count.
+/// Cap on a requeue delay: user-supplied times could overflow `Instant`.
 const LATEST: Duration = Duration::from_secs(30 * 86_400);
-/// Longest delay.
 const MOST_DELAY: Duration = Duration::from_secs(1000);
-/// A key is worked on so often in a [`PERIOD`] at most, even with success: two who undo each other's work never fail.
+/// Maximum reconciles of one key per [`THROTTLE_PERIOD`], even if they succeed: two controllers that undo each other's
+/// changes never fail.
 const MOST_TURNS: u32 = 25;
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// A set of keys that wait for work. A key that is added while it is worked on is worked on again afterwards,
-/// never by two at a time. Clones share it.
+/// A work queue of unique keys. A key added while it is being processed is processed again afterwards, never
+/// concurrently. Clones share the queue.
 #[derive(Clone, Debug, Default)]
 pub struct Queue(Arc<Shared>);
 
@@ -40,14 +40,14 @@ struct State {
     queued: HashSet<Key>,
     working: HashSet<Key>,
     failures: HashMap<Key, u32>,
-    /// When a key will be added.
+    /// Deadlines of delayed keys.
     later: HashMap<Key, Instant>,
-    /// When the current period ends, and how often each key was worked on in it.
+    /// End of the current throttle period, and the reconcile count of each key in it.
     turns: Option<(Instant, HashMap<Key, u32>)>,
 }
 
 impl Queue {
-    /// Adds a key, unless it waits already.
+    /// Adds a key unless it is already queued.
     pub fn add(&self, key: Key) {
         let mut state = self.state();
         if !state.queued.insert(key.clone()) || state.working.contains(&key) {
@@ -58,13 +58,13 @@ impl Queue {
         self.0.added.notify_one();
     }
 
-    /// Adds a key after a while, unless it will be added sooner anyway: whoever works on it then says when to look
-    /// again. So a key has one time at most, however often it is worked on.
+    /// Adds a key after a delay, unless it is already due sooner; that reconcile then requeues it as needed. A key
+    /// therefore has at most one deadline.
     pub fn add_after(&self, key: Key, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
         }
-        // Who asks for more is woken early: it looks, and asks again.
+        // With a longer delay the key is reconciled early and requeued again.
         let at = Instant::now() + delay.min(LATEST);
         if self.state().later.get(&key).is_some_and(|sooner| *sooner <= at) {
             return;
@@ -75,7 +75,7 @@ impl Queue {
             tokio::time::sleep_until(at).await;
             let due = {
                 let mut state = queue.state();
-                // Another time than this one is a sooner one that came in later.
+                // A different deadline means that a later call set a sooner one.
                 let due = state.later.get(&key) == Some(&at);
                 if due {
                     state.later.remove(&key);
@@ -103,7 +103,7 @@ impl Queue {
                 }
                 let more = !state.waiting.is_empty();
                 drop(state);
-                // One notification may stand for several keys.
+                // One notification may cover several keys.
                 if key.is_some() && more {
                     self.0.added.notify_one();
                 }
@@ -126,7 +126,7 @@ impl Queue {
         }
     }
 
-    /// Counts a turn of a key; how long it is until it may have the next.
+    /// Counts a reconcile of a key and returns how long to throttle it.
     fn had_turn(&self, key: &Key) -> Duration {
         let (mut state, now) = (self.state(), Instant::now());
         state.turns.take_if(|(end, _)| *end <= now);
@@ -136,7 +136,7 @@ impl Queue {
         if *own < MOST_TURNS { Duration::ZERO } else { *end - now }
     }
 
-    /// How long to wait after a failure.
+    /// Records a failure and returns the backoff.
     fn failed(&self, key: &Key) -> Duration {
         let mut state = self.state();
         let failures = state.failures.entry(key.clone()).or_default();
@@ -150,17 +150,17 @@ impl Queue {
     }
 }
 
-/// What is to become of a key after it was worked on.
+/// Result of a reconcile: whether to requeue the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing until something changes.
+    /// Wait for the next change.
     Wait,
-    /// Look again after this time, whether or not something changes.
+    /// Requeue after this delay, even without a change.
     After(Duration),
 }
 
-/// Works on the keys of a queue with so many tasks until `cancel` fires. A failure is logged and tried again, later
-/// each time.
+/// Reconciles the keys of a queue with `workers` tasks until `cancel` fires. Failures are logged and retried with
+/// exponential backoff.
 pub async fn run_controller<F, R, E>(
     name: &'static str,
     queue: Queue,
@@ -176,10 +176,10 @@ pub async fn run_controller<F, R, E>(
     run_workers(name, queue, workers, cancel, Arc::new(work)).await;
 }
 
-/// What there is to be done for a key; an error says why it has to be done again.
+/// Reconcile function. An error causes a retry.
 type Work = dyn Fn(Key) -> BoxFuture<'static, Result<Next, String>> + Send + Sync;
 
-/// Without the type of the work, and boxed: so that this is compiled once, not for each controller.
+/// Type-erased and boxed, so that it is compiled once and not per controller.
 fn run_workers(
     name: &'static str,
     queue: Queue,
@@ -203,10 +203,10 @@ fn run_workers(
     })
 }
 
-/// How long a key that has kept a processor busy must rest. Whoever looks at 10,000 pods whenever one of them changes has no
-/// time for anything else; after a moment he sees many changes at once.
+/// Returns how long to throttle a key whose reconcile used `busy` CPU time. Scanning 10,000 pods on every pod change
+/// would starve other work; a short pause batches the changes.
 fn rest_after(busy: Duration) -> Duration {
-    // Who shares a processor may wait for it so long in the middle of short work.
+    // On a shared CPU, even a short reconcile can be preempted for this long.
     const QUICK: Duration = Duration::from_millis(20);
     const LONGEST: Duration = Duration::from_secs(2);
     if busy <= QUICK { Duration::ZERO } else { (busy * 3).min(LONGEST) }
@@ -249,7 +249,7 @@ async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken,
             }
             Err(error) => {
                 let delay = queue.failed(&key);
-                tracing::debug!(controller = name, %key, error, ?delay, "will try again");
+                tracing::debug!(controller = name, %key, error, ?delay, "reconcile failed; retrying");
                 queue.add_after(key, delay);
             }
         }
@@ -275,15 +275,15 @@ mod tests {
         queue.add(Key::default());
         let (again, counted) = (queue.clone(), Arc::clone(&turns));
         let work = move |key| {
-            let mut turns = counted.lock().expect("sound");
+            let mut turns = counted.lock().expect("not poisoned");
             *turns += 1;
-            assert!(*turns < 10_000, "it runs in circles");
+            assert!(*turns < 10_000, "hot loop");
             again.add(key);
             async { Ok::<_, String>(Next::Wait) }
         };
         let _ = tokio::time::timeout(PERIOD * 5 / 2, run_controller("test", queue, 1, CancellationToken::new(), work))
             .await;
-        assert_eq!(*turns.lock().expect("sound"), 3 * MOST_TURNS);
+        assert_eq!(*turns.lock().expect("not poisoned"), 3 * MOST_TURNS);
     }
 
     #[tokio::test(start_paused = true)]
@@ -331,7 +331,7 @@ mod tests {
         assert_eq!(start.elapsed().as_secs(), 10);
         queue.done(&key);
         let again = tokio::time::timeout(Duration::from_secs(300), queue.take()).await;
-        assert!(again.is_err(), "the others are void");
+        assert!(again.is_err(), "later deadlines are dropped");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Objects as they come: watches of all kinds share one piece of code, which does not know their types.
+//! Untyped watches: all kinds share one implementation that handles raw JSON.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -16,26 +16,26 @@ use serde_json::value::RawValue;
 
 use crate::Kind;
 
-/// After a list with an object that cannot be understood.
+/// Delay before relisting after a list contained an undecodable object.
 const LIST_AGAIN: Duration = Duration::from_secs(10);
 
-/// The text of an object. Of its metadata only the resourceVersion is known, which says where a watch goes on.
+/// An object as raw JSON. Only the resourceVersion is parsed, which a watch needs to resume.
 #[derive(Clone, Debug)]
 pub(crate) struct Raw {
     text: Box<RawValue>,
-    /// Looked up when somebody asks, which nobody does for the objects of a list.
+    /// Parsed lazily; never needed for list items.
     metadata: OnceLock<ObjectMeta>,
 }
 
 impl Raw {
-    /// The object.
+    /// Decodes the object.
     pub(crate) fn typed<K: Typed>(&self) -> serde_json::Result<K> {
         K::from_json(self.text.get().as_bytes())
     }
 
-    /// The object, or a word in the log.
+    /// Decodes the object, or logs the error.
     fn understood<K: Kind>(&self) -> Option<K> {
-        self.typed().inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot read an object")).ok()
+        self.typed().inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot decode object")).ok()
     }
 
     fn known(&self) -> ObjectMeta {
@@ -87,24 +87,24 @@ impl Resource for Raw {
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         self.meta();
-        self.metadata.get_mut().expect("it has just been looked up")
+        self.metadata.get_mut().expect("initialized above")
     }
 }
 
-/// Changes, until their stream is dropped; after an error it begins again.
+/// A stream of watch events that restarts after an error and runs until dropped.
 pub type Events<T> = BoxStream<'static, Result<T, watcher::Error>>;
 
 /// Watches all objects of a kind that `config` selects.
 ///
-/// A list with an object that cannot be understood is an error: without that object it would look as if it were gone. A
-/// change that cannot be understood is left out.
+/// A list with an undecodable object is an error, because skipping the object would make it look deleted. An
+/// undecodable watch event is skipped.
 #[must_use]
 pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<K>> {
     let watch = Watch { client, kind: ApiResource::erase::<K>(&()), config, events: None, is_broken: false };
     stream::unfold(watch, async |mut watch| Some((watch.next().await?, watch))).boxed()
 }
 
-/// Watches one object; `None` while it is not there.
+/// Watches one object; yields `None` while it does not exist.
 pub(crate) fn one<K: Kind>(client: Client, namespace: &str, name: &str) -> Events<Option<K>> {
     let object = watch_one(client, &ApiResource::erase::<K>(&()), namespace, name);
     object.map_ok(|object| object.as_ref().and_then(Raw::understood)).boxed()
@@ -118,9 +118,9 @@ struct Watch {
     client: Client,
     kind: ApiResource,
     config: watcher::Config,
-    /// Begun when it is asked for.
+    /// Started lazily.
     events: Option<Events<Event<Raw>>>,
-    /// The last list could not be understood.
+    /// The last list could not be decoded.
     is_broken: bool,
 }
 

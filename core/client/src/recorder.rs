@@ -1,4 +1,4 @@
-//! Events: what happened to an object, told to people.
+//! Event recorder.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use tokio::sync::mpsc;
 
 use crate::api::Api;
 
-/// Events that may wait to be written; beyond that they are dropped: they must never hold up work.
+/// Maximum queued events. Further ones are dropped, so that recording never blocks.
 const QUEUE: usize = 1024;
-/// Different events that are remembered, so that a repetition counts up instead of being new.
+/// Number of distinct events cached, so that a repeat increments the count of the existing event.
 const REMEMBERED: usize = 4096;
 
-/// Names that are tried for an event.
+/// Number of names tried when an event name is already taken.
 const NAMES: i128 = 16;
 
-/// Events about one object that are recorded at once, and the time after which one more may be, as in client-go: what
-/// fails again and again must not flood the store.
+/// Burst size and refill interval of the per-object rate limit, as in client-go. Repeated failures must not flood the
+/// store.
 const BURST: u32 = 25;
 const REFILL: Duration = Duration::from_secs(300);
 
@@ -43,7 +43,7 @@ struct Note {
     clock: Clock,
 }
 
-/// How events and owners name an object.
+/// Returns the `ObjectReference` of an object.
 #[must_use]
 pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     ObjectReference {
@@ -57,7 +57,7 @@ pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     }
 }
 
-/// Makes a recorder of one component, on one host if it has one.
+/// Spawns the task that writes the events of one component and, optionally, host.
 fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<Note> {
     let (sender, mut notes) = mpsc::channel::<Note>(QUEUE);
     let source = EventSource { component: Some(component.to_owned()), host };
@@ -76,20 +76,20 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
             if !allowances.entry(uid).or_insert_with(|| Allowance::full(note.at.0)).take(note.at.0) {
                 continue;
             }
-            // Names of events carry the time, and no two have the same.
+            // Event names contain a timestamp, which must be unique.
             last_stamp = note.clock.now().as_nanosecond().max(last_stamp + 1);
             if let Err(error) = write(&client, &source, &mut known, &note, last_stamp).await {
-                tracing::debug!(reason = note.reason, error = chain(&error), "an event was not recorded");
+                tracing::debug!(reason = note.reason, error = chain(&error), "cannot record event");
             }
         }
     });
     sender
 }
 
-/// How many events an object has left.
+/// Per-object event rate limiter.
 struct Allowance {
     left: u32,
-    /// From when on the next one grows back.
+    /// Start of the current refill interval.
     since: Timestamp,
 }
 
@@ -113,18 +113,18 @@ impl Allowance {
 }
 
 impl Recorder {
-    /// A recorder; `host` is the node for those who run on one.
+    /// Creates a recorder. `host` is the node name for components that run on a node.
     #[must_use]
     pub fn new(client: Client, component: &str, host: Option<String>) -> Arc<Self> {
         Arc::new(Self { sender: start(client, component, host) })
     }
 
-    /// Something went as it should.
+    /// Records a `Normal` event.
     pub fn normal(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
         self.note(clock, object, "Normal", reason, message.into());
     }
 
-    /// Something went wrong.
+    /// Records a `Warning` event.
     pub fn warning(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
         self.note(clock, object, "Warning", reason, message.into());
     }
@@ -157,7 +157,7 @@ async fn write(
                 *count += 1;
                 return Ok(());
             }
-            // It has expired meanwhile: it is new again.
+            // The event has expired; create a new one.
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error),
         }
@@ -177,7 +177,7 @@ async fn write(
         count: Some(1),
         ..Event::default()
     };
-    // Another component may have told something of the same object at the same moment.
+    // Another component may have recorded an event for the same object with the same timestamp.
     for stamp in stamp..stamp + NAMES {
         let event_name = format!("{name}.{stamp:x}");
         event.metadata.name = Some(event_name.clone());
@@ -203,7 +203,7 @@ mod tests {
         // An event every ten seconds for an hour.
         let told = (0..360).filter(|turn| own.take(Timestamp::UNIX_EPOCH + Duration::from_secs(turn * 10))).count();
         assert_eq!(told, 25 + 11);
-        // And after a quiet day.
+        // After a day without events.
         let later = Timestamp::UNIX_EPOCH + Duration::from_secs(90_000);
         assert_eq!((0..100).filter(|_| own.take(later)).count(), 25);
     }

@@ -1,4 +1,4 @@
-//! A server made of one function.
+//! Mock API server for tests.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -9,7 +9,7 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::Value;
 
-/// A client whose requests are answered by a function of method and URI, with a code and a body.
+/// Returns a client whose requests are served by `handler`, which maps method and URI to status code and body.
 pub(crate) fn client(answer: impl Fn(&Method, &str) -> (u16, Value) + Send + Sync + 'static) -> Client {
     let answer = Arc::new(answer);
     let service = tower::service_fn(move |request: Request<Body>| {

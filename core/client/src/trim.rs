@@ -1,7 +1,7 @@
-//! What the caches of all objects of a kind keep: what plans read, and no more.
+//! Informer transforms that drop the fields no plan reads.
 //!
-//! A typed pod costs several times its text; most of that text is what only its node reads. Who needs whole objects
-//! (the agent, its own pods) asks for them by a filter.
+//! A decoded pod is several times the size of its JSON, most of which only its node reads. A component that needs
+//! complete objects (the agent, for its own pods) uses a field selector.
 
 use std::any::Any;
 
@@ -10,13 +10,13 @@ use kube::Resource;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The object without its managers: nobody here reads them, and they are often the larger half. Who writes such an
-/// object back loses none, since the server keeps what it is not told about.
+/// Drops `managedFields`, which nothing here reads and which is often more than half of an object. Writing the object
+/// back is safe: the server preserves `managedFields` when it is omitted.
 pub(crate) fn without_managers<K: Resource>(object: &mut K) {
     object.meta_mut().managed_fields = None;
 }
 
-/// Drops what no plan reads.
+/// Drops the fields no plan reads.
 pub(crate) fn trim<K: Resource + Any>(object: &mut K) {
     without_managers(object);
     if let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() {
@@ -49,7 +49,7 @@ fn trim_pod(pod: &mut Pod) {
     }
 }
 
-/// A container as those see it who place, count and replace pods: its name, image, ports and resources.
+/// Keeps only what the scheduler and controllers read: name, image, ports, resources, and resize and restart policies.
 fn trim_container(container: &mut Container) {
     let whole = std::mem::take(container);
     *container = Container {
@@ -64,7 +64,7 @@ fn trim_container(container: &mut Container) {
     };
 }
 
-/// Whether a volume has a say in where its pod runs and in what may be deleted.
+/// Whether a volume affects scheduling or protects an object from deletion.
 fn decides(volume: &Volume) -> bool {
     let is_claimed = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
     is_claimed || volume.csi.is_some() || volume.image.is_some()

@@ -1,4 +1,4 @@
-//! Writes that one waits to see.
+//! Read-your-writes for controllers.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use kube::Resource;
 
 use crate::informer::{Informer, Kind};
 
-/// Longest wait for one's own write to come back by the watch; after that the cache is as good as it gets. As long as
-/// client-go's controllers trust their expectations (`ExpectationsTimeout`): who gives up sooner does things twice.
+/// Maximum wait for a write to appear in the cache. Equal to upstream's `ExpectationsTimeout`; giving up sooner risks
+/// repeating the write.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The writes of one piece of work. `settle` returns once every cache has seen them, so that the next look at the
-/// caches plans nothing twice.
+/// The writes of one reconcile. `wait_for_caches` returns once the caches reflect all of them, so that the next
+/// reconcile does not plan them again.
 #[derive(Default)]
 pub struct Writes(Vec<BoxFuture<'static, ()>>);
 
 impl Writes {
-    /// Notes an object as the API returned it.
+    /// Records an object as the API server returned it.
     pub fn note<K: Kind>(&mut self, informer: &Informer<K>, written: &K) {
         let version = Resource::meta(written).resource_version.as_deref().and_then(|version| version.parse().ok());
         if let Some(version) = version {
@@ -27,7 +27,7 @@ impl Writes {
         }
     }
 
-    /// Waits until the caches have seen all that was noted.
+    /// Waits until the caches reflect all recorded writes.
     pub async fn settle(self) {
         let _ = tokio::time::timeout(PATIENCE, futures::future::join_all(self.0)).await;
     }

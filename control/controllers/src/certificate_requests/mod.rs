@@ -1,8 +1,8 @@
-//! Approves the certificates that nodes ask for themselves, signs what is approved, and forgets what is done.
+//! CertificateSigningRequest controller: auto-approves node client requests, signs approved requests and deletes old
+//! ones.
 //!
-//! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/>
-//! Invariant: only the signers of Kubernetes that the cluster's authority stands for are answered, and none gives a
-//! certificate that says more than its rules allow.
+//! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/> Invariant: handles
+//! only the built-in signers backed by the cluster CA, and never issues a certificate that exceeds its signer's rules.
 
 mod plan;
 mod request;
@@ -23,32 +23,32 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error, or_gone};
 use plan::{Step, plan};
 
-/// Approval that may still be granted is asked for again after this time.
+/// Delay before retrying an auto-approval that was not authorized.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
-/// A certificate that the authority is to sign.
+/// A signing request for the cluster CA.
 #[derive(Clone, Debug)]
 pub struct CertificateOrder {
-    /// The request, PEM.
+    /// The PEM-encoded CSR.
     pub request: Vec<u8>,
-    /// What the certificate may be used for, such as `client auth`.
+    /// Key usages, such as `client auth`.
     pub usages: Vec<String>,
-    /// How long it lives.
+    /// Validity period.
     pub lifetime: Duration,
-    /// A number that no other certificate has.
+    /// Unique serial number.
     pub serial: [u8; 16],
-    /// When it is signed.
+    /// Signing time.
     pub now: Timestamp,
 }
 
 type Sign = dyn Fn(CertificateOrder) -> Result<String, String> + Send + Sync;
 
-/// The cluster's certificate authority, as far as controllers may use it.
+/// Signs certificates with the cluster CA on behalf of the controllers.
 #[derive(Clone)]
 pub struct Signer(Arc<Sign>);
 
 impl Signer {
-    /// An authority that signs in this way: the certificate, PEM, or why there is none.
+    /// Creates a signer from a function that returns the PEM certificate or an error message.
     pub fn new(sign: impl Fn(CertificateOrder) -> Result<String, String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(sign))
     }
@@ -82,7 +82,7 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
         }
         Step::Approve { may, message } => {
             if !allowed(&cx, &request, may).await? {
-                tracing::debug!(request = key.name, may, "a certificate request awaits somebody's approval");
+                tracing::debug!(request = key.name, may, "certificate signing request needs manual approval");
                 return Ok(Next::After(ASK_AGAIN));
             }
             let patch = conditions(
@@ -127,7 +127,7 @@ async fn fail(
     Ok(or_gone(api.patch_status(&request.name_any(), &PatchParams::default(), &patch).await)?)
 }
 
-/// A patch that adds a condition to those that the request has.
+/// Returns a patch that appends a condition to the request.
 fn conditions(request: &CertificateSigningRequest, condition: Value) -> Value {
     let known = request.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     let mut all: Vec<Value> = known.iter().map(|known| json!(known)).collect();
@@ -135,7 +135,7 @@ fn conditions(request: &CertificateSigningRequest, condition: Value) -> Value {
     json!({"metadata": {"resourceVersion": request.resource_version()}, "status": {"conditions": all}})
 }
 
-/// Whether whoever asked may have such a certificate without anybody's word.
+/// Checks with a SubjectAccessReview whether the requester is allowed auto-approval.
 async fn allowed(cx: &Context, request: &CertificateSigningRequest, may: &str) -> Result<bool, Error> {
     let spec = &request.spec;
     let review = json!({"metadata": {}, "spec": {

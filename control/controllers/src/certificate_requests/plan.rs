@@ -1,4 +1,4 @@
-//! What becomes of a request next: pure.
+//! Pure planning for a CertificateSigningRequest.
 
 use std::time::Duration;
 
@@ -8,23 +8,23 @@ use x509_parser::pem::Pem;
 
 use super::request::{CLIENT, NODE_CLIENT, NODE_SERVER, client, names, node_client, node_server};
 
-/// As long as upstream's signer gives certificates by default, and at most.
+/// Default and maximum certificate lifetime, as upstream.
 const LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const LEAST_LIFETIME: Duration = Duration::from_secs(600);
-/// How long requests are kept that are decided, and those that nobody decides on.
+/// Retention of issued, denied or failed requests, and of pending ones.
 const DECIDED: Duration = Duration::from_secs(3600);
 const PENDING: Duration = Duration::from_secs(24 * 3600);
 
-/// What is to be done.
+/// Next action for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing until it changes, or until so much time has passed.
+    /// Wait for a change, or for this delay.
     Wait(Option<Duration>),
-    /// It has been here long enough.
+    /// Its retention period is over or its certificate has expired.
     Delete,
-    /// Approve it if whoever asked may `create` this subresource of requests.
+    /// Approve it if the requester may `create` this CSR subresource.
     Approve { may: &'static str, message: &'static str },
-    /// The signer refuses it.
+    /// The signer rejects it.
     Fail(String),
     /// Sign it.
     Sign { usages: Vec<String>, lifetime: Duration },
@@ -58,7 +58,7 @@ fn since(condition: &CertificateSigningRequestCondition) -> Option<Timestamp> {
     condition.last_update_time.as_ref().or(condition.last_transition_time.as_ref()).map(|time| time.0)
 }
 
-/// Deletes what has been as it is for this time.
+/// Deletes the request once `after` has passed since `since`.
 fn forget(since: Option<Timestamp>, after: Duration, now: Timestamp) -> Step {
     let Some(left) = since.and_then(|since| since.checked_add(after).ok()) else { return Step::Wait(None) };
     if left <= now {
@@ -73,7 +73,7 @@ fn has_expired(pem: &[u8], now: Timestamp) -> bool {
     })
 }
 
-/// A node that asks for its client's certificate, its own or its first.
+/// Plans the auto-approval of a node's client certificate, either its first or a renewal.
 fn approve(request: &CertificateSigningRequest) -> Option<Step> {
     let spec = &request.spec;
     if spec.signer_name != NODE_CLIENT {
@@ -81,7 +81,7 @@ fn approve(request: &CertificateSigningRequest) -> Option<Step> {
     }
     let names = names(&spec.request.0).ok()?;
     node_client(&names, spec.usages.as_deref().unwrap_or_default()).ok()?;
-    // A node may renew its own by another permission than somebody who asks for a new node.
+    // Renewing one's own certificate needs a different permission than bootstrapping a new node.
     let own = spec.username.as_deref() == Some(names.common_name.as_str());
     Some(if own {
         let message = "Auto approving self kubelet client certificate after SubjectAccessReview.";
@@ -99,7 +99,7 @@ fn sign(request: &CertificateSigningRequest) -> Step {
         CLIENT => client(&usages),
         NODE_CLIENT => names(&spec.request.0).and_then(|names| node_client(&names, &usages)),
         NODE_SERVER => names(&spec.request.0).and_then(|names| node_server(&names, &usages)),
-        // Somebody else's.
+        // An external signer.
         _ => return Step::Wait(None),
     };
     if let Err(why) = judged {
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// A request for this common name, these organizations and further names.
+    /// Returns a PEM CSR with this common name, organization and subject alternative names.
     fn pem(name: &str, organization: &str, hosts: &[&str], others: &[SanType]) -> String {
         let mut params =
             CertificateParams::new(hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>()).expect("names");
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(look(issued, "01T02:00"), Step::Delete);
         assert_eq!(look(json!({}), "01T23:59"), Step::Wait(Some(Duration::from_secs(61))));
         assert_eq!(look(json!({}), "02T00:00"), Step::Delete);
-        // Approved and not signed: its signer may still come.
+        // Approved but not signed: kept for its external signer.
         assert_eq!(look(condition("Approved"), "31T00:00"), Step::Wait(None));
     }
 }

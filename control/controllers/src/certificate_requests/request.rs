@@ -1,4 +1,4 @@
-//! What a certificate request says, and whether a signer may sign it: pure.
+//! CSR parsing and per-signer validation. Pure.
 //!
 //! Rules: pkg/apis/certificates and pkg/controller/certificates/signer of Kubernetes v1.36.
 
@@ -12,7 +12,7 @@ pub(super) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub(super) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 pub(super) const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 
-/// The names in a request.
+/// Subject and subject alternative names of a CSR.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Names {
     pub(super) common_name: String,
@@ -24,7 +24,7 @@ pub(super) struct Names {
     others: usize,
 }
 
-/// Reads the PEM text of a request.
+/// Parses a PEM CSR.
 pub(super) fn names(pem: &[u8]) -> Result<Names, String> {
     let block = Pem::iter_from_buffer(pem).next().and_then(Result::ok);
     let block = block.filter(|block| block.label == "CERTIFICATE REQUEST");
@@ -55,7 +55,7 @@ pub(super) fn names(pem: &[u8]) -> Result<Names, String> {
     Ok(names)
 }
 
-/// Whether the certificate of a node's own client is asked for.
+/// Validates a request for a node client certificate.
 pub(super) fn node_client(names: &Names, usages: &[String]) -> Result<(), String> {
     node(names)?;
     if names.hosts > 0 {
@@ -67,7 +67,7 @@ pub(super) fn node_client(names: &Names, usages: &[String]) -> Result<(), String
     exactly(usages, "client auth")
 }
 
-/// Whether the certificate of a node's own server is asked for.
+/// Validates a request for a node serving certificate.
 pub(super) fn node_server(names: &Names, usages: &[String]) -> Result<(), String> {
     node(names)?;
     if names.hosts == 0 && names.addresses == 0 {
@@ -76,7 +76,7 @@ pub(super) fn node_server(names: &Names, usages: &[String]) -> Result<(), String
     exactly(usages, "server auth")
 }
 
-/// Whether the certificate of some client of the API server is asked for.
+/// Validates a request for an API server client certificate.
 pub(super) fn client(usages: &[String]) -> Result<(), String> {
     let known = ["digital signature", "key encipherment", "client auth"];
     if let Some(usage) = usages.iter().find(|usage| !known.contains(&usage.as_str())) {
@@ -104,7 +104,7 @@ fn node(names: &Names) -> Result<(), String> {
     Ok(())
 }
 
-/// One purpose, the signature, and encipherment for keys that can do it.
+/// Requires exactly `purpose`, digital signature and, optionally, key encipherment.
 fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     let mut own: Vec<&str> = usages.iter().map(String::as_str).collect();
     own.sort_unstable();

@@ -1,4 +1,4 @@
-//! Makes the jobs of every CronJob at the times of its schedule, and keeps the last few.
+//! CronJob controller: creates Jobs on schedule and enforces the history limits.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/>
 //! Behaviour: pkg/controller/cronjob of Kubernetes v1.36.
@@ -77,7 +77,8 @@ async fn carry_out(
                 tell(cx, cron, &Event::normal("SuccessfulCreate", format!("Created job {}", job.name_any())));
                 Some(job)
             }
-            // Made before, and not written down; or somebody else's, which then stands for it.
+            // Either created earlier but not recorded in the status, or owned by something else and taken to cover this
+            // run.
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => api
                 .get_opt(&new.name_any())
                 .await?

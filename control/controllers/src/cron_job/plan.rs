@@ -1,4 +1,4 @@
-//! What is to be done for a cron job.
+//! Pure planning for a CronJob.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use kube::ResourceExt;
 use crate::job::{COMPLETE, finished};
 use crate::owners;
 
-/// For what time a job was made.
+/// Annotation with a Job's scheduled time.
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed starts than this are told of.
+/// More missed start times than this cause a warning event.
 const MANY: usize = 100;
-/// So much after its time a job is made: timers may be early.
+/// Added to the requeue delay, because timers may fire early.
 const DELTA: Duration = Duration::from_millis(100);
 
-/// What is to be done.
+/// Changes to make for a CronJob.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) events: Vec<Event>,
-    /// Jobs that are replaced, or too old to be kept.
+    /// Jobs that are replaced or exceed the history limits.
     pub(super) delete: Vec<Arc<Job>>,
-    /// The next job, and for what time it is.
+    /// The next Job and its scheduled time.
     pub(super) create: Option<(Job, Timestamp)>,
-    /// The status, before that job is made.
+    /// The status before that Job is created.
     pub(super) status: CronJobStatus,
-    /// When the next time of the schedule comes.
+    /// Time until the next scheduled run.
     pub(super) again: Option<Duration>,
 }
 
-/// What people are told.
+/// An event to record on the CronJob.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Event {
     pub(super) warning: bool,
@@ -55,7 +55,7 @@ impl Event {
     }
 }
 
-/// Plans for a cron job and the jobs that it owns.
+/// Plans for a CronJob and the Jobs that it owns.
 pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: cron.status.clone().unwrap_or_default(), ..Plan::default() };
     look_at_jobs(jobs, &mut plan);
@@ -67,7 +67,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     plan
 }
 
-/// The status once a job was made.
+/// Returns the status updated with a newly created Job.
 pub(super) fn with_started(mut status: CronJobStatus, job: &Job, at: Timestamp) -> CronJobStatus {
     let active = status.active.get_or_insert_default();
     if !active.iter().any(|own| own.uid == job.metadata.uid) {
@@ -81,7 +81,7 @@ fn is_active(status: &CronJobStatus, job: &Job) -> bool {
     status.active.iter().flatten().any(|own| own.uid == job.metadata.uid)
 }
 
-/// Notices which jobs have ended, and which are there unexpectedly or are no more.
+/// Updates the active list and records events for finished, unexpected and missing Jobs.
 fn look_at_jobs(jobs: &[Arc<Job>], plan: &mut Plan) {
     for job in jobs {
         let name = job.name_any();
@@ -114,7 +114,7 @@ fn look_at_jobs(jobs: &[Arc<Job>], plan: &mut Plan) {
     }
 }
 
-/// Deletes the oldest of those that have ended.
+/// Deletes the oldest finished Jobs beyond the history limits.
 fn keep_the_last(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
     let limits = [(true, cron.spec.successful_jobs_history_limit), (false, cron.spec.failed_jobs_history_limit)];
     for (success, limit) in limits {
@@ -130,7 +130,7 @@ fn keep_the_last(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
     }
 }
 
-/// Makes a job if it is time for one.
+/// Plans a Job if one is due.
 fn start(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
     let spec = &cron.spec;
     let zone = match spec.time_zone.as_deref() {
@@ -190,7 +190,7 @@ fn start(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
     plan.create = Some((job_of(cron, name, due, spec.time_zone.as_ref().map(|_| &zone)), due));
 }
 
-/// From when on starts are looked for: those that are too late are none.
+/// Returns the earliest start time to consider; times past the starting deadline are ignored.
 fn earliest(cron: &CronJob, now: Timestamp) -> Timestamp {
     let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
     let since = last.or(cron.metadata.creation_timestamp.as_ref()).map_or(now, |time| time.0);
@@ -219,7 +219,7 @@ fn job_of(cron: &CronJob, name: String, due: Timestamp, zone: Option<&TimeZone>)
     }
 }
 
-/// A time as RFC 3339 has it, with the offset of a zone.
+/// Formats a time as RFC 3339 with the zone's offset.
 fn in_zone(time: Timestamp, zone: &TimeZone) -> String {
     let offset = zone.to_offset(time);
     if offset.seconds() == 0 { time.to_string() } else { time.display_with_offset(offset).to_string() }

@@ -23,7 +23,7 @@ fn cron(spec: Value, status: Value) -> CronJob {
     serde_json::from_value(object).expect("a cron job")
 }
 
-/// `name end`: a job that has so ended, or runs.
+/// Builds a Job from `name condition`; without a condition it is running.
 fn job(text: &str) -> Arc<Job> {
     let (name, end) = text.split_once(' ').unwrap_or((text, ""));
     let time = at(&format!("01T00:{:0>2}:00", name.trim_start_matches(|c: char| !c.is_ascii_digit())));

@@ -1,8 +1,7 @@
-//! Keeps a pod of every DaemonSet on each node that fits.
+//! DaemonSet controller: runs one pod of each DaemonSet on every eligible node.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/>
-//! Behaviour: pkg/controller/daemon of Kubernetes v1.36.
-//! Invariant: places no pod itself; a pod names its node in its affinity, and the scheduler binds it.
+//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/> Behaviour: pkg/controller/daemon of
+//! Kubernetes v1.36. Invariant: never binds pods itself; each pod has a node affinity, and the scheduler binds it.
 
 mod plan;
 mod rollout;
@@ -53,7 +52,7 @@ pub(crate) async fn run(cx: Context) {
     owners::follow(&cx.queue, &caches.sets, &caches.pods);
     let (queue, known) = (cx.queue.clone(), caches.sets.clone());
     caches.nodes.on_change(move |old, new| {
-        // A node's heartbeat says nothing about who may run there.
+        // Ignore heartbeats; only labels and taints affect eligibility.
         let looks =
             |node: &Node| (node.metadata.labels.clone(), node.spec.as_ref().and_then(|spec| spec.taints.clone()));
         if old.map(looks) != new.map(looks) {
@@ -73,7 +72,7 @@ async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error>
     Ok(result?.map_or(Next::Wait, Next::After))
 }
 
-/// Brings the set one step nearer to what it should be.
+/// Reconciles a DaemonSet and returns the requeue delay.
 async fn bring(cx: &Context, set: &DaemonSet, caches: &Caches, writes: &mut Writes) -> Result<Option<Duration>, Error> {
     let Some(spec) = &set.spec else { return Ok(None) };
     let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
@@ -101,7 +100,7 @@ async fn bring(cx: &Context, set: &DaemonSet, caches: &Caches, writes: &mut Writ
         |own: &Arc<ControllerRevision>| own.data == current.data && own.metadata.name != current.metadata.name;
     let (copies, revisions): (Vec<_>, Vec<_>) = revisions.into_iter().partition(is_copy);
     if !copies.is_empty() {
-        // Who undoes a rollout would come back to what there is.
+        // Remove duplicates, or a rollback would return to the current template.
         rename(cx, &own.own, &copies, &hash, &caches.pods, writes).await?;
         history.drop(copies).await?;
     }
@@ -127,12 +126,12 @@ async fn bring(cx: &Context, set: &DaemonSet, caches: &Caches, writes: &mut Writ
     Ok(again)
 }
 
-/// The hash by which pods name a revision.
+/// Returns the hash that pods use to refer to a revision.
 fn hash_of(revision: &ControllerRevision) -> String {
     revision.labels().get(HASH).cloned().unwrap_or_else(|| revision.name_any())
 }
 
-/// Lets the pods of these revisions name the one that has this hash.
+/// Relabels the pods of `revisions` with `hash`.
 async fn rename(
     cx: &Context,
     pods: &[Arc<Pod>],
@@ -151,7 +150,7 @@ async fn rename(
     Ok(())
 }
 
-/// How long failed pods are yet to be left alone.
+/// Returns the remaining backoff of each failed pod, by UID.
 fn held(set: &DaemonSet, pods: &[Arc<Pod>], retries: &Retries) -> BTreeMap<String, Duration> {
     let place = format!("{}/{}", set.uid().unwrap_or_default(), set.metadata.generation.unwrap_or(0));
     let failed = pods.iter().filter(|pod| phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none());

@@ -1,6 +1,6 @@
-//! What is to be done about a DaemonSet, decided on plain data.
+//! Pure planning for a DaemonSet.
 //!
-//! Invariant: a node has one pod of the set; a second one only while it takes over from the first.
+//! Invariant: a node has one pod of the set, and a second only during a surge update.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use super::status;
 use super::template::{Verdict, is_updated, pod_for, template, verdict};
 use crate::pods::{available_in, has_ended, is_ready, phase};
 
-/// Most pods made or deleted at one go.
+/// Maximum pods created or deleted per reconcile.
 const BURST: usize = 250;
 
-/// What is known.
+/// Observed state of a DaemonSet.
 pub(super) struct View<'a> {
     pub(super) set: &'a DaemonSet,
     pub(super) spec: &'a DaemonSetSpec,
@@ -30,29 +30,29 @@ pub(super) struct View<'a> {
     /// The hash of the current template's revision.
     pub(super) hash: &'a str,
     pub(super) collisions: Option<i32>,
-    /// How long failed pods are yet to be left alone, by UID.
+    /// Remaining backoff of failed pods, by UID.
     pub(super) held: BTreeMap<String, Duration>,
 }
 
-/// What is to be done.
+/// Changes to make for a DaemonSet.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) create: Vec<Pod>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Those of them that ended by themselves, each with its node.
+    /// The pods in `delete` that failed or succeeded, each with its node.
     pub(super) ended: Vec<(Arc<Pod>, String)>,
     pub(super) status: DaemonSetStatus,
     pub(super) again: Option<Duration>,
 }
 
-/// A node and the set's pods for it, the oldest first. Pods that ended and are being deleted do not count.
+/// A node and its daemon pods, oldest first, excluding terminal pods that are being deleted.
 pub(super) struct Place {
     pub(super) node: String,
     pub(super) verdict: Verdict,
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
-/// The set and its pods by node.
+/// A DaemonSet with its pods grouped by node.
 pub(super) struct Scene<'a> {
     pub(super) view: &'a View<'a>,
     pub(super) places: Vec<Place>,
@@ -64,7 +64,7 @@ impl Scene<'_> {
         is_updated(self.view.set, pod, self.view.hash)
     }
 
-    /// When the pod will have been ready long enough: 0 if it has been.
+    /// Returns the seconds until the pod is available; 0 if it already is.
     pub(super) fn available_in(&self, pod: &Pod) -> Option<i64> {
         available_in(pod, self.view.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
@@ -74,7 +74,6 @@ impl Scene<'_> {
     }
 }
 
-/// Decides.
 pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
     let template = template(view.set, view.hash);
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
@@ -102,13 +101,13 @@ pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
     for place in &scene.places {
         settle(&scene, place, limits.surges(), &mut made, &mut plan);
     }
-    // What waits for a node that is no more; what runs there is for others to end.
+    // Delete unscheduled pods whose node no longer exists; the pod GC handles scheduled ones.
     let waiting = by_node.into_values().flatten().filter(|pod| {
         let unplaced = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
         unplaced && pod.metadata.deletion_timestamp.is_none()
     });
     plan.delete.extend(waiting);
-    // A rollout goes on when every node has its pod.
+    // Continue a rollout only when every node has its pod.
     if made.is_empty() && plan.delete.is_empty() && limits.rolls() {
         roll(&scene, &limits, &mut made, &mut plan.delete);
     }
@@ -117,13 +116,13 @@ pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
     plan
 }
 
-/// Who counts as a node's pod if there are several: one that is placed, then the oldest.
+/// Sort key for the pods of one node: scheduled ones first, then the oldest.
 fn seniority(pod: &Pod) -> impl Ord + use<> {
     let unplaced = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
     (unplaced, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.name_any())
 }
 
-/// Sees to it that the node has a pod, if it is to have one, and only one.
+/// Ensures that a node has exactly one pod, if it should have one.
 fn settle<'a>(scene: &Scene<'_>, place: &'a Place, surges: bool, made: &mut Vec<&'a str>, plan: &mut Plan) {
     let stays = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_none();
     match place.verdict {
@@ -136,7 +135,7 @@ fn settle<'a>(scene: &Scene<'_>, place: &'a Place, surges: bool, made: &mut Vec<
                 let failed = phase(pod) == "Failed";
                 let held = pod.uid().and_then(|uid| scene.view.held.get(&uid)).filter(|left| failed && !left.is_zero());
                 match held {
-                    // The node may refuse it again and again: not more often than it pays.
+                    // Back off, because the node may reject the pod repeatedly.
                     Some(&left) => plan.again = Some(plan.again.map_or(left, |before| before.min(left))),
                     None => {
                         plan.ended.push((Arc::clone(pod), place.node.clone()));
@@ -154,8 +153,8 @@ fn first(alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
     alive.first().map(|pod| pod.uid()).into_iter().collect()
 }
 
-/// The oldest pod of the new template and the oldest of another one: both only while the old one serves and the new one
-/// does not yet.
+/// Returns the pods to keep in a surge update: the oldest updated pod, and the oldest outdated pod while it is ready
+/// and the updated one is not yet available.
 fn pair(scene: &Scene<'_>, alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
     if alive.len() <= 1 {
         return first(alive);

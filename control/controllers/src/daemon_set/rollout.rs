@@ -1,4 +1,4 @@
-//! Rolling updates: which old pods go, and which nodes get a second pod that takes over.
+//! Rolling updates: which old pods to delete, and which nodes get a surge pod.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::plan::{Place, Scene};
 use super::template::Verdict;
 use crate::amounts;
 
-/// How far a rollout may go at a time.
+/// Resolved `maxUnavailable` and `maxSurge`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     rolling: bool,
@@ -27,7 +27,7 @@ impl Limits {
         let surge = amount(rolling.and_then(|rolling| rolling.max_surge.as_ref()));
         Self {
             rolling: strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete"),
-            // Without either, nothing would ever move.
+            // With both at zero, the rollout could never progress.
             unavailable: if unavailable == 0 && surge == 0 { 1 } else { unavailable },
             surge,
         }
@@ -37,25 +37,25 @@ impl Limits {
         self.rolling
     }
 
-    /// Whether a node may have two pods for a while.
+    /// Whether a node may temporarily have two pods.
     pub(super) fn surges(&self) -> bool {
         self.rolling && self.surge > 0
     }
 }
 
-/// A pod of the new template and one of an old one.
+/// An updated pod and an outdated pod.
 type Pair<'a> = (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>);
 
-/// The node's pod of the new template and that of an old one; nothing if it has more, which is for others to mend.
+/// Returns a node's updated and outdated pod; `None` if it has several of either, which `plan_node` resolves.
 fn pods_of<'a>(scene: &Scene<'_>, place: &'a Place) -> Option<Pair<'a>> {
     let alive = place.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let (new, old): (Vec<_>, Vec<_>) = alive.partition(|pod| scene.is_new(pod));
     (new.len() <= 1 && old.len() <= 1).then(|| (new.first().copied(), old.first().copied()))
 }
 
-/// One step of a rolling update.
+/// Plans one step of a rolling update.
 pub(super) fn roll<'a>(scene: &'a Scene<'_>, limits: &Limits, made: &mut Vec<&'a str>, delete: &mut Vec<Arc<Pod>>) {
-    // On a node that keeps its pod but would get no other, the old one is better than none.
+    // Skip nodes that may keep their pod but would not get a replacement.
     let places = || scene.places.iter().filter(|place| place.verdict == Verdict::Runs);
     if limits.surges() {
         surge(scene, limits.surge, places(), made, delete);
@@ -64,7 +64,7 @@ pub(super) fn roll<'a>(scene: &'a Scene<'_>, limits: &Limits, made: &mut Vec<&'a
     }
 }
 
-/// Deletes old pods as long as enough nodes have one that serves. Those that do not serve go in any case.
+/// Deletes old pods within `max_unavailable`. Unavailable old pods are always deleted.
 fn replace<'a>(scene: &Scene<'_>, most: usize, places: impl Iterator<Item = &'a Place>, delete: &mut Vec<Arc<Pod>>) {
     let (mut unavailable, mut candidates) = (0, Vec::new());
     for place in places {
@@ -81,7 +81,7 @@ fn replace<'a>(scene: &Scene<'_>, most: usize, places: impl Iterator<Item = &'a 
     delete.extend(candidates.into_iter().take(most.saturating_sub(unavailable)));
 }
 
-/// Gives nodes a second pod; the old one goes when the new one serves.
+/// Creates surge pods, and deletes each old pod once its replacement is available.
 fn surge<'a>(
     scene: &Scene<'_>,
     most: usize,
@@ -95,7 +95,7 @@ fn surge<'a>(
             None => surging += 1,
             Some((_, None)) => {}
             Some((None, Some(old))) if scene.is_available(old) => candidates.push(&*place.node),
-            // Nobody is served here: a replacement more or less.
+            // The old pod is unavailable, so its replacement does not count against the limit.
             Some((None, Some(_))) => made.push(&place.node),
             Some((Some(new), Some(old))) if scene.is_available(new) => delete.push(Arc::clone(old)),
             Some((Some(_), Some(_))) => surging += 1,

@@ -1,4 +1,4 @@
-//! How a DaemonSet is.
+//! DaemonSet status.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use super::plan::Scene;
 use super::template::Verdict;
 use crate::pods::is_ready;
 
-/// The status that follows from nodes and pods; and when a pod will have been ready long enough.
+/// Computes the status, and the time until the next pod becomes available.
 pub(super) fn status(scene: &Scene<'_>) -> (DaemonSetStatus, Option<Duration>) {
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for place in &scene.places {
-        // The oldest stands for its node.
+        // The oldest pod represents its node.
         let pod = place.pods.first();
         if place.verdict != Verdict::Runs {
             misplaced += i32::from(pod.is_some());
@@ -25,7 +25,7 @@ pub(super) fn status(scene: &Scene<'_>) -> (DaemonSetStatus, Option<Duration>) {
         available += i32::from(scene.is_available(pod));
         updated += i32::from(scene.is_new(pod));
     }
-    // Also of a pod that is to take over from the first one of its node.
+    // This includes surge pods.
     let waits = scene.view.pods.iter().filter_map(|pod| scene.available_in(pod)).filter(|&wait| wait > 0);
     let again = waits.min().map(|wait| Duration::from_secs(wait.unsigned_abs()));
     let some = |count: i32| Some(count).filter(|&count| count > 0);

@@ -1,5 +1,5 @@
-//! The pods of a DaemonSet: one for each node, named in its affinity, so that the scheduler places it there and nowhere
-//! else.
+//! Daemon pod construction and node eligibility. Each pod has a node affinity that makes the scheduler bind it to its
+//! node.
 
 use corten_api::api::apps::v1::DaemonSet;
 use corten_api::api::core::v1::{
@@ -11,11 +11,11 @@ use kube::ResourceExt;
 
 use crate::{history, own_pods};
 
-/// Counts the changes of the template, on the set and on its pods.
+/// Template generation, as an annotation on the set and a label on its pods.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 const POD_GENERATION: &str = "pod-template-generation";
 
-/// Taints that every daemon pod tolerates: a daemon runs where others no longer do, or do not yet.
+/// Taints that every daemon pod tolerates, so that daemons run on nodes that other pods avoid.
 const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -24,21 +24,21 @@ const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// And one that uses its node's network does not wait for the network of pods.
+/// Also tolerated by host-network pods, which do not need the pod network.
 const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 fn generation(set: &DaemonSet) -> Option<&String> {
     set.annotations().get(GENERATION)
 }
 
-/// Whether a pod is of the set's current template, whose revision has this hash.
+/// Whether a pod matches the set's current template, whose revision has this hash.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let label = |name: &str| pod.labels().get(name);
     let of_generation = generation(set).is_some_and(|own| label(POD_GENERATION) == Some(own));
     of_generation || label(history::HASH).is_some_and(|own| own == hash)
 }
 
-/// The template that the set's pods are made of.
+/// Returns the set's pod template with the revision labels and default tolerations.
 pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
     let mut template = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
@@ -48,7 +48,7 @@ pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
     let network = Some(NETWORK).filter(|_| spec.host_network == Some(true));
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in TOLERATED.iter().copied().chain(network) {
-        // A toleration of the set's own for the same is put in order: it has no end and asks for no value.
+        // Replace the set's own toleration for this taint, so that it has no time limit and no value.
         tolerations.retain(|own| own.key.as_deref() != Some(key) || own.effect.as_deref() != Some(effect));
         tolerations.push(Toleration {
             key: Some(key.to_owned()),
@@ -60,7 +60,7 @@ pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
     template
 }
 
-/// The pod for a node.
+/// Builds the pod for a node.
 pub(super) fn pod_for(set: &DaemonSet, template: &PodTemplateSpec, node: &str) -> Pod {
     let mut pod = own_pods::of_template(set, template);
     let requirement = NodeSelectorRequirement {
@@ -68,7 +68,7 @@ pub(super) fn pod_for(set: &DaemonSet, template: &PodTemplateSpec, node: &str) -
         operator: "In".to_owned(),
         values: Some(vec![node.to_owned()]),
     };
-    // What else the set requires of nodes has been looked at here.
+    // This replaces the template's required node affinity, which the controller has already checked.
     let term = NodeSelectorTerm { match_fields: Some(vec![requirement]), match_expressions: None };
     let affinity = pod.spec.get_or_insert_default().affinity.get_or_insert_default();
     let affinity: &mut NodeAffinity = affinity.node_affinity.get_or_insert_default();
@@ -77,18 +77,18 @@ pub(super) fn pod_for(set: &DaemonSet, template: &PodTemplateSpec, node: &str) -
     pod
 }
 
-/// What a node means for the set.
+/// Whether a node should run a daemon pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It is to run a pod.
+    /// It should run a pod.
     Runs,
-    /// It gets no pod, but one that is there stays.
+    /// It gets no new pod, but an existing one keeps running.
     Keeps,
-    /// It is to have none.
+    /// It must not run a pod.
     Not,
 }
 
-/// `spec` is that of the set's template, with all tolerations.
+/// Returns a node's eligibility. `spec` is the template's pod spec, including the default tolerations.
 pub(super) fn verdict(spec: &PodSpec, node: &Node) -> Verdict {
     let name = node.name_any();
     let named = spec.node_name.as_deref().is_none_or(|own| own.is_empty() || own == name);

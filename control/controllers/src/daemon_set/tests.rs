@@ -1,4 +1,4 @@
-//! DaemonSets, row by row.
+//! Table tests of DaemonSet planning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ fn set(unavailable: Value, surge: Value) -> DaemonSet {
     serde_json::from_value(object).expect("a set")
 }
 
-/// A node as a word: `a` is a worker, `a!` repels with NoExecute, `a?` with NoSchedule, `a-` is no worker.
+/// Builds a node from a word: `a` is a worker, `a!` has a NoExecute taint, `a?` a NoSchedule taint, `a-` is not a
+/// worker.
 fn node(word: &str) -> Arc<Node> {
     let (name, mark) = word.split_at(1);
     let taint = |effect: &str| json!([{"key": "sick", "effect": effect}]);
@@ -46,8 +47,8 @@ fn node(word: &str) -> Arc<Node> {
     )
 }
 
-/// A pod as a word: `a1new` is pod 1 of node a, of the new template and ready; `-` after it unready, `x` ending,
-/// `f` failed, `s` succeeded, `p` not placed yet.
+/// Builds a pod from a word: `a1new` is pod 1 on node a, with the new template, and ready. Suffixes: `-` unready, `x`
+/// terminating, `f` failed, `s` succeeded, `p` unscheduled.
 fn pod(word: &str) -> Arc<Pod> {
     let (node, rest) = word.split_at(1);
     let (number, rest) = rest.split_at(1);
@@ -117,12 +118,12 @@ fn every_node_that_fits_has_one_pod() {
         show(&set, "a b- c", ""),
         show(&set, "a b- c", "a1new b1new"),
         show(&set, "a! b? c?", "a1new b1new"),
-        // The older of two stays; one that is placed before one that is not.
+        // Of two pods, keep the scheduled one, then the older.
         show(&set, "a b", "a1new a2new b1newp b2new"),
-        // What is ending holds its place until it is gone.
+        // A terminating pod is not replaced until it is gone.
         show(&set, "a", "a1newx"),
         show(&set, "a b c", "a1newf b1news c1new"),
-        // The node is gone: what waits for it goes too, what runs there is not ours to end.
+        // The nodes are deleted: the unscheduled pod is deleted, the running one is left to the pod GC.
         show(&set, "a", "a1new z1newp y1new"),
     ];
     expect_test::expect![[r#"
@@ -145,9 +146,9 @@ fn a_rolling_update_keeps_enough_nodes_served() {
         show(&set(json!(1), json!(0)), "a b c", "a1new- b1old c1old"),
         show(&set(json!(1), json!(0)), "a b c", "a1new b1old c1old"),
         show(&set(json!("50%"), json!(0)), "a b c", "a1old b1old c1old"),
-        // What does not serve goes at once.
+        // Unavailable pods are deleted immediately.
         show(&set(json!(1), json!(0)), "a b c", "a1old- b1old- c1old"),
-        // A pod on a node that would get no other one stays.
+        // A pod is kept if its node would not get a replacement.
         show(&set(json!(1), json!(0)), "a? b c", "a1old b1new c1new"),
         show(&set(json!(null), json!(0)), "a b c", "a1old b1old c1old"),
         show(&set(json!(0), json!(0)), "a b c", "a1old b1old c1old"),
@@ -174,7 +175,7 @@ fn a_surge_lets_the_new_pod_take_over_from_the_old_one() {
         show(&surge(json!(1)), "a b c", "a1old a2new- b1old c1old"),
         show(&surge(json!(1)), "a b c", "a1old a2new b1old c1old"),
         show(&surge(json!("67%")), "a b c", "a1old b1old c1old"),
-        // An old one that does not serve is replaced without counting.
+        // Replacing an unavailable pod does not count against `maxSurge`.
         show(&surge(json!(1)), "a b c", "a1old- b1old c1old"),
         show(&surge(json!(1)), "a b c", "a1old- a2new- b1old c1old"),
         show(&surge(json!(1)), "a", "a1old a2new a3new"),

@@ -1,4 +1,4 @@
-//! Rolls every Deployment's pods from one template to the next, through ReplicaSets.
+//! Deployment controller: rolls out pod templates through ReplicaSets.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/deployment/>
 //! Behaviour: pkg/controller/deployment of Kubernetes v1.36.
@@ -30,7 +30,7 @@ pub(crate) async fn run(cx: Context) {
     let (deployments, sets) = (cx.informers.of::<Deployment>(), cx.informers.of::<ReplicaSet>());
     let pods = cx.informers.of::<Pod>();
     owners::follow(&cx.queue, &deployments, &sets);
-    // A deployment that recreates waits until its last old pod is gone.
+    // The Recreate strategy waits until the last old pod is deleted.
     let (queue, known) = (cx.queue.clone(), sets.clone());
     pods.on_change(move |old, new| {
         let (Some(pod), None) = (old, new) else { return };
@@ -60,7 +60,7 @@ async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error>
     Ok(result?.map_or(Next::Wait, Next::After))
 }
 
-/// Brings the deployment one step nearer to what it should be.
+/// Reconciles a Deployment and returns the requeue delay.
 async fn bring(
     cx: &Context,
     deployment: &Arc<Deployment>,
@@ -78,7 +78,7 @@ async fn bring(
     let own = Claims::of(&deployment.metadata, &selector, &caches.sets.list_in(&namespace));
     claims::settle(cx, &**deployment, &own, &[], &caches.sets, writes).await?;
     let sets: Vec<String> = own.own.iter().filter_map(|set| set.uid()).collect();
-    // Sets tell all that a rolling update has to know, and pods may be many.
+    // A rolling update needs only the ReplicaSets, so avoid reading the pods, which may be many.
     let pods = if is_recreate(spec) { caches.pods.claimable(&namespace, &sets) } else { Vec::new() };
     let view = View { sets: own.own, pods, deployment: Arc::clone(deployment) };
     let Plan { ops, again } = plan(&view, cx.config.clock.now());
@@ -98,7 +98,7 @@ async fn carry_out(
     let own: Api<Deployment> = Api::namespaced(cx.client.clone(), &namespace);
     let params = PatchParams::default();
     let before = deployment.status.clone().unwrap_or_default();
-    // Writes of the status go over the object that was looked at, or what became of it here.
+    // Status updates are conditional on the cached object, or on the result of an earlier patch here.
     let mut latest = Arc::clone(deployment);
     for op in ops {
         match op {
@@ -114,7 +114,7 @@ async fn carry_out(
             Op::DeleteSet(set) => {
                 let preconditions = Some(Preconditions { uid: set.uid, resource_version: set.resource_version });
                 let params = DeleteParams { preconditions, ..DeleteParams::background() };
-                // One that was changed meanwhile may have pods again: it is looked at again.
+                // If it has changed it may have pods again; the conflict causes a retry.
                 drop(or_gone(sets.delete(&set.name.unwrap_or_default(), &params).await)?);
             }
             Op::Annotate(annotations) => {
@@ -137,7 +137,8 @@ async fn carry_out(
     Ok(())
 }
 
-/// Makes the set of a template. Whether it was made: its name may be taken, and then the next look is for another one.
+/// Creates the ReplicaSet for a template and returns whether it did. After a name collision, the next reconcile uses
+/// another hash.
 async fn create(
     cx: &Context,
     deployment: &Deployment,
@@ -159,17 +160,17 @@ async fn create(
             let ours = |there: &ReplicaSet| owners::is_controlled_by(&there.metadata, &deployment.metadata);
             let template = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.template.clone());
             if let Some(there) = there.filter(|there| ours(there) && template(there) == template(set)) {
-                // Made before, and the cache did not show it yet.
+                // Created earlier; the cache is stale.
                 writes.note(&caches.sets, &there);
                 return Ok(false);
             }
-            // The hash of another template is the same: count up, and hash anew.
+            // Hash collision with another template: increment the count to get a new hash.
             after.collision_count = Some(before.collision_count.unwrap_or(0).saturating_add(1));
             None
         }
         Err(error) => {
             let (error, name) = (Error::from(error), set.name_any());
-            // Only the answer may have been lost, and the next plan has to count the set's pods.
+            // The create may have succeeded with its response lost, and the next plan must count the set's pods.
             api.get_opt(&name).await.iter().flatten().for_each(|made| writes.note(&caches.sets, made));
             let message = format!("Failed to create new replica set {name:?}: {error}");
             cx.recorder.warning(&cx.config.clock, reference(deployment), NOT_CREATED, message);

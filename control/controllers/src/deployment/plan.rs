@@ -1,4 +1,4 @@
-//! What is to be done about a deployment, decided on plain data.
+//! Pure planning for a Deployment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX: &str = "deployment.kubernetes.io/max-replicas";
-/// So many letters may tell of a set's past.
+/// Maximum length of the revision history annotation.
 const LONGEST_HISTORY: usize = 2000;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) const HASH: &str = "pod-template-hash";
 
-/// What is known.
+/// Observed state of a Deployment.
 pub(super) struct View {
     pub(super) deployment: Arc<Deployment>,
     /// The deployment's replica sets.
     pub(super) sets: Vec<Arc<ReplicaSet>>,
-    /// The pods of these sets, and maybe others; none for a rolling update.
+    /// The pods of these sets, and possibly others. Empty for a rolling update.
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
-/// One thing to do.
+/// One operation of a plan.
 #[derive(Debug)]
 pub(super) enum Op {
     CreateSet(Box<ReplicaSet>),
@@ -43,7 +43,7 @@ pub(super) enum Op {
         patch: Value,
     },
     DeleteSet(Box<ObjectMeta>),
-    /// Annotations of the deployment.
+    /// Sets annotations on the Deployment.
     Annotate(BTreeMap<String, String>),
     Event(String),
     Status(Box<DeploymentStatus>),
@@ -55,7 +55,7 @@ pub(super) struct Plan {
     pub(super) again: Option<Duration>,
 }
 
-/// A deployment and its sets, sorted out.
+/// A Deployment with its new and old ReplicaSets.
 pub(super) struct Rollout<'a> {
     pub(super) deployment: &'a Deployment,
     pub(super) spec: &'a DeploymentSpec,
@@ -69,13 +69,13 @@ pub(super) struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// As many pods as there may be at a time.
+    /// Returns `replicas` plus `maxSurge`.
     fn most(&self) -> i32 {
         self.replicas.saturating_add(self.surge)
     }
 }
 
-/// The counts of sets, added up. Numbers that nobody can mean do not overflow.
+/// Sums a count over sets, saturating on overflow.
 pub(super) fn sum(sets: &[&ReplicaSet], count: impl Fn(&ReplicaSet) -> i32) -> i32 {
     sets.iter().map(|set| count(set)).fold(0, i32::saturating_add)
 }
@@ -84,7 +84,7 @@ pub(super) fn wanted(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// Pods that a set has, whatever it wants.
+/// Returns a set's `status.replicas`.
 pub(super) fn actual(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
@@ -93,7 +93,7 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
 }
 
-/// Whether a set says that it has pods available, and said so before it was last changed.
+/// Whether a set reports available pods in a status that predates its latest spec.
 fn is_behind(set: &ReplicaSet) -> bool {
     available(set) > 0 && set.status.as_ref().and_then(|status| status.observed_generation) < set.metadata.generation
 }
@@ -106,7 +106,7 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     annotation(&set.metadata, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Decides.
+/// Plans the next step of a Deployment.
 pub(super) fn plan(view: &View, now: Timestamp) -> Plan {
     let deployment = &*view.deployment;
     let mut plan = Plan::default();
@@ -124,7 +124,7 @@ pub(super) fn plan(view: &View, now: Timestamp) -> Plan {
         if let Some(new) = new {
             renew(&rollout, new, &mut plan.ops);
         }
-        // Recreate shares no pods out among several sets: it would wait for that for ever.
+        // Recreate never scales proportionally, so with several active sets it would wait forever.
         let can_scale = !is_recreate(spec) || own.iter().filter(|set| wanted(set) > 0).count() <= 1;
         if spec.paused == Some(true) || (can_scale && is_scaling(&rollout)) {
             scale(&rollout, &mut plan.ops);
@@ -150,12 +150,12 @@ pub(super) fn plan(view: &View, now: Timestamp) -> Plan {
     plan
 }
 
-/// What the plan does, as far as the status tells of it.
+/// The parts of a plan that affect the status.
 #[derive(Debug, Default)]
 pub(super) struct Outlook {
-    /// The rollout goes on: it is neither paused nor waits for a change of size.
+    /// The rollout is proceeding: it is neither paused nor waiting for scaling.
     pub(super) rolls: bool,
-    /// The set that is made for the current template.
+    /// Name of the set being created for the current template.
     pub(super) created: Option<String>,
 }
 
@@ -163,7 +163,7 @@ pub(super) fn is_recreate(spec: &DeploymentSpec) -> bool {
     spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
 }
 
-/// Pods above and below the wanted number that a rolling update may have: surge rounds up, unavailable down, not both 0.
+/// Resolves `maxSurge` (rounded up) and `maxUnavailable` (rounded down). They are never both 0.
 fn bounds(spec: &DeploymentSpec, replicas: i32) -> (i32, i32) {
     let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let Some(rolling) = rolling else { return (0, 0) };
@@ -172,7 +172,7 @@ fn bounds(spec: &DeploymentSpec, replicas: i32) -> (i32, i32) {
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
-/// The set whose pods are of this template.
+/// Returns the set that has this template.
 fn set_of<'a>(sets: &[&'a ReplicaSet], template: &PodTemplateSpec) -> Option<&'a ReplicaSet> {
     let own = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.template.clone()).map(without_hash);
     let wanted = without_hash(template.clone());
@@ -194,7 +194,7 @@ fn without_hash(mut template: PodTemplateSpec) -> PodTemplateSpec {
     template
 }
 
-/// The wanted number changed while a rollout may be under way.
+/// Whether the desired replica count has changed, possibly during a rollout.
 fn is_scaling(rollout: &Rollout<'_>) -> bool {
     active(rollout).any(|set| {
         annotation(&set.metadata, DESIRED)
@@ -207,7 +207,7 @@ fn active<'a>(rollout: &'a Rollout<'_>) -> impl Iterator<Item = &'a ReplicaSet> 
     rollout.old.iter().copied().chain(rollout.new).filter(|set| wanted(set) > 0)
 }
 
-/// Sets a set's size, and tells of it.
+/// Scales a set and records an event.
 fn resize(rollout: &Rollout<'_>, set: &ReplicaSet, to: i32, ops: &mut Vec<Op>) {
     let from = wanted(set);
     let annotations = json!({
@@ -225,7 +225,7 @@ fn resize(rollout: &Rollout<'_>, set: &ReplicaSet, to: i32, ops: &mut Vec<Op>) {
     }
 }
 
-/// Brings the sets to the wanted number without rolling on.
+/// Scales the sets to the desired replica count without advancing the rollout.
 fn scale(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     let sets: Vec<&ReplicaSet> = active(rollout).collect();
     let latest = rollout.new.or_else(|| rollout.old.last().copied());
@@ -245,7 +245,7 @@ fn scale(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     }
 }
 
-/// Whether a set has all pods of the deployment, and has been told how many those are.
+/// Whether a set has all of the Deployment's replicas available and an up-to-date desired-replicas annotation.
 fn is_saturated(rollout: &Rollout<'_>, set: &ReplicaSet) -> bool {
     let told = number(&set.metadata, DESIRED) == Some(rollout.replicas);
     told && wanted(set) == rollout.replicas && available(set) == rollout.replicas
@@ -255,7 +255,7 @@ fn number(meta: &ObjectMeta, name: &str) -> Option<i32> {
     annotation(meta, name).and_then(|text| text.parse().ok())
 }
 
-/// In the middle of a rollout each set keeps its share of the whole, and the largest gets what is left over.
+/// Scales the sets proportionally during a rollout; the largest gets the remainder.
 fn share_out(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: &mut Vec<Op>) {
     let total = sum(&sets, wanted);
     let allowed = if rollout.replicas > 0 { rollout.most() } else { 0 };
@@ -283,7 +283,7 @@ fn share_out(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: &mut Vec<Op
     }
 }
 
-/// By how much a set changes if it keeps its part of the most that there may be.
+/// Returns the change in a set's size that keeps its proportion of the maximum replica count.
 fn share(rollout: &Rollout<'_>, set: &ReplicaSet, allowed: i32) -> i32 {
     let size = wanted(set);
     if rollout.replicas == 0 {
@@ -298,7 +298,7 @@ fn share(rollout: &Rollout<'_>, set: &ReplicaSet, allowed: i32) -> i32 {
     i32::try_from(scaled - size).unwrap_or(0)
 }
 
-/// Kills all old pods before it makes new ones.
+/// Plans the Recreate strategy: all old pods terminate before new ones are created.
 fn recreate(rollout: &Rollout<'_>, view: &View, ops: &mut Vec<Op>) {
     let mut running = rollout.old.iter().filter(|set| wanted(set) > 0).peekable();
     if running.peek().is_some() {
@@ -317,7 +317,7 @@ fn recreate(rollout: &Rollout<'_>, view: &View, ops: &mut Vec<Op>) {
     }
 }
 
-/// One step of a rolling update.
+/// Plans one step of a rolling update.
 fn roll(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     let all: Vec<&ReplicaSet> = rollout.old.iter().copied().chain(rollout.new).collect();
     let total = sum(&all, wanted);
@@ -333,7 +333,8 @@ fn roll(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
         return resize(rollout, new, size + room.min(rollout.replicas - size), ops);
     }
     resize(rollout, new, size, ops);
-    // The status of a set that has just shrunk counts pods that are going: no other pod may go for their sake.
+    // The status of a set that was just scaled down still counts terminating pods; do not scale down further based on
+    // it.
     if all.iter().any(|set| is_behind(set)) {
         return;
     }
@@ -341,14 +342,14 @@ fn roll(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     let least = rollout.replicas - rollout.unavailable;
     let missing = size - available(new);
     let mut removable = total.saturating_sub(least).saturating_sub(missing);
-    // Old pods that serve nobody go first.
+    // Remove unavailable old pods first.
     let mut sizes: BTreeMap<String, i32> = rollout.old.iter().map(|set| (set.name_any(), wanted(set))).collect();
     for set in &rollout.old {
         let useless = (wanted(set) - available(set)).clamp(0, removable.max(0));
         removable -= useless;
         sizes.entry(set.name_any()).and_modify(|size| *size -= useless);
     }
-    // Then those that serve, as long as enough do.
+    // Then available ones, as long as enough remain.
     let mut spare = sum(&all, available).saturating_sub(least).min(removable).max(0);
     for set in &rollout.old {
         let left = sizes.get(&set.name_any()).copied().unwrap_or(0);
@@ -360,7 +361,7 @@ fn roll(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     }
 }
 
-/// The set of a template that has none yet.
+/// Plans the creation of the set for the current template.
 fn create(rollout: &Rollout<'_>, size: i32, ops: &mut Vec<Op>) {
     let deployment = rollout.deployment;
     let collisions = deployment.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
@@ -401,14 +402,14 @@ fn create(rollout: &Rollout<'_>, size: i32, ops: &mut Vec<Op>) {
     annotate(rollout, number, ops);
 }
 
-/// Annotations that a set takes over from its deployment.
+/// Returns the annotations that a set inherits from its Deployment.
 fn inherited(deployment: &Deployment) -> BTreeMap<String, String> {
     let own = [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED, MAX, "deprecated.deployment.rollback.to"];
     let all = deployment.metadata.annotations.iter().flatten();
     all.filter(|(name, _)| !own.contains(&name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// A template that had its turn before gets the newest revision: that is what undoing a rollout is.
+/// Syncs the new set's annotations and `minReadySeconds`. After a rollback it gets the highest revision.
 fn renew(rollout: &Rollout<'_>, new: &ReplicaSet, ops: &mut Vec<Op>) {
     let newest = rollout.old.iter().map(|set| revision(set)).max().unwrap_or(0);
     let own = revision(new);
@@ -433,7 +434,7 @@ fn renew(rollout: &Rollout<'_>, new: &ReplicaSet, ops: &mut Vec<Op>) {
     annotate(rollout, number, ops);
 }
 
-/// The revisions that a set has had, and one more; the oldest go when there are too many.
+/// Returns a set's revision history with `revision` appended, dropping the oldest entries if it is too long.
 fn past(set: &ReplicaSet, revision: i64) -> String {
     let known = annotation(&set.metadata, REVISION_HISTORY).unwrap_or_default();
     let mut all: Vec<String> = known.split(',').filter(|text| !text.is_empty()).map(str::to_owned).collect();
@@ -450,7 +451,7 @@ fn annotate(rollout: &Rollout<'_>, number: i64, ops: &mut Vec<Op>) {
     }
 }
 
-/// Drops old sets that nobody could want back.
+/// Deletes the empty old sets that exceed `revisionHistoryLimit`.
 fn clean_up(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     let Some(limit) = rollout.spec.revision_history_limit else { return };
     let mut alive: Vec<&&ReplicaSet> =

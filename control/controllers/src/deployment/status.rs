@@ -1,4 +1,4 @@
-//! How a deployment is.
+//! Deployment status.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::plan::{Outlook, Rollout, actual, available, sum, wanted};
 const PROGRESSING: &str = "Progressing";
 const FAILURE: &str = "ReplicaFailure";
 
-// Reasons of Progressing, which clients know.
+// Reasons of the `Progressing` condition, which clients rely on.
 const CREATED: &str = "NewReplicaSetCreated";
 const FOUND: &str = "FoundNewReplicaSet";
 const MOVING: &str = "ReplicaSetUpdated";
@@ -26,13 +26,13 @@ fn ready(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0)
 }
 
-/// Pods of all sets that are ending; nothing as long as a set does not tell.
+/// Sums the terminating pods of all sets; `None` if a set does not report them.
 fn terminating(sets: &[&ReplicaSet]) -> Option<i32> {
     let mut sum = 0;
     for status in sets.iter().map(|set| set.status.clone().unwrap_or_default()) {
         match status.terminating_replicas {
             Some(count) => sum += count,
-            // A set that nobody has looked at yet.
+            // The ReplicaSet controller has not synced this set yet.
             None if status.observed_generation.unwrap_or(0) == 0 => {}
             None => return None,
         }
@@ -48,7 +48,7 @@ pub(super) fn is_complete(rollout: &Rollout<'_>) -> bool {
     }) && old == 0
 }
 
-/// The status, if it changed; and when to look again.
+/// Returns the status if it changed, and the requeue delay.
 pub(super) fn status(
     rollout: &Rollout<'_>,
     outlook: &Outlook,
@@ -87,7 +87,7 @@ pub(super) fn status(
     ((status != before).then_some(status), again)
 }
 
-/// Takes over what keeps a set from making its pods: the new one's trouble before that of others.
+/// Copies the `ReplicaFailure` condition from the sets, preferring the new set's.
 fn failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
     let own = |set: &ReplicaSet| {
         let conditions = set.status.as_ref().and_then(|status| status.conditions.clone());
@@ -112,7 +112,7 @@ fn failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
     }));
 }
 
-/// Says whether the rollout goes on; returns when it will have gone on for too long.
+/// Updates the `Progressing` condition and returns the time until the progress deadline.
 fn progress(
     rollout: &Rollout<'_>,
     outlook: &Outlook,
@@ -130,7 +130,7 @@ fn progress(
         let condition = conditions.iter().find(|condition| condition.type_ == PROGRESSING);
         condition.map(|condition| condition.reason.clone().unwrap_or_default())
     };
-    // That it took too long is not hidden by a pause.
+    // Pausing does not hide an exceeded deadline.
     let late = reason_now(conditions).is_some_and(|reason| reason == LATE);
     let paused = reason_now(conditions).is_some_and(|reason| reason == PAUSED);
     if rollout.spec.paused == Some(true) {
@@ -170,7 +170,7 @@ fn progress(
         return None;
     }
     let count = |number: Option<i32>| number.unwrap_or(0);
-    // A rollout that is done stays done when pods come and go; only another template begins a new one.
+    // A complete rollout stays complete when pods change; only a new template starts another.
     if reason == DONE && count(status.replicas) == count(status.updated_replicas) {
         return None;
     }
@@ -179,7 +179,7 @@ fn progress(
         || old(status) < old(before)
         || count(status.ready_replicas) > count(before.ready_replicas)
         || count(status.available_replicas) > count(before.available_replicas);
-    // Another template began: one that had its turn before, since otherwise its set would have been created.
+    // `COMPLETE` here means a rollback: any other template would have created a set.
     if moved || reason == DONE {
         let message = format!("{subject} is progressing.");
         set(conditions, PROGRESSING, ("True", MOVING, message), true, now);
@@ -198,7 +198,7 @@ fn progress(
     Some(Duration::from_secs(left.unsigned_abs() + 1))
 }
 
-/// What clients look for to learn why no set could be made.
+/// Returns the status with a condition that reports why a set could not be created.
 pub(super) fn not_created(before: &DeploymentStatus, name: &str, error: &str, now: Timestamp) -> DeploymentStatus {
     let mut status = before.clone();
     let mut conditions = status.conditions.take().unwrap_or_default();
@@ -208,7 +208,7 @@ pub(super) fn not_created(before: &DeploymentStatus, name: &str, error: &str, no
     status
 }
 
-/// Sets a condition; its time of transition moves only with its status.
+/// Sets a condition. Its transition time changes only with its status.
 fn set(
     conditions: &mut Vec<DeploymentCondition>,
     kind: &str,

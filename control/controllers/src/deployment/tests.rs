@@ -1,4 +1,4 @@
-//! Deployments, row by row.
+//! Table tests of Deployment planning.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn rolling(surge: Value, unavailable: Value) -> Value {
     json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
 }
 
-/// A set of this image: wanted, there, available.
+/// Builds a set for this image with its spec, status and available replica counts.
 fn set(image: &str, revision: i64, wanted: i32, there: i32, available: i32, desired: i32) -> Arc<ReplicaSet> {
     let mut pods = template(image);
     pods["metadata"]["labels"][HASH] = image.into();
@@ -64,7 +64,7 @@ fn reason<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a str> {
     status.conditions.iter().flatten().find(|condition| condition.type_ == kind)?.reason.as_deref()
 }
 
-/// The status that a deployment gets.
+/// Returns the planned status of a Deployment.
 fn status_of(deployment: Deployment, sets: Vec<Arc<ReplicaSet>>) -> DeploymentStatus {
     let view = View { deployment: Arc::new(deployment), sets, pods: Vec::new() };
     let plan = plan(&view, "2026-01-01T01:00:00Z".parse().expect("a time"));
@@ -75,7 +75,7 @@ fn status_of(deployment: Deployment, sets: Vec<Arc<ReplicaSet>>) -> DeploymentSt
     status.or_else(|| view.deployment.status.clone()).unwrap_or_default()
 }
 
-/// A deployment with this reason of its condition Progressing, given a while ago.
+/// Gives a Deployment a one-minute-old `Progressing` condition with this reason.
 fn progressing(mut deployment: Deployment, reason: &str, updated: i32) -> Deployment {
     let condition = json!({"type": "Progressing", "status": "True", "reason": reason,
         "lastUpdateTime": "2026-01-01T00:59:00Z", "lastTransitionTime": "2026-01-01T00:59:00Z"});
@@ -117,14 +117,14 @@ fn a_rolling_update_goes_step_by_step_and_never_below_its_bounds() {
     let two = || deployment(3, "v2", rolling(json!("25%"), json!("25%")));
     let lines = [
         show(deployment(3, "v1", rolling(json!("25%"), json!("25%"))), vec![]),
-        // One more than wanted may run (25 % of 3, rounded up); none may be missing (rounded down).
+        // `maxSurge` is 1 (25 % of 3, rounded up); `maxUnavailable` is 0 (rounded down).
         show(two(), vec![set("v1", 1, 3, 3, 3, 3)]),
         show(two(), vec![set("v1", 1, 3, 3, 3, 3), set("v2", 2, 1, 1, 0, 3)]),
         show(two(), vec![set("v1", 1, 3, 3, 3, 3), set("v2", 2, 1, 1, 1, 3)]),
         show(two(), vec![set("v1", 1, 2, 2, 2, 3), set("v2", 2, 1, 1, 1, 3)]),
         show(two(), vec![set("v1", 1, 1, 1, 1, 3), set("v2", 2, 3, 3, 3, 3)]),
         show(two(), vec![set("v1", 1, 0, 0, 0, 3), set("v2", 2, 3, 3, 3, 3)]),
-        // Old pods that serve nobody go first.
+        // Unavailable old pods are removed first.
         show(
             deployment(3, "v3", rolling(json!(1), json!(0))),
             vec![set("v1", 1, 2, 2, 2, 3), set("v2", 2, 1, 1, 0, 3), set("v3", 3, 1, 1, 1, 3)],
@@ -145,21 +145,21 @@ fn a_rolling_update_goes_step_by_step_and_never_below_its_bounds() {
 #[test]
 fn undo_scaling_recreate_and_history() {
     let lines = [
-        // Undone: the first template again, so its set gets the newest revision.
+        // Rollback to the first template: its set gets the highest revision.
         show(
             deployment(1, "v1", rolling(json!(1), json!(0))),
             vec![set("v1", 1, 0, 0, 0, 1), set("v2", 2, 1, 1, 1, 1)],
         ),
-        // Scaled while nothing rolls.
+        // Scaling without a rollout.
         show(deployment(5, "v1", rolling(json!(1), json!(0))), vec![set("v1", 1, 3, 3, 3, 3)]),
-        // Scaled in the middle of a rollout: shares.
+        // Proportional scaling during a rollout.
         show(
             deployment(10, "v2", rolling(json!(1), json!(0))),
             vec![set("v1", 1, 4, 4, 4, 5), set("v2", 2, 2, 2, 2, 5)],
         ),
         show(deployment(2, "v2", json!({"type": "Recreate"})), vec![set("v1", 1, 2, 2, 2, 2)]),
         show(deployment(2, "v2", json!({"type": "Recreate"})), vec![set("v1", 1, 0, 0, 0, 2)]),
-        // One old set may stay.
+        // The history limit is one old set.
         show(
             deployment(1, "v3", rolling(json!(1), json!(0))),
             vec![set("v1", 1, 0, 0, 0, 1), set("v2", 2, 0, 0, 0, 1), set("v3", 3, 1, 1, 1, 1)],
@@ -177,7 +177,7 @@ fn undo_scaling_recreate_and_history() {
 
 #[test]
 fn each_set_keeps_its_share_when_a_deployment_is_scaled_in_the_middle_of_a_rollout() {
-    // 10 pods, 3 more and 2 less at a time: a rollout that is stuck at 8 and 5.
+    // 10 replicas, `maxSurge` 3, `maxUnavailable` 2: the rollout is stuck at 8 and 5.
     let sized = |replicas: i32| deployment(replicas, "v2", rolling(json!(3), json!(2)));
     let stuck = |old: i32, new: i32, most: i32, desired: i32| {
         let mut sets = vec![set("v1", 1, old, old, old, desired), set("v2", 2, new, new, 0, desired)];
@@ -259,8 +259,8 @@ fn recreating_waits_for_the_last_old_pod() {
         let meta = json!({"name": "p", "ownerReferences": owner, "deletionTimestamp": "2026-01-01T00:00:00Z"});
         Arc::new(serde_json::from_value(json!({"metadata": meta, "status": {"phase": phase}})).expect("a pod"))
     };
-    assert!(!ops(vec![pod("Running")], 0), "it is still ending");
-    assert!(!ops(vec![], 1), "the set has not seen it go");
+    assert!(!ops(vec![pod("Running")], 0), "the pod is still terminating");
+    assert!(!ops(vec![], 1), "the set still counts the pod");
     assert!(ops(vec![pod("Failed")], 0));
     assert!(ops(vec![], 0));
 }
@@ -281,7 +281,7 @@ fn numbers_that_nobody_can_mean_do_no_harm() {
     let huge = || deployment(i32::MAX, "v2", rolling(json!("100%"), json!("25%")));
     let sets = vec![set("v1", 1, i32::MAX, 0, 0, i32::MAX), set("v2", 2, i32::MAX, 0, 0, i32::MAX)];
     show(huge(), sets.clone());
-    assert!(show(deployment(1, "v2", rolling(json!(1), json!(0))), sets).contains("web-v2 to"), "the way back is open");
+    assert!(show(deployment(1, "v2", rolling(json!(1), json!(0))), sets).contains("web-v2 to"), "scaling down still works");
     assert!(show(huge(), vec![]).contains("create of 2147483647"));
 }
 
@@ -294,7 +294,7 @@ fn no_old_pod_goes_for_the_sake_of_pods_that_are_going() {
     let mut new = set("v2", 2, 1, 1, 1, 1);
     assert!(shrinks(1, Arc::clone(&new)));
     Arc::make_mut(&mut new).metadata.generation = Some(3);
-    assert!(!shrinks(1, new), "it may have been scaled to nothing and back since it counted");
+    assert!(!shrinks(1, new), "it may have been scaled to zero and back since its last status");
     let sets = vec![set("v1", 1, 2, 2, 2, 2), set("v2", 2, 1, 2, 2, 2)];
     let said = show(deployment(2, "v2", rolling(json!(1), json!(0))), sets);
     assert!(said.contains("web-v1 to 1"), "one of two new pods stays: {said}");

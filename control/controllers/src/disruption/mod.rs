@@ -1,5 +1,5 @@
-//! Says for every PodDisruptionBudget how many of its pods may be evicted now. The eviction of pods in control/apiserver
-//! takes from that number; this controller alone gives back.
+//! Disruption controller: computes how many evictions each PodDisruptionBudget allows. The eviction subresource in
+//! control/apiserver decrements that number; only this controller increases it.
 //!
 //! Spec: <https://kubernetes.io/docs/tasks/run-application/configure-pdb/>
 //! Behaviour: pkg/controller/disruption of Kubernetes v1.36.
@@ -44,7 +44,7 @@ pub(crate) async fn run(cx: Context) {
     );
 }
 
-/// Whether the budget is about the pod. One without a selector is about none.
+/// Whether a budget selects a pod. A budget without a selector selects none.
 fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(Labels::from_selector);
     matches!(selector, Some(Ok(selector)) if selector.matches_optional(pod.metadata.labels.as_ref()))
@@ -78,7 +78,7 @@ async fn sync(
     }
     let mut writes = Writes::default();
     if let Some(status) = status {
-        // Evictions write to it too: the write is one over what was looked at.
+        // Evictions also write the status, so the update is conditional on the cached version.
         let before = budget.status.clone().unwrap_or_default();
         statuses::store(&cx, &*budget, &before, &status, &budgets, &mut writes).await?;
     }

@@ -1,4 +1,4 @@
-//! What a budget allows.
+//! Pure planning for a PodDisruptionBudget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use kube::ResourceExt;
 use crate::amounts;
 use crate::pods::is_ready;
 
-/// So long an evicted pod is taken for gone although it is still there.
+/// How long an evicted pod counts as disrupted before it is deleted.
 const PATIENCE: Duration = Duration::from_secs(120);
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// What is to be done.
+/// Changes to make for a budget.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// The status, if it changes.
     pub(super) status: Option<PodDisruptionBudgetStatus>,
     pub(super) events: Vec<Event>,
-    /// Pods that should have gone.
+    /// Evicted pods that were not deleted in time.
     pub(super) overdue: Vec<Arc<Pod>>,
-    /// When an evicted pod is late.
+    /// Time until the next evicted pod is overdue.
     pub(super) again: Option<Duration>,
 }
 
-/// What people are told of the budget.
+/// An event to record on the budget.
 #[derive(Debug)]
 pub(super) struct Event {
     pub(super) warning: bool,
@@ -38,7 +38,7 @@ pub(super) struct Event {
     pub(super) message: String,
 }
 
-/// Whether the budget is relative to how many pods their owners want.
+/// Whether the budget depends on the scale of the pods' controllers.
 pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.as_ref();
     spec.is_some_and(|spec| {
@@ -46,7 +46,7 @@ pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     })
 }
 
-/// Plans for a budget and its pods, of which their owners want so many (or why that cannot be known).
+/// Plans for a budget and its pods. `scale` is their controllers' total replica count, or the error in finding it.
 pub(super) fn plan(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -66,7 +66,7 @@ pub(super) fn plan(
         Err(why) => {
             let message = format!("Failed to calculate the number of expected pods: {why}");
             plan.events.push(Event { warning: true, reason: "CalculateExpectedPodCountFailed", message });
-            // What is not known allows nothing.
+            // Fail safe: allow no disruptions.
             status.disruptions_allowed = Some(0);
             set_allowed(&mut status, generation, (false, "SyncFailed", &why), now);
         }
@@ -90,7 +90,7 @@ pub(super) fn plan(
     plan
 }
 
-/// How many pods there should be, and how many of them healthy.
+/// Returns the expected and the desired healthy pod counts.
 fn expected(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], scale: Result<i32, String>) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
@@ -107,7 +107,7 @@ fn expected(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], scale: Result<i32, 
     }
 }
 
-/// The pods that were evicted and are not gone yet.
+/// Returns the evicted pods that are not yet being deleted.
 fn disrupted(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -165,7 +165,7 @@ mod tests {
         serde_json::from_value(object).expect("a budget")
     }
 
-    /// `ready`, `unready` or `leaving` pods, named by their place.
+    /// Builds `ready`, `unready` or `leaving` (terminating) pods, named by index.
     fn pods(states: &[&str]) -> Vec<Arc<Pod>> {
         let pod = |(at_index, state): (usize, &&str)| {
             let ready = if *state == "unready" { "False" } else { "True" };
@@ -242,7 +242,7 @@ mod tests {
         let pods = pods(&["ready", "ready", "ready"]);
         own.status = plan(&own, &pods, Ok(0), at(0)).status;
         assert_eq!(plan(&own, &pods, Ok(0), at(60)).status, None);
-        // What else is written there stays.
+        // Other conditions are preserved.
         let more = json!({"conditions": [{"type": "Own", "status": "True", "reason": "Own", "message": "", "lastTransitionTime": at(0)}]});
         let status = plan(&budget(json!({"minAvailable": 2}), more), &pods, Ok(0), at(0)).status.expect("a status");
         assert_eq!(status.conditions.map(|all| all.len()), Some(2));

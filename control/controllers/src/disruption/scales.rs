@@ -1,4 +1,4 @@
-//! How many pods the owners of pods want.
+//! Looks up the desired replica counts of pod controllers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) struct Scales {
     replication_controllers: Informer<ReplicationController>,
 }
 
-/// Who wants pods, by UID, and how many.
+/// A controller's UID and desired replica count.
 type Scale = (String, i32);
 
 fn uid(meta: &ObjectMeta) -> String {
@@ -48,7 +48,8 @@ impl Scales {
         );
     }
 
-    /// How many pods the owners of these pods want in all; or why nobody knows. Pods without an owner count for none.
+    /// Returns the total desired replicas of these pods' controllers, or why it is unknown. Pods without a controller
+    /// are ignored.
     pub(super) async fn of(&self, cx: &Context, pods: &[Arc<Pod>]) -> Result<Result<i32, String>, Error> {
         let mut found: BTreeMap<String, Option<Scale>> = BTreeMap::new();
         let mut total: BTreeMap<String, i32> = BTreeMap::new();
@@ -77,7 +78,7 @@ impl Scales {
         match owner.kind.as_str() {
             "ReplicaSet" => {
                 let set = self.sets.get(namespace, &owner.name).filter(|own| uid(&own.metadata) == owner.uid)?;
-                // A deployment speaks for all its sets.
+                // Use the Deployment's scale for all of its sets.
                 let above = owners::controller(&set.metadata).filter(|above| above.kind == "Deployment");
                 let deployment = above.and_then(|above| self.deployments.get(namespace, &above.name));
                 match deployment {
@@ -100,7 +101,8 @@ impl Scales {
     }
 }
 
-/// Asks an owner of another kind for its scale. It may be gone, or have none.
+/// Reads the scale subresource of a controller of any other kind. The controller may be deleted or lack the
+/// subresource.
 async fn asked(cx: &Context, namespace: &str, owner: &OwnerReference) -> Result<Result<Option<Scale>, String>, Error> {
     let (group, version) = owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
     let kind = GroupVersionKind::gvk(group, version, &owner.kind);

@@ -1,4 +1,4 @@
-//! Takes the mark from pods that were about to be disrupted and were not.
+//! Resets stale `DisruptionTarget` conditions on pods that were not deleted after all.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use serde_json::json;
 use crate::context::{Context, Error, or_gone};
 use crate::pods::is_active;
 
-/// So long after it was marked a pod may still be deleted.
+/// Time after which the condition is stale.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The mark of a pod that should be about to go. A node's own mark stands: it may take any time to end a pod.
+/// Returns the `DisruptionTarget` condition of an active pod. One set by the kubelet is ignored, because termination
+/// can take arbitrarily long.
 pub(super) fn mark(pod: &Pod) -> Option<&PodCondition> {
     let conditions = pod.status.as_ref().filter(|_| is_active(pod))?.conditions.as_deref()?;
     let mark = conditions.iter().find(|own| own.type_ == "DisruptionTarget" && own.status == "True");

@@ -1,10 +1,10 @@
-//! Deletes what nobody owns any more.
+//! Garbage collector: deletes objects whose owners no longer exist.
 //!
-//! A graph of all objects by UID, kept from the metadata of every kind that discovery names. An object all of whose owners
-//! are gone is deleted; foreground deletion waits for dependents, orphaning lets them go.
+//! Maintains a dependency graph by UID from the metadata of every discovered kind. An object is deleted when all its
+//! owners are gone. Foreground deletion waits for the dependents; orphan deletion removes their owner references.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/architecture/garbage-collection/>
-//! Invariant: an owner is gone only if the API says so now, not if the graph lacks it.
+//! Spec: <https://kubernetes.io/docs/concepts/architecture/garbage-collection/> Invariant: an owner counts as deleted
+//! only if the API server confirms it; absence from the graph is not enough.
 
 mod plan;
 
@@ -28,28 +28,28 @@ use plan::{Dependents, Fate, Owner, plan};
 
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
-/// Owners that are remembered to be gone.
+/// Capacity of the absent owner cache.
 const MOST_GONE: usize = 500;
-/// When to look again at an object that has just changed.
+/// Requeue delay after a write conflict.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// When to look again for an owner that is there but has not been seen yet: it may be gone before it ever is.
+/// Requeue delay for an owner that exists but is not in the graph yet: it may be deleted before it is ever observed.
 const LOOK_LATER: Duration = Duration::from_secs(10);
-/// Objects that are collected at a time, as upstream.
+/// Concurrent workers, as upstream.
 const WORKERS: usize = 20;
 
-/// A kind of objects that are collected.
+/// A discovered kind.
 #[derive(Debug)]
 struct Kind {
     resource: ApiResource,
     namespaced: bool,
-    /// Whether the graph has its objects, sooner or later.
+    /// Whether its objects eventually appear in the graph.
     watched: bool,
 }
 
-/// Kinds by group, version and name, each under the version in which it is watched and all others.
+/// Kinds by group, version and kind, for every served version.
 type Kinds = Arc<HashMap<GroupVersionKind, Arc<Kind>>>;
 
-/// An object as the graph knows it.
+/// An object in the dependency graph.
 #[derive(Debug)]
 struct Node {
     kind: Arc<Kind>,
@@ -65,27 +65,27 @@ impl Node {
         self.deleting && self.finalizers.iter().any(|own| own == FOREGROUND)
     }
 
-    /// Whether an owner that waits for its dependents waits for this one.
+    /// Whether this object blocks the foreground deletion of `owner`.
     fn blocks(&self, owner: &str) -> bool {
         self.owners.iter().any(|own| own.uid == owner && own.block_owner_deletion == Some(true))
     }
 
-    /// Whether nothing has changed that matters here.
+    /// Whether the fields relevant to garbage collection are equal.
     fn is_as(&self, other: &Self) -> bool {
         self.owners == other.owners && self.finalizers == other.finalizers && self.deleting == other.deleting
     }
 }
 
-/// An owner that was asked for in vain: namespace (empty for none) and reference. A reference may be wrong in all but the
-/// UID of an owner that is there.
+/// An owner that was not found: its namespace (empty if cluster-scoped) and reference. The UID alone is not a
+/// sufficient key, because an invalid reference can carry the UID of an existing object.
 type Absent = (String, OwnerReference);
 
 #[derive(Debug, Default)]
 struct Graph {
     nodes: HashMap<String, Arc<Node>>,
-    /// UIDs of the objects that name this UID as owner.
+    /// UIDs of the dependents, by owner UID.
     dependents: HashMap<String, HashSet<String>>,
-    /// The last owners that the API said are gone: a UID never comes back.
+    /// Owners recently confirmed absent. UIDs are never reused.
     gone: VecDeque<Absent>,
 }
 
@@ -119,7 +119,7 @@ impl Graph {
         }
     }
 
-    /// Remembers an owner that is gone; all its dependents ask for it next.
+    /// Caches an absent owner, because its other dependents will look it up next.
     fn remember_gone(&mut self, absent: Absent) {
         if self.gone.len() == MOST_GONE {
             self.gone.pop_front();
@@ -132,7 +132,7 @@ impl Graph {
         self.dependents_of(uid).map(|(_, node)| state(node)).max().unwrap_or(Dependents::None)
     }
 
-    /// There may be tens of thousands: look at them here, where none is copied.
+    /// Iterates by reference, because there may be tens of thousands.
     fn dependents_of(&self, uid: &str) -> impl Iterator<Item = (&String, &Arc<Node>)> {
         let uids = self.dependents.get(uid).into_iter().flatten();
         uids.filter_map(|uid| Some((uid, self.nodes.get(uid)?)))
@@ -147,7 +147,7 @@ pub(crate) async fn run(cx: Context) {
         match discover(&cx).await {
             Ok(found) => break found,
             Err(error) => {
-                tracing::warn!(%error, "cannot tell what there is to collect; asking again");
+                tracing::warn!(%error, "API discovery failed; retrying");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
@@ -159,8 +159,8 @@ pub(crate) async fn run(cx: Context) {
     cx.work(WORKERS, move |cx, key| collect(cx, Arc::clone(&graph), Arc::clone(&kinds), key.name)).await;
 }
 
-/// Every kind that can be watched and deleted, once; and all names under which owners may be spoken of. Events own
-/// nothing and are owned by nobody, and there are many.
+/// Returns each watchable and deletable kind once, and all kinds that owner references may name. Events are skipped:
+/// they are numerous, and neither owners nor dependents.
 async fn discover(cx: &Context) -> Result<(Vec<Arc<Kind>>, Kinds), Error> {
     let discovery = kube::Discovery::new(cx.client.clone()).run().await?;
     let (mut watched, mut kinds) = (Vec::new(), HashMap::new());
@@ -198,7 +198,7 @@ async fn watch(cx: Context, graph: Shared, kind: Arc<Kind>) {
         match event {
             None => return,
             Some(Err(error)) => {
-                tracing::debug!(kind = kind.resource.kind, %error, "a watch of the garbage collector broke");
+                tracing::debug!(kind = kind.resource.kind, %error, "garbage collector watch failed");
             }
             Some(Ok(Event::Init)) => listed.clear(),
             Some(Ok(Event::InitApply(object))) => {
@@ -212,7 +212,7 @@ async fn watch(cx: Context, graph: Shared, kind: Arc<Kind>) {
                     of_kind.map(|(uid, _)| uid.clone()).filter(|uid| !listed.contains(uid)).collect()
                 };
                 stale.iter().for_each(|uid| gone(&cx, &graph, uid));
-                // There may be very many, and none is asked for again.
+                // Free the set, which may be large and is no longer needed.
                 listed = HashSet::new();
             }
             Some(Ok(Event::Apply(object))) => seen(&cx, &graph, &kind, &object.metadata),
@@ -237,7 +237,7 @@ fn seen(cx: &Context, graph: &Shared, kind: &Arc<Kind>, meta: &ObjectMeta) {
         return;
     }
     let mut work: Vec<String> = Vec::new();
-    // Owners that were let go may wait for nothing else.
+    // A removed owner may have been waiting only for this object.
     let owners = before.iter().flat_map(|before| &before.owners);
     work.extend(owners.filter(|owner| !node.owners.contains(owner)).map(|owner| owner.uid.clone()));
     if node.waits_for_dependents() && !before.is_some_and(|before| before.waits_for_dependents()) {
@@ -261,7 +261,7 @@ fn gone(cx: &Context, graph: &Shared, uid: &str) {
     graph.remove(uid);
     let dependents = graph.dependents.get(uid).cloned().unwrap_or_default();
     drop(graph);
-    // Dependents may go now; owners that wait for their dependents may too.
+    // Enqueue the dependents, and the owners that may be waiting for this object.
     dependents.into_iter().chain(owners).for_each(|uid| cx.queue.add(Key::new("", uid)));
 }
 
@@ -285,7 +285,7 @@ async fn collect(cx: Context, graph: Shared, kinds: Kinds, uid: String) -> Resul
     }
     let mut owners = Vec::new();
     for owner in &node.owners {
-        // An owner is in the namespace of its dependents, or in none.
+        // An owner is cluster-scoped or in its dependent's namespace.
         let is_within = |known: &Arc<Node>| !known.kind.namespaced || known.namespace == node.namespace;
         let known = look(&owner.uid);
         if known.as_ref().is_some_and(|known| !is_within(known)) {
@@ -302,11 +302,11 @@ async fn collect(cx: Context, graph: Shared, kinds: Kinds, uid: String) -> Resul
         let is_unseen = owners.iter().any(|(_, is)| *is == Owner::Unseen);
         return Ok(if is_unseen { Next::After(LOOK_LATER) } else { Next::Wait });
     }
-    // The graph hears of each kind by a watch of its own: an owner may seem gone before its dependents seem released.
+    // Each kind has its own watch, so an owner's deletion may arrive before the update that orphans its dependents.
     let live = api_of(&cx, &node).get_metadata_opt(&node.name).await?.map(|live| live.metadata);
     let Some(live) = live.filter(|live| live.uid.as_ref() == Some(&uid)) else { return Ok(Next::Wait) };
     if live.owner_references.unwrap_or_default() != node.owners {
-        // The change that tells is on its way.
+        // The pending watch event will enqueue it again.
         return Ok(Next::Wait);
     }
     let dependents = graph.lock().unwrap_or_else(PoisonError::into_inner).state_of_dependents(&uid);
@@ -324,7 +324,7 @@ async fn collect(cx: Context, graph: Shared, kinds: Kinds, uid: String) -> Resul
     }
 }
 
-/// Tells people that an object names an owner that cannot own it: it may be deleted for that.
+/// Records a warning that an owner reference crosses namespaces, which can get the object deleted.
 fn warn(cx: &Context, uid: &str, node: &Node, owner: &OwnerReference) {
     let (kind, namespace) = (&node.kind.resource, &node.namespace);
     let object = ObjectReference {
@@ -341,7 +341,7 @@ fn warn(cx: &Context, uid: &str, node: &Node, owner: &OwnerReference) {
     cx.recorder.warning(&cx.config.clock, object, "OwnerRefInvalidNamespace", message);
 }
 
-/// What follows a write that holds only for the object that was looked at.
+/// Maps the result of a conditional write, requeuing on a conflict.
 fn again<T>(result: Result<T, kube::Error>) -> Result<Next, Error> {
     match or_gone(result) {
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(Next::After(LOOK_AGAIN)),
@@ -349,13 +349,13 @@ fn again<T>(result: Result<T, kube::Error>) -> Result<Next, Error> {
     }
 }
 
-/// The kind of an owner, if it is served.
+/// Returns the kind of an owner, if it is served.
 fn kind_of<'a>(kinds: &'a Kinds, owner: &OwnerReference) -> Option<&'a Arc<Kind>> {
     let (group, version) = owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
     kinds.get(&GroupVersionKind::gvk(group, version, &owner.kind))
 }
 
-/// What the API says of an owner that the graph lacks.
+/// Looks up an owner that is not in the graph at the API server.
 async fn ask(
     cx: &Context,
     graph: &Shared,
@@ -363,14 +363,14 @@ async fn ask(
     dependent: &Node,
     owner: &OwnerReference,
 ) -> Result<Owner, Error> {
-    // A kind that is not served is not known to be gone.
+    // If the kind is not served, the owner cannot be confirmed absent.
     let Some(kind) = kind_of(kinds, owner) else { return Ok(Owner::Kept) };
     if kind.namespaced && !dependent.kind.namespaced {
-        // In no namespace, or in any: nobody can tell which object was meant.
+        // A cluster-scoped object cannot identify a namespaced owner.
         return Ok(Owner::Kept);
     }
     let namespace = if kind.namespaced { dependent.namespace.clone() } else { String::new() };
-    // Whether it is the controller says nothing about whether it is there.
+    // These fields do not affect whether the owner exists.
     let asked = OwnerReference { controller: None, block_owner_deletion: None, ..owner.clone() };
     let absent = (namespace, asked);
     if graph.lock().unwrap_or_else(PoisonError::into_inner).gone.contains(&absent) {
@@ -384,7 +384,7 @@ async fn ask(
     Ok(if kind.watched { Owner::Unseen } else { Owner::Kept })
 }
 
-/// Does what the finalizers of a deleted object wait for.
+/// Processes the orphan and foreground deletion finalizers of a terminating object.
 async fn finish(cx: &Context, graph: &Shared, uid: &str, node: &Node) -> Result<Next, Error> {
     let has = |name: &str| node.finalizers.iter().any(|own| own == name);
     if has(ORPHAN) {
@@ -400,7 +400,7 @@ async fn finish(cx: &Context, graph: &Shared, uid: &str, node: &Node) -> Result<
         };
     }
     if has(FOREGROUND) {
-        // Those were told to go when the owner began to wait, or when they were seen first.
+        // The dependents were enqueued when the owner started waiting, or when they were first observed.
         let is_blocked = {
             let graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
             graph.dependents_of(uid).any(|(_, dependent)| dependent.blocks(uid))
@@ -412,7 +412,7 @@ async fn finish(cx: &Context, graph: &Shared, uid: &str, node: &Node) -> Result<
     Ok(Next::Wait)
 }
 
-/// Has a dependent of an owner that goes without it be its no more.
+/// Removes the reference to `owner` from a dependent.
 async fn release(cx: &Context, owner: &str, uid: String, node: Arc<Node>) -> Result<Next, Error> {
     let api = api_of(cx, &node);
     let live = api.get_metadata_opt(&node.name).await?.map(|live| live.metadata);

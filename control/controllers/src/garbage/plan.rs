@@ -1,18 +1,18 @@
-//! What becomes of an object, by what has become of its owners.
+//! Decides what to do with an object, given the state of its owners.
 
 use corten_api::meta::OwnerReference;
 use kube::api::PropagationPolicy;
 
 use super::{FOREGROUND, ORPHAN};
 
-/// What has become of an owner.
+/// State of an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It is there, or nobody can tell: nothing is deleted for it.
+    /// It exists, or its absence cannot be confirmed.
     Kept,
-    /// It is there, and the graph will see it.
+    /// It exists but is not in the graph yet.
     Unseen,
-    /// It is being deleted, and waits for its dependents.
+    /// It is in foreground deletion, waiting for its dependents.
     Waiting,
     Gone,
 }
@@ -23,42 +23,42 @@ impl Owner {
     }
 }
 
-/// What an object owns itself; of several dependents the greatest counts.
+/// State of an object's dependents; the maximum over all of them applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dependents {
     None,
     Living,
-    /// One of them waits for its own.
+    /// At least one is waiting for its own dependents.
     Waiting,
 }
 
-/// What is done to an object.
+/// Action to take on an object.
 #[derive(Debug)]
 pub(super) enum Fate {
-    /// It has these owners from now on.
+    /// Replace its owner references.
     Owned(Vec<OwnerReference>),
     Deleted(PropagationPolicy),
 }
 
-/// The fate of an object of whose owners one at least does not stay.
+/// Plans for an object with at least one absent or waiting owner.
 pub(super) fn plan(owners: &[(&OwnerReference, Owner)], finalizers: &[String], dependents: Dependents) -> Fate {
     let staying: Vec<_> = owners.iter().filter(|(_, is)| is.stays()).map(|(owner, _)| (*owner).clone()).collect();
     if !staying.is_empty() {
-        // One that waits would wait for ever for an object that another owner keeps.
+        // Drop the other references; a waiting owner would wait forever for an object that another owner keeps.
         return Fate::Owned(staying);
     }
     let is_awaited = owners.iter().any(|(_, is)| *is == Owner::Waiting);
     let blocks = owners.iter().any(|(owner, _)| owner.block_owner_deletion == Some(true));
     let has = |finalizer: &str| finalizers.iter().any(|own| own == finalizer);
     match dependents {
-        // They may wait for each other in a circle: this one no longer holds up its owners. It goes at the next look.
+        // Break a possible cycle by unblocking the owners. The next reconcile deletes the object.
         Dependents::Waiting if is_awaited && blocks => {
             let freed = |owner: &OwnerReference| OwnerReference { block_owner_deletion: Some(false), ..owner.clone() };
             Fate::Owned(owners.iter().map(|(owner, _)| freed(owner)).collect())
         }
-        // An owner that waits for its dependents wants them, and theirs, gone before it.
+        // Foreground deletion cascades to the dependents of dependents.
         Dependents::Living | Dependents::Waiting if is_awaited => Fate::Deleted(PropagationPolicy::Foreground),
-        // Any other policy would take away the finalizer by which it has chosen its own.
+        // Any other policy would remove the finalizer that records the object's own policy.
         _ if has(ORPHAN) => Fate::Deleted(PropagationPolicy::Orphan),
         _ if has(FOREGROUND) => Fate::Deleted(PropagationPolicy::Foreground),
         _ => Fate::Deleted(PropagationPolicy::Background),

@@ -1,4 +1,4 @@
-//! How fast the number of pods may follow what the metrics say: pure.
+//! Scaling behavior: stabilization windows and rate limits. Pure.
 //!
 //! Spec: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#configurable-scaling-behavior>
 
@@ -9,30 +9,29 @@ use corten_base::Timestamp;
 
 use super::replicas::ceil;
 
-/// What was recommended and done before, as far as this process remembers.
+/// Past recommendations and scale events, held in memory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    /// What the metrics said.
+    /// Replica counts computed from the metrics.
     pub(super) recommendations: Vec<(Timestamp, i32)>,
-    /// By how much the number grew.
+    /// Replicas added by each scale-up.
     pub(super) ups: Vec<(Timestamp, i32)>,
-    /// By how much it shrank.
+    /// Replicas removed by each scale-down.
     pub(super) downs: Vec<(Timestamp, i32)>,
 }
 
-/// The longest time that a rule may look back.
+/// The longest window that a rule can have.
 const MEMORY: Duration = Duration::from_secs(3600);
 
 impl History {
-    /// Who remembers nothing takes the number there is for the last recommendation: a new leader must not shrink at
-    /// once what its predecessor kept large.
+    /// Seeds an empty history with the current count, so that a new leader does not scale down immediately.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
         if self.recommendations.is_empty() {
             self.recommendations.push((now, current));
         }
     }
 
-    /// Notes what the metrics say now.
+    /// Records a recommendation.
     pub(super) fn recommend(&mut self, replicas: i32, now: Timestamp) {
         self.recommendations.push((now, replicas));
         for list in [&mut self.recommendations, &mut self.ups, &mut self.downs] {
@@ -40,7 +39,7 @@ impl History {
         }
     }
 
-    /// Notes a change that was made.
+    /// Records a scale event.
     pub(super) fn changed(&mut self, from: i32, to: i32, now: Timestamp) {
         if to > from {
             self.ups.push((now, to - from));
@@ -50,17 +49,17 @@ impl History {
     }
 }
 
-/// A number within all limits, and why it is not what was asked for.
+/// A replica count after stabilization and limits, with the reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
     /// Reason and message of the condition AbleToScale.
     pub(super) able: (&'static str, &'static str),
-    /// Reason and message of the condition ScalingLimited; whether it is.
+    /// Status, reason and message of the condition ScalingLimited.
     pub(super) limited: (bool, &'static str, &'static str),
 }
 
-/// What may be done now of what the metrics say. `history` has this recommendation already.
+/// Applies stabilization and limits to a recommendation, which `history` must already contain.
 pub(super) fn limit(
     spec: &HorizontalPodAutoscalerSpec,
     current: i32,
@@ -88,7 +87,7 @@ pub(super) fn limit(
     Limited { replicas, able, limited }
 }
 
-/// Defaults of a direction: how long to look back, and policies of so many percent or pods in 15 seconds.
+/// Defaults for one direction: the stabilization window, and policies in percent or pods per 15 seconds.
 struct Defaults {
     window: i32,
     policies: &'static [(&'static str, i32)],
@@ -97,7 +96,7 @@ struct Defaults {
 const UP: Defaults = Defaults { window: 0, policies: &[("Pods", 4), ("Percent", 100)] };
 const DOWN: Defaults = Defaults { window: 300, policies: &[("Percent", 100)] };
 
-/// The rules with what they leave out.
+/// Fills in the defaults of scaling rules.
 fn rules(given: Option<HPAScalingRules>, defaults: &Defaults) -> HPAScalingRules {
     let mut rules = given.unwrap_or_default();
     rules.stabilization_window_seconds.get_or_insert(defaults.window);
@@ -121,14 +120,14 @@ fn seconds(number: i32) -> Duration {
     Duration::from_secs(u64::try_from(number).unwrap_or(0))
 }
 
-/// The least of what was recommended of late if it is more, the most if it is less.
+/// Stabilizes a recommendation: uses the lowest recent one when scaling up and the highest when scaling down.
 fn stabilized(current: i32, desired: i32, history: &History, (up, down): (Duration, Duration), now: Timestamp) -> i32 {
     let recent = |window: Duration| {
         history.recommendations.iter().filter(move |(at, _)| *at + window > now).map(|(_, replicas)| *replicas)
     };
     let least = recent(up).min().unwrap_or(desired).min(desired);
     let most = recent(down).max().unwrap_or(desired).max(desired);
-    // A window for growth never shrinks anything, and the other way round.
+    // The scale-up window never causes a scale-down, and vice versa.
     if current < least {
         least
     } else if current > most {
@@ -147,7 +146,7 @@ fn bounded(
     now: Timestamp,
 ) -> (i32, (bool, &'static str, &'static str)) {
     if desired > current {
-        // Whatever was just done is never taken back by a limit.
+        // A limit never reverses a recent scale event.
         let most = most(up, current, history, now).max(current);
         let (allowed, reason, message) = if spec.max_replicas > most {
             (most, "ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
@@ -172,7 +171,7 @@ fn bounded(
     (desired, (false, "DesiredWithinRange", "the desired count is within the acceptable range"))
 }
 
-/// How many there were at the beginning of a policy's period.
+/// Returns the replica count at the start of a policy's period.
 fn before(current: i32, period: i32, history: &History, now: Timestamp) -> i32 {
     let sum = |list: &[(Timestamp, i32)]| -> i32 {
         list.iter().filter(|(at, _)| *at + seconds(period) > now).map(|(_, change)| *change).sum()
@@ -201,11 +200,11 @@ fn least(rules: &HPAScalingRules, current: i32, history: &History, now: Timestam
         let before = before(current, policy.period_seconds, history, now);
         match policy.type_.as_str() {
             "Pods" => before.saturating_sub(policy.value),
-            // Rounded down: at least one goes as soon as any may.
+            // Round down, so that any percentage removes at least one pod.
             _ => (i64::from(before) * i64::from(100 - policy.value.min(100)) / 100).try_into().unwrap_or(0),
         }
     });
-    // The most change is the smallest number here.
+    // For scaling down, the largest change is the smallest count.
     match rules.select_policy.as_deref() {
         Some("Disabled") => Some(current),
         Some("Min") => limits.max(),

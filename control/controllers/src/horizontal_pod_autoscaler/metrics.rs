@@ -1,4 +1,4 @@
-//! Asks for metrics, and lets `replicas` judge them.
+//! Fetches metrics and passes them to the calculations in `replicas`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +24,14 @@ const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1";
 const CUSTOM: &str = "/apis/custom.metrics.k8s.io/v1beta2";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
 
-/// What metrics are read for.
+/// Reads the metrics of one scale target.
 pub(super) struct Asker<'a> {
     pub(super) client: &'a Client,
     pub(super) namespace: &'a str,
     /// The target's selector, as text.
     pub(super) selector: &'a str,
     pub(super) pods: &'a [&'a Pod],
-    /// Replicas that are wanted, and that there are.
+    /// The target's `spec.replicas` and `status.replicas`.
     pub(super) current: i32,
     pub(super) there: i32,
     pub(super) tolerance: Tolerance,
@@ -39,7 +39,7 @@ pub(super) struct Asker<'a> {
 }
 
 impl Asker<'_> {
-    /// What one metric says.
+    /// Reads one metric and computes its replica count.
     pub(super) async fn read(&self, metric: &MetricSpec) -> Result<Reading, Failure> {
         let (reason, read) = match metric.type_.as_str() {
             "Resource" => ("FailedGetResourceMetric", self.resource(metric).await),
@@ -54,7 +54,7 @@ impl Asker<'_> {
     }
 
     async fn resource(&self, metric: &MetricSpec) -> Result<Reading, String> {
-        let source = metric.resource.as_ref().ok_or("it names no resource")?;
+        let source = metric.resource.as_ref().ok_or("invalid metric source: resource is not set")?;
         let about = About { resource: &source.name, container: None };
         let proposal = self.of_resource(about, &source.target).await?;
         let current = shown(proposal, &source.target);
@@ -68,7 +68,7 @@ impl Asker<'_> {
     }
 
     async fn container(&self, metric: &MetricSpec) -> Result<Reading, String> {
-        let source = metric.container_resource.as_ref().ok_or("it names no resource")?;
+        let source = metric.container_resource.as_ref().ok_or("invalid metric source: containerResource is not set")?;
         let about = About { resource: &source.name, container: Some(&source.container) };
         let proposal = self.of_resource(about, &source.target).await?;
         let current = shown(proposal, &source.target);
@@ -104,8 +104,8 @@ impl Asker<'_> {
     }
 
     async fn pods(&self, metric: &MetricSpec) -> Result<Reading, String> {
-        let source = metric.pods.as_ref().ok_or("it names no metric")?;
-        let target = source.target.average_value.as_ref().ok_or("it has no averageValue")?;
+        let source = metric.pods.as_ref().ok_or("invalid metric source: pods is not set")?;
+        let target = source.target.average_value.as_ref().ok_or("invalid pods metric source: averageValue is not set")?;
         let name = &source.metric.name;
         let path = format!(
             "{CUSTOM}/namespaces/{}/pods/*/{name}?labelSelector={}&metricLabelSelector={}",
@@ -128,7 +128,7 @@ impl Asker<'_> {
     }
 
     async fn object(&self, metric: &MetricSpec) -> Result<Reading, String> {
-        let source = metric.object.as_ref().ok_or("it names no object")?;
+        let source = metric.object.as_ref().ok_or("invalid metric source: object is not set")?;
         let (of, name) = (&source.described_object, &source.metric.name);
         let version = of.api_version.as_deref().unwrap_or("v1");
         let resource = resource_of(self.client, version, &of.kind).await?;
@@ -156,7 +156,7 @@ impl Asker<'_> {
     }
 
     async fn external(&self, metric: &MetricSpec) -> Result<Reading, String> {
-        let source = metric.external.as_ref().ok_or("it names no metric")?;
+        let source = metric.external.as_ref().ok_or("invalid metric source: external is not set")?;
         let MetricIdentifier { name, selector } = &source.metric;
         let selector = text_of(selector.as_ref());
         let path = format!("{EXTERNAL}/namespaces/{}/{name}?labelSelector={}", self.namespace, encoded(&selector));
@@ -184,7 +184,7 @@ impl Asker<'_> {
         Ok(Reading { replicas: proposal.replicas, name: format!("external metric {name}({selector})"), status })
     }
 
-    /// One value for all pods, or for each its share.
+    /// Computes the proposal for a single value, against a total or a per-pod average target.
     fn of_one(&self, value: i64, target: &MetricTarget) -> Result<(Proposal, MetricValueStatus), String> {
         if let Some(share) = &target.average_value {
             let proposal = of_share(self.there, value, millis(share)?, self.tolerance);
@@ -212,7 +212,7 @@ fn amount(millis: i64) -> Text {
 
 fn millis(text: &Text) -> Result<i64, String> {
     let value = Quantity::of(text).map_err(|error| error.to_string())?.millis();
-    // Validation refuses others; what divides must not be zero.
+    // Validation rejects other values; this guards the division.
     if value > 0 { Ok(value) } else { Err(format!("the target {} is not positive", text.0)) }
 }
 
@@ -221,7 +221,7 @@ fn text_of(selector: Option<&LabelSelector>) -> String {
     corten_api::selector::Labels::from_selector(selector).map(|labels| labels.to_string()).unwrap_or_default()
 }
 
-/// What the containers of each pod use together. A pod of which one container is not known is not known itself.
+/// Sums the container usage of each pod. A pod is skipped if any of its containers lacks the metric.
 fn resource_samples(list: &Value, about: About<'_>) -> Samples {
     let mut samples = BTreeMap::new();
     for item in list["items"].as_array().into_iter().flatten() {

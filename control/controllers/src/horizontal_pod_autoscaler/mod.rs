@@ -1,10 +1,10 @@
-//! Gives targets as many replicas as their load demands.
+//! HorizontalPodAutoscaler controller.
 //!
-//! Spec: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/>
-//! Invariant: what cannot be measured never shrinks a target.
+//! Spec: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/> Invariant: missing metrics never
+//! cause a scale-down.
 //!
-//! `metrics` asks, `replicas` judges one metric, `behavior` says how fast, `plan` decides. What was recommended before
-//! is remembered here and lost with the process, as with upstream.
+//! `metrics` fetches metrics, `replicas` computes the replica count for one metric, `behavior` applies stabilization
+//! and rate limits, and `plan` decides. As upstream, past recommendations are held only in memory.
 
 mod behavior;
 mod metrics;
@@ -34,7 +34,7 @@ use plan::{Conditions, Failure, Plan, needs_metrics};
 use replicas::Tolerance;
 use targets::Scale;
 
-/// How often targets are looked at, as upstream.
+/// Sync period, as upstream.
 const PERIOD: Duration = Duration::from_secs(15);
 const TOLERANCE: f64 = 0.1;
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(cx: Context) {
     };
     let queue = cx.queue.clone();
     autoscalers.on_change(move |old, new| {
-        // Its own status is no reason to look again.
+        // Ignore status updates.
         let changed = new.filter(|new| old.is_none_or(|old| old.metadata.generation != new.metadata.generation));
         if let Some(autoscaler) = changed.or(old.filter(|_| new.is_none())) {
             queue.add(Key::of(autoscaler));
@@ -68,7 +68,7 @@ struct Scaler {
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     histories: Arc<Mutex<HashMap<Key, History>>>,
-    /// Which pods each autoscaler looks at.
+    /// The pod selector of each autoscaler.
     selectors: Arc<Mutex<HashMap<Key, Labels>>>,
 }
 
@@ -99,7 +99,7 @@ impl Scaler {
                 Ok(readings) => readings,
                 Err(Failure { reason, message }) => {
                     let mut conditions = Conditions::of(&autoscaler, now);
-                    // A selector that is missing is as good as one that makes no sense.
+                    // The condition reports a missing selector as an invalid one.
                     let why = if reason == "SelectorRequired" { "InvalidSelector" } else { reason };
                     conditions.set("ScalingActive", false, why, message.clone());
                     let status = with(&autoscaler, conditions);
@@ -119,7 +119,7 @@ impl Scaler {
         self.tell(cx, &autoscaler, plan.status).await
     }
 
-    /// What the metrics of a target say.
+    /// Reads the metrics of a target.
     async fn read(
         &self,
         cx: &Context,
@@ -161,7 +161,8 @@ impl Scaler {
         Ok(readings)
     }
 
-    /// Other autoscalers that look at some of these pods, too: each would scale for the load of the other's target.
+    /// Returns the other autoscalers that select some of these pods. Each would scale on the load of the other's
+    /// target.
     fn rivals(&self, key: &Key, selector: Labels, pods: &[Arc<Pod>]) -> Vec<String> {
         let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         selectors.insert(key.clone(), selector);
@@ -174,7 +175,7 @@ impl Scaler {
         rivals
     }
 
-    /// Sets the number of replicas; a failure goes into the plan's status.
+    /// Sets the replica count; a failure is recorded in the plan's status.
     async fn scale(
         &self,
         cx: &Context,
@@ -208,7 +209,7 @@ impl Scaler {
         }
     }
 
-    /// Tells of trouble when it comes, not every time that it is still there.
+    /// Records warning events, but only when the conditions change.
     fn warn(
         &self,
         cx: &Context,
@@ -225,14 +226,14 @@ impl Scaler {
         }
     }
 
-    /// Writes the status if it is another one.
+    /// Updates the status if it changed.
     async fn tell(
         &self,
         cx: &Context,
         autoscaler: &HorizontalPodAutoscaler,
         status: HorizontalPodAutoscalerStatus,
     ) -> Result<Next, Error> {
-        // None at all is stored as no number.
+        // The API server omits a zero.
         let current_replicas = status.current_replicas.filter(|&current| current != 0);
         let stored = HorizontalPodAutoscalerStatus { current_replicas, ..status.clone() };
         if autoscaler.status.as_ref() == Some(&stored) {
@@ -254,7 +255,7 @@ impl Scaler {
     }
 }
 
-/// The status as it was, with other conditions.
+/// Returns the current status with these conditions.
 fn with(autoscaler: &HorizontalPodAutoscaler, conditions: Conditions) -> HorizontalPodAutoscalerStatus {
     let before = autoscaler.status.clone().unwrap_or_default();
     HorizontalPodAutoscalerStatus { conditions: conditions.list(), ..before }

@@ -1,4 +1,4 @@
-//! How many replicas a target gets, and what the autoscaler says of it: pure.
+//! Pure planning for an autoscaler: the desired replica count and the status.
 
 use corten_api::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
@@ -8,34 +8,34 @@ use corten_base::Timestamp;
 
 use super::behavior::{History, limit};
 
-/// What one metric said.
+/// The replica count computed from one metric.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
     pub(super) replicas: i32,
-    /// What it is called in conditions and events.
+    /// Name of the metric in conditions and events.
     pub(super) name: String,
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric said nothing.
+/// Why a metric could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-/// What is to be done.
+/// Changes to make for an autoscaler.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Plan {
-    /// Another number of replicas, and why.
+    /// The new replica count and the reason for it.
     pub(super) scale: Option<(i32, String)>,
-    /// The status, as if the number were set.
+    /// The status, assuming that scaling succeeds.
     pub(super) status: HorizontalPodAutoscalerStatus,
-    /// Reason and message of what went wrong.
+    /// Reason and message of each warning event.
     pub(super) trouble: Vec<(&'static str, String)>,
 }
 
-/// Conditions of an autoscaler that is worked on.
+/// The conditions of an autoscaler during a reconcile.
 pub(super) struct Conditions {
     list: Vec<HorizontalPodAutoscalerCondition>,
     now: Timestamp,
@@ -70,8 +70,8 @@ impl Conditions {
     }
 }
 
-/// Decides. `readings` are those of the metrics in the spec's order; nobody needs them if the number of replicas is
-/// outside its bounds or zero.
+/// Plans for an autoscaler. `readings` are in spec order, and unused if the replica count is out of bounds or scaling
+/// is disabled.
 pub(super) fn plan(
     autoscaler: &HorizontalPodAutoscaler,
     current: i32,
@@ -154,13 +154,13 @@ pub(super) fn plan(
     plan
 }
 
-/// Whether the metrics have a say: they have none in what is outside its bounds or switched off.
+/// Whether metrics apply: not if the replica count is out of bounds or scaling is disabled.
 pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, current: i32) -> bool {
     let minimum = autoscaler.spec.min_replicas.unwrap_or(1);
     current >= minimum && current <= autoscaler.spec.max_replicas && (current > 0 || minimum == 0)
 }
 
-/// The reading that calls for most. If some metrics are silent, the others may only call for more.
+/// Returns the reading with the highest replica count. If some metrics failed, the others cannot cause a scale-down.
 fn most(readings: &[Result<Reading, Failure>], current: i32) -> Result<&Reading, Failure> {
     let found = readings.iter().flatten().reduce(|most, own| if own.replicas > most.replicas { own } else { most });
     let failure = readings.iter().find_map(|reading| reading.as_ref().err());

@@ -1,7 +1,7 @@
-//! From what pods use to how many there should be: pure.
+//! Replica calculator: computes a replica count from metric values. Pure.
 //!
-//! Spec: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details>
-//! Invariant: pods of which nothing is known never make the answer bolder, only more careful.
+//! Spec: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details> Invariant: pods
+//! without metrics only ever dampen scaling.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,25 +13,25 @@ use kube::ResourceExt;
 
 use crate::pods::phase;
 
-/// The processor's load of a pod that starts says nothing, for so long.
+/// CPU initialization period: for this long after a pod starts, its CPU usage may not be representative.
 const INITIALIZATION: Duration = Duration::from_secs(300);
-/// A pod that became unready so soon after its start has never been ready.
+/// A pod that became unready this soon after its start counts as never having been ready.
 const INITIAL_READINESS: Duration = Duration::from_secs(30);
 
-/// What a pod used.
+/// A metric sample of one pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sample {
-    /// Thousandths.
+    /// In milli-units.
     pub(super) value: i64,
-    /// Until when it was measured, and over which time.
+    /// End and length of the measurement window.
     pub(super) at: Timestamp,
     pub(super) window: Duration,
 }
 
-/// By pod.
+/// Samples by pod name.
 pub(super) type Samples = BTreeMap<String, Sample>;
 
-/// How far from its target a ratio may be that calls for nothing.
+/// How far the usage ratio may deviate from 1 without causing scaling.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
     pub(super) up: f64,
@@ -44,35 +44,35 @@ impl Tolerance {
     }
 }
 
-/// What a metric is held against.
+/// The target of a metric.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
-    /// Percent of what pods request.
+    /// Percentage of the pods' requests.
     Utilization(i64),
-    /// So much a pod, in thousandths.
+    /// Average value per pod, in milli-units.
     Average(i64),
 }
 
-/// What one metric says.
+/// The replica count proposed by one metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// Percent of the requests, if it is held against them.
+    /// Percentage of the requests, for a utilization target.
     pub(super) utilization: Option<i64>,
-    /// Thousandths a pod.
+    /// Average value per pod, in milli-units.
     pub(super) average: i64,
 }
 
-/// What a metric is about.
+/// The resource and container that a metric measures.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct About<'a> {
-    /// `cpu`, `memory`, or nothing for what pods tell themselves.
+    /// `cpu`, `memory`, or empty for a custom pod metric.
     pub(super) resource: &'a str,
-    /// One container alone.
+    /// Restricts the metric to one container.
     pub(super) container: Option<&'a str>,
 }
 
-/// How many pods a metric of the pods themselves calls for.
+/// Computes the replica count for a per-pod metric.
 pub(super) fn of_pods(
     current: i32,
     pods: &[&Pod],
@@ -105,7 +105,7 @@ pub(super) fn of_pods(
     }
     for pod in &groups.missing {
         let careful = match target {
-            // Less is called for: they are taken to need all that they may have.
+            // When scaling down, assume that pods without metrics are fully used.
             Target::Utilization(percent) if ratio < 1.0 => {
                 requests.get(pod).copied().unwrap_or(0) * percent.max(100) / 100
             }
@@ -118,7 +118,7 @@ pub(super) fn of_pods(
         values.extend(groups.unready.iter().map(|pod| (pod.clone(), 0)));
     }
     let (careful, ..) = usage(&values, &requests, target)?;
-    // Whatever only those make of it of whom nothing is known is no reason to act.
+    // Do not scale if the assumed values bring the ratio within tolerance or reverse its direction.
     if tolerance.holds(careful) || (ratio < 1.0 && careful > 1.0) || (ratio > 1.0 && careful < 1.0) {
         return Ok(proposal(current));
     }
@@ -127,7 +127,7 @@ pub(super) fn of_pods(
     Ok(proposal(if turned { current } else { replicas }))
 }
 
-/// How many pods the value of something else calls for: one value for all, in thousandths.
+/// Computes the replica count for an object or external metric with a value target, in milli-units.
 pub(super) fn of_value(current: i32, ready: usize, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
     let ratio = divide(value, target);
     let replicas = if current == 0 {
@@ -140,7 +140,7 @@ pub(super) fn of_value(current: i32, ready: usize, value: i64, target: i64, tole
     Proposal { replicas, utilization: None, average: value }
 }
 
-/// How many pods share the value of something else, so much for each; `known` is how many there are.
+/// Computes the replica count for an object or external metric with a per-pod average target.
 pub(super) fn of_share(known: i32, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
     let ratio = if known == 0 { f64::INFINITY } else { divide(value, target) / f64::from(known) };
     let replicas = if tolerance.holds(ratio) { known } else { ceil(divide(value, target)) };
@@ -148,7 +148,7 @@ pub(super) fn of_share(known: i32, value: i64, target: i64, tolerance: Tolerance
     Proposal { replicas, utilization: None, average }
 }
 
-/// Division that rounds up, for what is not negative.
+/// Ceiling division for non-negative values.
 trait DivCeil {
     fn div_ceil_by(self, by: Self) -> Self;
 }
@@ -159,13 +159,13 @@ impl DivCeil for i64 {
     }
 }
 
-/// How many pods are ready.
+/// Counts the running and ready pods.
 pub(super) fn ready(pods: &[&Pod]) -> usize {
     let is_ready = |pod: &&&Pod| phase(pod) == "Running" && crate::pods::is_ready(pod);
     pods.iter().filter(is_ready).count()
 }
 
-/// Pods by what is known of them.
+/// Pods grouped by readiness and metric availability.
 #[derive(Debug, Default)]
 struct Groups {
     ready: f64,
@@ -197,21 +197,21 @@ impl Groups {
     }
 }
 
-/// Whether what a pod uses of the processor is still the effort of its start.
+/// Whether a pod's CPU sample may still include its startup load.
 fn starts(pod: &Pod, sample: Sample, now: Timestamp) -> bool {
     let Some(status) = &pod.status else { return true };
     let condition = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     let (Some(condition), Some(start)) = (condition, &status.start_time) else { return true };
     let Some(since) = condition.last_transition_time.as_ref().map(|time| time.0) else { return true };
     if start.0 + INITIALIZATION > now {
-        // Measured, at least in part, before it was ready.
+        // The sample window starts before the pod became ready.
         condition.status == "False" || sample.at < since + sample.window
     } else {
         condition.status == "False" && start.0 + INITIAL_READINESS > since
     }
 }
 
-/// What each pod requests, in thousandths.
+/// Returns each pod's request, in milli-units.
 fn requests(pods: &[&Pod], about: About<'_>) -> Result<BTreeMap<String, i64>, String> {
     let mut all = BTreeMap::new();
     for pod in pods {
@@ -237,7 +237,7 @@ fn requests(pods: &[&Pod], about: About<'_>) -> Result<BTreeMap<String, i64>, St
     Ok(all)
 }
 
-/// How far the use is from its target, in percent of the requests, and on average.
+/// Returns the ratio of usage to target, the utilization percentage and the average value.
 fn usage(
     values: &BTreeMap<String, i64>,
     requests: &BTreeMap<String, i64>,
@@ -263,18 +263,18 @@ fn usage(
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "ratios need no more than a float has")]
+#[expect(clippy::cast_precision_loss, reason = "f64 is precise enough for ratios")]
 fn divide(value: i64, by: i64) -> f64 {
     value as f64 / by as f64
 }
 
-#[expect(clippy::cast_precision_loss, reason = "nobody has so many pods")]
+#[expect(clippy::cast_precision_loss, reason = "pod counts are far below 2^52")]
 fn count(number: usize) -> f64 {
     number as f64
 }
 
-/// Rounded up; what is no number counts as nothing.
-#[expect(clippy::cast_possible_truncation, reason = "it is kept within the range first")]
+/// Rounds up and clamps; NaN becomes 0.
+#[expect(clippy::cast_possible_truncation, reason = "clamped to the range first")]
 pub(super) fn ceil(number: f64) -> i32 {
     if number.is_nan() { 0 } else { number.ceil().clamp(0.0, f64::from(i32::MAX)) as i32 }
 }

@@ -1,23 +1,23 @@
-//! What is scaled: any kind that has a `scale`, found by discovery.
+//! Scale targets: any kind with a `scale` subresource, resolved through API discovery.
 
 use corten_base::chain;
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
-/// The scale of a target.
+/// The `scale` subresource of a target.
 #[derive(Clone, Debug)]
 pub(super) struct Scale {
     path: String,
     version: Value,
     pub(super) wanted: i32,
     pub(super) there: i32,
-    /// As text; empty if it says none.
+    /// The serialized label selector; empty if there is none.
     pub(super) selector: String,
 }
 
 impl Scale {
-    /// Asks for it.
+    /// Fetches the scale of a target.
     pub(super) async fn of(
         client: &Client,
         namespace: &str,
@@ -38,7 +38,7 @@ impl Scale {
         })
     }
 
-    /// Sets the number of replicas, unless somebody else did meanwhile.
+    /// Sets the replica count, unless the scale has changed since it was fetched.
     pub(super) async fn set(&self, client: &Client, replicas: i32) -> Result<(), String> {
         let patch = json!({"metadata": {"resourceVersion": self.version}, "spec": {"replicas": replicas}});
         let request = Request::patch(&self.path)
@@ -53,7 +53,7 @@ fn root(version: &str) -> String {
     if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") }
 }
 
-/// The plural under which a kind is served.
+/// Returns the resource name (plural) of a kind.
 pub(super) async fn resource_of(client: &Client, version: &str, kind: &str) -> Result<String, String> {
     let list = get(client, &root(version)).await.map_err(|error| chain(&error))?;
     let own = |resource: &&Value| {
@@ -64,13 +64,13 @@ pub(super) async fn resource_of(client: &Client, version: &str, kind: &str) -> R
     name.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))
 }
 
-/// What is at a path.
+/// Gets a path as JSON.
 pub(super) async fn get(client: &Client, path: &str) -> Result<Value, kube::Error> {
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
     client.request(request).await
 }
 
-/// Text as a value in a query.
+/// Percent-encodes a query value.
 pub(super) fn encoded(text: &str) -> String {
     let mut all = String::new();
     for byte in text.bytes() {

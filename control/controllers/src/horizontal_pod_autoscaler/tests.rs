@@ -1,4 +1,4 @@
-//! Loads in tables: what is measured, and what is then wanted.
+//! Table tests: measured load and the resulting replica count.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn now() -> Timestamp {
     NOW.parse().expect("a time")
 }
 
-/// Pods that request one processor each: `+` ready for long, `-` not ready since its start, `p` pending, `f` failed.
+/// Builds pods that each request one CPU: `+` long ready, `-` unready since its start, `p` pending, `f` failed.
 fn pods(kinds: &str) -> Vec<Pod> {
     let pod = |(index, kind): (usize, char)| {
         let phase = match kind {
@@ -40,7 +40,7 @@ fn pods(kinds: &str) -> Vec<Pod> {
     kinds.chars().enumerate().map(pod).collect()
 }
 
-/// A sample a pod, in thousandths; -1 for none.
+/// Builds one sample per pod, in milli-units; -1 means none.
 fn samples(values: &[i64]) -> Samples {
     let sample = |(index, value): (usize, &i64)| {
         let sample = Sample { value: *value, at: now(), window: Duration::from_secs(30) };

@@ -1,4 +1,4 @@
-//! How long a job waits before it replaces pods that failed.
+//! Backoff before a Job replaces failed pods.
 
 use std::time::Duration;
 
@@ -7,8 +7,7 @@ use corten_base::Timestamp;
 const FIRST: Duration = Duration::from_secs(10);
 const MOST: Duration = Duration::from_secs(600);
 
-/// The failures of a job's pods since the last success. It is known only to the process; a new one begins with what is
-/// left of the pods.
+/// A Job's pod failures since its last success. Held in memory; after a restart it is rebuilt from the remaining pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Backoff {
     failures: u32,
@@ -16,12 +15,12 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// So many failures in a row, the last one at this time.
+    /// Creates a record of consecutive failures, the last one at `last`.
     pub(super) fn after(failures: u32, last: Timestamp) -> Self {
         Self { failures, last: Some(last) }
     }
 
-    /// What becomes of it when more pods have ended, at these times.
+    /// Returns the record updated with pods that finished at these times.
     pub(super) fn next(&self, succeeded: &[Timestamp], failed: &[Timestamp]) -> Self {
         let success = succeeded.iter().max();
         let since: Vec<&Timestamp> = failed.iter().filter(|at| success.is_none_or(|success| *at > success)).collect();
@@ -30,7 +29,7 @@ impl Backoff {
         Self { failures, last: before.last.max(since.into_iter().max().copied()) }
     }
 
-    /// How long still to wait.
+    /// Returns the remaining backoff.
     pub(super) fn left(&self, now: Timestamp) -> Duration {
         let (Some(last), Some(doubled)) = (self.last, self.failures.checked_sub(1)) else { return Duration::ZERO };
         let whole = FIRST.saturating_mul(1_u32.checked_shl(doubled).unwrap_or(u32::MAX)).min(MOST);

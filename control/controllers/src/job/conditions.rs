@@ -1,4 +1,4 @@
-//! The conditions of a job.
+//! Job conditions.
 
 use corten_api::api::batch::v1::{Job, JobCondition, JobStatus};
 use corten_api::meta::Time;
@@ -7,23 +7,23 @@ use corten_base::Timestamp;
 pub(crate) const COMPLETE: &str = "Complete";
 pub(crate) const FAILED: &str = "Failed";
 pub(super) const SUSPENDED: &str = "Suspended";
-/// It will have failed once its pods have ended.
+/// The Job fails once its pods have terminated.
 pub(super) const FAILURE_TARGET: &str = "FailureTarget";
-/// It will be complete once its pods have ended.
+/// The Job completes once its pods have terminated.
 pub(super) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 
-/// The condition of a type that holds.
+/// Returns the condition of this type if its status is `True`.
 pub(super) fn holding<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|own| own.type_ == kind && own.status == "True")
 }
 
-/// The condition by which a job is over.
+/// Returns the `Complete` or `Failed` condition of a finished Job.
 pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
     holding(status, COMPLETE).or_else(|| holding(status, FAILED))
 }
 
-/// Sets a condition; returns whether that changed anything. What was never so need not be denied.
+/// Sets a condition and returns whether it changed. An absent condition is not added as `False`.
 pub(super) fn set(
     status: &mut JobStatus,
     (kind, value): (&str, bool),

@@ -1,14 +1,13 @@
-//! Sets of the indexes of a job, kept and written as intervals: `1,3-5,7`.
+//! Sets of completion indexes, stored and formatted as intervals: `1,3-5,7`.
 
 use std::fmt;
 
-/// A set of indexes: intervals, first and last included, in order, with a gap before each next.
+/// A set of indexes as sorted, inclusive, non-adjacent intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Reads what a status says. What cannot be read is passed over, and so is what lies beyond the job's end, since a
-    /// job may have shrunk.
+    /// Parses the status format. Skips invalid parts and, because a Job can shrink, indexes beyond `completions`.
     pub(super) fn parse(text: &str, completions: i32) -> Self {
         let mut intervals = Vec::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -22,7 +21,7 @@ impl Indexes {
         Self::of(intervals)
     }
 
-    /// Sorts and joins intervals.
+    /// Sorts and merges intervals.
     fn of(mut intervals: Vec<(i32, i32)>) -> Self {
         intervals.sort_unstable();
         let mut joined: Vec<(i32, i32)> = Vec::with_capacity(intervals.len());
@@ -35,13 +34,13 @@ impl Indexes {
         Self(joined)
     }
 
-    /// The set with more indexes in it.
+    /// Returns the set with more indexes added.
     pub(super) fn with(&self, more: impl IntoIterator<Item = i32>) -> Self {
         let more = more.into_iter().map(|index| (index, index));
         Self::of(self.0.iter().copied().chain(more).collect())
     }
 
-    /// What is in either set.
+    /// Returns the union of two sets.
     pub(super) fn union(&self, other: &Self) -> Self {
         Self::of(self.0.iter().chain(&other.0).copied().collect())
     }
@@ -51,13 +50,13 @@ impl Indexes {
         after.checked_sub(1).is_some_and(|at| index <= self.0[at].1)
     }
 
-    /// How many indexes there are.
+    /// Returns the number of indexes.
     pub(super) fn total(&self) -> i32 {
         let total: i64 = self.0.iter().map(|(first, last)| i64::from(*last) - i64::from(*first) + 1).sum();
         i32::try_from(total).unwrap_or(i32::MAX)
     }
 
-    /// How many indexes are in both sets.
+    /// Returns the number of indexes in both sets.
     pub(super) fn common(&self, other: &Self) -> i32 {
         let (mut left, mut right, mut total) = (self.0.iter().peekable(), other.0.iter().peekable(), 0_i64);
         while let (Some(&&(a, b)), Some(&&(c, d))) = (left.peek(), right.peek()) {
@@ -71,7 +70,7 @@ impl Indexes {
         i32::try_from(total).unwrap_or(i32::MAX)
     }
 
-    /// The least `count` indexes below `end` that are not in the set.
+    /// Returns the lowest `count` indexes below `end` that are not in the set.
     pub(super) fn missing(&self, count: usize, end: i32) -> Vec<i32> {
         let mut found = Vec::new();
         let mut next = 0;

@@ -1,4 +1,4 @@
-//! What a job asks of its pods.
+//! Classification of a Job's pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,28 +10,28 @@ use corten_client::Key;
 
 use crate::pods::{has_ended, is_active, is_ready, phase, ready_since, restarts};
 
-/// Holds a pod until its end is counted.
+/// Keeps a pod until it has been counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// Which index a pod works on; as annotation and as label.
+/// Annotation and label with a pod's completion index.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// How many pods of its index failed before a pod.
+/// Annotation with the number of earlier failures of a pod's index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-/// How many of them the failure policy lets pass.
+/// Annotation with the number of earlier failures that the pod failure policy ignored.
 pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// A pod of a job.
 pub(super) struct Member<'a> {
     pub(super) pod: &'a Arc<Pod>,
     pub(super) uid: &'a str,
-    /// Its index, if it is one that the job has.
+    /// Its completion index, if valid for the Job.
     pub(super) index: Option<i32>,
-    /// Whether its end is still to be counted.
+    /// Whether it has the tracking finalizer and so is still to be counted.
     pub(super) held: bool,
     pub(super) active: bool,
-    /// Ordered to end, but not yet at its end.
+    /// Being deleted but not yet in a terminal phase.
     pub(super) terminating: bool,
     pub(super) succeeded: bool,
-    /// Whether the job takes it for failed.
+    /// Whether the Job treats it as failed.
     pub(super) failed: bool,
 }
 
@@ -48,7 +48,7 @@ impl<'a> Member<'a> {
             active: is_active(pod),
             terminating: deleted && !has_ended(pod),
             succeeded,
-            // A pod that is lost with its node never says that it failed.
+            // A pod on a lost node never reaches the `Failed` phase.
             failed: phase(pod) == "Failed" || (deleted && !succeeded && !replaces_only_failed(spec)),
         }
     }
@@ -57,14 +57,13 @@ impl<'a> Member<'a> {
         is_ready(self.pod)
     }
 
-    /// How many pods of its index failed before it, and how many of these did not matter.
+    /// Returns the counted and the ignored earlier failures of its index.
     pub(super) fn failures_before(&self) -> (i32, i32) {
         let count = |key| annotation(self.pod, key).unwrap_or(0).max(0);
         (count(FAILURES), count(IGNORED_FAILURES))
     }
 
-    /// Who is deleted first, smallest first: without a node, pending, unready, ready for a short time, often
-    /// restarted, young.
+    /// Sort key for deletion, lowest first: unscheduled, pending, unready, recently ready, most restarts, newest.
     pub(super) fn deletion_rank(&self) -> impl Ord + use<> {
         let pod = self.pod;
         let assigned = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|name| !name.is_empty());
@@ -93,18 +92,18 @@ pub(super) fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some("Indexed")
 }
 
-/// Whether a pod that is about to end is replaced only when it has.
+/// Whether a terminating pod is replaced only once it has failed.
 pub(super) fn replaces_only_failed(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// Whether somebody else takes care of the job.
+/// Whether another controller manages the Job (`managedBy`).
 pub(super) fn is_foreign(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }
 
-/// When a pod came to its end, as well as that can be known.
+/// Returns the best estimate of when a pod finished.
 pub(super) fn finished_at(pod: &Pod) -> Timestamp {
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();

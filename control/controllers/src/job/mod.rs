@@ -1,8 +1,8 @@
-//! Runs the pods of every Job to their end, and counts each end once.
+//! Job controller: runs the pods of each Job to completion and counts each finished pod exactly once.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/job/>
-//! Behaviour: pkg/controller/job of Kubernetes v1.36.
-//! Invariant: a pod's end is in the status before its finalizer goes, so that none is counted twice and none is lost.
+//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/job/> Behaviour: pkg/controller/job of Kubernetes
+//! v1.36. Invariant: a finished pod is recorded in the status before its finalizer is removed, so none is counted twice
+//! or lost.
 
 mod backoff;
 mod conditions;
@@ -39,7 +39,7 @@ use members::{FINALIZER, is_foreign, is_held};
 use plan::{Event, Plan, count, plan};
 use template::Identity;
 
-/// Time for a cache to see a write that it should have seen.
+/// Requeue delay while the cache lags behind this controller's last write.
 const SOON: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(cx: Context) {
@@ -89,12 +89,12 @@ struct Caches {
     memory: Arc<Mutex<HashMap<Key, Memory>>>,
 }
 
-/// What this process remembers of a job.
+/// In-memory state of a Job.
 #[derive(Clone, Debug, Default)]
 struct Memory {
     uid: String,
     backoff: Backoff,
-    /// The version of the job as it was last written here.
+    /// The resourceVersion of this controller's last write to the Job.
     version: u64,
 }
 
@@ -133,13 +133,13 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     };
     let uid = job.uid().unwrap_or_default();
     let memory = caches.remembered(&key, &uid);
-    // What an older status does not count yet may have lost its finalizer already.
+    // A stale status may not count pods whose finalizer has already been removed.
     if memory.as_ref().is_some_and(|memory| version(&job) < memory.version) {
         return Ok(Next::After(SOON));
     }
     let mut writes = Writes::default();
     let result = act(&cx, &caches, &key, &job, memory, &mut writes).await;
-    // Also after a failure: what was written must be seen before the next look.
+    // Even after a failure, the cache must reflect the writes before the next reconcile.
     writes.settle().await;
     Ok(result?.map_or(Next::Wait, Next::After))
 }
@@ -181,11 +181,11 @@ async fn act(
     failure.map_or(Ok(plan.again), Err)
 }
 
-/// The pods of a job: takes in those without an owner that it selects, and lets go of those that it no longer does.
+/// Returns a Job's pods, adopting matching orphans and releasing pods that no longer match.
 async fn claim(cx: &Context, job: &Job, pods: &Informer<Pod>, writes: &mut Writes) -> Result<Vec<Arc<Pod>>, Error> {
     let Some(selector) = selector(job) else { return Ok(Vec::new()) };
     let mut claims = Claims::of(&job.metadata, &selector, &claims::candidates(&job.metadata, pods));
-    // The end of an orphan may have been counted before it was one.
+    // Adopt only active pods: a finished one may have been counted before it was orphaned.
     claims.adopt.retain(|pod| is_active(pod));
     claims.own.retain(|pod| is_active(pod) || owners::is_controlled_by(&pod.metadata, &job.metadata));
     claims::settle(cx, job, &claims, &[FINALIZER], pods, writes).await?;
@@ -201,8 +201,8 @@ fn tell(cx: &Context, job: &Job, event: &Event) {
     }
 }
 
-/// Deletes pods whose ends are not to count. One that has changed since it was looked at stays, and that is a failure: it may
-/// have done its work meanwhile, which would be done again.
+/// Removes the finalizer from pods that must not be counted, then deletes them. A pod that differs from the cached
+/// version is kept and causes an error: it may have succeeded in the meantime, and its work would be repeated.
 async fn stop(
     cx: &Context,
     job: &Job,
@@ -227,7 +227,7 @@ async fn stop(
     failure.map_or(Ok(()), Err)
 }
 
-/// Holds these pods no longer.
+/// Removes the tracking finalizer from these pods.
 async fn free(api: &Api<Pod>, pods: &[Arc<Pod>], caches: &Caches, writes: &mut Writes) -> Result<(), Error> {
     let all = join_all(pods.iter().map(|pod| let_go(api, pod))).await;
     for result in all {
@@ -236,7 +236,7 @@ async fn free(api: &Api<Pod>, pods: &[Arc<Pod>], caches: &Caches, writes: &mut W
     Ok(())
 }
 
-/// Takes the finalizer from a pod.
+/// Removes the tracking finalizer from a pod.
 async fn let_go(api: &Api<Pod>, pod: &Pod) -> Result<Option<Pod>, Error> {
     let patch = Patch::Strategic(freedom(pod));
     Ok(or_gone(api.patch(&pod.name_any(), &PatchParams::default(), &patch).await)?)
@@ -246,7 +246,7 @@ fn freedom(pod: &Pod) -> Value {
     json!({"metadata": {"uid": pod.uid(), "$deleteFromPrimitiveList/finalizers": [FINALIZER]}})
 }
 
-/// Makes the pods of the plan; returns how many of them it could not make, and why, if that is a failure.
+/// Creates the planned pods. Returns how many were not created, and the error, if any.
 async fn create(
     cx: &Context,
     job: &Job,
@@ -257,7 +257,7 @@ async fn create(
     let Some(spec) = &job.spec else { return (0, None) };
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &job.namespace().unwrap_or_default());
     let event = |warning, reason: &str, message| Event { warning, reason: reason.to_owned(), message };
-    // One, then twice as many each time: a template that is refused is refused once, not a hundred times.
+    // Slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a hundred times.
     let (mut left, mut batch) = (plan.create.as_slice(), 1);
     while !left.is_empty() {
         let (now, rest) = left.split_at(batch.min(left.len()));
@@ -279,12 +279,13 @@ async fn create(
             }
         }
         if is_unsure {
-            // The cache has to know of a pod whose answer was lost, or it would be made twice.
+            // A create may have succeeded with its response lost. Wait for such pods in the cache, or they would be
+            // created twice.
             let own = ListParams { label_selector: selector(job).map(|own| own.to_string()), ..ListParams::default() };
             api.list(&own).await.iter().flatten().for_each(|pod| writes.note(pods, pod));
         }
         if let Some(error) = failure {
-            // Nothing can be made where all is about to go.
+            // A terminating namespace is not an error.
             let ends = namespace_ends(&error);
             if !ends {
                 tell(cx, job, &event(true, "FailedCreate", format!("Error creating: {error}")));

@@ -1,7 +1,7 @@
-//! What is to be done for a job.
+//! Pure planning for a Job.
 //!
-//! Every end of a pod is counted once: a finalizer holds the pod until its UID (or its index, if the job has indexes) is
-//! in the status; then the finalizer goes; then, as the pod is held no more, the UID becomes one more in a count.
+//! Each finished pod is counted once, in three steps: its UID (or index, for an indexed Job) is recorded in the status;
+//! its finalizer is removed; then the UID is replaced by an increment of the counter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,27 +20,27 @@ use super::policy::{Verdict, judge, suffices};
 use super::retries::Retries;
 use super::template::Identity;
 
-/// Most pods made or deleted at one go.
+/// Maximum pods created or deleted per reconcile.
 const BURST: usize = 500;
-/// Most UIDs in the status: a status must not grow without bounds.
+/// Maximum uncounted UIDs in the status, to bound its size.
 const MOST_UNCOUNTED: usize = 500;
 
-/// What is to be done, in this order.
+/// Changes to make for a Job, in execution order.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Whether those are held no longer before they go: what the job stops has not failed.
+    /// Whether to remove their finalizers before deleting them, so that they do not count as failed.
     pub(super) free_first: bool,
     pub(super) create: Vec<Identity>,
-    /// The status, as it is after pods were deleted and made, if it changes.
+    /// The status after the deletions and creations, if it changes.
     pub(super) status: Option<JobStatus>,
-    /// What is told once the status is stored.
+    /// Events to record after the status update.
     pub(super) events: Vec<Event>,
-    /// Pods that are held no longer once the status is stored.
+    /// Pods whose finalizer is removed after the status update.
     pub(super) let_go: Vec<Arc<Pod>>,
-    /// What becomes of the back-off once the status is stored.
+    /// The backoff record after the status update.
     pub(super) backoff: Backoff,
-    /// When something is due.
+    /// Time until the next deadline or backoff expiry.
     pub(super) again: Option<Duration>,
 }
 
@@ -50,7 +50,7 @@ impl Plan {
     }
 }
 
-/// What people are told.
+/// An event to record on the Job.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Event {
     pub(super) warning: bool,
@@ -58,7 +58,7 @@ pub(super) struct Event {
     pub(super) message: String,
 }
 
-/// How a job ends, and why.
+/// The final result of a Job, with its reason.
 #[derive(Clone, Debug)]
 struct Outcome {
     success: bool,
@@ -76,19 +76,19 @@ impl Outcome {
     }
 }
 
-/// What is known of a job while its plan is made.
+/// Working state of a Job during planning.
 struct View<'a> {
     job: &'a Job,
     spec: &'a JobSpec,
     members: Vec<Member<'a>>,
     now: Timestamp,
-    /// How many pods run or will, how many of them are ready, and how many are about to end.
+    /// Numbers of active, ready and terminating pods.
     active: i32,
     ready: i32,
     terminating: i32,
-    /// How many ended well, as of now.
+    /// Number of succeeded pods, including uncounted ones.
     succeeded: i32,
-    /// Indexes that ended well: as the status has them, and as of now.
+    /// Completed indexes, according to the status and including newly succeeded pods.
     done_before: Indexes,
     done: Indexes,
     retries: Option<Retries<'a>>,
@@ -98,13 +98,13 @@ pub(super) fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-/// Plans for a job and its pods. `backoff` is what the last plan left, if there was one.
+/// Plans for a Job and its pods. `backoff` is the record from the previous plan, if any.
 pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], backoff: Option<&Backoff>, now: Timestamp) -> Plan {
     let mut plan = Plan { backoff: backoff.cloned().unwrap_or_default(), ..Plan::default() };
     let Some(spec) = job.spec.as_ref().filter(|_| !is_foreign(job) && conditions::finished(job).is_none()) else {
         return plan;
     };
-    // Times in the API have no fractions; what was written must be what is read.
+    // API timestamps have second precision; truncate so that written and read values compare equal.
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let mut members: Vec<Member<'_>> = pods.iter().map(|pod| Member::of(spec, pod)).collect();
     members.sort_by(|left, right| (left.index, left.uid).cmp(&(right.index, right.uid)));
@@ -181,12 +181,12 @@ fn listed(uids: &Option<Vec<String>>, uid: &str) -> bool {
     uids.iter().flatten().any(|own| own == uid)
 }
 
-/// Whether a pod's failure counts.
+/// Whether a pod's failure counts towards the backoff limit.
 fn counts(spec: &JobSpec, pod: &Pod) -> bool {
     judge(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore
 }
 
-/// Counts the pods that wait to be counted and are held no more.
+/// Moves uncounted pods whose finalizer has been removed into the counters.
 fn fold(status: &mut JobStatus, members: &[Member<'_>]) {
     let held: BTreeSet<&str> = members.iter().filter(|own| own.held).map(|own| own.uid).collect();
     let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
@@ -210,7 +210,7 @@ fn next_backoff(
 ) -> Backoff {
     let times = |pods: &[&Member<'_>]| pods.iter().map(|own| finished_at(own.pod)).collect::<Vec<_>>();
     let before = before.cloned().unwrap_or_else(|| {
-        // What an earlier process saw is told by the pods that are still there.
+        // After a restart, rebuild the record from the counted pods that still exist.
         let counted = |filter: fn(&Member<'_>) -> bool| {
             let pods: Vec<&Member<'_>> = members.iter().filter(|own| !own.held && filter(own)).collect();
             times(&pods)
@@ -220,7 +220,7 @@ fn next_backoff(
     before.next(&times(ended_well), &times(ended_badly))
 }
 
-/// How the job ends, if that is settled by its status or by its pods as a whole.
+/// Returns the outcome decided by the conditions, the pod failure policy or the backoff limit, if any.
 fn verdict(view: &View<'_>, status: &JobStatus, failed: i32) -> Option<Outcome> {
     let spec = view.spec;
     for (kind, success) in [(SUCCESS_CRITERIA_MET, true), (FAILURE_TARGET, false)] {
@@ -245,7 +245,7 @@ fn restarts_in_place(spec: &JobSpec) -> bool {
     spec.template.spec.as_ref().and_then(|pod| pod.restart_policy.as_deref()) == Some("OnFailure")
 }
 
-/// Whether containers that were started again count as failures enough.
+/// Whether container restarts have reached the backoff limit.
 fn too_many_restarts(view: &View<'_>, limit: i32) -> bool {
     let alive = view.members.iter().filter(|own| !own.succeeded && crate::pods::phase(own.pod) != "Failed");
     let statuses = alive
@@ -255,7 +255,7 @@ fn too_many_restarts(view: &View<'_>, limit: i32) -> bool {
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 
-/// How long the job may still run.
+/// Returns the time left until `activeDeadlineSeconds`.
 fn deadline(view: &View<'_>, status: &JobStatus) -> Option<Duration> {
     let seconds = view.spec.active_deadline_seconds.filter(|_| view.spec.suspend != Some(true))?;
     let start = status.start_time.as_ref()?;
@@ -263,7 +263,7 @@ fn deadline(view: &View<'_>, status: &JobStatus) -> Option<Duration> {
     Some(Duration::from_secs(seconds.max(0).unsigned_abs()).saturating_sub(ran))
 }
 
-/// How the job ends, if that is settled by its indexes.
+/// Returns the outcome decided by failed indexes or the success policy, if any.
 fn verdict_of_indexes(view: &View<'_>) -> Option<Outcome> {
     let completions = view.spec.completions.filter(|_| is_indexed(view.spec))?;
     if let Some(retries) = &view.retries {
@@ -280,13 +280,13 @@ fn verdict_of_indexes(view: &View<'_>) -> Option<Outcome> {
     Some(Outcome::success("SuccessPolicy", suffices(policy, &view.done, completions)?))
 }
 
-/// Deletes active pods: those whose index another has too, and at least so many.
+/// Plans to delete at least `at_least` active pods, and all with a duplicate or invalid index.
 fn delete(view: &mut View<'_>, plan: &mut Plan, at_least: usize) {
     let mut active: Vec<&Member<'_>> = view.members.iter().filter(|own| own.active).collect();
     active.sort_by_cached_key(|own| own.deletion_rank());
     let (mut surplus, mut rest) = (Vec::new(), Vec::new());
     let mut taken = BTreeSet::new();
-    // The one that goes last is the one that keeps its index.
+    // Of pods with the same index, keep the one ranked last for deletion.
     for member in active.into_iter().rev() {
         match member.index {
             Some(index) if taken.insert(index) => rest.push(member),
@@ -306,7 +306,7 @@ fn delete(view: &mut View<'_>, plan: &mut Plan, at_least: usize) {
     plan.delete = surplus.into_iter().map(|own| Arc::clone(own.pod)).collect();
 }
 
-/// Brings the number of pods to what it should be.
+/// Plans creations or deletions to reach the desired number of active pods.
 fn manage(view: &mut View<'_>, plan: &mut Plan) {
     plan.free_first = true;
     if view.spec.suspend == Some(true) {
@@ -315,7 +315,7 @@ fn manage(view: &mut View<'_>, plan: &mut Plan) {
     let parallelism = view.spec.parallelism.unwrap_or(1).max(0);
     let wanted = match view.spec.completions {
         Some(completions) => parallelism.min(completions - view.succeeded).max(0),
-        // A work queue: once a pod has ended well there is no more work, and the others finish what they have.
+        // Work queue Job: after the first success no pods are added, and the others run to completion.
         None if view.succeeded > 0 => view.active,
         None => parallelism,
     };
@@ -348,7 +348,7 @@ fn manage(view: &mut View<'_>, plan: &mut Plan) {
     view.active += count(plan.create.len());
 }
 
-/// The first indexes on which nobody works, or did.
+/// Returns the first indexes that are not running, completed or failed.
 fn pending(view: &View<'_>, most: usize) -> Vec<i32> {
     let waits = replaces_only_failed(view.spec);
     let busy = view.members.iter().filter(|own| own.active || (own.terminating && waits));
@@ -367,13 +367,13 @@ fn tell_suspension(view: &View<'_>, status: &mut JobStatus, plan: &mut Plan) {
         ("JobResumed", "Job resumed", "Resumed")
     };
     if conditions::set(status, (SUSPENDED, suspended), (reason, message), view.now) {
-        // The time that it may run counts anew from when it goes on.
+        // The active deadline restarts on resume.
         status.start_time = (!suspended).then_some(Time(view.now));
         plan.events.push(Event { warning: false, reason: event.to_owned(), message: message.to_owned() });
     }
 }
 
-/// Writes down which pods have ended, and lets go of them.
+/// Records finished pods in the status and plans the removal of their finalizers.
 fn track(view: &mut View<'_>, status: &mut JobStatus, plan: &mut Plan, outcome: Option<&Outcome>) {
     let indexed = is_indexed(view.spec);
     let before = status.uncounted_terminated_pods.clone().unwrap_or_default();
@@ -392,7 +392,7 @@ fn track(view: &mut View<'_>, status: &mut JobStatus, plan: &mut Plan, outcome: 
             continue;
         }
         let uid = member.uid.to_owned();
-        // Where the job fails, it takes with it what still runs.
+        // When the Job fails, its running pods count as failed.
         let is_lost = member.failed || outcome.is_some_and(|outcome| !outcome.success);
         match member.index {
             Some(index) if member.succeeded => indexes.push(index),
@@ -415,7 +415,7 @@ fn track(view: &mut View<'_>, status: &mut JobStatus, plan: &mut Plan, outcome: 
     }
 }
 
-/// Says how the job will end, and once nothing is left of its pods, that it has.
+/// Sets the interim condition, and the final one once all pods are terminated and counted.
 fn finish(view: &View<'_>, status: &mut JobStatus, plan: &mut Plan, outcome: &Outcome) {
     let why = (outcome.reason.as_str(), outcome.message.as_str());
     let target = if outcome.success { SUCCESS_CRITERIA_MET } else { FAILURE_TARGET };

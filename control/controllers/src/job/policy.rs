@@ -1,4 +1,4 @@
-//! What a job's policies make of the ends of its pods.
+//! Pod failure policy and success policy.
 
 use corten_api::api::batch::v1::{
     PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern, SuccessPolicy,
@@ -8,12 +8,12 @@ use kube::ResourceExt;
 
 use super::indexes::Indexes;
 
-/// What is to become of a failure.
+/// Action for a failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It counts as any.
+    /// The failure counts normally.
     Count,
-    /// It does not count.
+    /// The failure does not count.
     Ignore,
     /// The pod's index has failed.
     FailIndex,
@@ -21,7 +21,7 @@ pub(super) enum Verdict {
     FailJob(String),
 }
 
-/// Applies the first rule that fits.
+/// Returns the action of the first matching rule.
 pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     for (index, rule) in policy.into_iter().flat_map(|policy| &policy.rules).enumerate() {
         let action = rule.action.as_str();
@@ -67,7 +67,7 @@ fn matching_condition<'a>(pod: &'a Pod, patterns: &[PodFailurePolicyOnPodConditi
     conditions.iter().find(|own| fits(&own.type_, &own.status)).map(|own| own.type_.as_str())
 }
 
-/// The first rule by which these successes are enough, as it is told.
+/// Returns the condition message for the first success policy rule that is met.
 pub(super) fn suffices(policy: &SuccessPolicy, done: &Indexes, completions: i32) -> Option<String> {
     let met = policy.rules.iter().position(|rule| match (&rule.succeeded_indexes, rule.succeeded_count) {
         (Some(text), count) => {

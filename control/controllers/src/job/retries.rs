@@ -1,7 +1,7 @@
-//! Indexes with a limit of their own: which have failed, and when the others are tried again.
+//! `backoffLimitPerIndex`: which indexes have failed, and when the others are retried.
 //!
-//! How often an index failed is written on its newest pod. So the last pod that failed is kept until another has taken
-//! over its count.
+//! An index's failure count is an annotation on its newest pod, so the last failed pod keeps its finalizer until a
+//! replacement carries the count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +16,15 @@ use super::policy::{Verdict, judge};
 use super::template::Identity;
 
 pub(super) struct Retries<'a> {
-    /// Indexes that are given up.
+    /// Indexes that have failed permanently.
     pub(super) failed: Indexes,
-    /// The last failure of each index that is to be tried again.
+    /// The last failure of each index that will be retried.
     last: BTreeMap<i32, Failure<'a>>,
 }
 
 struct Failure<'a> {
     uid: &'a str,
-    /// How often the index has failed with this, and how often that did not matter.
+    /// Counted and ignored failures of the index, including this one.
     failures: i32,
     ignored: i32,
     at: Timestamp,
@@ -57,12 +57,12 @@ impl<'a> Retries<'a> {
         Self { failed, last: failures.into_iter().collect() }
     }
 
-    /// Whether the pod's count is still to be taken over.
+    /// Whether the pod must be kept until a replacement carries its failure count.
     pub(super) fn keeps(&self, member: &Member<'_>) -> bool {
         member.index.and_then(|index| self.last.get(&index)).is_some_and(|last| last.uid == member.uid)
     }
 
-    /// Which of these indexes get their pod now, and when the next one does.
+    /// Returns the pods to create now for these indexes, and the time until the next one is due.
     pub(super) fn due(&self, indexes: Vec<i32>, now: Timestamp) -> (Vec<Identity>, Option<Duration>) {
         let (mut due, mut soonest) = (Vec::new(), None::<Duration>);
         for index in indexes {

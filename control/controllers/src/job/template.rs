@@ -1,4 +1,4 @@
-//! The pods that a job makes.
+//! Builds the pods of a Job.
 
 use corten_api::api::batch::v1::{Job, JobSpec};
 use corten_api::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
@@ -9,14 +9,14 @@ use super::members::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use crate::owners;
 
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// The longest beginning of a name that leaves room for what the server adds.
+/// Maximum `generateName` length that leaves room for the random suffix.
 const MOST_PREFIX: usize = 58;
 
-/// What tells one pod of a job from another.
+/// The per-pod parameters of a Job's pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) index: Option<i32>,
-    /// How many pods of this index failed, and how many of these did not matter, if each index has its own limit.
+    /// Counted and ignored failures of this index, with `backoffLimitPerIndex`.
     pub(super) failures: Option<(i32, i32)>,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, identity: &Identity) -> Pod {
         pod_spec.hostname = Some(format!("{}-{text}", job.name_any()));
         let all = pod_spec.containers.iter_mut().chain(pod_spec.init_containers.iter_mut().flatten());
         all.for_each(tell_index);
-        // The index stays in the name, however long the job's is.
+        // Truncate the Job's name, never the index.
         let rest = format!("-{text}-");
         let mut name = job.name_any();
         name.truncate(MOST_PREFIX - rest.len());

@@ -1,4 +1,4 @@
-//! What is planned for jobs.
+//! Tests of Job planning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ fn time(seconds: i64) -> Timestamp {
     Timestamp::from_second(start.as_second() + seconds).expect("a time")
 }
 
-/// A job that has run for a while; `spec` is merged into its defaults.
+/// Builds a started Job; `spec` and `status` are merged into the defaults.
 fn job(spec: Value, status: Value) -> Job {
     let mut object = json!({
         "metadata": {"name": "work", "namespace": "a", "uid": "job", "generation": 1},
@@ -41,7 +41,7 @@ fn indexed(completions: i32, spec: Value) -> Value {
     whole
 }
 
-/// A pod in few words, such as `a Failed index=2 deleted`: its name, its phase and what is special about it. It is held
+/// Builds a pod from words such as `a Failed index=2 deleted`: name, phase and options. It has the tracking finalizer
 /// unless it is `free`.
 fn pod(text: &str) -> Arc<Pod> {
     let mut words = text.split(' ');
@@ -77,7 +77,7 @@ fn pod(text: &str) -> Arc<Pod> {
                 let condition = json!({"type": "DisruptionTarget", "status": "True"});
                 object["status"]["conditions"].as_array_mut().expect("conditions").push(condition);
             }
-            other => panic!("what is {other}?"),
+            other => panic!("unknown pod option {other}"),
         }
     }
     Arc::new(serde_json::from_value(object).expect("a pod"))
@@ -248,7 +248,7 @@ fn failures_are_retried_later_each_time_until_they_are_too_many() {
             &["a Running restarts=2"],
             30,
         ),
-        // A pod that is lost with its node counts, unless only failed ones are replaced.
+        // A terminating pod counts as failed, unless the replacement policy is `Failed`.
         planned(json!({}), json!({"active": 1}), &["a Running deleted"], 30),
         planned(json!({"podReplacementPolicy": "Failed"}), json!({"active": 1}), &["a Running deleted"], 30),
     ];
@@ -407,7 +407,7 @@ fn jobs_that_are_over_or_managed_by_others_are_left_alone() {
     let mut deleted = job(json!({"completions": 3, "parallelism": 3}), json!({"active": 1, "ready": 1}));
     deleted.metadata.deletion_timestamp = Some(corten_api::meta::Time(time(5)));
     let plan = plan(&deleted, &[pod("a Running"), pod("b Succeeded")], None, time(20));
-    assert_eq!(show(&plan), "status active=1 +b; let go a,b", "nothing is made, and nothing is held");
+    assert_eq!(show(&plan), "status active=1 +b; let go a,b", "no pods are created and all finalizers are removed");
 }
 
 #[test]
@@ -428,7 +428,7 @@ fn pods_of_an_indexed_job_know_their_index() {
     assert_eq!(path, "metadata.labels['batch.kubernetes.io/job-completion-index']");
 }
 
-/// A number from a seed, to replay a failure.
+/// Seeded random number generator, so that failures can be replayed.
 struct Dice(u64);
 
 impl Dice {
@@ -438,12 +438,12 @@ impl Dice {
     }
 }
 
-/// A job whose controller is interrupted at any point, and whose pods end as they like.
+/// Simulates a Job whose controller is interrupted at random points and whose pods finish randomly.
 struct World {
     job: Job,
     pods: BTreeMap<String, Arc<Pod>>,
     made: u32,
-    /// How the pods of the job ended, by UID; each may be counted once.
+    /// UIDs of the pods that succeeded or failed; each may be counted once.
     succeeded: BTreeSet<String>,
     failed: BTreeSet<String>,
 }
@@ -458,7 +458,7 @@ impl World {
         });
     }
 
-    /// Carries out a plan, or only its beginning.
+    /// Executes a plan, possibly stopping partway.
     fn carry_out(&mut self, plan: Plan, dice: &mut Dice) {
         let stops = dice.roll(3) == 0;
         for pod in &plan.delete {
@@ -487,7 +487,7 @@ impl World {
         }
     }
 
-    /// Something happens to a pod.
+    /// Applies a random event to a pod.
     fn live(&mut self, dice: &mut Dice) {
         let names: Vec<String> = self.pods.keys().cloned().collect();
         let Some(name) = names.get(dice.roll(names.len().max(1))).cloned() else { return };
@@ -530,27 +530,27 @@ fn whatever_happens_no_end_is_counted_twice_or_lost() {
         let mut steps = 0;
         while finished(&world.job).is_none() {
             let pods: Vec<Arc<Pod>> = world.pods.values().cloned().collect();
-            // Long after the last failure: waits are not what is tried here.
+            // Long after the last failure, because backoff is not under test.
             let plan = plan(&world.job, &pods, Some(&Backoff::default()), time(1_000_000));
             world.carry_out(plan, &mut dice);
             if dice.roll(3) > 0 {
                 world.live(&mut dice);
             }
             steps += 1;
-            assert!(steps < 5000, "seed {seed}: it never ends: {:?}", world.job.status);
+            assert!(steps < 5000, "seed {seed}: the job does not finish: {:?}", world.job.status);
         }
         let status = world.job.status.clone().unwrap_or_default();
         assert_eq!(status.succeeded, Some(completions), "seed {seed}");
         let succeeded = i32::try_from(world.succeeded.len()).expect("few");
-        assert!(succeeded >= completions, "seed {seed}: {succeeded} ended well");
+        assert!(succeeded >= completions, "seed {seed}: {succeeded} pods succeeded");
         if spec["completionMode"].is_null() {
             assert_eq!(succeeded, completions, "seed {seed}: no more than asked for");
         }
         let failed = i32::try_from(world.failed.len()).expect("few");
         assert!(status.failed.unwrap_or(0) <= failed, "seed {seed}: {:?} of {failed}", status.failed);
         let last = &world.pods.values().any(|pod| pod.metadata.finalizers.is_some());
-        assert!(!last, "seed {seed}: nothing is held");
+        assert!(!last, "seed {seed}: a finalizer remains");
         let pods: Vec<Arc<Pod>> = world.pods.values().cloned().collect();
-        assert_eq!(show(&super::plan::plan(&world.job, &pods, None, time(1_000_000))), "", "seed {seed}: it is over");
+        assert_eq!(show(&super::plan::plan(&world.job, &pods, None, time(1_000_000))), "", "seed {seed}: the job is finished");
     }
 }

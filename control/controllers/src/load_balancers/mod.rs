@@ -1,8 +1,9 @@
-//! Gives services of type LoadBalancer the addresses of nodes, so that they are reached from outside without a cloud.
+//! Service load balancer: gives LoadBalancer Services the addresses of nodes, so that they are reachable without a
+//! cloud provider.
 //!
-//! Behaviour: controllers/service of k8s.io/cloud-provider v1.36. There is no machine between clients and nodes: so a
-//! node has to be Ready, and has each of its ports once.
-//! Invariant: no service is given a port that the node itself, a pod or an older service has at that address.
+//! Behaviour: controllers/service of k8s.io/cloud-provider v1.36. Clients connect directly to nodes, so a node must be
+//! Ready and each of its ports can be used only once. Invariant: a Service never gets a port that the node itself, a
+//! pod or an older Service uses at that address.
 
 mod plan;
 
@@ -24,18 +25,18 @@ use crate::own_slices::SERVICE_NAME;
 use crate::statuses;
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// Condition of a service that waits for an address: why. Events say the same, but not for long.
+/// Condition that explains why a Service has no address. Events say the same, but they expire.
 const PENDING: &str = "corten.dev/LoadBalancerPending";
-/// The service of the API server.
+/// The API server's Service.
 const API: (&str, &str) = ("default", "kubernetes");
 
-/// What is looked at.
+/// Informers and indexes of this controller.
 #[derive(Clone)]
 struct Caches {
     services: Informer<Service>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
-    /// Of all pods only this, since hardly any has such ports.
+    /// Host ports by pod; few pods have any.
     pod_ports: Arc<Mutex<PodPorts>>,
 }
 
@@ -45,12 +46,12 @@ pub(crate) async fn run(cx: Context) {
     let (caches, pods) = (Caches { services, nodes, slices, pod_ports: Arc::default() }, informers.of::<Pod>());
     caches.feed(&cx, &pods);
     tokio::join!(caches.services.synced(), caches.nodes.synced(), caches.slices.synced(), pods.synced());
-    // Services compete for ports: they are looked at together.
+    // Services compete for ports, so one key covers them all.
     cx.work(1, move |cx, _| sync(cx, caches.clone())).await;
 }
 
 impl Caches {
-    /// Looks at all services when something changes on which addresses depend.
+    /// Enqueues a reconcile whenever something that affects the addresses changes.
     fn feed(&self, cx: &Context, pods: &Informer<Pod>) {
         let queue = cx.queue.clone();
         self.services.on_change(move |old, new| {
@@ -112,7 +113,7 @@ impl Caches {
     }
 }
 
-/// Whether a service has a say in who gets which port.
+/// Whether a Service affects port assignment or has the finalizer.
 fn is_concerned(service: &Service) -> bool {
     let has_ports = service.spec.as_ref().is_some_and(|spec| {
         let node_ports = spec.ports.iter().flatten().any(|port| port.node_port.is_some());
@@ -137,24 +138,24 @@ fn ready_nodes(slice: &EndpointSlice) -> BTreeSet<String> {
     ready.filter_map(|endpoint| endpoint.node_name.clone()).collect()
 }
 
-/// What a service needs next.
+/// Next action for a Service.
 #[derive(Debug, PartialEq)]
 enum Step {
-    /// The finalizer: it stays until its addresses are taken back.
+    /// Add the finalizer, which stays until the addresses are withdrawn.
     Hold,
-    /// Its status.
+    /// Update the status.
     Say(ServiceStatus),
-    /// To be let go.
+    /// Remove the finalizer.
     Release,
 }
 
-/// Without an outcome a service wants no load balancer, or wants it no more.
+/// Returns the next step. `outcome` is `None` if the Service does not, or no longer, need this load balancer.
 fn step(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> Option<Step> {
     let (is_held, is_leaving) = (is_held(service), service.metadata.deletion_timestamp.is_some());
     if outcome.is_some() && !is_held {
         return Some(Step::Hold);
     }
-    // One of another class is that controller's, whose finalizer may be the same.
+    // A Service of another class belongs to that controller, which may use the same finalizer.
     let is_balanced = service.spec.as_ref().is_some_and(is_balanced);
     if !is_held || (outcome.is_none() && is_balanced && !is_leaving) {
         return None;
@@ -200,12 +201,12 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let (mut writes, mut failed) = (Writes::default(), None);
     for service in &view.services {
         let outcome = outcomes.get(&Key::of(&**service));
-        // One that cannot be written must not hold up the others.
+        // A failed update must not block the other Services.
         if let Err(error) = advance(&cx, service, outcome, &caches.services, &mut writes).await {
             failed = Some(error);
         }
     }
-    // What was written is a change, so that each comes again for its next step.
+    // Each write triggers another reconcile, which takes the next step.
     writes.settle().await;
     failed.map_or(Ok(Next::Wait), Err)
 }
@@ -268,7 +269,7 @@ mod tests {
 
     use super::*;
 
-    /// What happens to a service, step by step, until nothing is left to do.
+    /// Returns the steps taken for a Service until it converges.
     fn steps(mut service: Value, outcome: Option<&Outcome>) -> Vec<&'static str> {
         let mut taken = Vec::new();
         while taken.len() < 9 {

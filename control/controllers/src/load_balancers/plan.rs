@@ -1,4 +1,4 @@
-//! Which service gets the addresses of which nodes. Pure.
+//! Assigns node addresses to LoadBalancer Services. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -12,36 +12,36 @@ use kube::ResourceExt;
 use crate::nodes::is_ready;
 use crate::pods::has_ended;
 
-/// Label of a node that is to be left out.
+/// Label that excludes a node from load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of a node that the cluster autoscaler is about to remove.
 const LEAVES: &str = "ToBeDeletedByClusterAutoscaler";
-/// Nodes do not publish where they are administered, and who has lost the way there cannot put it right.
+/// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
 const SSH: Port<'static> = ("TCP", 22);
 
 /// Protocol and number.
 type Port<'a> = (&'a str, i32);
 
-/// Ports that pods have on their nodes: by pod, the node's name, protocol and number.
+/// Host ports by pod: node name, protocol and number.
 pub(super) type PodPorts = BTreeMap<Key, Vec<(String, String, i32)>>;
 
-/// What is known when addresses are given out.
+/// Observed state for address assignment.
 #[derive(Default)]
 pub(super) struct View {
-    /// All services that want an address or have ports on nodes.
+    /// All Services that need an address or use ports on nodes.
     pub(super) services: Vec<Arc<Service>>,
     pub(super) nodes: Vec<Arc<Node>>,
     pub(super) pod_ports: PodPorts,
-    /// Where API servers listen.
+    /// Ports that the API servers listen on.
     pub(super) api_ports: BTreeSet<i32>,
-    /// The nodes with ready endpoints of a service, for those that keep traffic on its node.
+    /// Nodes with ready endpoints, for each Service with `externalTrafficPolicy: Local`.
     pub(super) backends: BTreeMap<Key, BTreeSet<String>>,
 }
 
 /// The addresses of a service, or why it has none.
 pub(super) type Outcome = Result<Vec<String>, Refusal>;
 
-/// Why a service waits: an event's reason and message.
+/// Why a Service has no address, as an event reason and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) reason: &'static str,
@@ -60,7 +60,8 @@ impl Refusal {
     }
 }
 
-/// Whether a service is to have a load balancer from here: one that names a class has another's.
+/// Whether this controller should provide the Service's load balancer. A Service with a `loadBalancerClass` uses
+/// another.
 pub(super) fn is_wanted(service: &Service) -> bool {
     let wants = |spec: &ServiceSpec| is_balanced(spec) && spec.load_balancer_class.is_none();
     service.metadata.deletion_timestamp.is_none() && service.spec.as_ref().is_some_and(wants)
@@ -70,12 +71,12 @@ pub(super) fn is_balanced(spec: &ServiceSpec) -> bool {
     spec.type_.as_deref() == Some("LoadBalancer")
 }
 
-/// Whether what comes from outside goes only to endpoints of the node that it came to.
+/// Whether external traffic goes only to endpoints on the node that received it.
 pub(super) fn is_local(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-/// What becomes of each service that wants a load balancer. The oldest chooses first.
+/// Plans the addresses of every Service that needs a load balancer, oldest first.
 pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
     let places: Vec<Place<'_>> = view.nodes.iter().filter_map(|node| place(node)).collect();
     let mut taken = Taken::before(view, &places);
@@ -85,7 +86,7 @@ pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
     waiting.into_iter().map(give).collect()
 }
 
-/// The addresses of nodes that are able to serve it and have all of its ports free.
+/// Assigns the addresses of the eligible nodes on which all of the Service's ports are free.
 fn give<'a>(service: &'a Service, view: &'a View, places: &[Place<'a>], taken: &mut Taken<'a>) -> Outcome {
     let (key, able) = (Key::of(service), able(service, view, places)?);
     let ports: Vec<Port<'a>> = ports(service).map(front).collect();
@@ -109,22 +110,23 @@ fn give<'a>(service: &'a Service, view: &'a View, places: &[Place<'a>], taken: &
     Ok(free.into_iter().map(str::to_owned).collect())
 }
 
-/// The nodes that clients may be sent to; at least one.
+/// Returns the nodes that can serve a Service; never an empty list.
 fn able<'a>(service: &Service, view: &View, places: &[Place<'a>]) -> Result<Vec<Place<'a>>, Refusal> {
     let mut able: Vec<Place<'a>> = places.iter().copied().filter(|place| place.is_ready).collect();
     if able.is_empty() {
-        // Such as after all machines were off: what is given stays, or clients would lose what works again in a moment.
+        // No node is ready, for example after a power outage. Keep the current addresses, which will probably work
+        // again soon.
         able = places.iter().copied().filter(|place| given(service).any(|ip| ip == place.address)).collect();
     }
     if able.is_empty() {
-        return Err(Refusal::no_nodes("none that may be used is Ready"));
+        return Err(Refusal::no_nodes("no eligible node is Ready"));
     }
     if is_local(service) {
         let nodes = view.backends.get(&Key::of(service));
         if able.iter().any(|place| nodes.is_some_and(|nodes| nodes.contains(place.name))) {
             able.retain(|place| nodes.is_some_and(|nodes| nodes.contains(place.name)));
         } else {
-            // Such as while its only pod is replaced.
+            // Keep the current addresses, for example while the only pod is replaced.
             able.retain(|place| given(service).any(|ip| ip == place.address));
         }
         if able.is_empty() {
@@ -142,7 +144,7 @@ fn able<'a>(service: &Service, view: &View, places: &[Place<'a>]) -> Result<Vec<
     Ok(able)
 }
 
-/// The addresses that a service has now.
+/// Returns a Service's current ingress addresses.
 pub(super) fn given(service: &Service) -> impl Iterator<Item = &str> {
     let balancer = service.status.iter().filter_map(|status| status.load_balancer.as_ref());
     balancer.flat_map(|balancer| balancer.ingress.iter().flatten()).filter_map(|ingress| ingress.ip.as_deref())
@@ -160,23 +162,23 @@ fn front(port: &ServicePort) -> Port<'_> {
     (protocol(port), port.port)
 }
 
-/// A node as clients reach it.
+/// A node as a load balancer target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place<'a> {
     name: &'a str,
     address: &'a str,
-    /// Where its kubelet listens.
+    /// The kubelet's port.
     kubelet: Option<i32>,
     is_ready: bool,
 }
 
-/// Where clients reach a node; `None` if they should not. A cordoned node serves on, as upstream has it.
+/// Returns a node as a target; `None` if it is excluded. As upstream, a cordoned node stays a target.
 pub(super) fn place(node: &Node) -> Option<Place<'_>> {
     let is_left_out = node.labels().contains_key(EXCLUDED) || node.metadata.deletion_timestamp.is_some();
     let leaves = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == LEAVES);
     let status = node.status.as_ref().filter(|_| !is_left_out && !leaves)?;
     let mut addresses = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-    // Services have no other addresses on the node's network.
+    // Only the node's internal IPv4 address is usable for Services.
     let address = addresses.find(|address| address.address.parse::<Ipv4Addr>().is_ok())?;
     let kubelet = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
     Some(Place {
@@ -187,7 +189,7 @@ pub(super) fn place(node: &Node) -> Option<Place<'_>> {
     })
 }
 
-/// The ports that a pod has on its node; those of loopback alone are in nobody's way.
+/// Returns a pod's host ports, except those bound to loopback, which cannot conflict.
 pub(super) fn pod_ports(pod: &Pod) -> Vec<(String, String, i32)> {
     let Some(spec) = pod.spec.as_ref().filter(|_| !has_ended(pod)) else { return Vec::new() };
     let Some(node) = spec.node_name.as_ref().filter(|node| !node.is_empty()) else { return Vec::new() };
@@ -203,7 +205,7 @@ pub(super) fn pod_ports(pod: &Pod) -> Vec<(String, String, i32)> {
     .collect()
 }
 
-/// Who has a port.
+/// The user of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holder {
     Node(&'static str),
@@ -221,12 +223,12 @@ impl fmt::Display for Holder {
     }
 }
 
-/// Which ports are taken: at an address, or at those of all nodes.
+/// Ports in use, at one address or on all nodes.
 #[derive(Default)]
 struct Taken<'a>(HashMap<(Option<&'a str>, Port<'a>), Holder>);
 
 impl<'a> Taken<'a> {
-    /// What is taken before the first service gets an address.
+    /// Collects the ports in use before any Service is assigned an address.
     fn before(view: &'a View, places: &[Place<'a>]) -> Self {
         let mut taken = Self::default();
         taken.take(None, SSH, Holder::Node("ssh"));
@@ -254,12 +256,12 @@ impl<'a> Taken<'a> {
         taken
     }
 
-    /// Whoever was first keeps a port.
+    /// Reserves a port; the first owner keeps it.
     fn take(&mut self, address: Option<&'a str>, port: Port<'a>, holder: Holder) {
         self.0.entry((address, port)).or_insert(holder);
     }
 
-    /// Who else has a port at an address.
+    /// Returns the owner of a port at an address, unless it is `service` itself.
     fn holder(&self, address: &'a str, port: Port<'a>, own: &Key) -> Option<&Holder> {
         let holders = [None, Some(address)].into_iter().filter_map(|address| self.0.get(&(address, port)));
         holders.into_iter().find(|holder| !matches!(holder, Holder::Service(key) if key == own))

@@ -1,4 +1,4 @@
-//! Nodes, pods and services in; addresses out.
+//! Table tests of address assignment.
 
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ fn node(number: u8, change: Value) -> Value {
     node
 }
 
-/// A balanced service that was made in this second.
+/// Builds a LoadBalancer Service created at this second.
 fn service(name: &str, second: u8, port: i32, change: Value) -> Value {
     let created = format!("2026-01-01T00:00:{second:02}Z");
     let mut service = json!({"kind": "Service",
@@ -96,12 +96,12 @@ fn the_nodes_that_serve_give_their_addresses() {
             a/web 10.0.0.1,10.0.0.2
         "#]],
     );
-    // Where no node is ready, nobody gets an address, but those that are given stay.
+    // With no ready node, no new addresses are assigned but existing ones are kept.
     let had = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.5"}]}}});
     check(
         &[node(1, silent.clone()), node(5, silent), service("old", 1, 80, had), service("new", 2, 81, json!({}))],
         expect![[r#"
-            a/new UnAvailableLoadBalancer: There are no available nodes for LoadBalancer: none that may be used is Ready
+            a/new UnAvailableLoadBalancer: There are no available nodes for LoadBalancer: no eligible node is Ready
             a/old 10.0.0.5
         "#]],
     );
@@ -127,7 +127,7 @@ fn a_port_is_given_once() {
             a/wants-both SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 80/TCP free: at 10.0.0.1 it is taken by service a/first
         "#]],
     );
-    // The next one in turn, once the first has gone.
+    // Once the first is deleted, the next oldest gets the port.
     check(
         &[&[node(1, json!({}))][..], &services[..1], &services[4..]].concat(),
         expect![[r#"

@@ -1,7 +1,8 @@
-//! Marks nodes that no longer say that they are well, so that nothing is sent there and what is there moves away.
+//! Node lifecycle controller: marks and taints unhealthy nodes, so that they get no new pods or traffic and their pods
+//! are evicted.
 //!
-//! Behaviour: pkg/controller/nodelifecycle of Kubernetes v1.36. Pods are moved by `taint_eviction`.
-//! Invariant: where no node of any zone is well, it is the network or this process that is not, and nothing moves.
+//! Behaviour: pkg/controller/nodelifecycle of Kubernetes v1.36. `taint_eviction` deletes the pods. Invariant: if no
+//! node in any zone is ready, the fault is assumed to be in the network or this process, and nothing is evicted.
 
 mod plan;
 mod signs;
@@ -32,7 +33,7 @@ pub(crate) async fn run(cx: Context) {
     let (queue, tally) = (cx.queue.clone(), Arc::clone(&zones));
     nodes.on_change(move |old, new| {
         let concerned = lock(&tally).note(old, new);
-        // Whether a node's pods may move hangs on the other nodes too.
+        // Whether a node's pods may be evicted also depends on the other nodes.
         concerned.into_iter().for_each(|name| queue.add(Key::new("", name)));
         new.into_iter().for_each(|node| queue.add(Key::of(node)));
     });
@@ -80,11 +81,11 @@ async fn carry_out(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writ
             let message = format!("Node {name} status is now: NodeNotReady");
             cx.recorder.normal(&cx.config.clock, reference(node), "NodeNotReady", message);
         }
-        // The taints follow when this is seen.
+        // The next reconcile, triggered by this write, sets the taints.
         return Ok(());
     }
     if let Some(taints) = &plan.taints {
-        // Others set taints too: only over what was looked at.
+        // Others set taints too, so require the cached resourceVersion.
         let metadata = json!({"resourceVersion": node.resource_version()});
         let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"taints": taints}}));
         let patched = or_gone(api.patch(&name, &PatchParams::default(), &patch).await)?;
@@ -99,7 +100,7 @@ async fn carry_out(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writ
     Ok(())
 }
 
-/// Says of a pod what nobody on its node can say, so that services send nobody there.
+/// Marks a pod on an unreachable node as not ready, which removes it from Service endpoints.
 async fn not_ready(cx: &Context, caches: &Caches, pod: &Pod, writes: &mut Writes) -> Result<(), Error> {
     let now = cx.config.clock.now();
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);

@@ -1,4 +1,4 @@
-//! What is to be done about a node.
+//! Pure planning for a node.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use serde_json::{Value, json};
 
 use super::zones::Leave;
 
-/// A node that has not renewed its lease for so long is not trusted to be well.
+/// A node without a heartbeat for this long is unreachable.
 const GRACE: Duration = Duration::from_secs(50);
-/// So long a new node may take to say anything.
+/// Time a new node has to post its first status.
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// Conditions that nothing new may come to, with the taints that say so.
+/// Node conditions and their `NoSchedule` taints.
 const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
 ];
-/// What only the node itself can know.
+/// Conditions that only the node itself reports.
 const SELF_REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// What is to be done.
+/// Changes to make for a node.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// Its conditions become unknown.
+    /// Set when its conditions must become `Unknown`.
     pub(super) lost: Option<Loss>,
-    /// Nobody has heard of it for too long.
+    /// Whether its last heartbeat is older than the grace period.
     pub(super) silent: bool,
     /// Its taints, if they change.
     pub(super) taints: Option<Vec<Taint>>,
-    /// When its lease will be too old, or its pods may move.
+    /// Time until its grace period ends or its pods may be evicted.
     pub(super) again: Option<Duration>,
 }
 
-/// A node of which nobody hears any more.
+/// The status update for a node that stopped sending heartbeats.
 #[derive(Debug, PartialEq)]
 pub(super) struct Loss {
-    /// What is known of it from now on: nothing.
+    /// Its conditions, set to `Unknown`.
     pub(super) conditions: Vec<Value>,
-    /// Whether it was well before.
+    /// Whether it was ready before.
     pub(super) was_ready: bool,
 }
 
@@ -52,7 +52,7 @@ fn conditions(node: &Node) -> &[NodeCondition] {
     node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// `True`, `False` or `Unknown`, if it is said.
+/// Returns the status of a node condition (`True`, `False` or `Unknown`), if present.
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a str> {
     conditions(node).iter().find(|own| own.type_ == kind).map(|own| own.status.as_str())
 }
@@ -61,7 +61,7 @@ fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
-/// Plans for a node that was last heard of so long ago. `may_move` is asked only if its pods are to move now.
+/// Plans for a node given the age of its last heartbeat. `may_evict` is called only if its pods should be evicted.
 pub(super) fn plan(node: &Node, silence: Duration, now: Timestamp, may_move: impl FnOnce() -> Leave) -> Plan {
     let ready = condition(node, "Ready");
     let grace = if ready.is_none() { STARTUP_GRACE } else { GRACE };
@@ -89,11 +89,11 @@ pub(super) fn plan(node: &Node, silence: Duration, now: Timestamp, may_move: imp
         wanted.push((key, "NoSchedule"));
         let ours = |taint: &&Taint| taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&&*taint.key);
         let moving = taints(node).iter().any(|taint| ours(&taint));
-        // A node that never was ready has nothing to move away.
+        // A node that never reported readiness has nothing to evict.
         let leave = ready.map_or(Leave::Never, |_| may_move());
         match leave {
             Leave::Now => wanted.push((key, "NoExecute")),
-            // What was decided stands; there is no hurry to it.
+            // Keep an existing taint; the rate limit applies only to new ones.
             Leave::Later(_) if moving => wanted.push((key, "NoExecute")),
             Leave::Later(wait) => plan.again = Some(plan.again.map_or(wait, |again| again.min(wait))),
             Leave::Never => {}
@@ -104,7 +104,7 @@ pub(super) fn plan(node: &Node, silence: Duration, now: Timestamp, may_move: imp
     plan
 }
 
-/// The taints of others, and ours as they are to be.
+/// Returns the taints with this controller's set to `desired` and all others unchanged.
 fn with_taints(before: &[Taint], wanted: &[(&str, &str)], now: Timestamp) -> Vec<Taint> {
     let pressures = PRESSURES.map(|(_, key)| key);
     let ours = |key: &str| [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || pressures.contains(&key);
@@ -127,7 +127,7 @@ fn with_taints(before: &[Taint], wanted: &[(&str, &str)], now: Timestamp) -> Vec
     after
 }
 
-/// The conditions of a node of which nobody has heard, or never did.
+/// Returns the `Unknown` conditions for a node that stopped posting, or never posted, its status.
 fn unknown(node: &Node, now: Timestamp) -> Vec<Value> {
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let of = |kind: &&str| {

@@ -1,7 +1,7 @@
-//! When nodes were last heard of.
+//! Node heartbeat tracking.
 //!
-//! By the time that has passed here since something new came from a node. What a node says of the time is by its own
-//! clock, and clocks of machines differ and are set: neither may make a node that is well look lost, nor the reverse.
+//! Heartbeat age is measured on the local monotonic clock, from when an update was observed. The node's own timestamps
+//! are not trusted: clock skew and clock changes must not make a healthy node look unreachable, or the reverse.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,13 +14,13 @@ use corten_client::Informer;
 use kube::ResourceExt;
 use tokio::time::Instant;
 
-/// Signs of life, by the nodes' names. Clones share them.
+/// Time of the last heartbeat, by node name. Clones share state.
 #[derive(Clone, Default)]
 pub(super) struct Signs(Arc<Mutex<HashMap<String, Instant>>>);
 
 impl Signs {
-    /// Listens for signs of life. Nodes that are there are taken to have given one just now: while nobody served, none
-    /// could.
+    /// Starts tracking heartbeats. Existing nodes count as having just sent one, because they could not while the
+    /// control plane was down.
     pub(super) fn listen(nodes: &Informer<Node>, leases: &Informer<Lease>) -> Self {
         let own = Self::default();
         let signs = own.clone();
@@ -30,7 +30,7 @@ impl Signs {
             }
         });
         let signs = own.clone();
-        // What it posts itself is a sign too: a node that comes back may not have renewed its lease yet.
+        // A status update is a heartbeat too: a returning node may not have renewed its lease yet.
         nodes.on_change(move |old, new| match new {
             None => old.into_iter().for_each(|node| {
                 signs.lock().remove(&node.name_any());
@@ -41,7 +41,7 @@ impl Signs {
         own
     }
 
-    /// How long a node has been silent.
+    /// Returns the time since a node's last heartbeat.
     pub(super) fn silence(&self, node: &str) -> Duration {
         self.lock().get(node).map_or(Duration::ZERO, Instant::elapsed)
     }

@@ -1,4 +1,4 @@
-//! How many nodes of each zone are well, and so how fast pods may move away from those that are not.
+//! Zone health and the resulting eviction rate limit.
 //!
 //! Behaviour: handleDisruption in pkg/controller/nodelifecycle of Kubernetes v1.36.
 
@@ -13,25 +13,25 @@ use super::plan::condition;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
-/// Between two nodes whose pods move.
+/// Interval between the evictions of two nodes.
 const PACE: Duration = Duration::from_secs(10);
-/// The same in a large zone of which much is not well.
+/// The interval in a large, partially disrupted zone.
 const SLOW_PACE: Duration = Duration::from_secs(100);
-/// From how many nodes on a zone is large.
+/// A zone with more nodes than this is large.
 const LARGE: usize = 50;
-/// The share of a zone, in percent, that is much.
+/// Percentage of unready nodes at which a zone is partially disrupted.
 const MUCH: usize = 55;
 
-/// Whether the pods of a node that is not well may move away.
+/// Whether the pods of an unready node may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leave {
     Now,
     Later(Duration),
-    /// Not before more nodes are well.
+    /// Not until more nodes are ready.
     Never,
 }
 
-/// What is known of all nodes.
+/// Zone and readiness of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     nodes: HashMap<String, (String, bool)>,
@@ -42,11 +42,11 @@ pub(super) struct Zones {
 struct Zone {
     well: usize,
     unwell: usize,
-    /// When the next node may be left, and which one was last.
+    /// When the next node may be evicted, and the name of the last one.
     next: Option<(Instant, String)>,
 }
 
-/// How well a zone is.
+/// Disruption state of a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Normal,
@@ -64,7 +64,7 @@ impl Zone {
         }
     }
 
-    /// The time between two nodes; `None` if none is left at all.
+    /// Returns the interval between node evictions; `None` if evictions are stopped.
     fn pace(&self) -> Option<Duration> {
         match self.state() {
             State::Normal | State::Full => Some(PACE),
@@ -80,7 +80,7 @@ fn zone_of(node: &Node) -> String {
 }
 
 impl Zones {
-    /// Notes what became of a node. Returns the nodes that are not well, if what may become of these has changed.
+    /// Records a node change. Returns the unready nodes if the eviction rates changed.
     pub(super) fn note(&mut self, old: Option<&Node>, new: Option<&Node>) -> Vec<String> {
         let Some(name) = new.or(old).map(ResourceExt::name_any) else { return Vec::new() };
         let now = new.map(|node| (zone_of(node), condition(node, "Ready") == Some("True")));
@@ -112,7 +112,7 @@ impl Zones {
         (self.all_are_lost(), self.zones.iter().map(|(name, zone)| (name.clone(), zone.pace())).collect())
     }
 
-    /// Whether the pods of a node that is not well may move away now. Who is told so has used up its zone's turn.
+    /// Whether the pods of an unready node may be evicted now. `Now` consumes the zone's rate limit.
     pub(super) fn may_move(&mut self, node: &Node, now: Instant) -> Leave {
         if self.all_are_lost() {
             return Leave::Never;
@@ -143,7 +143,7 @@ mod tests {
         serde_json::from_value(object).expect("a node")
     }
 
-    /// So many nodes of a zone, of which so many are not well.
+    /// Builds a zone of `all` nodes, of which `not_ready` are not ready.
     fn zones(all: usize, unwell: usize) -> Zones {
         let mut zones = Zones::default();
         for number in 0..all {
@@ -164,12 +164,12 @@ mod tests {
         assert_eq!(leaves(&mut zones(10, 2), &["n0", "n1", "n0"]), [Leave::Now, wait(10), Leave::Now]);
         assert_eq!(leaves(&mut zones(5, 3), &["n0"]), [wait(3600)], "60 % of a small zone");
         assert_eq!(leaves(&mut zones(6, 3), &["n0"]), [Leave::Now], "50 %");
-        assert_eq!(leaves(&mut zones(3, 2), &["n0"]), [Leave::Now], "two are not many");
+        assert_eq!(leaves(&mut zones(3, 2), &["n0"]), [Leave::Now], "two unready nodes are not a disruption");
         assert_eq!(leaves(&mut zones(100, 60), &["n0", "n1"]), [Leave::Now, wait(100)]);
-        assert_eq!(leaves(&mut zones(1, 1), &["n0"]), [Leave::Never], "nothing is well");
+        assert_eq!(leaves(&mut zones(1, 1), &["n0"]), [Leave::Never], "no node is ready");
         let mut two = zones(2, 2);
         two.note(None, Some(&node("other", "b", true)));
-        assert_eq!(leaves(&mut two, &["n0"]), [Leave::Now], "another zone is");
+        assert_eq!(leaves(&mut two, &["n0"]), [Leave::Now], "another zone is healthy");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What volumes, claims and classes say of themselves.
+//! Accessors for PersistentVolumes, PersistentVolumeClaims and StorageClasses.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use corten_api::meta::ObjectMeta;
 use corten_api::quantity::Quantity;
 
-/// The claim knows its volume, and the volume its claim.
+/// Marks a claim whose binding is complete.
 pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// It was the controller who chose, so the controller may take it back.
+/// Marks a binding that the controller made and may therefore undo.
 pub(crate) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// Who made a volume.
+/// The provisioner that created a volume.
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Who is to make a volume for a claim.
+/// The provisioner that should create a claim's volume.
 pub(crate) const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// The same, for provisioners that are older.
+/// The same annotation, for older provisioners.
 pub(crate) const BETA_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 /// The node from which the storage must be reachable: that of the first pod.
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// How objects named their class before there was a field.
+/// Legacy annotation that predates `storageClassName`.
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const DEFAULT_MARKS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
@@ -29,13 +29,13 @@ pub(crate) fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str>
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// Class of a claim; empty for none.
+/// Returns a claim's storage class; empty if it has none.
 pub(crate) fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&claim.metadata, BETA_CLASS).or(named).unwrap_or_default()
 }
 
-/// Whether a claim leaves its class to the cluster; the empty class is a choice, too.
+/// Whether a claim does not specify a class. An empty class name counts as specified.
 pub(super) fn leaves_class_open(claim: &PersistentVolumeClaim) -> bool {
     let named = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
     !named && annotation(&claim.metadata, BETA_CLASS).is_none()
@@ -46,7 +46,7 @@ pub(super) fn class_of_volume(volume: &PersistentVolume) -> &str {
     annotation(&volume.metadata, BETA_CLASS).or(named).unwrap_or_default()
 }
 
-/// The default class: the newest, of several as old the first by name.
+/// Returns the default class: the newest, with ties broken by name.
 pub(super) fn default_class<'a>(classes: impl Iterator<Item = &'a StorageClass>) -> Option<&'a StorageClass> {
     let marked =
         classes.filter(|class| DEFAULT_MARKS.iter().any(|mark| annotation(&class.metadata, mark) == Some("true")));
@@ -56,7 +56,7 @@ pub(super) fn default_class<'a>(classes: impl Iterator<Item = &'a StorageClass>)
     })
 }
 
-/// Claims of this class wait for their first pod.
+/// Whether the binding mode is `WaitForFirstConsumer`.
 pub(super) fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
@@ -69,17 +69,17 @@ pub(crate) fn phase_of_claim(claim: &PersistentVolumeClaim) -> &str {
     claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// The volume that a claim names; empty for none.
+/// Returns a claim's `volumeName`; empty if unset.
 pub(crate) fn volume_of(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
 
-/// The claim that a volume names.
+/// Returns a volume's `claimRef`.
 pub(crate) fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// Whether a volume names this claim: by its UID, or by its name alone if an administrator wrote it.
+/// Whether a volume refers to this claim: by UID, or by name alone if an administrator pre-bound it.
 pub(super) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     claim_of(volume).is_some_and(|reference| {
         reference.name == claim.metadata.name
@@ -88,7 +88,7 @@ pub(super) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -
     })
 }
 
-/// The UID in a reference, if it is bound to one object.
+/// Returns the UID of a reference, if set.
 pub(super) fn uid_of(reference: &ObjectReference) -> Option<&str> {
     reference.uid.as_deref().filter(|uid| !uid.is_empty())
 }
@@ -102,13 +102,13 @@ pub(crate) fn capacity(volume: &PersistentVolume) -> Quantity {
     storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
-/// How much a claim asks for.
+/// Returns the storage that a claim requests.
 pub(crate) fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     storage(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-/// How much a claim has.
+/// Returns the capacity in a claim's status.
 pub(crate) fn granted(claim: &PersistentVolumeClaim) -> Quantity {
     storage(claim.status.as_ref().and_then(|status| status.capacity.as_ref()))
 }

@@ -1,4 +1,4 @@
-//! Which volume a claim gets: pure.
+//! Matches claims to volumes. Pure.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#binding>
 
@@ -18,8 +18,8 @@ pub(super) struct Place<'a> {
     pub(super) labels: &'a BTreeMap<String, String>,
 }
 
-/// The volume for a claim: one that names it already; else, unless the claim `waits` for its first pod, of those that
-/// are free and fit the one with the fewest access modes, and of these the smallest.
+/// Returns the best volume for a claim. A pre-bound volume wins. Otherwise, unless `delay_binding` is set, it is the
+/// available matching volume with the fewest access modes, then the smallest.
 pub(super) fn best<'a>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [Arc<PersistentVolume>],
@@ -39,7 +39,7 @@ pub(super) fn best<'a>(
     let selector = match selector.map(Labels::from_selector) {
         None => Labels::default(),
         Some(Ok(selector)) => selector,
-        // What cannot be understood selects nothing.
+        // An invalid selector selects nothing.
         Some(Err(_)) => return None,
     };
     let free = volumes.iter().filter(|volume| {
@@ -56,7 +56,7 @@ pub(super) fn best<'a>(
     })
 }
 
-/// Why a volume that a claim asks for by name cannot be its own.
+/// Returns why a claim cannot bind to the volume that it names.
 pub(super) fn objection(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
     if capacity(volume) < requested(claim) {
         return Some("requested PV is too small");
@@ -70,9 +70,9 @@ pub(super) fn objection(volume: &PersistentVolume, claim: &PersistentVolumeClaim
     shape(volume, claim)
 }
 
-/// Why the storage itself does not do, whoever it belongs to.
+/// Returns why a volume's size, volume mode or access modes do not satisfy a claim.
 fn shape(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
-    let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else { return Some("it has no spec") };
+    let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else { return Some("volume or claim has no spec") };
     if capacity(volume) < requested(claim) {
         return Some("requested PV is too small");
     }

@@ -1,10 +1,10 @@
-//! Brings claims and volumes together, and says what becomes of volumes whose claims are gone.
+//! PersistentVolume controller: binds claims to volumes and reclaims volumes whose claims are deleted.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/storage/persistent-volumes/>
-//! Invariant: a claim that is bound never gets another volume, and a volume never shows its data to another claim.
+//! Spec: <https://kubernetes.io/docs/concepts/storage/persistent-volumes/> Invariant: a bound claim never gets another
+//! volume, and a volume never exposes its data to another claim.
 //!
-//! One worker looks at claims and volumes, so that no two claims are given the same volume. Keys with a namespace are
-//! claims, those without are volumes.
+//! A single worker handles claims and volumes, so that two claims never get the same volume. Keys with a namespace are
+//! claims; the others are volumes.
 
 pub(crate) mod facts;
 mod matching;
@@ -59,9 +59,9 @@ struct Binder {
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
     nodes: Informer<Node>,
-    /// Who uses which claim.
+    /// The pods that use each claim.
     users: Arc<Mutex<Users>>,
-    /// What people were told last, so that they are told once.
+    /// The last event of each object, to avoid repeating it.
     told: Arc<Mutex<HashMap<Key, String>>>,
 }
 
@@ -70,7 +70,7 @@ struct Binder {
 struct Users(HashMap<Key, BTreeMap<String, Option<String>>>);
 
 impl Users {
-    /// Notes a change of a pod; answers which claims it is about.
+    /// Records a pod change and returns the affected claims.
     fn note(&mut self, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
         let key = |pod: &Pod, claim: String| Key::new(pod.namespace().unwrap_or_default(), claim);
         let mut about = BTreeSet::new();
@@ -97,7 +97,7 @@ impl Users {
         about
     }
 
-    /// The pods that wait for a node, and the node of one that does not.
+    /// Returns a claim's unscheduled pods, and the node of a scheduled one.
     fn of(&self, claim: &Key) -> (BTreeSet<String>, Option<String>) {
         let pods = || self.0.get(claim).into_iter().flatten();
         let waiting = pods().filter(|(_, node)| node.is_none()).map(|(pod, _)| pod.clone()).collect();
@@ -114,7 +114,7 @@ fn key_of(reference: &ObjectReference) -> Key {
 }
 
 impl Binder {
-    /// What must be looked at when something changes.
+    /// Registers the event handlers that enqueue claims and volumes.
     fn follow(&self, queue: &Queue, pods: &Informer<Pod>) {
         let (own, volumes) = (queue.clone(), self.volumes.clone());
         self.claims.on_change(move |old, new| {
@@ -123,7 +123,7 @@ impl Binder {
             if !volume_of(claim).is_empty() {
                 own.add(Key::new("", volume_of(claim)));
             } else if new.is_none() {
-                // Volumes may have been bound to it of which it knew nothing yet.
+                // Volumes may already be bound to the claim without its `volumeName` being set.
                 let bound = |volume: &&Arc<PersistentVolume>| {
                     claim_of(volume).is_some_and(|reference| reference.uid == claim.metadata.uid)
                 };
@@ -138,7 +138,7 @@ impl Binder {
                 own.add(key_of(reference));
             }
             if new.is_some_and(|volume| claim_of(volume).is_none() && phase_of_volume(volume) == "Available") {
-                // It is free for anybody.
+                // Any unbound claim may match it.
                 claims.list().iter().filter(|claim| is_unbound(claim)).for_each(|claim| own.add(Key::of(&**claim)));
             }
         });
@@ -165,7 +165,7 @@ impl Binder {
         } else {
             self.sync_claim(cx, key, &mut writes).await
         };
-        // Also after a failure: what was written must be seen before the next look.
+        // Even after a failure, the cache must reflect the writes before the next reconcile.
         writes.settle().await;
         result?;
         Ok(Next::Wait)
@@ -218,7 +218,7 @@ impl Binder {
         self.carry_out(cx, None, steps, versions, writes).await
     }
 
-    /// A volume. That it is gone is believed only to the API server.
+    /// Returns a volume. A cache miss is confirmed with the API server.
     async fn volume(&self, cx: &Context, name: &str) -> Result<Option<Arc<PersistentVolume>>, Error> {
         if let Some(volume) = self.volumes.get("", name) {
             return Ok(Some(volume));
@@ -227,7 +227,7 @@ impl Binder {
         Ok(api.get_opt(name).await?.map(Arc::new))
     }
 
-    /// The claim that a volume names. That it is gone is believed only to the API server.
+    /// Returns the claim that a volume refers to. A cache miss is confirmed with the API server.
     async fn claim(&self, cx: &Context, named: &ObjectReference) -> Result<Option<Arc<PersistentVolumeClaim>>, Error> {
         let key = key_of(named);
         let known = self.claims.by_key(&key);
@@ -242,7 +242,7 @@ impl Binder {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells people what they were not told before.
+    /// Records the planned events, skipping a repeat of the previous one.
     fn tell(&self, cx: &Context, key: &Key, steps: &[Step], object: impl Fn() -> ObjectReference) {
         let mut known = None;
         for step in steps {
@@ -262,8 +262,8 @@ impl Binder {
         }
     }
 
-    /// Writes what was planned. Each write is over the version that was looked at, or that this work itself has
-    /// written; `versions` has those of the volumes by name, and that of the claim without a name.
+    /// Executes the steps. Each write is conditional on the cached or last written resourceVersion. `versions` holds
+    /// those by volume name, and the claim's under the empty name.
     async fn carry_out(
         &self,
         cx: &Context,
@@ -309,7 +309,7 @@ impl Binder {
     }
 }
 
-/// Makes a patch hold only for one version of its object.
+/// Makes a patch conditional on a resourceVersion.
 fn over(patch: &mut Value, version: Option<&String>) {
     if let Some(version) = version {
         patch["metadata"]["resourceVersion"] = version.as_str().into();

@@ -1,7 +1,7 @@
-//! What is to be written so that claims and volumes find each other: pure.
+//! Pure planning for binding claims and volumes.
 //!
-//! A bond has two halves, the volume's `claimRef` and the claim's `volumeName`. The volume's is written first, so that
-//! a start that was broken off is always taken up from there.
+//! A binding has two halves, the volume's `claimRef` and the claim's `volumeName`. The volume's is written first, so
+//! that an interrupted binding always resumes from there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use super::facts::{
 use super::matching::{Place, best, objection};
 use crate::local_path;
 
-/// Volumes of such a class are made by hand.
+/// Provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
-/// What the provisioners that were once part of Kubernetes are called.
+/// Name prefix of the in-tree provisioners.
 const IN_TREE: &str = "kubernetes.io/";
 
-/// One thing to do, in order; the first that fails ends the work.
+/// One step of a plan. Steps run in order and stop at the first failure.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// Changes a volume's metadata and spec.
@@ -35,9 +35,9 @@ pub(super) enum Step {
     Claim { patch: Value },
     /// Changes the claim's status.
     ClaimStatus { patch: Value },
-    /// Tells people, about the claim or the volume that is worked on.
+    /// Records an event on the claim or volume being reconciled.
     Tell { warning: bool, reason: &'static str, message: String },
-    /// The claim must be looked at.
+    /// Enqueues the volume's claim.
     Look,
 }
 
@@ -49,7 +49,7 @@ fn warn(reason: &'static str, message: impl Into<String>) -> Step {
     Step::Tell { warning: true, reason, message: message.into() }
 }
 
-/// What a claim is planned from.
+/// Observed state for planning a claim.
 pub(super) struct Surroundings<'a> {
     pub(super) claim: &'a PersistentVolumeClaim,
     /// All volumes; for a claim that names one, that one is enough.
@@ -57,13 +57,13 @@ pub(super) struct Surroundings<'a> {
     pub(super) classes: &'a [Arc<StorageClass>],
     /// The node that was selected for the claim.
     pub(super) place: Option<Place<'a>>,
-    /// Names of the pods that use the claim and wait for a node.
+    /// Names of the unscheduled pods that use the claim.
     pub(super) waiting: &'a BTreeSet<String>,
-    /// The node of a pod that uses the claim and has one.
+    /// The node of a scheduled pod that uses the claim.
     pub(super) used_on: Option<&'a str>,
 }
 
-/// Brings a claim to its volume.
+/// Plans the binding of a claim.
 pub(super) fn claim(around: &Surroundings<'_>) -> Vec<Step> {
     let claim = around.claim;
     let wanted = volume_of(claim);
@@ -94,7 +94,7 @@ fn find<'a>(volumes: &'a [Arc<PersistentVolume>], name: &str) -> Option<&'a Arc<
     volumes.iter().find(|volume| volume.metadata.name.as_deref() == Some(name))
 }
 
-/// A claim that was bound once: it has that volume or none.
+/// Plans for a claim that has been bound: it keeps its volume or becomes `Lost`.
 fn bound(around: &Surroundings<'_>) -> Vec<Step> {
     let claim = around.claim;
     let lost = |reason, message: &str| {
@@ -116,7 +116,7 @@ fn bound(around: &Surroundings<'_>) -> Vec<Step> {
     lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
 }
 
-/// A claim that takes any volume that fits.
+/// Plans for a claim that accepts any matching volume.
 fn unbound(around: &Surroundings<'_>) -> Vec<Step> {
     let claim = around.claim;
     if claim.metadata.deletion_timestamp.is_some() {
@@ -141,7 +141,7 @@ fn unbound(around: &Surroundings<'_>) -> Vec<Step> {
         None => {
             vec![warn("ProvisioningFailed", format!("storageclass.storage.k8s.io {class_name:?} not found"))]
         }
-        // A pod that was given its node by hand: no scheduler will tell.
+        // The pod's node was set directly, so no scheduler will select one.
         Some(_) if waits && around.used_on.is_some() => {
             vec![Step::Claim { patch: json!({"metadata": {"annotations": {SELECTED_NODE: around.used_on}}}) }]
         }
@@ -164,7 +164,7 @@ fn join(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(",")
 }
 
-/// Says who is to make a volume for the claim.
+/// Annotates the claim with the provisioner that should create its volume.
 fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Vec<Step> {
     let provisioner = class.provisioner.as_str();
     if provisioner == NO_PROVISIONER || (provisioner.starts_with(IN_TREE) && provisioner.matches('/').count() == 1) {
@@ -195,7 +195,7 @@ fn pending(claim: &PersistentVolumeClaim) -> Vec<Step> {
     vec![Step::ClaimStatus { patch: json!({"status": {"phase": "Pending"}}) }]
 }
 
-/// Whatever is missing of the bond.
+/// Returns the steps that complete a binding.
 fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
     let mut steps = Vec::new();
     let name = volume.name_any();
@@ -226,7 +226,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
     let mut changed = Map::new();
     if phase_of_claim(claim) != "Bound" {
         changed.insert("phase".to_owned(), "Bound".into());
-        // Afterwards it changes only when the volume has grown.
+        // After binding, the capacity changes only through expansion.
         changed.insert("capacity".to_owned(), json!(spec.capacity));
     }
     if status.access_modes != spec.access_modes {
@@ -242,7 +242,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
     steps
 }
 
-/// Whatever is missing of a volume's phase. What others have said of a volume in this phase stays.
+/// Sets a volume's phase if it differs. Otherwise the existing message and reason are kept.
 fn phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
     (phase_of_volume(volume) != phase).then(|| Step::VolumeStatus {
         name: volume.name_any(),
@@ -250,8 +250,8 @@ fn phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
     })
 }
 
-/// Brings a volume to the phase that its claim gives it. `claim` is the one that it names, if that is there; the API
-/// server was asked.
+/// Plans the phase of a volume. `claim` is the claim that it refers to; `None` if that does not exist, as confirmed by
+/// the API server.
 pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Vec<Step> {
     let Some(reference) = claim_of(volume) else { return phase(volume, "Available").into_iter().collect() };
     let Some(uid) = uid_of(reference) else {
@@ -277,7 +277,7 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
             vec![Step::Look]
         }
         name if name == volume.name_any() => phase(volume, "Bound").into_iter().collect(),
-        // The claim has found another one.
+        // The claim is bound to another volume.
         _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => reclaim(volume),
         _ => unbind(volume),
     }
@@ -288,7 +288,7 @@ fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or("Retain")
 }
 
-/// What becomes of a volume whose claim is gone.
+/// Applies the reclaim policy to a volume whose claim is deleted.
 fn reclaim(volume: &PersistentVolume) -> Vec<Step> {
     let failed = |reason, message: String| {
         if phase_of_volume(volume) == "Failed" {
@@ -299,7 +299,7 @@ fn reclaim(volume: &PersistentVolume) -> Vec<Step> {
     };
     match policy(volume) {
         "Recycle" => failed("VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
-        // Whoever made it sees that it is released, and deletes it.
+        // Its provisioner deletes it once it is `Released`.
         "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some() => released(volume),
         "Delete" => {
             let message = format!(
@@ -319,7 +319,7 @@ fn released(volume: &PersistentVolume) -> Vec<Step> {
     phase(volume, "Released").into_iter().collect()
 }
 
-/// Takes the claim from a volume; if an administrator wrote it there, its name stays.
+/// Unbinds a volume. A `claimRef` set by an administrator keeps its name.
 fn unbind(volume: &PersistentVolume) -> Vec<Step> {
     let patch = if annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_some() {
         json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})

@@ -1,4 +1,4 @@
-//! Claims and volumes in tables: what is seen, and what is then written.
+//! Table tests of claim and volume planning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn of<K: DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).expect("an object")
 }
 
-/// Lays the fields of `change` over an object.
+/// Merges `change` into an object.
 fn changed(mut object: Value, change: Value) -> Value {
     json_patch_merge(&mut object, &change);
     object
@@ -33,7 +33,7 @@ fn json_patch_merge(object: &mut Value, change: &Value) {
     }
 }
 
-/// A claim `a/c` with UID 1 for a gibibyte of class `fast`.
+/// Builds claim `a/c` with UID 1, requesting 1 GiB of class `fast`.
 fn claim(change: Value) -> PersistentVolumeClaim {
     let object = json!({"metadata": {"name": "c", "namespace": "a", "uid": "1"}, "status": {"phase": "Pending"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "fast",
@@ -41,7 +41,7 @@ fn claim(change: Value) -> PersistentVolumeClaim {
     of(changed(object, change))
 }
 
-/// A free volume of a gibibyte of class `fast`.
+/// Builds an available 1 GiB volume of class `fast`.
 fn volume(name: &str, change: Value) -> Arc<PersistentVolume> {
     let object = json!({"metadata": {"name": name}, "status": {"phase": "Available"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "fast",
@@ -49,7 +49,7 @@ fn volume(name: &str, change: Value) -> Arc<PersistentVolume> {
     Arc::new(of(changed(object, change)))
 }
 
-/// A change of a volume: it names this claim.
+/// Returns a change that sets a volume's `claimRef`.
 fn named(name: &str, uid: &str) -> Value {
     let uid = Some(uid).filter(|uid| !uid.is_empty());
     json!({"spec": {"claimRef": {"namespace": "a", "name": name, "uid": uid}}})
@@ -71,7 +71,7 @@ fn shown(steps: Vec<Step>) -> String {
     steps.into_iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// What is planned for a claim in a cluster with the classes `fast` and `late`, which waits for the first pod.
+/// Plans a claim with the classes `fast` and `late`; the latter waits for the first consumer.
 fn plan_claim(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>]) -> String {
     plan_used(claim, volumes, &[], None)
 }
@@ -97,7 +97,7 @@ fn the_smallest_volume_that_fits_is_taken() {
     let size = |size: &str| json!({"spec": {"capacity": {"storage": size}}});
     let sizes = [volume("small", size("500Mi")), volume("big", size("5Gi")), volume("right", size("2Gi"))];
     assert_eq!(pick(&claim(json!({})), &sizes), "right");
-    // Fewer access modes go before less room.
+    // Fewer access modes take precedence over a smaller size.
     let modes = json!({"spec": {"accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}});
     assert_eq!(pick(&claim(json!({})), &[volume("many", modes.clone()), volume("few", size("9Gi"))]), "few");
     assert_eq!(pick(&claim(modes.clone()), &[volume("many", modes), volume("few", json!({}))]), "many");
@@ -115,7 +115,7 @@ fn the_smallest_volume_that_fits_is_taken() {
     let selector = json!({"spec": {"selector": {"matchLabels": {"disk": "ssd"}}}});
     let labelled = json!({"metadata": {"labels": {"disk": "ssd"}}});
     assert_eq!(pick(&claim(selector), &[volume("a", json!({})), volume("b", labelled)]), "b");
-    // One that is kept for the claim is its own, whatever its class; but it must be big enough.
+    // A pre-bound volume wins regardless of its class, but must be big enough.
     let kept = changed(named("c", ""), json!({"spec": {"storageClassName": "slow"}}));
     assert_eq!(pick(&claim(json!({})), &[volume("a", json!({})), volume("kept", kept)]), "kept");
     let tight = changed(named("c", ""), size("1Mi"));
@@ -142,7 +142,7 @@ fn a_claim_and_a_volume_are_bound_from_both_sides() {
         volume v {"phase":"Bound","message":null,"reason":null}
         claim {"metadata":{"annotations":{"pv.kubernetes.io/bind-completed":"yes","pv.kubernetes.io/bound-by-controller":"yes"}},"spec":{"volumeName":"v"}}
         claim {"phase":"Bound","capacity":{"storage":"1Gi"},"accessModes":["ReadWriteOnce"]}"#]].assert_eq(&steps);
-    // Taken up where it was broken off.
+    // An interrupted binding resumes.
     let half = volume("v", changed(named("c", "1"), json!({"status": {"phase": "Bound"}})));
     expect![[r#"
         claim {"metadata":{"annotations":{"pv.kubernetes.io/bind-completed":"yes","pv.kubernetes.io/bound-by-controller":"yes"}},"spec":{"volumeName":"v"}}
@@ -160,7 +160,7 @@ fn what_is_bound_stays_bound_and_needs_nothing() {
     let bound = volume("v", changed(named("c", "1"), json!({"status": {"phase": "Bound"}})));
     assert_eq!(plan_claim(&claim(bound_claim()), &[Arc::clone(&bound)]), "");
     assert_eq!(shown(plan::volume(&bound, Some(&claim(bound_claim())))), "");
-    // Conditions and words of others are left alone.
+    // A message and reason set by others are kept.
     let said = changed(named("c", "1"), json!({"status": {"phase": "Bound", "message": "m", "reason": "r"}}));
     assert_eq!(shown(plan::volume(&volume("v", said), Some(&claim(bound_claim())))), "");
 }
@@ -223,7 +223,7 @@ fn a_claim_that_finds_nothing_is_told_why() {
         plan_claim(&of_class("none"), &[]),
         plan_claim(&claim(json!({})), &[]),
         plan_claim(&claim(asked), &[]),
-        // A free volume is not taken before the first pod has a node.
+        // An available volume is not bound before the first pod is scheduled.
         plan_claim(&of_class("late"), &[volume("v", json!({"spec": {"storageClassName": "late"}}))]),
         plan_used(&of_class("late"), &[], &["p"], None),
         plan_used(&of_class("late"), &[], &["p", "q"], None),
@@ -259,7 +259,7 @@ fn a_claim_without_a_class_gets_the_default_one_later() {
     };
     let open = claim(json!({"spec": {"storageClassName": null}}));
     assert_eq!(plan(&open, &[]), r#"claim {"spec":{"storageClassName":"new"}}"#);
-    // A volume that fits as it is goes first.
+    // A matching volume takes precedence over the default class.
     assert!(plan(&open, &[volume("v", json!({"spec": {"storageClassName": null}}))]).starts_with("volume v"));
     let none = claim(json!({"spec": {"storageClassName": ""}}));
     assert!(plan(&none, &[]).starts_with("FailedBinding"));

@@ -1,4 +1,4 @@
-//! What ReplicaSets and ReplicationControllers have in common.
+//! Common interface of ReplicaSets and ReplicationControllers.
 
 use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use corten_api::api::core::v1::{PodTemplateSpec, ReplicationController};
@@ -7,7 +7,7 @@ use corten_client::Kind;
 use kube::Resource;
 use kube::core::NamespaceResourceScope;
 
-/// What is wanted of such an object.
+/// The desired state of a set.
 pub(crate) struct Wanted<'a> {
     pub(super) replicas: usize,
     pub(super) selector: Labels,
@@ -15,15 +15,15 @@ pub(crate) struct Wanted<'a> {
     pub(super) min_ready_seconds: i32,
 }
 
-/// A kind that keeps a number of equal pods.
+/// A kind that maintains a number of identical pods.
 pub(crate) trait Replicated: Kind + Resource<Scope = NamespaceResourceScope> {
-    /// Whether its status counts the pods that are ending.
+    /// Whether its status has `terminatingReplicas`.
     const TELLS_TERMINATING: bool;
 
-    /// Nothing if the object does not say.
+    /// Returns the desired state; `None` if the spec is incomplete or invalid.
     fn wanted(&self) -> Option<Wanted<'_>>;
 
-    /// Its status, in the one form.
+    /// Returns its status as a `ReplicaSetStatus`.
     fn status(&self) -> ReplicaSetStatus;
 }
 

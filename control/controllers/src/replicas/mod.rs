@@ -1,5 +1,5 @@
-//! Keeps `spec.replicas` pods alive for every ReplicaSet, and for every ReplicationController, which is the same without
-//! selectors that have operators.
+//! ReplicaSet and ReplicationController controller: maintains `spec.replicas` pods. The two differ in that
+//! ReplicationControllers have no set-based selectors.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/replicaset/>
 //! Behaviour: pkg/controller/replicaset of Kubernetes v1.36.
@@ -24,12 +24,12 @@ use crate::{claims, own_pods, owners, statuses};
 use kinds::Replicated;
 use plan::{Plan, plan};
 
-/// The controller of ReplicaSets.
+/// Runs the ReplicaSet controller.
 pub(crate) async fn sets(cx: Context) {
     run::<ReplicaSet>(cx).await;
 }
 
-/// The controller of ReplicationControllers.
+/// Runs the ReplicationController controller.
 pub(crate) async fn controllers(cx: Context) {
     run::<ReplicationController>(cx).await;
 }
@@ -56,13 +56,13 @@ async fn sync<K: Replicated>(cx: Context, caches: Arc<Caches<K>>, key: Key) -> R
     let again = plan.again;
     let mut writes = Writes::default();
     let result = carry_out(&cx, &*set, plan, &caches, &mut writes).await;
-    // Also after a failure: what was written must be seen before the next look.
+    // Even after a failure, the cache must reflect the writes before the next reconcile.
     writes.settle().await;
     result?;
     Ok(again.map_or(Next::Wait, Next::After))
 }
 
-/// UIDs of the sets that the same owner has, this one among them: their pods do the same work.
+/// Returns the UIDs of all sets with the same controller, including this one.
 fn related<K: Replicated>(set: &K, sets: &Informer<K>) -> Vec<String> {
     let own = set.uid().unwrap_or_default();
     let Some(owner) = owners::controller(set.meta()) else { return vec![own] };

@@ -1,4 +1,4 @@
-//! What is to be done about a set of equal pods, decided on plain data.
+//! Pure planning for a ReplicaSet or ReplicationController.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use crate::own_pods;
 use crate::owners;
 use crate::pods::{available_in, has_ended, is_active, is_ready, phase, ready_since, restarts};
 
-/// Most pods made or deleted at one go.
+/// Maximum pods created or deleted per reconcile.
 const BURST: usize = 500;
-/// What a pod says that its deletion costs: the cheaper goes first.
+/// Annotation with a pod's deletion cost; cheaper pods are deleted first.
 pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// What is to be done.
+/// Changes to make for a set.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) claims: Claims<Pod>,
     pub(super) create: Vec<Pod>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// The status that follows from what is there, with the conditions as they are.
+    /// The status computed from the current pods, with unchanged conditions.
     pub(super) status: ReplicaSetStatus,
-    /// When a pod will have been ready long enough, or may be replaced.
+    /// Time until a pod becomes available or may be replaced.
     pub(super) again: Option<Duration>,
 }
 
-/// Decides. `pods` are all that the set may claim and those of the sets that do the same work, whose UIDs are `related`.
+/// Plans for a set. `pods` holds the pods that it may claim and those of its related sets, whose UIDs are `related`.
 pub(super) fn plan<K: Replicated>(set: &K, pods: &[Arc<Pod>], related: &[String], now: Timestamp) -> Plan {
     let claims = Claims { own: Vec::new(), adopt: Vec::new(), release: Vec::new() };
     let mut plan = Plan { claims, create: Vec::new(), delete: Vec::new(), status: set.status(), again: None };
@@ -74,7 +74,7 @@ fn node_of(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
-/// How many pods of related sets each node has.
+/// Counts the pods of related sets on each node.
 fn beside<'a>(pods: &'a [Arc<Pod>], related: &[String]) -> BTreeMap<&'a str, usize> {
     let mut on_node = BTreeMap::new();
     for pod in pods.iter().filter(|pod| is_active(pod)) {
@@ -85,8 +85,8 @@ fn beside<'a>(pods: &'a [Arc<Pod>], related: &[String]) -> BTreeMap<&'a str, usi
     on_node
 }
 
-/// Who goes first, smallest first: without a node, pending, unready, cheap, beside many of its kind, ready for a short
-/// time, often restarted, young. Ages count by their magnitude: of those that are about as old, any may go.
+/// Sort key for deletion, lowest first: unscheduled, pending, unready, low cost, colocated with many related pods,
+/// recently ready, most restarts, newest. Ages are compared on a logarithmic scale.
 fn deletion_rank(pod: &Pod, beside: usize, now: Timestamp) -> impl Ord + use<> {
     let cost = pod.metadata.annotations.as_ref().and_then(|all| all.get(DELETION_COST));
     let cost: i32 = cost.and_then(|text| text.parse().ok()).unwrap_or(0);

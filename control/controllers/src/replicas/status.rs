@@ -1,4 +1,4 @@
-//! How a set of equal pods is.
+//! ReplicaSet and ReplicationController status.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use corten_base::Timestamp;
 use super::kinds::{Replicated, Wanted};
 use crate::pods::is_ready;
 
-/// The condition that says that pods cannot be made or deleted.
+/// Condition set when pods cannot be created or deleted.
 const FAILURE: &str = "ReplicaFailure";
 
-/// Counts the pods; the conditions stay as they are.
+/// Computes the replica counts, leaving the conditions unchanged.
 pub(super) fn of<K: Replicated>(
     set: &K,
     wanted: &Wanted<'_>,
@@ -38,7 +38,7 @@ pub(super) fn of<K: Replicated>(
     }
 }
 
-/// The status with its failure: said when it begins, with reason and message, and taken back when it is over.
+/// Adds the `ReplicaFailure` condition on the first failure and removes it on success.
 pub(super) fn with_failure(
     mut status: ReplicaSetStatus,
     failure: Option<(&str, String)>,

@@ -1,4 +1,4 @@
-//! Sets of equal pods, row by row.
+//! Table tests of replica planning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ fn pods_are_made_adopted_and_deleted_by_rank() {
         show(&set(1), &[pod("theirs", "other", "Running", true)]),
         show(&set(2), &[running("a"), pod("done", "set", "Failed", false)]),
         show(&set(0), &[running("a"), pod("c", "set", "Running", false)]),
-        // One that is ending counts no more, but is told of.
+        // A terminating pod is not a replica, but is reported in the status.
         show(&set(2), &[running("a"), ending(running("b"))]),
     ];
     expect_test::expect![[r#"
@@ -91,7 +91,7 @@ fn pods_are_made_adopted_and_deleted_by_rank() {
 
 #[test]
 fn pods_that_their_nodes_refuse_are_replaced_less_and_less_often() {
-    // By the seconds since they were made: how many are made now, and when is the next look.
+    // Maps pod ages in seconds to the number of pods created and the requeue delay.
     let look = |replicas, ages: &[i64], status: Value| {
         let made = |(number, age): (usize, &i64)| {
             let mut pod = (*pod(&number.to_string(), "set", "Failed", false)).clone();
@@ -115,7 +115,7 @@ fn pods_that_their_nodes_refuse_are_replaced_less_and_less_often() {
     assert_eq!(refused(1, &[255; 20]), (0, Some(1)), "the longest wait");
     assert_eq!(refused(1, &[1800; 20]), (1, None), "long ago");
     assert_eq!(refused(3, &[0, 0, 0]), (3, None));
-    assert_eq!(refused(3, &[0, 1, 1, 1]), (2, Some(1)), "one place is held");
+    assert_eq!(refused(3, &[0, 1, 1, 1]), (2, Some(1)), "one replacement is delayed");
     assert_eq!(look(1, &[0, 0], state(json!({"terminated": {"exitCode": 1}}))), (1, None), "they have run");
 }
 
@@ -147,7 +147,7 @@ fn cheap_pods_go_first_then_those_that_share_a_node_with_their_like() {
         on("b", "set", "n2", None),
         on("c", "set", "n2", None),
         on("d", "set", "n3", Some("-5")),
-        // Two of an older set of the same deployment, and one of somebody else's.
+        // Two pods of an older set of the same Deployment, and an unrelated one.
         on("old-1", "older", "n1", None),
         on("old-2", "older", "n1", None),
         on("theirs", "other", "n2", None),

@@ -1,4 +1,4 @@
-//! What makes each pod of a StatefulSet itself: its name, its labels, its host name and its volumes.
+//! The stable identity of a StatefulSet pod: name, labels, hostname and volumes.
 
 use std::collections::BTreeMap;
 
@@ -17,25 +17,25 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 /// The label that carries a pod's ordinal.
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The name of the set that a pod of this name would belong to, and its ordinal there.
+/// Splits a pod name into the set's name and the ordinal.
 pub(super) fn split(pod: &str) -> Option<(&str, i32)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
     let number: i32 = ordinal.parse().ok().filter(|number| *number >= 0)?;
-    // Only the plain form of a number names a pod.
+    // Accept only the canonical form of the number.
     (number.to_string() == ordinal).then_some((set, number))
 }
 
-/// The ordinal that a pod of this name has in the set.
+/// Returns the ordinal of a pod name in this set.
 pub(super) fn ordinal(set: &StatefulSet, pod: &str) -> Option<i32> {
     split(pod).filter(|(name, _)| Some(*name) == set.metadata.name.as_deref()).map(|(_, ordinal)| ordinal)
 }
 
-/// The labels by which a pod is known.
+/// Returns a pod's identity labels.
 fn labels(name: &str, ordinal: i32) -> [(String, String); 2] {
     [(POD_NAME.to_owned(), name.to_owned()), (POD_INDEX.to_owned(), ordinal.to_string())]
 }
 
-/// The labels of its identity that a pod lacks.
+/// Returns the identity labels that a pod lacks.
 pub(super) fn missing_labels(pod: &ObjectMeta, ordinal: i32) -> BTreeMap<String, String> {
     let name = pod.name.as_deref().unwrap_or_default();
     let own = pod.labels.as_ref();
@@ -43,7 +43,7 @@ pub(super) fn missing_labels(pod: &ObjectMeta, ordinal: i32) -> BTreeMap<String,
     labels(name, ordinal).into_iter().filter(|(key, value)| !has(key, value)).collect()
 }
 
-/// The pod of an ordinal, of one revision.
+/// Builds the pod for an ordinal and revision.
 pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32) -> Pod {
     let mut pod = own_pods::of_template(set, template);
     let name = format!("{}-{ordinal}", set.name_any());
@@ -56,7 +56,7 @@ pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str,
     spec.subdomain = set_spec.and_then(|spec| spec.service_name.clone()).filter(|service| !service.is_empty());
     let mut volumes: Vec<Volume> =
         set_spec.into_iter().flat_map(templates).map(|template| volume(set, template, ordinal)).collect();
-    // A claim takes the place of a volume of the same name.
+    // A claim template replaces a volume with the same name.
     let others = spec.volumes.take().unwrap_or_default();
     let replaced: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
     volumes.extend(others.into_iter().filter(|volume| !replaced.contains(&volume.name)));
@@ -82,19 +82,19 @@ fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32)
     format!("{}-{}-{ordinal}", template.name_any(), set.name_any())
 }
 
-/// The names of the claims of an ordinal.
+/// Returns the PVC names of an ordinal.
 pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = String> + '_ {
     set.spec.iter().flat_map(templates).map(move |template| claim_name(set, template, ordinal))
 }
 
-/// Whether a claim of this name could be one of the set's.
+/// Whether a PVC name matches one of the set's claim templates.
 pub(super) fn is_claim_name(set: &StatefulSet, claim: &str) -> bool {
     let Some((name, _)) = split(claim) else { return false };
     set.spec.iter().flat_map(templates).any(|template| format!("{}-{}", template.name_any(), set.name_any()) == name)
 }
 
-/// The claims of an ordinal, as they are made. Nobody owns them: what is in a volume outlives pods and sets, unless the
-/// set's retention policy says otherwise.
+/// Builds the PVCs of an ordinal, without owners: volumes outlive pods and sets unless the retention policy says
+/// otherwise.
 pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeClaim> {
     let Some(spec) = &set.spec else { return Vec::new() };
     let claim = |template: &PersistentVolumeClaim| {

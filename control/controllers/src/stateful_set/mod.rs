@@ -1,9 +1,9 @@
-//! Keeps pods with names and volumes of their own for every StatefulSet: made, deleted and updated in order.
+//! StatefulSet controller: creates, deletes and updates pods with stable names and volumes, in order.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/statefulset/>
-//! Behaviour: pkg/controller/statefulset of Kubernetes v1.36. Unlike there, a pod that never came up is replaced when the
-//! template that it was made of is given up, so that undoing a broken rollout needs nobody's help.
-//! Invariant: never deletes a claim; only says who a claim goes with, where the set's policy wants that.
+//! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/statefulset/> Behaviour: pkg/controller/statefulset
+//! of Kubernetes v1.36. Unlike upstream, a pod that never became ready is replaced once its revision is abandoned, so
+//! that rolling back a broken rollout needs no manual deletion. Invariant: never deletes a PVC; only sets its owner
+//! references according to the retention policy.
 
 mod identity;
 mod plan;
@@ -36,7 +36,7 @@ use crate::retries::Retries;
 use crate::statuses;
 use plan::{Plan, Revision, View, Why, plan};
 
-/// The label in which revisions carry their hash.
+/// Label that holds a revision's hash.
 const HASH: &str = "controller.kubernetes.io/hash";
 
 struct Caches {
@@ -65,7 +65,7 @@ pub(crate) async fn run(cx: Context) {
             if let Some(owner) = owner.filter(|owner| owner.kind == "StatefulSet") {
                 queue.add(Key::new(namespace, &*owner.name));
             } else if owner.is_none() || new.is_none() {
-                // An orphan may be adopted; and one that is gone leaves its name to the set.
+                // An orphan may be adopted, and a deleted pod frees its name for the set.
                 let name = pod.name_any();
                 let set = identity::split(&name).and_then(|(set, _)| known.get(&namespace, set));
                 set.into_iter().for_each(|set| queue.add(Key::of(&*set)));
@@ -74,7 +74,7 @@ pub(crate) async fn run(cx: Context) {
     });
     let (queue, known) = (cx.queue.clone(), caches.sets.clone());
     caches.claims.on_change(move |old, new| {
-        // Pods may have waited for this claim to be gone.
+        // Pods may have been waiting for this claim to be deleted.
         if let (Some(claim), None) = (old, new) {
             let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
             let sets = known.list_in(&namespace);
@@ -95,7 +95,7 @@ async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error>
     Ok(result?.map_or(Next::Wait, Next::After))
 }
 
-/// Brings the set one step nearer to what it should be.
+/// Reconciles a StatefulSet and returns the requeue delay.
 async fn bring(
     cx: &Context,
     set: &StatefulSet,
@@ -118,7 +118,7 @@ async fn bring(
     let history = History { cx, owner: set, label: HASH, cache: &caches.revisions };
     let mut collisions = before.collision_count;
     let update = match set.metadata.deletion_timestamp {
-        // It makes nothing any more, revisions neither.
+        // A terminating set creates nothing, including revisions.
         Some(_) => match revisions.last() {
             Some(revision) => Arc::clone(revision),
             None => return Ok(None),
@@ -128,7 +128,7 @@ async fn bring(
     let current = revisions.iter().find(|own| Some(own.name_any()) == before.current_revision).unwrap_or(&update);
     let revision = |of: &ControllerRevision| -> Result<Revision, Error> {
         let template = history::template_of(of);
-        let template = template.ok_or_else(|| Error::from(format!("revision {} keeps no template", of.name_any())))?;
+        let template = template.ok_or_else(|| Error::from(format!("revision {} has no pod template", of.name_any())))?;
         Ok(Revision { name: of.name_any(), template })
     };
     let pods: BTreeMap<i32, Arc<Pod>> =
@@ -158,7 +158,7 @@ async fn bring(
     Ok(again)
 }
 
-/// How long failed pods are yet to be left alone.
+/// Returns the remaining backoff of each terminal pod, by UID.
 fn held(set: &StatefulSet, pods: &BTreeMap<i32, Arc<Pod>>, retries: &Retries) -> BTreeMap<String, Duration> {
     let set = set.uid().unwrap_or_default();
     let failed = pods.iter().filter(|(_, pod)| has_ended(pod) && pod.metadata.deletion_timestamp.is_none());
@@ -171,7 +171,7 @@ fn held(set: &StatefulSet, pods: &BTreeMap<i32, Arc<Pod>>, retries: &Retries) ->
         .collect()
 }
 
-/// The claims that could be the set's.
+/// Returns the PVCs whose names match the set's claim templates.
 fn claims_of(
     set: &StatefulSet,
     claims: &Informer<PersistentVolumeClaim>,
@@ -200,7 +200,7 @@ async fn carry_out(
     failure.map_or(Ok(()), Err).and(made).and(deleted)
 }
 
-/// Strategic patches of objects that may be gone by now.
+/// Applies strategic merge patches, ignoring `NotFound`.
 async fn patch_all<K>(
     cx: &Context,
     set: &StatefulSet,
@@ -219,7 +219,7 @@ where
     Ok(())
 }
 
-/// Makes claims. Returns the pods that lack one, and why.
+/// Creates PVCs. Returns the pods whose PVC could not be created, and the last error.
 async fn make_claims(
     cx: &Context,
     set: &StatefulSet,
@@ -251,7 +251,7 @@ async fn make_claims(
     (without, failure)
 }
 
-/// Makes pods: one, then twice as many each time, until one cannot be made.
+/// Creates pods with slow start, stopping after the first batch with a failure.
 async fn make_pods(
     cx: &Context,
     set: &StatefulSet,

@@ -1,7 +1,7 @@
-//! What is to be done about a StatefulSet, decided on plain data.
+//! Pure planning for a StatefulSet.
 //!
-//! Invariants: no two pods have one ordinal; an ordered set makes, deletes and updates one pod at a time, and goes on
-//! only when all before it are available.
+//! Invariants: no two pods share an ordinal; an ordered set creates, deletes and updates one pod at a time, and
+//! proceeds only when all of its predecessors are available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::amounts;
 use crate::history;
 use crate::pods::{available_in, has_ended, is_running_and_ready, keeps_crashing, phase};
 
-/// Most pods made at one go.
+/// Maximum pods created per reconcile.
 const BURST: usize = 500;
 
 /// A revision of the template.
@@ -31,7 +31,7 @@ pub(super) struct Revision {
     pub(super) template: PodTemplateSpec,
 }
 
-/// What is known.
+/// Observed state of a StatefulSet.
 pub(super) struct View<'a> {
     pub(super) set: &'a StatefulSet,
     pub(super) spec: &'a StatefulSetSpec,
@@ -39,11 +39,11 @@ pub(super) struct View<'a> {
     pub(super) pods: BTreeMap<i32, Arc<Pod>>,
     /// The claims of its pods by name.
     pub(super) claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
-    /// What all pods were of when the last rollout was complete.
+    /// The revision of the last completed rollout.
     pub(super) current: Revision,
-    /// What all pods are to be of.
+    /// The revision being rolled out.
     pub(super) update: Revision,
-    /// How long failed pods are yet to be left alone, by UID.
+    /// Remaining backoff of failed pods, by UID.
     pub(super) held: BTreeMap<String, Duration>,
     pub(super) collisions: i32,
 }
@@ -51,24 +51,24 @@ pub(super) struct View<'a> {
 /// Why a pod is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {
-    /// It failed, and another takes its place.
+    /// It failed and is replaced.
     Failed,
-    /// It ended, and another takes its place.
+    /// It succeeded and is replaced.
     Ended,
-    /// The set is smaller than its ordinal.
+    /// Its ordinal is outside the set's range.
     Scaled,
-    /// It is of a revision that it should not be of.
+    /// It has the wrong revision.
     Outdated,
 }
 
-/// What is to be done, in this order.
+/// Changes to make for a StatefulSet, in execution order.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Claims that get or lose an owner: name and patch.
+    /// Owner reference patches, by PVC name.
     pub(super) own: Vec<(String, Value)>,
-    /// Pods that lack labels of their identity: name and patch.
+    /// Patches that add missing identity labels, by pod name.
     pub(super) label: Vec<(String, Value)>,
-    /// Claims to make, each with the pod that it is for.
+    /// PVCs to create, each with the name of its pod.
     pub(super) claims: Vec<(String, PersistentVolumeClaim)>,
     pub(super) create: Vec<Pod>,
     pub(super) delete: Vec<(Arc<Pod>, Why)>,
@@ -80,12 +80,12 @@ pub(super) fn is_rolling(spec: &StatefulSetSpec) -> bool {
     spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
 }
 
-/// The name of the revision that a pod is of.
+/// Returns the name of a pod's revision.
 pub(super) fn revision_of(pod: &Pod) -> Option<&String> {
     pod.metadata.labels.as_ref()?.get(history::HASH)
 }
 
-/// Decides.
+/// Plans the next step of a StatefulSet.
 pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
     let (status, again) = status::status(view, now);
     let start = view.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0).max(0);
@@ -109,13 +109,13 @@ struct Round<'a> {
     start: i32,
     end: i32,
     ordered: bool,
-    /// Ordinals of pods that are deleted in this round.
+    /// Ordinals of the pods that this plan deletes.
     doomed: BTreeSet<i32>,
     plan: Plan,
 }
 
 impl Round<'_> {
-    /// Gives the claims to those with whom they are to go.
+    /// Sets the owner references of the PVCs according to the retention policy.
     fn retain(&mut self) {
         let policy = Policy::of(self.view.set);
         for (&ordinal, pod) in &self.view.pods {
@@ -128,7 +128,7 @@ impl Round<'_> {
         }
     }
 
-    /// Makes what is missing and replaces what has ended, in ascending order. Whether the round goes on.
+    /// Creates missing pods and replaces terminal ones, in ascending order. Returns whether planning continues.
     fn fill(&mut self) -> bool {
         for ordinal in self.start..self.end {
             let settled = self.replica(ordinal);
@@ -139,7 +139,7 @@ impl Round<'_> {
         true
     }
 
-    /// One wanted pod. Whether it is there and available.
+    /// Plans one replica. Returns whether it exists and is available.
     fn replica(&mut self, ordinal: i32) -> bool {
         let Some(pod) = self.view.pods.get(&ordinal) else {
             self.create(ordinal);
@@ -180,7 +180,7 @@ impl Round<'_> {
         let wanted = if self.stays_current(ordinal) { &self.view.current } else { &self.view.update };
         let pod = identity::pod(self.view.set, &wanted.template, &wanted.name, ordinal);
         let name = pod.name_any();
-        // With claims that are about to go a pod would start on volumes that vanish. Their end is seen.
+        // Do not start a pod on PVCs that are about to be deleted. Their deletion triggers a reconcile.
         let mut known = identity::claim_names(self.view.set, ordinal).filter_map(|name| self.view.claims.get(&name));
         if known.any(|claim| is_stale(claim, &name)) {
             return;
@@ -213,7 +213,7 @@ impl Round<'_> {
         is_running_and_ready(pod) && available_in(pod, min_ready, self.now) == Some(0)
     }
 
-    /// Whether a pod of this ordinal is still made of the current revision, not of the new one.
+    /// Whether a pod with this ordinal is created from the current revision rather than the update revision.
     fn stays_current(&self, ordinal: i32) -> bool {
         if !is_rolling(self.view.spec) {
             return false;
@@ -224,8 +224,8 @@ impl Round<'_> {
         ordinal < self.start.saturating_add(kept)
     }
 
-    /// Whether a pod waits for nothing: what it was to become has been given up, and as it is it does not run. An ordered
-    /// set would wait for it for ever. (Upstream does; there a person must delete it.)
+    /// Whether a pod is stuck: it is not ready and has the wrong revision. An ordered set would wait for it forever, as
+    /// upstream does until the pod is deleted manually.
     fn is_lost(&self, pod: &Pod, ordinal: i32) -> bool {
         let Some(own) = revision_of(pod).filter(|_| is_rolling(self.view.spec)) else { return false };
         let (current, update) = (&self.view.current.name, &self.view.update.name);
@@ -234,7 +234,7 @@ impl Round<'_> {
         own != wanted && !is_running_and_ready(pod) && (given_up || phase(pod) == "Pending" || keeps_crashing(pod))
     }
 
-    /// Deletes what is beyond the wanted number, in descending order. Whether the round goes on.
+    /// Deletes the pods outside the ordinal range, in descending order. Returns whether planning continues.
     fn shrink(&mut self) -> bool {
         let view = self.view;
         let inside = self.start..self.end;
@@ -244,8 +244,8 @@ impl Round<'_> {
         let first_ill = condemned.iter().find(|(_, pod)| !is_healthy(pod)).map(|(ordinal, _)| *ordinal);
         for &(ordinal, pod) in condemned.iter().rev() {
             let ending = pod.metadata.deletion_timestamp.is_some();
-            // An ordered set goes on only when what it deleted is gone, and only if the others are well: the ill one
-            // itself may be deleted when it is the last that is.
+            // An ordered set waits for each deletion to finish, and deletes an unhealthy pod only if no condemned pod
+            // with a lower ordinal is unhealthy.
             if self.ordered && (ending || (!self.is_available(pod) && first_ill != Some(ordinal))) {
                 return false;
             }
@@ -259,7 +259,7 @@ impl Round<'_> {
         true
     }
 
-    /// Deletes pods of old revisions in descending order, as many as may be unavailable; they come back as new ones.
+    /// Deletes outdated pods in descending order, within `maxUnavailable`. They are recreated from the update revision.
     fn update(&mut self) {
         if !is_rolling(self.view.spec) {
             return;
@@ -281,7 +281,7 @@ impl Round<'_> {
             if revision_of(pod) == Some(&self.view.update.name) {
                 continue;
             }
-            // One that is not available is missed by nobody.
+            // Deleting an unavailable pod does not count against the limit.
             let costs = self.is_available(pod);
             if !costs || room > 0 {
                 room -= i32::from(costs);

@@ -1,5 +1,5 @@
-//! Whether a StatefulSet's claims go with it or with their pods: by owner references, so that the garbage collector does
-//! the deleting.
+//! PVC retention policy of a StatefulSet. It is implemented with owner references, so the garbage collector does the
+//! deleting.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/controllers/statefulset/#persistentvolumeclaim-retention>
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::owners;
 
-/// What becomes of claims.
+/// Whether PVCs are deleted with the set, and with their pod on scale-down.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
     with_set: bool,
@@ -27,7 +27,7 @@ impl Policy {
         }
     }
 
-    /// Who a claim should belong to. `condemned`: the set has been scaled below its pod.
+    /// Returns the desired owner of a PVC. `condemned` means that a scale-down removes its pod.
     fn owner(self, set: &StatefulSet, pod: Option<&Pod>, condemned: bool) -> Option<OwnerReference> {
         if condemned && self.with_pod {
             return pod.map(owners::reference);
@@ -35,12 +35,12 @@ impl Policy {
         self.with_set.then(|| owners::reference(set))
     }
 
-    /// The owners that a new claim is made with.
+    /// Returns the owner references of a new PVC.
     pub(super) fn first_owners(self, set: &StatefulSet) -> Option<Vec<OwnerReference>> {
         self.owner(set, None, false).map(|owner| vec![owner])
     }
 
-    /// A strategic patch that makes the claim belong to whom it should, if it does not.
+    /// Returns a strategic merge patch that corrects the PVC's owner references, if needed.
     pub(super) fn mend(
         self,
         set: &StatefulSet,
@@ -51,7 +51,7 @@ impl Policy {
         let all = claim.metadata.owner_references.as_deref().unwrap_or_default();
         let (set_uid, pod_uid) = (set.metadata.uid.as_deref(), pod.metadata.uid.as_deref());
         let is_ours = |own: &&OwnerReference| Some(&*own.uid) == set_uid || Some(&*own.uid) == pod_uid;
-        // What somebody else controls is theirs.
+        // Do not take ownership of a PVC that has another controller.
         let foreign = all.iter().any(|own| own.controller == Some(true) && !is_ours(&own));
         let wanted = self.owner(set, Some(pod), condemned).filter(|_| !foreign);
         let has = |owner: &OwnerReference| all.iter().any(|own| own.uid == owner.uid && own.controller == Some(true));
@@ -67,8 +67,8 @@ impl Policy {
     }
 }
 
-/// Whether a claim is about to go, so that the next pod of its name must wait for it: it is being deleted, or it belongs
-/// to a pod of that name that is no more.
+/// Whether a PVC is about to be deleted, so that a new pod must wait: it is terminating, or owned by a deleted pod with
+/// the same name.
 pub(super) fn is_stale(claim: &PersistentVolumeClaim, pod: &str) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     claim.metadata.deletion_timestamp.is_some()

@@ -1,4 +1,4 @@
-//! How a StatefulSet is.
+//! StatefulSet status.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use corten_base::Timestamp;
 use super::plan::{Revision, View, is_rolling, revision_of};
 use crate::pods::{available_in, is_running_and_ready};
 
-/// The status that follows from the pods; and when one will have been ready long enough.
+/// Computes the status, and the time until the next pod becomes available.
 pub(super) fn status(view: &View<'_>, now: Timestamp) -> (StatefulSetStatus, Option<Duration>) {
     let before = view.set.status.clone().unwrap_or_default();
     let (mut ready, mut available, mut current, mut updated) = (0, 0, 0, 0);
@@ -43,7 +43,7 @@ pub(super) fn status(view: &View<'_>, now: Timestamp) -> (StatefulSetStatus, Opt
         conditions: before.conditions,
     };
     let wanted = view.spec.replicas.unwrap_or(1);
-    // A rolling update is complete: what was new is now what there is.
+    // The rolling update is complete: the update revision becomes the current one.
     if is_rolling(view.spec) && [updated, ready, replicas].iter().all(|&count| count == wanted) {
         status.current_replicas = status.updated_replicas;
         status.current_revision = status.update_revision.clone();

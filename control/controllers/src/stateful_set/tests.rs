@@ -1,4 +1,4 @@
-//! StatefulSets, row by row.
+//! Table tests of StatefulSet planning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::identity;
 use super::plan::{Plan, Revision, View, plan};
 
-/// A set of three whose pods are of revision `new`, with more in its spec.
+/// Builds a set with three replicas; `more` is merged into its spec.
 fn set(more: Value) -> StatefulSet {
     let mut object = json!({
         "metadata": {"name": "db", "namespace": "a", "uid": "set", "generation": 1},
@@ -34,8 +34,8 @@ fn json_merge(into: &mut Value, from: &Value) {
     }
 }
 
-/// Pods as words: `0new` is ready, `-` after it unready, `p` pending, `x` ending, `f` failed, `s` succeeded, `y` ready
-/// since just now, `c` crashing again and again.
+/// Builds pods from words: `0new` is ready. Suffixes: `-` unready, `p` pending, `x` terminating, `f` failed, `s`
+/// succeeded, `y` recently ready, `c` crash-looping.
 fn pods(words: &str) -> Vec<Arc<Pod>> {
     words.split_whitespace().map(pod).collect()
 }
@@ -148,7 +148,7 @@ fn an_ordered_set_shrinks_from_the_top_and_not_while_others_are_ill() {
         show(&one, "new", "0new 1new 2newx"),
         show(&one, "new", "0new- 1new 2new"),
         show(&one, "new", "0new 1new- 2new"),
-        // All are ill: the one at the top is not the first that is.
+        // All are unhealthy, so the highest ordinal is not the first unhealthy one.
         show(&none, "new", "0new- 1new- 2new-"),
         show(&none, "new", "0new-"),
         show(&one, "new", "0new 1new 2new-"),
@@ -204,7 +204,7 @@ fn partitions_hold_pods_back_and_on_delete_holds_all() {
     let lines = [
         show(&rolling(2, json!(1)), "old", "0old 1old 2old"),
         show(&rolling(2, json!(1)), "old", "0old 1old 2new"),
-        // Who goes in the middle of it comes back as what it was.
+        // A deleted pod below the partition is recreated with the old revision.
         show(&rolling(2, json!(1)), "old", "0old 2new"),
         show(&rolling(9, json!(1)), "old", "0old 1old"),
         show(&rolling(0, json!(2)), "old", "0old 1old 2old"),
@@ -231,15 +231,15 @@ fn what_never_came_up_does_not_block_the_way_back() {
     let (ordered, parallel) = (set(json!({})), set(json!({"podManagementPolicy": "Parallel"})));
     let on_delete = set(json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}));
     let lines = [
-        // Undone: what db-2 was to become is neither what was nor what is to be.
+        // Rolled back: db-2 has neither the current nor the update revision.
         show(&ordered, "new", "0new 1new 2bad-"),
-        // Broken from the beginning, and mended.
+        // The first revision was broken and has been fixed.
         show(&ordered, "bad", "0badp"),
         show(&ordered, "bad", "0badc"),
-        // A pod of the last complete rollout that is ill for now is waited for: it has a state to lose.
+        // An unready pod of the last completed rollout is waited for, because it may hold state.
         show(&ordered, "old", "0old 1old- 2old"),
         show(&on_delete, "new", "0new 1new 2bad-"),
-        // In parallel the ill cost nothing.
+        // In a parallel set, unavailable pods are updated without counting against the limit.
         show(&parallel, "old", "0old- 1old- 2old"),
     ];
     expect_test::expect![[r#"
