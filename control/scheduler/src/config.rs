@@ -1,4 +1,4 @@
-//! What a scheduler is told: its profiles and their plugins.
+//! Scheduler configuration: profiles and their plugins.
 
 use corten_api::api::core::v1 as core;
 use corten_base::{Clock, Random};
@@ -7,19 +7,19 @@ use crate::decisions::Decisions;
 use crate::model::{NodeSelector, NodeTerm};
 use crate::plugins::PLUGINS;
 
-/// The scheduler of pods that name none.
+/// The scheduler name for pods that specify none.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
-/// What the scheduler is told.
+/// Scheduler configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Time of day.
+    /// The wall clock.
     pub clock: Clock,
-    /// Decides among equals.
+    /// Breaks ties between nodes.
     pub random: Random,
     /// One for each `spec.schedulerName` that is served.
     pub profiles: Vec<Profile>,
-    /// Where the reasons of decisions are kept.
+    /// Records the explanations of decisions.
     pub decisions: Decisions,
 }
 
@@ -31,27 +31,28 @@ impl Config {
     }
 }
 
-/// How the pods of one `spec.schedulerName` are placed.
+/// A scheduling profile, for the pods of one `spec.schedulerName`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
     /// The scheduler's name in pods and events.
     pub name: String,
-    /// Plugins that are left out, by name.
+    /// Names of disabled plugins.
     pub disabled: Vec<String>,
     /// Weights of scores that differ from the default, by plugin.
     pub weights: Vec<(String, i64)>,
-    /// How many percent of the nodes must be found feasible before the search ends; `None` for the default, which
-    /// shrinks with the size of the cluster.
+    /// `percentageOfNodesToScore`: the share of nodes that must be found feasible before the search stops. `None`
+    /// selects the default, which decreases with cluster size.
     pub percentage_of_nodes: Option<u32>,
     /// Node affinity that is added to that of every pod.
     pub added_affinity: AddedAffinity,
-    /// How full nodes should be.
+    /// The scoring strategy of `NodeResourcesFit`.
     pub scoring: Scoring,
     /// The resources that count for [`Scoring`], and their weights.
     pub scored_resources: Vec<(String, i64)>,
-    /// The weight of a required affinity term of a pod on a node for pods that it selects.
+    /// `hardPodAffinityWeight`: the score weight of an existing pod's required affinity term that matches the incoming
+    /// pod.
     pub hard_affinity_weight: i64,
-    /// Whether pods without constraints are spread by node and zone as far as possible.
+    /// Whether pods without constraints get the default soft spread by node and zone.
     pub spread_by_default: bool,
 }
 
@@ -72,7 +73,7 @@ impl Default for Profile {
 }
 
 impl Profile {
-    /// Whether a plugin takes part.
+    /// Whether a plugin is enabled.
     pub(crate) fn has(&self, plugin: &str) -> bool {
         !self.disabled.iter().any(|own| own == plugin)
     }
@@ -95,7 +96,7 @@ pub struct AddedAffinity {
 }
 
 impl AddedAffinity {
-    /// Adds this to every pod of the profile.
+    /// Converts the API type.
     #[must_use]
     pub fn of(affinity: &core::NodeAffinity) -> Self {
         let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
@@ -106,13 +107,13 @@ impl AddedAffinity {
     }
 }
 
-/// How full nodes should be.
+/// The scoring strategy of `NodeResourcesFit`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scoring {
-    /// The emptier, the better.
+    /// Prefers nodes with the least requested resources.
     LeastAllocated,
-    /// The fuller, the better.
+    /// Prefers nodes with the most requested resources.
     MostAllocated,
-    /// By points of percent in use and score from 0 to 10, with straight lines between.
+    /// Interpolates linearly between points of utilization (percent) and score (0 to 10).
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }

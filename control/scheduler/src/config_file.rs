@@ -1,7 +1,7 @@
-//! Profiles from the file that kube-scheduler takes, a `KubeSchedulerConfiguration`.
+//! Parser for kube-scheduler's configuration file, a `KubeSchedulerConfiguration`.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/config-api/kube-scheduler-config.v1/>
-//! Invariant: what would change where pods go, and is not done here, is refused.
+//! Invariant: unsupported settings that would affect placement are rejected.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +16,7 @@ use crate::plugins::PLUGINS;
 
 const TYPE: [(&str, &str); 2] =
     [("apiVersion", "kubescheduler.config.k8s.io/v1"), ("kind", "KubeSchedulerConfiguration")];
-/// Fields about a scheduler's own process, of which there is none.
+/// Ignored fields: they configure a standalone scheduler process.
 const OF_THE_PROCESS: [&str; 6] = [
     "clientConnection",
     "delayCacheUntilActive",
@@ -25,15 +25,15 @@ const OF_THE_PROCESS: [&str; 6] = [
     "leaderElection",
     "parallelism",
 ];
-/// Stands for all plugins among those that are disabled.
+/// Wildcard in a list of disabled plugins.
 const ALL: &str = "*";
 const PERCENT: RangeInclusive<i64> = 0..=100;
 
-/// The profiles of a `KubeSchedulerConfiguration` in YAML or JSON; the default one if it lists none.
+/// Parses the profiles of a `KubeSchedulerConfiguration` in YAML or JSON. Returns the default profile if it lists none.
 ///
 /// # Errors
 ///
-/// Names each field that is wrong, or the first that is not known here.
+/// Lists each invalid field, or the first unknown one.
 pub fn profiles(text: &[u8]) -> Result<Vec<Profile>, DecodeError> {
     let (value, findings) = codec::yaml(text)?;
     if !findings.is_empty() {
@@ -81,7 +81,7 @@ impl File {
     }
 }
 
-/// How a profile differs from the default one.
+/// A profile's overrides of the defaults.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Entry {
@@ -107,12 +107,12 @@ impl Entry {
     }
 }
 
-/// A plugin takes part as a whole, or without its score, or not at all.
+/// Plugin selection. A plugin is fully enabled, enabled without scoring, or disabled.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Plugins {
     multi_point: PluginSet,
-    /// Decides nothing: a plugin looks ahead exactly if it scores.
+    /// Has no effect: a plugin's PreScore runs exactly when its Score does.
     pre_score: PluginSet,
     score: PluginSet,
 }
@@ -160,7 +160,7 @@ impl PluginSet {
         }
     }
 
-    /// That of a plugin which is enabled here.
+    /// Returns the weight of a plugin that this set enables.
     fn weight(&self, plugin: &str) -> Option<i64> {
         self.enabled.iter().find(|own| own.name == plugin).map(Weighted::weight)
     }
@@ -180,7 +180,7 @@ struct Weighted {
 }
 
 impl Weighted {
-    /// As upstream, none and 0 are 1.
+    /// As upstream, a missing or zero weight means 1.
     fn weight(&self) -> i64 {
         self.weight.max(1).into()
     }
@@ -216,7 +216,7 @@ impl Arguments {
             }
             Self::PodTopologySpread { defaulting_type, default_constraints } => {
                 if default_constraints.is_some_and(|all| !all.is_empty()) {
-                    errs.forbidden(format!("{path}.defaultConstraints"), "must be empty: give them to the pods");
+                    errs.forbidden(format!("{path}.defaultConstraints"), "must be empty: set topologySpreadConstraints on the pods instead");
                 }
                 profile.spread_by_default = defaulting_type == Defaulting::System;
             }
@@ -226,12 +226,12 @@ impl Arguments {
 
 fn affinity(given: &Value) -> Result<AddedAffinity, String> {
     let read = NodeAffinity::deserialize(given).map_err(|error| error.to_string())?;
-    // The type passes over fields that it does not know, and a misspelt one would open all nodes.
+    // Deserialization ignores unknown fields, and a misspelled one would match all nodes.
     let understood = serde_json::to_value(&read).map_err(|error| error.to_string())?;
     if understood == *given {
         Ok(AddedAffinity::of(&read))
     } else {
-        Err(format!("a field is unknown or missing: it reads as {understood}"))
+        Err(format!("a field is unknown or missing: parsed as {understood}"))
     }
 }
 
@@ -286,10 +286,10 @@ struct Point {
 impl Ratio {
     fn scoring(&self, path: &str, errs: &mut FieldErrors) -> Scoring {
         if self.shape.is_empty() {
-            errs.required(path, "one point at least");
+            errs.required(path, "must have at least one point");
         }
         if !self.shape.is_sorted_by(|left, right| left.utilization < right.utilization) {
-            errs.unacceptable(path, "utilization must grow from point to point");
+            errs.unacceptable(path, "utilization must be strictly increasing");
         }
         let points = self.shape.iter().enumerate().map(|(index, point)| {
             let utilization = within(format!("{path}[{index}].utilization"), point.utilization, PERCENT, errs);
@@ -299,7 +299,7 @@ impl Ratio {
     }
 }
 
-/// The value, of which `errs` is told if it is out of range.
+/// Returns `value`, adding an error to `errs` if it is out of range.
 fn within(path: impl Into<String>, value: i64, range: RangeInclusive<i64>, errs: &mut FieldErrors) -> i64 {
     if !range.contains(&value) {
         errs.invalid(path, value, format!("must be from {} to {}", range.start(), range.end()));

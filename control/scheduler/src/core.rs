@@ -1,4 +1,4 @@
-//! The scheduler without a network: changes go in, decisions come out.
+//! The scheduler's I/O-free core: consumes cluster events and produces decisions.
 
 use std::collections::HashMap as ByText;
 use std::sync::Arc;
@@ -16,44 +16,44 @@ use crate::preempt::{NoRoom, make_room};
 use crate::queue::{Entry, Queue};
 use crate::schedule::{Chosen, Unfit, cycle, schedule};
 
-/// Cache, queue, and what was decided but not yet carried out.
+/// The cache, the queue, and in-flight bindings and preemptions.
 pub(crate) struct Core {
     pub(crate) cache: Cache,
     pub(crate) queue: Queue,
     alike: Alike,
     profiles: Vec<Arc<Profile>>,
     decisions: Decisions,
-    /// With which node the next search begins.
+    /// Index of the node at which the next search starts.
     start: usize,
     /// Pods that are being bound.
     binding: ByText<Key, Entry>,
-    /// Pods that had others removed.
+    /// Pods with a preemption in progress.
     preempting: ByText<Key, Preemption>,
 }
 
-/// What a pod waits for that had others removed.
+/// A preemption in progress.
 struct Preemption {
-    /// Another pod may take the name meanwhile.
+    /// UID of the preemptor; another pod may reuse its name.
     uid: String,
     victims: Vec<Arc<PodInfo>>,
-    /// Whether all of them were told to go.
+    /// Whether deletion of all victims has been requested.
     told: bool,
 }
 
 impl Preemption {
-    /// Whether all victims are on their way, as far as the cache knows: until then no others must be asked as well.
+    /// Whether the cache shows all victims as terminating or gone. Until then, no further victims may be selected.
     fn is_over(&self, cache: &Cache) -> bool {
         self.told && !self.victims.iter().any(|victim| cache.is_staying(victim))
     }
 }
 
-/// What is to be done.
+/// The outcome of a scheduling cycle.
 pub(crate) enum Step {
     Bind(Placement),
     Reject(Rejected),
 }
 
-/// A pod that has been given a node.
+/// A pod and its selected node.
 #[derive(Debug)]
 pub(crate) struct Placement {
     pub(crate) pod: Arc<PodInfo>,
@@ -62,20 +62,20 @@ pub(crate) struct Placement {
     pub(crate) claims: Vec<ClaimPlan>,
 }
 
-/// A pod that fits nowhere.
+/// An unschedulable pod and the result of preemption.
 #[derive(Debug)]
 pub(crate) struct Rejected {
     pub(crate) pod: Arc<PodInfo>,
     pub(crate) scheduler: String,
     pub(crate) message: String,
     pub(crate) nomination: Nomination,
-    /// Pods that have to leave.
+    /// Pods to preempt.
     pub(crate) victims: Vec<Arc<PodInfo>>,
-    /// Less important pods that were to have the room that this one gets.
+    /// Lower-priority pods that lose their nomination to this pod.
     pub(crate) displaced: Vec<Arc<PodInfo>>,
 }
 
-/// What becomes of the node on which a pod waits for room.
+/// The change to a pod's nominated node.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Nomination {
     Keep,
@@ -99,7 +99,7 @@ impl Core {
         }
     }
 
-    /// Has the next search begin with this node.
+    /// Sets the node index at which the next search starts.
     #[cfg(test)]
     pub(crate) fn begin_at(&mut self, start: usize) {
         self.start = start;
@@ -111,12 +111,12 @@ impl Core {
         self.profiles.iter().find(|profile| profile.name == name)
     }
 
-    /// Whether the pod is one that this scheduler is to place.
+    /// Whether this scheduler is responsible for scheduling the pod.
     pub(crate) fn serves(&self, pod: &PodInfo) -> bool {
         pod.node.is_empty() && !pod.deleting && pod.wants.as_ref().is_some_and(|wants| self.profile(wants).is_some())
     }
 
-    /// Takes in a pod as it is now; `None` if it is gone or has ended.
+    /// Updates a pod; `None` if it was deleted or has terminated.
     pub(crate) fn set_pod(&mut self, key: &Key, pod: Option<PodInfo>, now: Timestamp) {
         let Some(mut pod) = pod else {
             self.queue.remove(key);
@@ -139,7 +139,7 @@ impl Core {
         if self.cache.is_assumed(&pod) {
             return;
         }
-        // Another pod of that name may have been there.
+        // The cache may still hold a previous pod with this name.
         self.cache.remove_pod(key);
         if !self.serves(&pod) {
             self.queue.remove(key);
@@ -147,7 +147,8 @@ impl Core {
             self.dropped(dropped, "", now);
             return;
         }
-        // What an earlier process promised counts; later it is known better here than in a status that lags behind.
+        // Adopt a nomination from the status only for a new pod, such as after a restart. Afterwards the cache is more
+        // current than the status.
         if !pod.nominated.is_empty() && !self.queue.knows(key) {
             let dropped = self.cache.nominated.set(&pod, &pod.nominated);
             self.dropped(dropped, "", now);
@@ -178,8 +179,8 @@ impl Core {
         }
     }
 
-    /// Forgets the preemptions that are over. A pod that has lost the room meanwhile looks for another place at once; one
-    /// that still has it is woken when its victims have left.
+    /// Removes finished preemptions. A pod that has lost its nomination is retried immediately; one that still has it
+    /// is requeued when its victims are gone.
     fn end_preemptions(&mut self, now: Timestamp) {
         let cache = &self.cache;
         for (key, _) in self.preempting.extract_if(|_, own| own.is_over(cache)) {
@@ -189,14 +190,15 @@ impl Core {
         }
     }
 
-    /// Room is no longer kept for a pod: as good as if it had left that node, unless it is there (on `placed`) now.
+    /// Treats a dropped nomination as the pod leaving that node, unless the pod is now assigned to it
+    /// (`assigned_node`).
     fn dropped(&mut self, dropped: Option<Dropped>, placed: &str, now: Timestamp) {
         let Some((pod, node)) = dropped.filter(|(_, node)| **node != *placed) else { return };
         let gone = PodInfo { node: node.to_string(), ..PodInfo::clone(&pod) };
         self.queue.changed(&Change::PodGone(&gone), &self.cache, now);
     }
 
-    /// Takes in a node as it is now; `None` if it is gone.
+    /// Updates a node; `None` if it was deleted.
     pub(crate) fn set_node(&mut self, name: &str, node: Option<NodeFacts>, now: Timestamp) {
         let Some(new) = node else {
             if let Some(old) = self.cache.remove_node(name) {
@@ -229,7 +231,7 @@ impl Core {
         self.queue.changed(&Change::Namespaces, &self.cache, now);
     }
 
-    /// Decides about the next pod. `seed` decides among equals.
+    /// Runs a scheduling cycle for the next pod. `seed` breaks ties.
     pub(crate) fn next(&mut self, now: Timestamp, seed: usize) -> Option<Step> {
         self.queue.tick(now);
         let entry = self.queue.pop()?;
@@ -250,12 +252,12 @@ impl Core {
         let node = Arc::clone(&self.cache.node(slot).facts.name);
         let plan = cycle(&self.cache, profile, &pod).map(|cycle| plan_claims(&cycle, &state, self.cache.node(slot)));
         let claims = plan.and_then(Result::ok).unwrap_or_default();
-        // It shares tallies with the cache, which is about to change them.
+        // Release the tallies shared with the cache, so that it can update them without copying.
         drop(state);
         let message = if claims.is_empty() {
             String::new()
         } else {
-            format!("First its claims get volumes: {}.", waiting(&claims))
+            format!("Waiting for volumes to be bound to claims: {}.", waiting(&claims))
         };
         self.decisions.record(Record {
             node: Some(Arc::clone(&node)),
@@ -330,7 +332,7 @@ impl Core {
         Step::Reject(Rejected { pod, scheduler: profile.name.clone(), message, nomination, victims, displaced })
     }
 
-    /// A decision of which only the subject is known.
+    /// Returns a decision record with only the pod and attempt filled in.
     fn decision(&self, entry: &Entry, now: Timestamp) -> Record {
         Record {
             key: entry.pod.key.clone(),
@@ -342,12 +344,13 @@ impl Core {
         }
     }
 
-    /// Whether the pod has had others removed who have not been seen leaving yet.
+    /// Whether the pod has preempted victims that are not yet seen terminating.
     fn is_preempting(&self, pod: &PodInfo) -> bool {
         self.preempting.get(&pod.key).is_some_and(|own| own.uid == pod.uid)
     }
 
-    /// The victims of a pod are told to go: all of them, or some are still there and it has to be decided again.
+    /// Records the result of deleting a pod's victims. Unless `all` deletions succeeded, the pod is retried after a
+    /// backoff.
     pub(crate) fn evicted(&mut self, pod: &PodInfo, all: bool, now: Timestamp) {
         let Some(own) = self.preempting.get_mut(&pod.key).filter(|own| own.uid == pod.uid) else { return };
         own.told = true;
@@ -359,7 +362,7 @@ impl Core {
         }
     }
 
-    /// A binding is in the API, or failed. `pod` is what the API shows by now, if it still is to be placed.
+    /// Records the result of a binding. On failure, `pod` is the latest state from the API, if the pod still exists.
     pub(crate) fn bound(&mut self, placement: &Placement, succeeded: bool, pod: Option<PodInfo>, now: Timestamp) {
         for claim in &placement.claims {
             if let ClaimPlan::Bind { volume, .. } = claim {

@@ -1,4 +1,4 @@
-//! The reasons of the last decisions, for those who ask: each node's verdict, each plugin's score.
+//! Explanations of recent scheduling decisions: filter results and plugin scores per node.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
@@ -13,26 +13,25 @@ use crate::framework::Rejection;
 use crate::plugins::PLUGINS;
 use crate::schedule::{Rejected, Scores};
 
-/// Decisions that are kept, and nodes in all of them together; the oldest go first.
+/// Maximum number of retained decisions, and of node results across them. The oldest are evicted first.
 const MOST_DECISIONS: usize = 2048;
 const MOST_NODES: usize = 50_000;
-/// Nodes that are kept of one decision: the best of those that would do, and some of the others, which get half of the
-/// room if there are so many.
+/// Maximum node results per decision: the best feasible nodes, and rejected nodes, for which up to half is reserved.
 const MOST_OF_ONE: usize = 100;
 
-/// The last decision about each of the last pods. Clones share it.
+/// The latest decision for each recently scheduled pod. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Decisions(Arc<Mutex<Store>>);
 
 #[derive(Debug, Default)]
 struct Store {
     by_pod: HashMap<Key, Arc<Record>>,
-    /// From the oldest; one that was replaced meanwhile is passed over.
+    /// Records in insertion order, including superseded ones.
     ages: VecDeque<Arc<Record>>,
     nodes: usize,
 }
 
-/// A decision as it is kept: made of what the decision had anyway, and put in words when somebody asks.
+/// A stored decision: raw data from the scheduling cycle, formatted only on request.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     pub(crate) key: Key,
@@ -47,17 +46,17 @@ pub(crate) struct Record {
     pub(crate) findings: Findings,
 }
 
-/// What was found about nodes.
+/// Per-node filter and score results.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// Those that would do, their scores, and the scores of each plugin.
+    /// The feasible nodes, their total scores, and each plugin's scores.
     scored: Vec<Arc<str>>,
     totals: Vec<i64>,
     by_plugin: Vec<(usize, Vec<i64>)>,
     rejected: Vec<(Arc<str>, usize, Rejection)>,
 }
 
-/// A decision about a pod, and why it was made.
+/// A scheduling decision and its explanation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Decision {
@@ -67,41 +66,41 @@ pub struct Decision {
     pub pod: String,
     /// UID of the pod.
     pub uid: String,
-    /// When it was made.
+    /// Time of the decision.
     pub time: Timestamp,
-    /// How many attempts it took so far.
+    /// Number of scheduling attempts so far.
     pub attempt: u32,
     /// The node that was chosen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Why none was.
+    /// Why no node was chosen, or which claims the pod waits for.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Pods that have to make room, as namespace/name.
+    /// Preemption victims, as namespace/name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preempts: Vec<String>,
     /// Nodes in the cluster.
     pub cluster_nodes: usize,
-    /// How many of them were looked at: enough to choose from.
+    /// Number of nodes evaluated before the search stopped.
     pub evaluated_nodes: usize,
-    /// What was found; the best first, at most 100.
+    /// Per-node results, best first; at most 100.
     pub nodes: Vec<Verdict>,
 }
 
-/// What was found about a node.
+/// The filter or score result for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verdict {
-    /// Its name.
+    /// Name of the node.
     #[serde(serialize_with = "as_text")]
     pub node: Arc<str>,
-    /// The plugin that objected.
+    /// The plugin that rejected the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejected_by: Option<&'static str>,
-    /// What it said.
+    /// The reasons for the rejection.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<String>,
-    /// Each plugin's score, weighted; those that gave none are left out.
+    /// Each plugin's weighted score; zero scores are omitted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scores: Vec<(&'static str, i64)>,
     /// Their sum.
@@ -123,7 +122,7 @@ impl Decisions {
         record.map(|record| record.told())
     }
 
-    /// The document of a path below `/corten/v1/scheduling`: `namespaces/NAMESPACE/pods/POD`.
+    /// Returns the response for a path below `/corten/v1/scheduling`: `namespaces/NAMESPACE/pods/POD`.
     #[must_use]
     pub fn answer(&self, path: &[&str]) -> Option<serde_json::Value> {
         let ["namespaces", namespace, "pods", pod] = path else { return None };
@@ -147,7 +146,7 @@ impl Decisions {
 }
 
 impl Findings {
-    /// What was found before a choice.
+    /// Collects the results of a successful scheduling cycle.
     pub(crate) fn of_choice(cache: &Cache, chosen: u32, scores: &Scores, rejections: Vec<Rejected>) -> Self {
         let Scores { nodes, totals, by_plugin } = scores;
         let rejected = rejections.len().min((MOST_OF_ONE / 2).max(MOST_OF_ONE.saturating_sub(nodes.len())));
@@ -167,7 +166,7 @@ impl Findings {
         }
     }
 
-    /// What was found where no node will do.
+    /// Collects the results of a cycle without feasible nodes.
     pub(crate) fn of_rejections(cache: &Cache, rejections: Vec<Rejected>) -> Self {
         Self::some_rejections(cache, rejections, MOST_OF_ONE)
     }
@@ -182,7 +181,7 @@ impl Findings {
         self.scored.len() + self.rejected.len()
     }
 
-    /// All in words: `chosen` first, then the best.
+    /// Formats the results: `chosen` first, then by descending score.
     fn told(&self, chosen: Option<&Arc<str>>) -> Vec<Verdict> {
         let mut order: Vec<usize> = (0..self.scored.len()).collect();
         order.sort_by_key(|place| (Some(&self.scored[*place]) != chosen, Reverse(self.totals[*place])));

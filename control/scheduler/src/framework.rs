@@ -1,4 +1,4 @@
-//! What a plugin is.
+//! The scheduling framework: plugin interface, cycle state and cluster events.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ use crate::config::Profile;
 use crate::model::{NodeFacts, NodeInfo, PodInfo, Wants};
 use crate::plugins::{FitState, ImageState, PodAffinityState, SpreadState, VolumeState};
 
-/// The best score of a plugin.
+/// Maximum normalized score of a plugin.
 pub(crate) const MOST: i64 = 100;
 
-/// One attempt to place one pod.
+/// The inputs of one scheduling cycle.
 #[derive(Clone, Copy)]
 pub(crate) struct Cycle<'a> {
     pub(crate) cache: &'a Cache,
@@ -21,7 +21,7 @@ pub(crate) struct Cycle<'a> {
     pub(crate) wants: &'a Wants,
 }
 
-/// What plugins worked out before they look at nodes, and keep for when they do.
+/// Plugin state computed in PreFilter and PreScore for use in Filter and Score.
 #[derive(Clone, Default)]
 pub(crate) struct State {
     pub(crate) spread: SpreadState,
@@ -31,24 +31,24 @@ pub(crate) struct State {
     pub(crate) fit: FitState,
 }
 
-/// What a plugin says before any node is looked at.
+/// The result of a plugin's PreFilter.
 pub(crate) enum Ahead {
-    /// It has nothing to say about this pod.
+    /// Skip this plugin's Filter.
     Skip,
-    /// It wants to see each node.
+    /// Run Filter on each node.
     Look,
-    /// Only nodes of these names (as hashes) come into question.
+    /// Run Filter, and consider only the nodes with these name hashes.
     LookAt(Vec<u64>),
-    /// No node will do.
+    /// The pod is unschedulable on every node.
     Refuse(Rejection),
 }
 
-/// Why a pod cannot be on a node, or on any. Small, and mostly without memory of its own: a decision in a large cluster
-/// makes thousands.
+/// Why a pod does not fit a node, or any node. Small and usually allocation-free, because one cycle in a large cluster
+/// creates thousands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     words: Words,
-    /// Whether it would stay so even if other pods made room.
+    /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
     pub(crate) final_: bool,
 }
 
@@ -59,7 +59,7 @@ enum Words {
 }
 
 impl Rejection {
-    /// With any number of reasons, in upstream's words; `detail` is for those who ask.
+    /// Creates a rejection with reasons in upstream's wording. `detail` appears only in the decision's explanation.
     pub(crate) fn of(reasons: Vec<Cow<'static, str>>, detail: Option<String>, final_: bool) -> Self {
         let words = match (reasons.as_slice(), &detail) {
             ([Cow::Borrowed(reason)], None) => Words::One(reason),
@@ -75,17 +75,17 @@ impl Rejection {
         }
     }
 
-    /// Other pods could make room.
+    /// Creates a rejection that preemption may resolve.
     pub(crate) fn for_now(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::one(reason.into(), false)
     }
 
-    /// No matter what happens to other pods.
+    /// Creates a rejection that preemption cannot resolve.
     pub(crate) fn for_good(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::one(reason.into(), true)
     }
 
-    /// In upstream's words, for events and conditions.
+    /// Returns the reasons in upstream's wording, for events and conditions.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = &str> {
         let (one, more) = match &self.words {
             Words::One(reason) => (Some(*reason), &[][..]),
@@ -94,7 +94,7 @@ impl Rejection {
         one.into_iter().chain(more.iter().map(|reason| &**reason))
     }
 
-    /// More exactly, for those who ask for it.
+    /// Returns additional detail for the decision's explanation.
     pub(crate) fn detail(&self) -> Option<&str> {
         match &self.words {
             Words::One(_) => None,
@@ -105,47 +105,48 @@ impl Rejection {
 
 /// A plugin: it filters nodes, or scores them, or both. All methods are pure.
 pub(crate) trait Plugin: Sync {
-    /// Its name in configuration and reasons.
+    /// Returns the name used in configuration and reasons.
     fn name(&self) -> &'static str;
 
-    /// Looks at the pod before any node.
+    /// PreFilter: computes per-pod state before any node is filtered.
     fn before_filter(&self, _cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
         Ahead::Skip
     }
 
-    /// Whether the pod may be on the node.
+    /// Filter: checks whether the pod fits the node.
     fn filter(&self, _cycle: &Cycle<'_>, _state: &State, _node: &NodeInfo) -> Result<(), Rejection> {
         Ok(())
     }
 
-    /// Brings the state to where it would be if `pod` came to, or left, the node: preemption tries what would be.
+    /// Updates the state as if `pod` were added to or removed from the node (upstream's `AddPod` and `RemovePod`). Used
+    /// for preemption and nominated pods.
     fn moved(&self, _cycle: &Cycle<'_>, _state: &mut State, _pod: &PodInfo, _node: &NodeInfo, _comes: bool) {}
 
-    /// Looks at the nodes that came through all filters; whether it has scores to give.
+    /// PreScore: computes state from the feasible nodes. Returns false to skip this plugin's Score.
     fn before_score(&self, _cycle: &Cycle<'_>, _state: &mut State, _nodes: &[u32]) -> bool {
         false
     }
 
-    /// How good the node is, in any unit.
+    /// Score: rates the node, on any scale.
     fn score(&self, _cycle: &Cycle<'_>, _state: &State, _node: &NodeInfo) -> i64 {
         0
     }
 
-    /// Brings the scores of `nodes` to the range from 0 to [`MOST`].
+    /// NormalizeScore: maps the scores of `nodes` to the range from 0 to [`MAX_NODE_SCORE`].
     fn normalize(&self, _state: &State, _nodes: &[u32], _scores: &mut [i64]) {}
 
-    /// Whether changes of this kind can matter at all: asked once a change, not once a pod.
+    /// Whether events of this type can affect the plugin. A cheap check that does not depend on the pod.
     fn heeds(&self, _change: &Change<'_>) -> bool {
         false
     }
 
-    /// Whether a pod that this plugin rejected might be accepted after this change, which it heeds.
+    /// Queueing hint: whether a relevant event may make a pod that this plugin rejected schedulable.
     fn helps(&self, _pod: &PodInfo, _change: &Change<'_>, _cache: &Cache) -> bool {
         false
     }
 }
 
-/// Something happened in the cluster.
+/// A cluster event that may make pods schedulable.
 pub(crate) enum Change<'a> {
     NodeCame(&'a NodeFacts),
     NodeChanged {
@@ -153,20 +154,20 @@ pub(crate) enum Change<'a> {
         new: &'a NodeFacts,
     },
     NodeGone(&'a NodeFacts),
-    /// A pod is on a node, or has other labels there.
+    /// A pod was assigned to a node, or an assigned pod's labels changed (new state).
     PodCame(&'a PodInfo),
-    /// A pod left its node, is about to, asks for less, or had other labels.
+    /// A pod or its nomination was removed from a node, or its requests shrank or its labels changed (old state).
     PodGone(&'a PodInfo),
-    /// A claim.
+    /// A PersistentVolumeClaim changed.
     Claim(&'a Key),
-    /// Volumes, classes, limits of drivers.
+    /// A volume, storage class, CSI driver limit or capacity changed.
     Storage,
-    /// Labels of namespaces.
+    /// Namespace labels changed.
     Namespaces,
 }
 
 impl<'a> Change<'a> {
-    /// The node as it is now, and as it was, if this is about a node that is there.
+    /// Returns the old and new node of a node add or update event.
     pub(crate) fn node(&self) -> Option<(Option<&'a NodeFacts>, &'a NodeFacts)> {
         match self {
             Self::NodeCame(new) => Some((None, new)),
@@ -175,7 +176,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Whether this is about storage that the pod may use: its own claims, or anything that is not a claim.
+    /// Whether the event concerns storage that the pod may use: one of its claims, or any other storage object.
     pub(crate) fn is_storage_of(&self, pod: &PodInfo) -> bool {
         match self {
             Self::Storage => true,
@@ -186,13 +187,13 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Whether this is about a node for which `accepts` holds now and did not hold before.
+    /// Whether the event is for a node that satisfies `accepts` now and did not before.
     pub(crate) fn makes(&self, accepts: impl Fn(&NodeFacts) -> bool) -> bool {
         self.node().is_some_and(|(old, new)| accepts(new) && !old.is_some_and(&accepts))
     }
 }
 
-/// Brings scores to the range from 0 to [`MOST`] by the greatest of them; reversed if less is better.
+/// Scales scores to the range from 0 to [`MAX_NODE_SCORE`] relative to the highest; `reverse` if lower is better.
 pub(crate) fn normalize_by_greatest(scores: &mut [i64], reverse: bool) {
     let greatest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {

@@ -1,41 +1,41 @@
-//! The scheduler: finds a node for every pod that has none.
+//! The scheduler: assigns a node to every unscheduled pod.
 //!
 //! # How it works
 //!
-//! One task owns everything that decisions depend on. Shared caches say which objects have changed; the task takes in
-//! their last state, changes its own [`cache`] step by step, takes the most important pod from the [`queue`], decides,
-//! counts the pod on its node at once, and leaves the binding to others while it decides on. There are no locks, and
-//! no copies of the cluster: a decision is a pure function of the cache, the pod and a seed.
+//! One task owns all scheduling state. Informers report which objects changed; the task reads their latest state,
+//! updates its [`cache`] incrementally, pops the highest-priority pod from the [`queue`], selects a node and assumes
+//! the pod on it. Binding runs concurrently with the next scheduling cycle. There are no locks and no cluster
+//! snapshots: a decision is a pure function of the cache, the pod and a seed.
 //!
-//! # What makes it quick
+//! # Performance
 //!
-//! - Labels, selectors and names are numbers; nodes are numbered slots.
-//! - How many pods a selector selects in each domain of a topology is counted as pods come and go (`cache::tallies`), by
-//!   workload and not by pod; so are the affinity terms of pods (`cache::terms`). Spreading and affinity then read one
-//!   number a node, whatever the number of pods.
-//! - Filters are asked only if some node has what they look for (`cache::census`), and most rejections own no memory.
-//! - Large clusters are searched only until enough feasible nodes were found, each time from where the last search
-//!   ended.
-//! - A pod that fits nowhere is tried again only when a plugin that objected says that a change may help.
+//! - Labels, selectors and names are hashed; nodes occupy numbered slots.
+//! - The number of pods that match a selector in each topology domain is maintained incrementally (`cache::tallies`),
+//!   per workload rather than per pod, as are pods' affinity terms (`cache::terms`). Topology spread and affinity then
+//!   read one number per node, regardless of the number of pods.
+//! - A filter is skipped if no node has what it checks for (`cache::node_counts`), and most rejections do not allocate.
+//! - In large clusters, the search stops once enough feasible nodes are found and resumes there in the next cycle.
+//! - An unschedulable pod is retried only when a plugin that rejected it reports that an event may help (queueing
+//!   hints).
 //!
 //! # Map
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
-//! | `config`, `config_file` | profiles, and how they are read |
-//! | `model` | pods and nodes, trimmed, and how they are compared |
-//! | `cache` | all of them, kept up to date |
-//! | `framework` | what a plugin is |
-//! | `plugins` | one file each; `PLUGINS` is the only list |
-//! | `schedule` | the decision |
-//! | `preempt` | whom to remove if it is negative |
-//! | `queue` | who is next, and who waits for what |
-//! | `core` | all of that together, without a network: changes in, decisions out |
-//! | `decisions` | the reasons of the last decisions |
-//! | `shell` | caches, bindings, statuses, events |
+//! | `config`, `config_file` | profiles and their configuration file |
+//! | `model` | compact pod and node representations |
+//! | `cache` | the scheduler cache |
+//! | `framework` | the plugin interface |
+//! | `plugins` | one file each; `PLUGINS` is the only registry |
+//! | `schedule` | the scheduling cycle: filter and score |
+//! | `preempt` | selection of preemption candidates and victims |
+//! | `queue` | the scheduling queue |
+//! | `core` | all of the above without I/O: events in, decisions out |
+//! | `decisions` | explanations of recent decisions |
+//! | `shell` | informers, bindings, status updates, events |
 //!
-//! Architecture invariants: nothing but the shell awaits or reads a clock; plugins are pure; a decision depends on
-//! what is in the cache and not on how it came there.
+//! Architecture invariants: only the shell awaits or reads a clock; plugins are pure; a decision depends on the content
+//! of the cache, not on the order of events that produced it.
 
 mod cache;
 mod config;

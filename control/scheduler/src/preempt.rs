@@ -1,4 +1,4 @@
-//! Preemption: less important pods make room for one that fits nowhere else.
+//! Preemption: evicts lower-priority pods so that an unschedulable pod fits.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/pod-priority-preemption/>
 
@@ -10,24 +10,24 @@ use crate::framework::{Cycle, Rejection};
 use crate::model::PodInfo;
 use crate::schedule::{Unfit, filter_with_nominated, move_pod};
 
-/// Candidates that are tried: this share of all, and at least so many.
+/// Number of candidates to find: this percentage of the potential nodes, but at least the absolute minimum.
 const TRIED_PERCENT: usize = 10;
 const TRIED_LEAST: usize = 100;
 
-/// Room that can be made on a node.
+/// A preemption candidate: a node and the victims to evict from it.
 pub(crate) struct Room {
     pub(crate) slot: u32,
-    /// Pods that have to go, the most important first.
+    /// The victims, most important first.
     pub(crate) victims: Vec<Arc<PodInfo>>,
-    /// How many of them break a disruption budget.
+    /// Number of victims whose eviction violates a PodDisruptionBudget.
     broken: usize,
 }
 
-/// Why no room is made.
+/// Why preemption selected no candidate.
 pub(crate) enum NoRoom {
-    /// The pod may not, or its turn is still to come: what was promised to it stays.
+    /// The pod is not eligible to preempt now; its nomination is kept.
     NotNow(&'static str),
-    /// There is no way: what was promised is void.
+    /// Preemption cannot help on any node; the nomination is cleared.
     NoWay(String),
 }
 
@@ -40,7 +40,7 @@ impl std::fmt::Display for NoRoom {
     }
 }
 
-/// Finds the node on which room can be made with least harm. `start` says with which candidate the search begins.
+/// Selects the preemption candidate with the lowest cost. `start` is the offset at which the search begins.
 pub(crate) fn make_room(cycle: &Cycle<'_>, unfit: &Unfit, start: usize) -> Result<Room, NoRoom> {
     eligible(cycle, unfit)?;
     let candidates: Vec<u32> = unfit.rejections.iter().filter(|own| !own.why.final_).map(|own| own.slot).collect();
@@ -57,21 +57,21 @@ pub(crate) fn make_room(cycle: &Cycle<'_>, unfit: &Unfit, start: usize) -> Resul
             Err(why) => objections.push(why),
         }
     }
-    // The first of equals: the search order is random enough.
+    // Ties go to the first candidate; the start offset is already random.
     rooms.into_iter().min_by_key(harm).ok_or_else(|| {
         let hopeless = unfit.nodes - candidates.len();
         NoRoom::NoWay(explain(unfit.nodes, hopeless, &objections))
     })
 }
 
-/// Whether the pod may have others removed now.
+/// Checks whether the pod is eligible to preempt others.
 fn eligible(cycle: &Cycle<'_>, unfit: &Unfit) -> Result<(), NoRoom> {
     if cycle.wants.never_preempts {
         return Err(NoRoom::NotNow("not eligible due to preemptionPolicy=Never."));
     }
     let nominated = cycle.cache.nominated.node_of(&cycle.pod.key).and_then(|node| cycle.cache.slot_of(node));
     let Some(slot) = nominated else { return Ok(()) };
-    // If nothing that happens there can help any more, another node may be looked for.
+    // If the nominated node has become unresolvable, the pod may preempt on another node.
     if unfit.rejections.iter().any(|own| own.slot == slot && own.why.final_) {
         return Ok(());
     }
@@ -94,12 +94,12 @@ fn explain(nodes: usize, hopeless: usize, objections: &[Rejection]) -> String {
     format!("0/{nodes} nodes are available: {}.", texts.join(", "))
 }
 
-/// More important pods come first.
+/// Sort key that puts more important pods first.
 fn importance(pod: &PodInfo) -> impl Ord + use<> {
     (Reverse(pod.priority), pod.start(), pod.key.clone())
 }
 
-/// The fewest and least important pods that have to leave the node, or why that is no use.
+/// Selects the fewest and least important victims on a node, or returns why preemption does not help there.
 fn victims(cycle: &Cycle<'_>, unfit: &Unfit, slot: u32) -> Result<Room, Rejection> {
     let asked = unfit.asked;
     let node = cycle.cache.node(slot);
@@ -117,7 +117,7 @@ fn victims(cycle: &Cycle<'_>, unfit: &Unfit, slot: u32) -> Result<Room, Rejectio
     let pods: Vec<&PodInfo> = lesser.iter().map(AsRef::as_ref).collect();
     let breaks = cycle.cache.budgets.broken_by(&pods);
     let (mut victims, mut broken) = (Vec::new(), 0);
-    // Those whose loss would break a budget are spared first, then the more important ones.
+    // Reprieve pods whose eviction would violate a PDB first, then the others, each in order of importance.
     for protected in [true, false] {
         for (pod, _) in lesser.iter().zip(&breaks).filter(|(_, breaks)| **breaks == protected) {
             move_pod(cycle, &mut state, asked, &mut node, pod, true);
@@ -132,8 +132,8 @@ fn victims(cycle: &Cycle<'_>, unfit: &Unfit, slot: u32) -> Result<Room, Rejectio
     Ok(Room { slot, victims, broken })
 }
 
-/// What it costs: budgets broken, the most important victim, their sum, their number, and how long the most important
-/// ones have been running.
+/// Ranks a candidate by PDB violations, highest victim priority, sum of priorities, number of victims, and how long the
+/// highest-priority victims have been running.
 fn harm(room: &Room) -> impl Ord + use<> {
     let highest = room.victims.first().map_or(i32::MIN, |pod| pod.priority);
     let sum: i64 = room.victims.iter().map(|pod| i64::from(pod.priority) + i64::from(i32::MAX) + 1).sum();

@@ -1,10 +1,10 @@
-//! Pods that wait for a node.
+//! The scheduling queue.
 //!
-//! - `active`: to be tried now, the most important first.
-//! - `backoff`: a change may have helped; they wait a little after a failure, but not while there is nothing else to do.
-//! - `penalty`: something failed that has nothing to do with the pod; they wait in any case.
-//! - `waiting`: nothing would come of trying until something changes that the objecting plugins heed.
-//! - gated pods are in none of them.
+//! - `active`: ready to schedule, highest priority first.
+//! - `backoff`: requeued by an event and backing off; popped early if `active` is empty.
+//! - `error_backoff`: backing off after an error, such as a failed binding; never popped early.
+//! - `unschedulable`: waiting for an event that is relevant to a plugin that rejected them.
+//! - Gated pods are in none of these.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap as ByText};
@@ -21,17 +21,17 @@ use crate::plugins::PLUGINS;
 
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const MOST_BACKOFF: Duration = Duration::from_secs(10);
-/// After so long a pod is tried again whatever happened: a hint may have been missed.
+/// An unschedulable pod is retried after this time regardless of events, in case a hint was missed.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// A pod in the queue, or on its way through a decision.
+/// A pod that is queued or being scheduled.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) pod: Arc<PodInfo>,
-    /// How often it was tried.
+    /// Number of scheduling attempts.
     pub(crate) attempts: u32,
     failed_at: Timestamp,
-    /// The plugins that objected, as bits.
+    /// Bit mask of the plugins that rejected the pod.
     objectors: u32,
     place: Place,
 }
@@ -45,7 +45,7 @@ enum Place {
     Gated,
 }
 
-/// The queue.
+/// The scheduling queue.
 #[derive(Default)]
 pub(crate) struct Queue {
     numbers: ByText<Key, u64>,
@@ -55,12 +55,12 @@ pub(crate) struct Queue {
     backoff: BTreeSet<(Timestamp, u64)>,
     penalty: BTreeSet<(Timestamp, u64)>,
     waiting: BTreeSet<(Timestamp, u64)>,
-    /// How many waiting pods each plugin objected to.
+    /// Number of unschedulable pods that each plugin rejected.
     objections: [usize; 32],
 }
 
 impl Entry {
-    /// The same pod as it is now.
+    /// Returns the entry with the pod's latest state.
     pub(crate) fn with(self, pod: PodInfo) -> Self {
         Self { pod: Arc::new(pod), ..self }
     }
@@ -72,7 +72,7 @@ impl Entry {
 }
 
 impl Queue {
-    /// Takes in a pod that is new, or has changed.
+    /// Adds or updates a pod.
     pub(crate) fn set(&mut self, pod: &Arc<PodInfo>, now: Timestamp) {
         let gated = pod.wants.as_ref().is_some_and(|wants| wants.gated);
         let fresh = Entry {
@@ -86,7 +86,7 @@ impl Queue {
             Some(old) if old.pod.uid == pod.uid => {
                 let place = match old.place {
                     Place::Gated if gated => Place::Gated,
-                    // It asks for something else: that may be what it takes.
+                    // A changed spec may make the pod schedulable.
                     Place::Gated | Place::Waiting(_) if !old.pod.asks_as(pod) => Place::Active(now),
                     place => place,
                 };
@@ -96,7 +96,7 @@ impl Queue {
         }
     }
 
-    /// Forgets a pod.
+    /// Removes a pod.
     pub(crate) fn remove(&mut self, key: &Key) {
         self.take(key);
     }
@@ -106,14 +106,14 @@ impl Queue {
         self.numbers.contains_key(key)
     }
 
-    /// Whether the pod waits for a change.
+    /// Whether the pod is unschedulable and waiting for an event.
     #[cfg(test)]
     pub(crate) fn is_waiting(&self, key: &Key) -> bool {
         let entry = self.numbers.get(key).and_then(|number| self.entries.get(number));
         entry.is_some_and(|entry| matches!(entry.place, Place::Waiting(_)))
     }
 
-    /// The next pod to be tried. It is no longer in the queue.
+    /// Removes and returns the next pod to schedule.
     pub(crate) fn pop(&mut self) -> Option<Entry> {
         let number = self.active.first().map(|(_, _, number)| *number);
         let number = number.or_else(|| self.backoff.first().map(|(_, number)| *number))?;
@@ -123,7 +123,7 @@ impl Queue {
         Some(entry)
     }
 
-    /// Puts back a pod that fits nowhere, with the plugins that said so.
+    /// Requeues an unschedulable pod, with the plugins that rejected it.
     pub(crate) fn rejected(&mut self, mut entry: Entry, objectors: u32, now: Timestamp) {
         entry.objectors = objectors;
         entry.failed_at = now;
@@ -131,15 +131,15 @@ impl Queue {
         self.put(entry);
     }
 
-    /// Puts back a pod for which something else failed.
+    /// Requeues a pod after an error.
     pub(crate) fn failed(&mut self, mut entry: Entry, now: Timestamp) {
         entry.failed_at = now;
         entry.place = Place::Penalty(entry.backoff_ends());
         self.put(entry);
     }
 
-    /// Has a pod that waits for a change be tried again without one, but not at once: what was to help it failed, and
-    /// may fail again. A pod that has its turn already keeps it.
+    /// Retries an unschedulable or backing-off pod after an error backoff, without waiting for an event. Used when
+    /// preemption failed and may fail again. Pods in other states are unchanged.
     pub(crate) fn postpone(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.take(key) {
             match entry.place {
@@ -149,7 +149,7 @@ impl Queue {
         }
     }
 
-    /// Gives a waiting pod another chance.
+    /// Requeues a pod if it is unschedulable.
     pub(crate) fn retry(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.take(key) {
             let place = match entry.place {
@@ -160,7 +160,7 @@ impl Queue {
         }
     }
 
-    /// Gives those another chance whom the change may help.
+    /// Requeues the unschedulable pods that the event may make schedulable.
     pub(crate) fn changed(&mut self, change: &Change<'_>, cache: &Cache, now: Timestamp) {
         if self.waiting.is_empty() {
             return;
@@ -177,7 +177,7 @@ impl Queue {
         }
         let helped = |number: &u64| {
             let Some(entry) = self.entries.get(number) else { return false };
-            // Where there was no node at all, any will do for a try.
+            // The pod was rejected because there were no nodes: any new node is worth a retry.
             if entry.objectors == u32::MAX {
                 return new_node;
             }
@@ -206,7 +206,7 @@ impl Queue {
         }
     }
 
-    /// Moves on those whose time has come.
+    /// Requeues pods whose backoff or unschedulable timeout has expired.
     pub(crate) fn tick(&mut self, now: Timestamp) {
         while let Some((_, number)) = self.penalty.first().filter(|(ends, _)| *ends <= now).copied() {
             self.activate(number, now);
@@ -219,7 +219,7 @@ impl Queue {
         self.wake(&numbers, now);
     }
 
-    /// When `tick` has something to do next.
+    /// Returns the next time at which `tick` has work.
     pub(crate) fn next_tick(&self) -> Option<Timestamp> {
         let waiting = self.waiting.first().map(|(since, _)| *since + PATIENCE);
         let penalty = self.penalty.first().map(|(ends, _)| *ends);
@@ -277,7 +277,7 @@ impl Queue {
     }
 }
 
-/// At once, unless it failed only just now.
+/// Returns the state for a requeued pod: active, unless its backoff has not expired.
 fn soonest(entry: &Entry, now: Timestamp) -> Place {
     let ends = entry.backoff_ends();
     if ends > now { Place::Backoff(ends) } else { Place::Active(now) }

@@ -1,4 +1,4 @@
-//! The decision: which node a pod goes to, or why to none.
+//! The scheduling cycle: filters and scores nodes for one pod.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,58 +9,58 @@ use crate::framework::{Ahead, Cycle, Rejection, State};
 use crate::model::{NodeInfo, PodInfo};
 use crate::plugins::PLUGINS;
 
-/// Fewer nodes than this are all looked at.
+/// Minimum number of feasible nodes to find. In smaller clusters, all nodes are evaluated.
 const FEW_NODES: usize = 100;
 
-/// Which plugins have a say in filtering, as bits in the order of [`PLUGINS`].
+/// Bit mask of the filter plugins to run, in the order of [`PLUGINS`].
 type Asked = u32;
 
-/// Where a pod goes.
+/// The selected node and how it was chosen.
 pub(crate) struct Chosen {
     pub(crate) slot: u32,
-    /// How many nodes were looked at.
+    /// Number of nodes evaluated.
     pub(crate) looked_at: usize,
     pub(crate) rejections: Vec<Rejected>,
     pub(crate) scores: Scores,
     pub(crate) state: State,
 }
 
-/// What a choice was between.
+/// The scores of the feasible nodes.
 #[derive(Default)]
 pub(crate) struct Scores {
     pub(crate) nodes: Vec<u32>,
     /// The weighted score of each node, in the same order.
     pub(crate) totals: Vec<i64>,
-    /// Those of the plugins that gave any, by their place in [`PLUGINS`].
+    /// The scores of each plugin that ran, by its index in [`PLUGINS`].
     pub(crate) by_plugin: Vec<(usize, Vec<i64>)>,
 }
 
-/// Why a pod goes nowhere.
+/// Why a pod fits no node.
 #[derive(Default)]
 pub(crate) struct Unfit {
     pub(crate) nodes: usize,
-    /// What a plugin said before any node was looked at.
+    /// The plugin that rejected the pod in PreFilter, and its reason.
     pub(crate) refused: Option<(usize, Rejection)>,
     pub(crate) rejections: Vec<Rejected>,
-    /// Nodes that were left out without a look, and the plugin that did so.
+    /// Number of nodes excluded in PreFilter, and the plugin that excluded them.
     pub(crate) left_out: Option<(usize, usize)>,
-    /// What preemption had to say.
+    /// The preemption part of the message.
     pub(crate) preemption: String,
     pub(crate) state: State,
     pub(crate) asked: Asked,
 }
 
-/// Why one node cannot take the pod.
+/// A filter's rejection of one node.
 #[derive(Debug)]
 pub(crate) struct Rejected {
     pub(crate) slot: u32,
-    /// The plugin's place in [`PLUGINS`].
+    /// The plugin's index in [`PLUGINS`].
     pub(crate) plugin: usize,
     pub(crate) why: Rejection,
 }
 
 impl Unfit {
-    /// The plugins that objected, as bits.
+    /// Returns the bit mask of the plugins that rejected the pod.
     pub(crate) fn objectors(&self) -> u32 {
         if self.nodes == 0 {
             return u32::MAX;
@@ -91,7 +91,7 @@ impl fmt::Display for Unfit {
                 format!("{count} node(s) didn't satisfy plugin(s) [{}]", PLUGINS[plugin].0.name())
             });
             let mut texts: Vec<String> = texts.chain(left_out).collect();
-            // Upstream sorts the texts, numbers and all.
+            // Upstream sorts the formatted strings, including the counts.
             texts.sort_unstable();
             if !texts.is_empty() {
                 write!(f, " {}.", texts.join(", "))?;
@@ -108,13 +108,13 @@ fn enough(nodes: usize, percentage: Option<u32>) -> usize {
     }
     let percentage = match percentage.map(|percentage| percentage as usize) {
         Some(percentage) if percentage > 0 => percentage.min(100),
-        // The larger the cluster, the less it matters to see all of it.
+        // The default percentage decreases with cluster size.
         _ => 50_usize.saturating_sub(nodes / 125).max(5),
     };
     (nodes * percentage / 100).max(FEW_NODES)
 }
 
-/// Asks the filters about one node.
+/// Runs the filter plugins on one node.
 pub(crate) fn filter(
     cycle: &Cycle<'_>,
     state: &State,
@@ -130,7 +130,7 @@ pub(crate) fn filter(
     Ok(())
 }
 
-/// Asks the filters about one node: as it will be once the pods that wait for room there have come, and as it is.
+/// Runs the filter plugins on one node, both with and without its nominated pods of equal or higher priority.
 pub(crate) fn filter_with_nominated(
     cycle: &Cycle<'_>,
     state: &State,
@@ -149,7 +149,7 @@ pub(crate) fn filter_with_nominated(
     filter(cycle, state, asked, node)
 }
 
-/// Tries what would be if a pod came to, or left, the node.
+/// Simulates adding a pod to the node or removing it.
 pub(crate) fn move_pod(
     cycle: &Cycle<'_>,
     state: &mut State,
@@ -170,8 +170,8 @@ pub(crate) fn move_pod(
     }
 }
 
-/// Finds the best node. The search begins at `start` in the cache's order and ends once it has found enough; among
-/// equals `seed` decides.
+/// Selects the best node. The search starts at `start` in the cache's node order and stops once enough feasible nodes
+/// are found. `seed` breaks ties.
 pub(crate) fn schedule(cycle: &Cycle<'_>, start: usize, seed: usize) -> Result<Chosen, Box<Unfit>> {
     let cache = cycle.cache;
     let mut unfit = Unfit { nodes: cache.len(), ..Unfit::default() };
@@ -193,15 +193,15 @@ pub(crate) fn schedule(cycle: &Cycle<'_>, start: usize, seed: usize) -> Result<C
     let scores = score(cycle, &mut state, feasible);
     let most = scores.totals.iter().copied().max().unwrap_or(0);
     let best = || scores.nodes.iter().zip(&scores.totals).filter(|(_, total)| **total == most).map(|(slot, _)| *slot);
-    // There is one at least.
+    // There is at least one feasible node.
     let slot = best().nth(seed % best().count().max(1)).unwrap_or_default();
     Ok(Chosen { slot, looked_at, rejections, scores, state })
 }
 
-/// Nodes (as hashes of names) that alone come into question, and the plugin that says so.
+/// The name hashes to which PreFilter restricted the nodes, and the plugin that did so.
 type Only = Option<(Vec<u64>, usize)>;
 
-/// Has the plugins look at the pod: which of them want to see the nodes, or why none need be seen.
+/// Runs PreFilter and sets in `filters` the plugins whose Filter must run. Fails if a plugin rejects the pod.
 pub(crate) fn prepare(cycle: &Cycle<'_>, state: &mut State, asked: &mut Asked) -> Result<Only, (usize, Rejection)> {
     let mut only = None;
     for (number, (plugin, _)) in PLUGINS.iter().enumerate() {
@@ -219,10 +219,10 @@ pub(crate) fn prepare(cycle: &Cycle<'_>, state: &mut State, asked: &mut Asked) -
     Ok(only)
 }
 
-/// The nodes that come through all filters, and how many were looked at.
+/// Returns the feasible nodes and the number of nodes evaluated.
 fn find(cycle: &Cycle<'_>, unfit: &mut Unfit, only: Only, start: usize) -> (Vec<u32>, usize) {
     let (cache, asked) = (cycle.cache, unfit.asked);
-    // Where room was made for the pod, it goes if it can.
+    // Try the nominated node first.
     let nominated = cache.nominated.node_of(&cycle.pod.key).and_then(|node| cache.slot_of(node));
     if let Some(slot) = nominated.filter(|slot| cache.node(*slot).exists)
         && only.as_ref().is_none_or(|(names, _)| names.contains(&cache.node(slot).facts.hash))
@@ -257,7 +257,7 @@ fn find(cycle: &Cycle<'_>, unfit: &mut Unfit, only: Only, start: usize) -> (Vec<
     (feasible, looked_at)
 }
 
-/// The weighted scores of the nodes. One node alone needs none.
+/// Returns the weighted scores of the nodes. Scoring is skipped for a single node.
 fn score(cycle: &Cycle<'_>, state: &mut State, nodes: Vec<u32>) -> Scores {
     let mut scores = Scores { totals: vec![0; nodes.len()], nodes, by_plugin: Vec::new() };
     if scores.nodes.len() == 1 {
@@ -279,7 +279,7 @@ fn score(cycle: &Cycle<'_>, state: &mut State, nodes: Vec<u32>) -> Scores {
     scores
 }
 
-/// A cycle of a pod that has wants; `None` for one that has a node.
+/// Creates the scheduling cycle of a pod; `None` if it already has a node.
 pub(crate) fn cycle<'a>(cache: &'a Cache, profile: &'a crate::config::Profile, pod: &'a PodInfo) -> Option<Cycle<'a>> {
     Some(Cycle { cache, profile, pod, wants: pod.wants.as_deref()? })
 }

@@ -1,4 +1,4 @@
-//! The whole state in one file, so that the log before it may go.
+//! Checkpoints: the full state in one file, which allows earlier log segments to be deleted.
 //!
 //! ```text
 //! checkpoint-<index, 16 hex digits>
@@ -19,10 +19,10 @@ use crate::model::{Entry, OpenError};
 const MAGIC: &[u8; 8] = b"CORTCKP1";
 const PREFIX: &str = "checkpoint-";
 
-/// Bytes that are gathered before they are written.
+/// Size of the write buffer.
 const CHUNK: usize = 256 << 10;
 
-/// Writes a checkpoint durably: it is there whole or not at all. Returns its size in bytes.
+/// Writes a checkpoint atomically and durably. Returns its size in bytes.
 pub(crate) fn write(dir: &Path, machine: &Machine) -> io::Result<u64> {
     let temporary = dir.join("checkpoint.tmp");
     let mut out = Out { file: File::create(&temporary)?, bytes: Vec::with_capacity(2 * CHUNK), checksum: 0, size: 0 };
@@ -58,7 +58,7 @@ pub(crate) fn write(dir: &Path, machine: &Machine) -> io::Result<u64> {
     Ok(out.size)
 }
 
-/// A checkpoint that is being written: never in memory as a whole.
+/// Streaming checkpoint writer; the file is never held in memory as a whole.
 struct Out {
     file: File,
     bytes: Vec<u8>,
@@ -92,17 +92,17 @@ pub(crate) fn remove(dir: &Path, index: u64) -> io::Result<()> {
     fs::remove_file(path(dir, index))
 }
 
-/// Reads a checkpoint and checks it.
+/// Reads and verifies a checkpoint.
 pub(crate) fn read(dir: &Path, index: u64) -> Result<Machine, OpenError> {
     let path = path(dir, index);
     let bytes = Bytes::from(fs::read(&path).map_err(OpenError::io("read", &path))?);
     let corrupt = |what: &str| OpenError::Corrupt { path: path.clone(), offset: 0, what: what.to_owned() };
-    let body_length = bytes.len().checked_sub(4).ok_or_else(|| corrupt("it is too short"))?;
+    let body_length = bytes.len().checked_sub(4).ok_or_else(|| corrupt("file is too short"))?;
     let (body, mut checksum) = (bytes.slice(..body_length), bytes.slice(body_length..));
     if crc32c::crc32c(&body) != checksum.get_u32_le() {
-        return Err(corrupt("the checksum does not match"));
+        return Err(corrupt("checksum mismatch"));
     }
-    decode(body).ok_or_else(|| corrupt("it is no checkpoint of this format"))
+    decode(body).ok_or_else(|| corrupt("invalid checkpoint format"))
 }
 
 fn decode(mut from: Bytes) -> Option<Machine> {

@@ -1,4 +1,4 @@
-//! What is proposed, and how it is written: the log's entries as bytes.
+//! Commands and the binary encoding of log entries.
 //!
 //! Integers are little-endian; byte strings carry a 32-bit length.
 
@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::model::{Compare, LeaseId, Op, Revision, Txn};
 
-/// A change of the state machine.
+/// A state machine command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Txn(Txn),
@@ -15,14 +15,14 @@ pub(crate) enum Command {
     Compact { revision: Revision },
 }
 
-/// A command in its place in the log.
+/// An entry of the write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogEntry {
     /// From 1, without gaps.
     pub(crate) index: u64,
-    /// Of the leader that proposed it.
+    /// Term of the leader that proposed the entry.
     pub(crate) term: u64,
-    /// When it was proposed, milliseconds of Unix time: how old history is. `apply` does not look at it.
+    /// Proposal time in Unix milliseconds, used to expire history. `apply` does not read it.
     pub(crate) at_millis: i64,
     pub(crate) command: Command,
 }
@@ -78,7 +78,7 @@ impl LogEntry {
         }
     }
 
-    /// Takes one entry off the front; `None` if the bytes are no entry.
+    /// Decodes and consumes one entry. Returns `None` if the input is malformed.
     pub(crate) fn decode(from: &mut Bytes) -> Option<Self> {
         let index = from.try_get_u64_le().ok()?;
         let term = from.try_get_u64_le().ok()?;

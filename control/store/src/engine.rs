@@ -1,4 +1,4 @@
-//! The state that readers see, and the path of a write to it: propose → log → apply → publish → acknowledge.
+//! The applied state and the write path: propose → log → apply → publish → acknowledge.
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,23 +12,23 @@ use crate::history::History;
 use crate::machine::{Keys, Machine};
 use crate::model::{Outcome, Revision, WriteError};
 
-/// Gets commands into the one order that all members share, and applies them in it.
+/// Orders commands identically on all members and applies them in that order.
 ///
-/// Several members come in behind this interface; nothing above it knows how many there are.
+/// This trait hides the number of members from the layers above it.
 pub(crate) trait Consensus: Send + Sync {
     /// Proposes a command; returns once it is durable on a majority and applied here.
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, WriteError>>;
     /// Returns once everything acknowledged before the call is applied here.
     fn read_barrier(&self) -> BoxFuture<'static, Result<(), WriteError>>;
-    /// Refuses further proposals and waits for those under way.
+    /// Rejects further proposals and waits for those in flight.
     fn close(&self) -> BoxFuture<'static, ()>;
 }
 
-/// What readers see of one member.
+/// The applied state of one member, shared with readers.
 #[derive(Debug)]
 pub(crate) struct View {
     inner: RwLock<Inner>,
-    /// All keys.
+    /// Watch state for the whole key space.
     everything: Arc<Folder>,
     folders: Folders,
 }
@@ -45,7 +45,7 @@ impl View {
         Arc::new(Self { inner: RwLock::new(Inner { machine, history }), everything, folders: Folders::default() })
     }
 
-    /// Looks at the state; must be short.
+    /// Runs `reader` under the read lock; it must return quickly.
     pub(crate) fn read<T>(&self, look: impl FnOnce(&Inner) -> T) -> T {
         look(&self.inner.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -58,16 +58,16 @@ impl View {
         self.everything.subscribe()
     }
 
-    /// The folder that holds everything with this prefix.
+    /// Returns the watch state that covers all keys with this prefix.
     pub(crate) fn folder(&self, prefix: &[u8]) -> Arc<Folder> {
         match folders::name(prefix) {
-            // Nothing is applied while the state is looked at, so that no change is missed in between.
+            // Hold the read lock while registering, so that no change is missed.
             Some(name) => self.read(|inner| self.folders.get(name, inner.machine.revision, inner.history.oldest())),
             None => Arc::clone(&self.everything),
         }
     }
 
-    /// Applies entries in order and then lets watchers know.
+    /// Applies entries in order, then notifies watchers.
     pub(crate) fn apply(&self, entries: &[LogEntry]) -> Vec<Outcome> {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         let before = inner.machine.revision;
@@ -87,7 +87,7 @@ impl View {
 }
 
 impl Inner {
-    /// Applies one entry; notes which folders that is about.
+    /// Applies one entry and records the key prefixes that it touches.
     pub(crate) fn apply(&mut self, entry: &LogEntry, touched: &mut Touched) -> Outcome {
         let applied = self.machine.apply(entry);
         touched.change(&applied.events);
@@ -99,7 +99,7 @@ impl Inner {
     }
 }
 
-/// Where a durable store keeps its files and when it writes checkpoints.
+/// Directory, segment size and checkpoint threshold of a durable store.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) dir: PathBuf,

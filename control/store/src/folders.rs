@@ -1,4 +1,4 @@
-//! Who is woken by what: watchers wait for changes in their folder, not for every change.
+//! Per-prefix watch notification: a watcher wakes only for changes under its key prefix.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,21 +9,21 @@ use tokio::sync::watch;
 
 use crate::model::{Event, Revision};
 
-/// Folders that nobody watches any more are forgotten once there are more than so many.
+/// Unwatched prefixes are dropped once more than this many prefixes are tracked.
 const MOST_IDLE: usize = 256;
 
-/// Name of the folder of a key or prefix: up to its third slash, such as `/registry/pods/`. None if it has fewer.
+/// Returns a key up to and including its third slash, such as `/registry/pods/`, or `None` if it has fewer.
 pub(crate) fn name(key: &[u8]) -> Option<&[u8]> {
     let third = key.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(2)?.0;
     Some(&key[..=third])
 }
 
-/// A part of the keys, and when it changed.
+/// The watch state of one key prefix.
 #[derive(Debug)]
 pub(crate) struct Folder {
-    /// No change is newer. Set together with the state; watchers are woken a moment later.
+    /// Upper bound on the revision of the latest change. Updated with the store's state, before watchers are woken.
     last: AtomicU64,
-    /// No change that history has forgotten is newer.
+    /// Upper bound on the revision of the latest compacted change.
     lost: AtomicU64,
     wake: watch::Sender<Revision>,
 }
@@ -33,44 +33,44 @@ impl Folder {
         Arc::new(Self { last: AtomicU64::new(last), lost: AtomicU64::new(lost), wake: watch::Sender::new(last) })
     }
 
-    /// No change of the folder is newer than this.
+    /// Returns an upper bound on the revision of the latest change.
     pub(crate) fn last(&self) -> Revision {
         self.last.load(Ordering::Acquire)
     }
 
-    /// No change that history has forgotten is newer than this.
+    /// Returns an upper bound on the revision of the latest compacted change.
     pub(crate) fn lost(&self) -> Revision {
         self.lost.load(Ordering::Acquire)
     }
 
-    /// Sets the newest change, which nobody is told yet.
+    /// Records the latest change without waking watchers.
     pub(crate) fn touch(&self, revision: Revision) {
         self.last.store(revision, Ordering::Release);
     }
 
-    /// Sets the newest change that is forgotten.
+    /// Records the latest compacted change.
     pub(crate) fn forget(&self, revision: Revision) {
         self.lost.store(revision, Ordering::Release);
     }
 
-    /// Wakes those who wait.
+    /// Wakes watchers.
     pub(crate) fn wake(&self) {
         let last = self.last();
         self.wake.send_if_modified(|seen| std::mem::replace(seen, last) != last);
     }
 
-    /// The newest change that was told.
+    /// Subscribes to the revision of the latest published change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Revision> {
         self.wake.subscribe()
     }
 }
 
-/// The folders that are or were watched, by name.
+/// The state of each key prefix that is or was watched.
 #[derive(Debug, Default)]
 pub(crate) struct Folders(RwLock<HashMap<Box<[u8]>, Arc<Folder>>>);
 
 impl Folders {
-    /// The folder of this name; a new one may have changed as late as `last`, and have lost as much as up to `lost`.
+    /// Returns the state of a prefix, creating it with the bounds `last` and `compacted` if it is not tracked yet.
     pub(crate) fn get(&self, name: &[u8], last: Revision, lost: Revision) -> Arc<Folder> {
         let mut folders = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if folders.len() > MOST_IDLE {
@@ -79,7 +79,7 @@ impl Folders {
         Arc::clone(folders.entry(name.into()).or_insert_with(|| Folder::new(last, lost)))
     }
 
-    /// Notes what became of folders, as far as they are known; returns those that changed.
+    /// Updates the tracked prefixes and returns those that changed.
     pub(crate) fn note(&self, touched: &Touched, revision: Revision) -> Vec<Arc<Folder>> {
         let folders = self.0.read().unwrap_or_else(PoisonError::into_inner);
         for (name, revision) in &touched.lost {
@@ -92,16 +92,16 @@ impl Folders {
     }
 }
 
-/// Names of folders that a few commits are about.
+/// The key prefixes affected by a batch of commits.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
     changed: BTreeSet<Bytes>,
-    /// With the newest change that history has forgotten.
+    /// The latest compacted revision of each prefix.
     lost: BTreeMap<Bytes, Revision>,
 }
 
 impl Touched {
-    /// These changes are new.
+    /// Records new events.
     pub(crate) fn change(&mut self, events: &[Event]) {
         for event in events {
             if let Some(name) = name(&event.key)
@@ -112,7 +112,7 @@ impl Touched {
         }
     }
 
-    /// These changes, of this revision, can no longer be read.
+    /// Records that the events of `revision` were compacted.
     pub(crate) fn lose(&mut self, events: &[Event], revision: Revision) {
         for event in events {
             if let Some(name) = name(&event.key) {

@@ -1,4 +1,4 @@
-//! What happened lately: a ring of commits, and roots from which older revisions are rebuilt.
+//! Revision history: a ring of commits, and periodic snapshots from which older revisions are rebuilt.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use crate::folders::Touched;
 use crate::machine::Keys;
 use crate::model::{Event, Revision, RevisionError};
 
-/// A root is kept every so many revisions; an older state is the nearest root and at most so many replayed commits.
+/// Revisions between snapshots. An old revision is rebuilt from the nearest earlier snapshot by replaying at most this
+/// many commits.
 const ROOT_EVERY: Revision = 256;
 
 /// The changes of one revision.
@@ -46,7 +47,7 @@ impl History {
         self.base + self.commits.len() as Revision
     }
 
-    /// Adds the next revision; `keys` is the state after it. Forgets what is too old or too much.
+    /// Appends the next revision; `keys` is the resulting state. Compacts commits beyond the age or size limit.
     pub(crate) fn push(&mut self, events: Vec<Event>, keys: &Keys, at_millis: i64, touched: &mut Touched) {
         let bytes = events.iter().map(size).sum();
         self.bytes += bytes;
@@ -62,7 +63,7 @@ impl History {
         }
     }
 
-    /// Forgets what is older than `revision`, as far as it is there.
+    /// Compacts history before `revision`.
     pub(crate) fn compact(&mut self, revision: Revision, touched: &mut Touched) {
         while self.base < revision && !self.commits.is_empty() {
             self.forget_first(touched);
@@ -96,12 +97,12 @@ impl History {
         Ok(keys)
     }
 
-    /// How many commits lie up to `revision`.
+    /// Returns the number of commits up to and including `revision`.
     fn index(&self, revision: Revision) -> usize {
         usize::try_from(revision.saturating_sub(self.base)).unwrap_or(usize::MAX).min(self.commits.len())
     }
 
-    /// The first commit after `after` that touches the prefix, with its revision; or how far there is none.
+    /// Returns the first commit after `after` that touches the prefix, or the revision up to which there is none.
     pub(crate) fn next(&self, prefix: &[u8], after: Revision) -> Result<Next, RevisionError> {
         if after < self.base {
             return Err(RevisionError::Compacted { asked: after, oldest: self.base });
@@ -124,12 +125,12 @@ impl History {
     }
 }
 
-/// What a watcher finds.
+/// The result of [`History::next`].
 #[derive(Debug)]
 pub(crate) enum Next {
     /// Changes, and their revision.
     Events(Revision, Arc<[Event]>),
-    /// None up to this revision.
+    /// No changes up to this revision.
     Nothing(Revision),
 }
 
@@ -142,7 +143,7 @@ fn replay(keys: &mut Keys, events: &[Event]) {
     }
 }
 
-/// Bytes that live only for history's sake, roughly.
+/// Estimates the memory that only history retains for an event.
 fn size(event: &Event) -> usize {
     128 + event.key.len() + event.previous.as_ref().map_or(0, |entry| entry.value.len())
 }

@@ -1,4 +1,4 @@
-//! When leases end. Deadlines live with the proposer; that a lease ended is an entry like any other.
+//! Lease expiry. Deadlines are local to the proposer; an expiry is committed as an ordinary log entry.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,13 +19,14 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Starts a lease's life, or starts it anew.
+    /// Starts or restarts a lease's TTL.
     pub(crate) fn set(&self, id: LeaseId, ttl: Duration) {
         self.ends.lock().unwrap_or_else(PoisonError::into_inner).insert(id, (Instant::now() + ttl, ttl));
         self.changed.notify_one();
     }
 
-    /// Starts a lease's life anew; false if it is not there. Its end only moves away, so nobody needs to be woken.
+    /// Restarts a lease's TTL. Returns false if the lease is unknown. The deadline only moves later, so the expiry task
+    /// need not be woken.
     pub(crate) fn renew(&self, id: LeaseId) -> bool {
         let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((end, ttl)) = ends.get_mut(&id) else { return false };
@@ -43,7 +44,7 @@ impl Deadlines {
     }
 }
 
-/// Proposes the end of each lease when its time has come. Sleeps as long as nothing is due.
+/// Proposes the revocation of each lease at its deadline, and sleeps in between.
 pub(crate) async fn expire(deadlines: Arc<Deadlines>, consensus: Arc<dyn Consensus>) {
     loop {
         let Some((end, id)) = deadlines.earliest() else {
@@ -62,7 +63,7 @@ pub(crate) async fn expire(deadlines: Arc<Deadlines>, consensus: Arc<dyn Consens
             tracing::warn!(
                 lease = id,
                 error = corten_base::chain(&error),
-                "cannot end a lease; trying again in a second"
+                "cannot revoke expired lease; retrying in 1s"
             );
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;

@@ -1,9 +1,9 @@
-//! A replicated, revisioned key-value store: etcd's promises, in process.
+//! An in-process, replicated, revisioned key-value store with etcd's guarantees.
 //!
-//! Values are opaque bytes. Every transaction that writes makes one new revision; every revision is an
-//! immutable snapshot. See README.md for the promises and the test that holds each one.
+//! Values are opaque bytes. Every transaction that writes creates one new revision; every revision is an immutable
+//! snapshot. README.md lists the guarantees and the test for each.
 //!
-//! The path of a write: [`Store::transact`] → `engine` (propose) → `single` (order, group commit) → `log` (durable) →
+//! Write path: [`Store::transact`] → `engine` (propose) → `single` (order, group commit) → `log` (write-ahead log) →
 //! `machine` (apply) → `history` (publish) → acknowledge.
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer stamps both.

@@ -1,12 +1,8 @@
-//! The durable log: preallocated segments of checksummed frames.
+//! The write-ahead log: preallocated segments of checksummed frames.
 //!
-//! ```text
-//! log-<first index, 16 hex digits>
-//!   frame: magic, length of the payload, crc32c of the payload; payload = one or more entries; padded to 8 bytes
-//! ```
-//! A frame is one group commit: it is written by one `write` and made durable by one `fdatasync`, and the next frame is
-//! written only after that. So after a crash only the last frame may be torn, and nothing in it was acknowledged; a
-//! damaged frame that is followed by a whole one is corruption.
+//! A frame is one group commit: one `write` followed by one `fdatasync`, after which the next frame may be written.
+//! After a crash only the last frame can therefore be torn, and none of it was acknowledged. A damaged frame followed
+//! by an intact one is corruption.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -23,7 +19,7 @@ const PREFIX: &str = "log-";
 const MAGIC: u32 = 0x3143_4f4c;
 const HEADER: usize = 12;
 
-/// Size to which a segment is allocated before use, so that a commit changes no metadata.
+/// Preallocated size of a segment, so that commits do not change file metadata.
 pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The log of one store, open for appending.
@@ -31,16 +27,16 @@ pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 pub(crate) struct Log {
     dir: PathBuf,
     file: File,
-    /// Where the next frame goes.
+    /// Offset of the next frame.
     offset: u64,
     allocated: u64,
     segment_bytes: u64,
-    /// A sync failed: what the kernel kept is unknown, so nothing more is written by this process.
+    /// Set after a failed sync. The on-disk state is then unknown, so this process writes nothing more.
     failed: bool,
     frame: Vec<u8>,
 }
 
-/// What was found in a folder.
+/// The result of log recovery.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) log: Log,
@@ -100,17 +96,18 @@ impl Log {
         Ok(Recovered { log, entries, bytes })
     }
 
-    /// Appends entries as one frame and makes them durable; returns the bytes written. On an error nothing of them is in the log.
+    /// Appends entries as one frame and syncs it. Returns the bytes written. On error, none of the entries is in the
+    /// log.
     pub(crate) fn append(&mut self, entries: &[LogEntry]) -> io::Result<u64> {
         if self.failed {
-            return Err(io::Error::other("an earlier sync of the log failed: restart corten once the disk is sound"));
+            return Err(io::Error::other("an earlier sync of the write-ahead log failed: fix the disk, then restart corten"));
         }
         let Some(first) = entries.first() else { return Ok(0) };
         self.frame.clear();
         self.frame.resize(HEADER, 0);
         entries.iter().for_each(|entry| entry.encode(&mut self.frame));
         let payload = &self.frame[HEADER..];
-        let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("a commit of more than 4 GiB"))?;
+        let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("commit exceeds 4 GiB"))?;
         let mut header = Vec::with_capacity(HEADER);
         header.put_u32_le(MAGIC);
         header.put_u32_le(length);
@@ -122,7 +119,7 @@ impl Log {
             self.rotate(first.index)?;
         }
         if let Err(error) = self.file.write_all_at(&self.frame, self.offset) {
-            // What was written of it must not look like a frame to the next start.
+            // Zero the header so that recovery does not treat the partial write as a frame.
             let zeros = [0; HEADER];
             if self.file.write_all_at(&zeros, self.offset).is_err() {
                 self.failed = true;
@@ -137,7 +134,7 @@ impl Log {
         Ok(size)
     }
 
-    /// Goes on in a new segment, whose first entry will have this index.
+    /// Starts a new segment whose first entry will have index `first`.
     fn rotate(&mut self, first: u64) -> io::Result<()> {
         let path = path(&self.dir, first);
         let file = create(&path, self.segment_bytes).inspect_err(|_| {
@@ -162,7 +159,7 @@ pub(crate) fn remove_before(dir: &Path, first: u64) -> io::Result<()> {
 fn create(path: &Path, bytes: u64) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
     match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        // Some file systems cannot; commits are slower there.
+        // Without fallocate support, commits are slower.
         Err(rustix::io::Errno::OPNOTSUPP) => file.set_len(bytes)?,
         result => result?,
     }
@@ -188,7 +185,7 @@ fn path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:016x}"))
 }
 
-/// Reads one segment; returns where it ends. A torn end of the last segment is cleared.
+/// Reads one segment and returns its end offset. A torn tail of the last segment is zeroed.
 fn read_segment(
     path: &Path,
     is_last: bool,
@@ -201,7 +198,7 @@ fn read_segment(
     while let Some((mut payload, size)) = frame_at(&bytes, offset) {
         while !payload.is_empty() {
             let entry = LogEntry::decode(&mut payload)
-                .ok_or_else(|| corrupt(offset, "a frame holds something that is no entry".to_owned()))?;
+                .ok_or_else(|| corrupt(offset, "frame contains an invalid entry".to_owned()))?;
             each(entry).map_err(|what| corrupt(offset, what))?;
         }
         offset += size;
@@ -210,9 +207,9 @@ fn read_segment(
     let Some(dirty) = rest.iter().rposition(|&byte| byte != 0) else { return Ok(offset as u64) };
     let whole_frame_follows = (offset + 8..offset + dirty).step_by(8).any(|later| frame_at(&bytes, later).is_some());
     if !is_last || whole_frame_follows {
-        return Err(corrupt(offset, "the checksum does not match, and acknowledged writes follow".to_owned()));
+        return Err(corrupt(offset, "checksum mismatch before acknowledged writes".to_owned()));
     }
-    tracing::warn!(path = %path.display(), offset, bytes = dirty + 1, "the log ends in a torn write, which is dropped");
+    tracing::warn!(path = %path.display(), offset, bytes = dirty + 1, "dropping torn write at the end of the write-ahead log");
     clear(path, offset, dirty + 1).map_err(OpenError::io("repair", path))?;
     Ok(offset as u64)
 }
@@ -223,7 +220,7 @@ fn clear(path: &Path, offset: usize, count: usize) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The payload of the whole and sound frame at `offset`, and the frame's size.
+/// Returns the payload and size of the frame at `offset`, if it is complete and its checksum matches.
 fn frame_at(bytes: &Bytes, offset: usize) -> Option<(Bytes, usize)> {
     let mut header = bytes.get(offset..offset + HEADER)?;
     if header.get_u32_le() != MAGIC {

@@ -1,6 +1,6 @@
 //! The replicated state machine: every member applies the same entries in the same order and gets the same state.
 //!
-//! Architecture invariant: `apply` reads no clock and no randomness; the proposer put both into the entry.
+//! Architecture invariant: `apply` reads no clock and no randomness; the proposer puts both into the entry.
 
 use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
@@ -19,18 +19,18 @@ pub(crate) struct Machine {
     pub(crate) leases: OrdMap<LeaseId, Lease>,
     /// Index of the last entry applied.
     pub(crate) applied: u64,
-    /// History before this revision may be forgotten.
+    /// The compaction revision: earlier history may be discarded.
     pub(crate) compacted: Revision,
 }
 
-/// A lease: how long it lives after a renewal, and what hangs on it.
+/// A lease: its TTL and attached keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) ttl_millis: u64,
     pub(crate) keys: OrdSet<Bytes>,
 }
 
-/// What applying an entry did.
+/// The result of applying an entry.
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) outcome: Outcome,
@@ -45,7 +45,7 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// Applies one entry. Total: an entry that makes no sense (an unknown lease) does nothing.
+    /// Applies one entry. Never fails: an entry that does not apply, such as revoking an unknown lease, is a no-op.
     pub(crate) fn apply(&mut self, entry: &LogEntry) -> Applied {
         self.applied = entry.index;
         match &entry.command {
@@ -72,7 +72,7 @@ impl Machine {
         for op in &txn.then {
             match op {
                 Op::Put { key, value, stamp, lease } => {
-                    // A lease that ended meanwhile: the key would never be deleted, so it hangs on none.
+                    // The lease may have expired since the proposal; the key is then stored without a lease.
                     let lease = if self.leases.contains_key(lease) { *lease } else { 0 };
                     let previous = self.keys.get(key).cloned();
                     let entry = Entry {
@@ -127,7 +127,7 @@ impl Machine {
     }
 }
 
-/// Adds an event; two changes of one key in one transaction are one event.
+/// Adds an event. Multiple changes of one key in a transaction are coalesced.
 fn push(events: &mut Vec<Event>, event: Event) {
     match events.iter_mut().find(|earlier| earlier.key == event.key) {
         Some(earlier) => earlier.entry = event.entry,

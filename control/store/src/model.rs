@@ -1,4 +1,4 @@
-//! What goes into the store and what comes out of it.
+//! Request, response and error types of the store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,29 +6,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Number of a state of the store. The empty store is at revision 1, as etcd's is.
+/// A store revision. The empty store is at revision 1, as in etcd.
 pub type Revision = u64;
 
-/// Identity of a lease; 0 means none.
+/// A lease ID; 0 means none.
 pub type LeaseId = i64;
 
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where log and checkpoints live; `None` keeps everything in memory (tests).
+    /// Directory for the write-ahead log and checkpoints; `None` keeps everything in memory (for tests).
     pub dir: Option<PathBuf>,
     /// How long history stays readable.
     pub history: Duration,
-    /// How many bytes of superseded values history may hold before it is cut short.
+    /// Maximum bytes of superseded values in history before it is compacted early.
     pub history_bytes: usize,
-    /// Tells when history is old. Leases follow tokio's time.
+    /// The clock for history expiry. Leases follow tokio's time.
     pub clock: corten_base::Clock,
 }
 
-/// A stored value and its place in history.
+/// A stored value and its revision metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The value as readers see it (with the revision stamped in, if asked for).
+    /// The value, including the stamped revision if one was requested.
     pub value: Bytes,
     /// Revision that created the key.
     pub create_revision: Revision,
@@ -36,7 +36,7 @@ pub struct Entry {
     pub mod_revision: Revision,
     /// Number of writes since creation, from 1.
     pub version: u64,
-    /// Lease the key hangs on; 0 for none.
+    /// The attached lease; 0 for none.
     pub lease: LeaseId,
     /// Offset of the stamped revision's digits in `value`, if it was stamped.
     pub stamp: Option<u32>,
@@ -52,7 +52,7 @@ pub enum Compare {
 }
 
 impl Compare {
-    /// The key that is looked at.
+    /// Returns the compared key.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         match self {
@@ -80,7 +80,7 @@ pub enum Op {
         value: Bytes,
         /// Where to insert the decimal digits of the new revision into `value`.
         stamp: Option<u32>,
-        /// Lease to hang the key on; 0 for none.
+        /// The lease to attach the key to; 0 for none.
         lease: LeaseId,
     },
     /// Removes a key; nothing happens if it is absent.
@@ -90,7 +90,7 @@ pub enum Op {
     },
 }
 
-/// Writes that happen together, at one revision, if all conditions hold.
+/// A transaction: writes applied atomically, at one revision, if all conditions hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
     /// Conditions.
@@ -99,7 +99,7 @@ pub struct Txn {
     pub then: Vec<Op>,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Applied and durable, at this revision; the entries written, in the order of the puts.
@@ -131,7 +131,7 @@ pub struct Event {
     pub revision: Revision,
 }
 
-/// Why a store cannot be opened.
+/// An error from opening a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
@@ -142,37 +142,37 @@ pub enum OpenError {
         /// `pid N`, or `another process`.
         holder: String,
     },
-    /// Written by something else.
-    #[error("the store in {} has format {found:?}, and this program knows {known:?} only", dir.display())]
+    /// The directory has an unsupported format version.
+    #[error("the store in {} has format version {found:?}, but only {known:?} is supported", dir.display())]
     Version {
         /// The store's folder.
         dir: PathBuf,
-        /// What its VERSION file says.
+        /// The content of its VERSION file.
         found: String,
-        /// What this program writes.
+        /// The supported version.
         known: &'static str,
     },
-    /// Data that was once acknowledged cannot be read any more.
+    /// Acknowledged data can no longer be read.
     #[error(
-        "{} is corrupt at offset {offset} ({what}): restore the folder from a backup, or move the file away to go on with what was written before it",
+        "{} is corrupt at offset {offset} ({what}): restore the folder from a backup, or move the file away to continue with the data written before it",
         path.display()
     )]
     Corrupt {
         /// The damaged file.
         path: PathBuf,
-        /// Where in it.
+        /// Byte offset of the damage.
         offset: u64,
-        /// What was found there.
+        /// Description of the damage.
         what: String,
     },
     /// A file operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was attempted, such as `read`.
+        /// The attempted operation, such as `read`.
         action: &'static str,
-        /// On which file.
+        /// The affected file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
@@ -188,32 +188,32 @@ impl OpenError {
 /// A revision that cannot be served.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
-    /// History before `oldest` is gone.
-    #[error("revision {asked} has been compacted; the oldest kept is {oldest}")]
+    /// History before `oldest` has been compacted.
+    #[error("revision {asked} has been compacted; the oldest available is {oldest}")]
     Compacted {
-        /// What was asked for.
+        /// The requested revision.
         asked: Revision,
-        /// What could be asked for.
+        /// The oldest available revision.
         oldest: Revision,
     },
     /// Not reached yet.
     #[error("revision {asked} is in the future; the store is at {current}")]
     Future {
-        /// What was asked for.
+        /// The requested revision.
         asked: Revision,
-        /// Where the store is.
+        /// The current revision.
         current: Revision,
     },
-    /// The watcher was too slow and was cut off.
+    /// The watcher fell behind compaction and was terminated.
     #[error("the watcher fell behind")]
     Slow,
 }
 
-/// A write that was not carried out, or whose fate is unknown.
+/// A write that failed or whose outcome is unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The disk refused; the write was not carried out.
-    #[error("cannot write the log")]
+    /// Appending to the write-ahead log failed; the write was not applied.
+    #[error("cannot append to the write-ahead log")]
     Log(#[source] Arc<std::io::Error>),
     /// The store is shutting down.
     #[error("the store is closed")]

@@ -1,21 +1,21 @@
-//! How often the disk is synced.
+//! Sync pacing for group commit.
 //!
-//! A sync costs the processor about as much as a write's whole way through the server. While few write, each write is
-//! synced at once; while many do, they wait a moment for each other.
+//! A sync costs about as much CPU as the rest of a write request. Under light load each write is synced immediately;
+//! under heavy load writes are briefly delayed to form larger batches.
 
 use std::time::{Duration, Instant};
 
 /// Time over which writes are counted.
 const WINDOW: Duration = Duration::from_millis(4);
-/// So many writes in a window are many.
+/// Writes per window that count as heavy load.
 const MANY: usize = 16;
-/// Least time between the beginnings of two groups while there are many.
+/// Minimum interval between the starts of two batches under heavy load.
 const APART: Duration = Duration::from_millis(1);
 
-/// Counts writes and spaces groups of them.
+/// Measures the write rate and spaces out batches.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When the last group began.
+    /// Start of the last batch.
     last: Instant,
     window: Instant,
     in_window: usize,
@@ -27,13 +27,13 @@ impl Pace {
         Self { last: now, window: now, in_window: 0, are_many: false }
     }
 
-    /// How long to wait before the next group is taken.
+    /// Returns the delay before the next batch.
     pub(crate) fn wait(&self, now: Instant) -> Duration {
         let quiet = now.saturating_duration_since(self.window) > 2 * WINDOW;
         if quiet || !self.are_many { Duration::ZERO } else { (self.last + APART).saturating_duration_since(now) }
     }
 
-    /// A group of so many writes begins.
+    /// Records the start of a batch of `writes` writes.
     pub(crate) fn begun(&mut self, now: Instant, writes: usize) {
         self.last = now;
         if now.saturating_duration_since(self.window) >= WINDOW {
@@ -49,7 +49,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Groups of so many writes, so many microseconds apart: the last wait.
+    /// Returns the delay after `groups` batches of `writes` writes, `micros` microseconds apart.
     fn last_wait(writes: usize, micros: u64, groups: u64) -> Duration {
         let start = Instant::now();
         let mut pace = Pace::new(start);

@@ -1,7 +1,7 @@
-//! Consensus of one member: its own log is the order.
+//! Single-member consensus: the local log defines the order.
 //!
-//! In memory a proposal is applied where it is made. With a disk, one thread takes all proposals that wait, writes them
-//! as one frame, syncs once, applies them and acknowledges them (group commit).
+//! In memory, a proposal is applied inline. On disk, one thread takes all pending proposals, writes them as one frame,
+//! syncs once, then applies and acknowledges them (group commit).
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,21 +26,21 @@ use crate::machine::Machine;
 use crate::model::{Outcome, WriteError};
 use crate::pace::Pace;
 
-/// The only term of a group of one.
+/// The only term of a single-member cluster.
 const TERM: u64 = 1;
-/// Proposals that may wait for the disk; beyond that, proposers wait.
+/// Capacity of the proposal queue; proposers wait when it is full.
 const QUEUE: usize = 4096;
-/// Most entries of one group.
+/// Maximum number of entries in one group commit.
 const GROUP: usize = 1024;
 
 type Answer = oneshot::Sender<Result<Outcome, WriteError>>;
 
-/// Without a disk.
+/// Consensus for an in-memory store.
 #[derive(Debug)]
 pub(crate) struct InMemory {
     view: Arc<View>,
     clock: Clock,
-    /// Index of the next entry; `None` once closed. Held while applying, which makes the order.
+    /// Index of the next entry; `None` once closed. The lock is held while applying, which serializes proposals.
     next: Mutex<Option<u64>>,
 }
 
@@ -75,16 +75,16 @@ impl Consensus for InMemory {
     }
 }
 
-/// With a disk.
+/// Consensus for a durable store.
 #[derive(Debug)]
 pub(crate) struct OnDisk {
     proposals: Mutex<Option<mpsc::Sender<(Command, Answer)>>>,
-    /// Ends when the writing thread has.
+    /// Closed when the writer thread exits.
     done: tokio::sync::watch::Receiver<()>,
 }
 
 impl OnDisk {
-    /// Starts the writing thread.
+    /// Starts the writer thread.
     pub(crate) fn start(
         view: Arc<View>,
         clock: Clock,
@@ -128,7 +128,7 @@ impl Consensus for OnDisk {
         self.proposals.lock().unwrap_or_else(PoisonError::into_inner).take();
         let mut done = self.done.clone();
         async move {
-            // An error means that the other end is gone, which is what is waited for.
+            // An error means that the sender was dropped: the writer thread has exited.
             while done.changed().await.is_ok() {}
         }
         .boxed()
@@ -142,11 +142,11 @@ struct Writer {
     log: Log,
     /// Index of the next entry.
     next: u64,
-    /// Bytes of log since the last checkpoint was begun.
+    /// Log bytes written since the last checkpoint started.
     since_checkpoint: u64,
     /// Size of the last checkpoint.
     checkpoint_size: u64,
-    /// The checkpoint that is being written.
+    /// The checkpoint in progress.
     writing: Option<JoinHandle<std::io::Result<u64>>>,
 }
 
@@ -166,7 +166,7 @@ impl Writer {
             }
             pace.begun(Instant::now(), group.len());
             self.commit(&mut group);
-            // A large state is written less often: what checkpoints write stays in proportion to what the log does.
+            // Checkpoint a large state less often, so that checkpoint I/O stays proportional to log I/O.
             if self.since_checkpoint > self.place.checkpoint_bytes.max(self.checkpoint_size) {
                 self.checkpoint();
             }
@@ -188,12 +188,12 @@ impl Writer {
                 self.since_checkpoint += bytes;
                 let outcomes = self.view.apply(&entries);
                 for (answer, outcome) in answers.into_iter().zip(outcomes) {
-                    // A proposer that no longer waits has its write nevertheless.
+                    // The write is committed even if the proposer has stopped waiting.
                     let _ = answer.send(Ok(outcome));
                 }
             }
             Err(error) => {
-                tracing::error!(%error, writes = answers.len(), "cannot write the log: the writes are refused");
+                tracing::error!(%error, writes = answers.len(), "cannot append to the write-ahead log; rejecting writes");
                 let error = Arc::new(error);
                 for answer in answers {
                     let _ = answer.send(Err(WriteError::Log(Arc::clone(&error))));
@@ -202,7 +202,7 @@ impl Writer {
         }
     }
 
-    /// Begins a checkpoint unless one is being written. Commits go on meanwhile.
+    /// Starts a background checkpoint unless one is in progress. Commits continue meanwhile.
     fn checkpoint(&mut self) {
         if self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
@@ -222,45 +222,46 @@ impl Writer {
         }
     }
 
-    /// Waits for the checkpoint that is being written.
+    /// Waits for the checkpoint in progress.
     fn settle(&mut self) {
         match self.writing.take().map(JoinHandle::join) {
             Some(Ok(Ok(size))) => self.checkpoint_size = size,
             Some(Ok(Err(error))) => failed(&error),
-            Some(Err(_)) => failed(&std::io::Error::other("the thread that writes it panicked")),
+            Some(Err(_)) => failed(&std::io::Error::other("checkpoint thread panicked")),
             None => {}
         }
     }
 }
 
-/// Has this thread run as soon as it can. All who write wait for it, and it sleeps most of the time; in turn with all
-/// others on a busy machine it would wake up a tick late (4 ms measured) after each sync. Where that is not allowed, it
-/// is slower under load.
+/// Gives this thread real-time priority. All writers wait for it and it mostly sleeps; under normal scheduling on a
+/// busy host it wakes a tick late (4 ms measured) after each sync. Without permission for this, commits are slower
+/// under load.
 fn run_at_once() {
     let least = ThreadPriorityValue::try_from(1).map(ThreadPriority::Crossplatform).unwrap_or(ThreadPriority::Min);
     let policy = ThreadSchedulePolicy::Realtime(RealtimeThreadSchedulePolicy::RoundRobin);
     if let Err(error) = set_thread_priority_and_policy(thread_native_id(), least, policy) {
-        tracing::debug!(?error, "the log's thread runs in turn with all others");
+        tracing::debug!(?error, "cannot set real-time priority for the write-ahead log thread");
     }
 }
 
-/// Has this thread run in turn with all others: it inherits the policy of the one that starts it.
+/// Resets this thread to normal scheduling; it inherits the real-time policy of its parent.
 fn run_in_turn() {
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
     if let Err(error) = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy) {
-        tracing::debug!(?error, "the checkpoint's thread cannot be put back in turn");
+        tracing::debug!(?error, "cannot reset the scheduling policy of the checkpoint thread");
     }
-    // The least of that policy's priorities comes after all others; this asks for the usual one, of this thread alone.
+    // `ThreadPriority::Min` is the lowest priority of that policy; restore the default nice value for this thread only.
     if let Err(error) = rustix::process::setpriority_process(None, 0) {
-        tracing::debug!(?error, "the checkpoint's thread runs after all others");
+        tracing::debug!(?error, "cannot reset the nice value of the checkpoint thread");
     }
 }
 
 fn failed(error: &std::io::Error) {
-    tracing::warn!(%error, "cannot write a checkpoint of the store: the log grows until one succeeds");
+    tracing::warn!(%error, "cannot write store checkpoint; the write-ahead log grows until one succeeds");
 }
 
-/// Writes a checkpoint and drops the log before the one before it: that much history survives a restart.
+/// Writes a checkpoint and deletes everything older than the previous one. History since the previous checkpoint
+/// survives a restart.
 fn checkpoint_and_trim(dir: &Path, machine: &Machine) -> std::io::Result<u64> {
     let size = checkpoint::write(dir, machine)?;
     let all = checkpoint::list(dir).map_err(std::io::Error::other)?;

@@ -1,4 +1,4 @@
-//! The handle that everybody else holds.
+//! The public store handle and snapshots.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
@@ -22,13 +22,13 @@ use crate::model::{Entry, LeaseId, OpenError, Options, Outcome, Revision, Revisi
 use crate::single::{InMemory, OnDisk};
 use crate::watch::Watch;
 
-/// What the VERSION file of a folder of this format says.
+/// The on-disk format version, stored in the VERSION file.
 const VERSION: &str = "1";
 
-/// Bytes of log after which a checkpoint is written: bounds what a start must replay.
+/// Log bytes after which a checkpoint is written; bounds replay at startup.
 const CHECKPOINT_BYTES: u64 = 16 << 20;
 
-/// A store. Clones are handles on the same one.
+/// A handle to a store. Clones share the same store.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -40,7 +40,7 @@ struct Shared {
     deadlines: Arc<Deadlines>,
     expiry: tokio::task::AbortHandle,
     random: Random,
-    /// Keeps other processes out as long as the store is open.
+    /// Exclusive lock on the directory, held while the store is open.
     _lock: Option<File>,
 }
 
@@ -51,7 +51,7 @@ impl Drop for Shared {
 }
 
 impl Store {
-    /// Opens a store, recovering what is there. One process may hold a directory at a time.
+    /// Opens a store and recovers its state. Only one process may have a directory open.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         let place = options.dir.clone().map(|dir| Place {
             dir,
@@ -76,7 +76,7 @@ impl Store {
                     let (inner, log, bytes) = recover(&place, &options)?;
                     let view = View::new(inner.machine, inner.history);
                     let writer = OnDisk::start(Arc::clone(&view), clock, place, log, bytes)
-                        .map_err(OpenError::io("start the thread that writes", dir))?;
+                        .map_err(OpenError::io("start the writer thread for", dir))?;
                     Ok((view, writer, lock))
                 });
                 let (view, writer, lock) = opened.await.map_err(|error| OpenError::Io {
@@ -131,28 +131,28 @@ impl Store {
         let _ = self.shared.view.revisions().wait_for(|&current| current >= revision).await;
     }
 
-    /// The newest revision, for those who wait for it to change.
+    /// Subscribes to the current revision.
     #[must_use]
     pub fn revisions(&self) -> tokio::sync::watch::Receiver<Revision> {
         self.shared.view.revisions()
     }
 
-    /// Carries out a transaction; returns when it is durable and applied.
+    /// Executes a transaction. Returns when it is durable and applied.
     pub async fn transact(&self, txn: Txn) -> Result<Outcome, WriteError> {
         self.shared.consensus.propose(Command::Txn(txn)).await
     }
 
-    /// Changes of keys that start with `prefix`, of revisions greater than `after`.
+    /// Watches keys that start with `prefix` for changes at revisions greater than `after`.
     pub fn watch(&self, prefix: Bytes, after: Revision) -> Result<Watch, RevisionError> {
         Watch::new(Arc::clone(&self.shared.view), prefix, after)
     }
 
-    /// Forgets history before `revision`.
+    /// Compacts history before `revision`.
     pub async fn compact(&self, revision: Revision) -> Result<(), WriteError> {
         self.shared.consensus.propose(Command::Compact { revision }).await.map(|_| ())
     }
 
-    /// A lease that ends `ttl` after its last renewal; its keys are deleted with it.
+    /// Grants a lease that expires `ttl` after its last renewal, deleting its keys.
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, WriteError> {
         let bytes = self.shared.random.bytes16();
         // Positive and never 0, which means none.
@@ -172,12 +172,12 @@ impl Store {
         Ok(id)
     }
 
-    /// Renews a lease; false if it has ended.
+    /// Renews a lease. Returns false if it has expired or was revoked.
     pub async fn keep_alive(&self, lease: LeaseId) -> Result<bool, WriteError> {
         Ok(self.shared.deadlines.renew(lease))
     }
 
-    /// Ends a lease now.
+    /// Revokes a lease, deleting its keys.
     pub async fn revoke(&self, lease: LeaseId) -> Result<(), WriteError> {
         self.shared.consensus.propose(Command::Revoke { id: lease }).await?;
         self.shared.deadlines.remove(lease);
@@ -235,7 +235,7 @@ fn new_history(machine: &Machine, options: &Options) -> History {
     History::new(machine.revision, machine.keys.clone(), millis, options.history_bytes)
 }
 
-/// The state as of the last durable write, and the log open behind it.
+/// Recovers the state as of the last durable write and opens the log for appending.
 fn recover(place: &Place, options: &Options) -> Result<(Inner, Log, u64), OpenError> {
     let machine = match checkpoint::list(&place.dir)?.first() {
         Some(&index) => checkpoint::read(&place.dir, index)?,
@@ -250,9 +250,9 @@ fn recover(place: &Place, options: &Options) -> Result<(Inner, Log, u64), OpenEr
     Ok((inner, recovered.log, recovered.bytes))
 }
 
-/// Makes the folder, locks it, and checks that it is of this format.
+/// Creates and locks the directory, and checks its format version.
 fn take(dir: &Path) -> Result<File, OpenError> {
-    fs::create_dir_all(dir).map_err(OpenError::io("make the folder", dir))?;
+    fs::create_dir_all(dir).map_err(OpenError::io("create directory", dir))?;
     let path = dir.join("LOCK");
     let mut lock = OpenOptions::new()
         .read(true)

@@ -1,4 +1,4 @@
-//! The store's promises, each held by a test (README.md lists them).
+//! Tests of the store's guarantees, which README.md lists.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +24,7 @@ async fn in_memory() -> Store {
     Store::open(options(None)).await.expect("opens")
 }
 
-/// With segments and checkpoints so small that a few writes cross them.
+/// Opens a store with segment and checkpoint sizes small enough for a few writes to exceed.
 async fn small(dir: &Path) -> Result<Store, OpenError> {
     let place = Place { dir: dir.to_owned(), segment_bytes: 4096, checkpoint_bytes: 8192 };
     Store::open_at(options(Some(dir)), Some(place)).await
@@ -119,7 +119,7 @@ async fn a_watch_sees_every_change_once_and_in_order() {
     assert!(waiting.is_err(), "nothing more happened");
     write(&store, put("b/2", "x")).await;
     let _ = tokio::time::timeout(Duration::from_millis(20), watch.next()).await;
-    assert_eq!(watch.progress(), 5, "progress also covers what does not concern the watcher");
+    assert_eq!(watch.progress(), 5, "progress includes changes outside the watched prefix");
 }
 
 #[tokio::test]
@@ -145,27 +145,27 @@ async fn a_quiet_watch_is_not_slow() {
         write(&store, put("/registry/pods/a/b", &"x".repeat(1000))).await;
     }
     let last = write(&store, put("/registry/nodes/a", "x")).await;
-    assert_eq!(quiet.next().await.expect("the ring has passed it without loss")[0].revision, last);
+    assert_eq!(quiet.next().await.expect("only other prefixes were compacted")[0].revision, last);
     assert_eq!(quiet.progress(), last);
     for _ in 0..100 {
         write(&store, put("/registry/nodes/a", &"x".repeat(1000))).await;
     }
-    assert_eq!(quiet.next().await.err(), Some(RevisionError::Slow), "what concerned it is lost");
+    assert_eq!(quiet.next().await.err(), Some(RevisionError::Slow), "its events were compacted");
 }
 
 #[tokio::test]
 async fn a_watch_begins_where_history_has_forgotten_only_what_others_watch() {
     let store = Store::open(Options { history_bytes: 10_000, ..options(None) }).await.expect("opens");
     let nodes = Bytes::from_static(b"/registry/nodes/");
-    // What is lost of a folder is known as long as somebody watches it.
+    // Compaction of a key prefix is tracked as long as it has a watcher.
     let _known = store.watch(nodes.clone(), 1).expect("watches");
     let before = write(&store, put("/registry/nodes/a", "x")).await;
     for _ in 0..100 {
         write(&store, put("/registry/pods/a/b", &"x".repeat(1000))).await;
     }
     let last = write(&store, put("/registry/nodes/b", "x")).await;
-    assert!(store.snapshot_at(before).is_err(), "that state is forgotten");
-    let mut late = store.watch(nodes.clone(), before).expect("nothing that it asks for is");
+    assert!(store.snapshot_at(before).is_err(), "that revision is compacted");
+    let mut late = store.watch(nodes.clone(), before).expect("none of its events are compacted");
     assert_eq!(late.next().await.expect("a change")[0].revision, last);
     let refused = store.watch(nodes, before - 1).err();
     assert!(matches!(refused, Some(RevisionError::Compacted { asked, .. }) if asked == before - 1), "{refused:?}");
@@ -316,8 +316,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Whatever is done, the store holds what a map would, at every revision, and a watcher that adds up what it
-    /// sees has the same.
+    /// After any sequence of operations, every revision matches a map model, and so does the state rebuilt from a
+    /// watch.
     #[test]
     fn the_store_is_a_map_with_a_memory(steps in prop::collection::vec(step(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

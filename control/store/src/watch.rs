@@ -1,4 +1,4 @@
-//! Following changes.
+//! Watches on key prefixes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,30 +10,31 @@ use crate::folders::Folder;
 use crate::history::Next;
 use crate::model::{Event, Revision, RevisionError};
 
-/// Commits that are fetched from the ring at one go.
+/// Maximum number of commits fetched from history at a time.
 const BATCH: usize = 64;
 
 /// A stream of changes in order of revision, without gaps or repeats.
 ///
-/// All watchers read the one ring of commits; a watcher is a position in it. One that the ring has passed is told so.
+/// All watchers read the same ring of commits; each is a cursor into it. A watcher whose events were compacted gets
+/// [`RevisionError::Slow`].
 #[derive(Debug)]
 pub struct Watch {
     view: Arc<View>,
     prefix: Bytes,
-    /// Everything up to here has been fetched or does not concern this watcher.
+    /// All matching changes up to this revision have been fetched.
     position: Revision,
     /// Fetched, but not returned yet.
     fetched: VecDeque<(Revision, Arc<[Event]>)>,
-    /// What is watched, or more.
+    /// State of the tracked prefix that covers `prefix`.
     folder: Arc<Folder>,
-    /// Changes when the folder does.
+    /// Signals changes under the tracked prefix.
     changes: tokio::sync::watch::Receiver<Revision>,
 }
 
 impl Watch {
     pub(crate) fn new(view: Arc<View>, prefix: Bytes, after: Revision) -> Result<Self, RevisionError> {
         let folder = view.folder(&prefix);
-        // What else history has forgotten since then is missed by nobody who watches this.
+        // Compaction of other prefixes does not affect this watch.
         if after < folder.lost() {
             let oldest = view.read(|inner| inner.history.oldest());
             return Err(RevisionError::Compacted { asked: after, oldest });
@@ -42,8 +43,7 @@ impl Watch {
         Ok(Self { view, prefix, position: after, fetched: VecDeque::new(), folder, changes })
     }
 
-    /// The changes of the next revision that touches the watched keys (all of one revision together).
-    /// Nothing is lost if the returned future is dropped.
+    /// Returns all matching changes of the next revision that has any. Cancel-safe.
     pub async fn next(&mut self) -> Result<Arc<[Event]>, RevisionError> {
         loop {
             if let Some((_, events)) = self.fetched.pop_front() {
@@ -58,11 +58,11 @@ impl Watch {
         }
     }
 
-    /// Every change up to here has been returned by `next`: what a bookmark may promise.
+    /// Returns the revision up to which `next` has returned every change; safe to use for a bookmark.
     #[must_use]
     pub fn progress(&mut self) -> Revision {
         if self.fetched.is_empty() {
-            // What the ring has lost, the next `next` tells.
+            // The next call to `next` reports a compaction error.
             let _ = self.fetch();
         }
         self.fetched.front().map_or(self.position, |(revision, _)| revision - 1)
@@ -70,7 +70,8 @@ impl Watch {
 
     fn fetch(&mut self) -> Result<(), RevisionError> {
         self.view.read(|inner| {
-            // Nobody wakes a watcher for what does not concern it, so the ring may have passed it without any loss.
+            // Watchers are not woken for other prefixes, so compaction may pass the cursor without losing any of its
+            // events.
             if self.folder.lost() <= self.position {
                 self.position = self.position.max(inner.history.oldest());
             }
@@ -84,7 +85,7 @@ impl Watch {
                         self.position = revision;
                         break;
                     }
-                    // What was fetched before is still good.
+                    // Deliver the events already fetched first.
                     Err(_) if !self.fetched.is_empty() => break,
                     Err(_) => return Err(RevisionError::Slow),
                 }

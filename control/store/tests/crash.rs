@@ -1,4 +1,4 @@
-//! A crash at any point of a write loses no acknowledged write: a writer is killed under load, again and again.
+//! Crash safety: a writer is repeatedly killed under load, and no acknowledged write may be lost.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};

@@ -1,13 +1,13 @@
-//! How the attachment of a CSI volume to a node is named: controllers, nodes and drivers each compute it.
+//! VolumeAttachment names for CSI volumes, which controllers, nodes and drivers each compute independently.
 //!
 //! Source: getAttachmentName and GetUniqueVolumeName in pkg/volume of Kubernetes v1.36.
 
 use sha2::{Digest, Sha256};
 
-/// What volumes of this kind begin with in a Node's `volumesAttached` and `volumesInUse`; `driver^handle` follows.
+/// Prefix of CSI volumes in a Node's `volumesAttached` and `volumesInUse`; `driver^handle` follows.
 pub const VOLUME_PREFIX: &str = "kubernetes.io/csi/";
 
-/// The name of the VolumeAttachment of a driver's volume `handle` to a node.
+/// Returns the name of the VolumeAttachment for a driver's volume `handle` on a node.
 #[must_use]
 pub fn name(handle: &str, driver: &str, node: &str) -> String {
     let digest = Sha256::digest(format!("{handle}{driver}{node}"));

@@ -1,13 +1,13 @@
-//! Durations in Go's words, such as `1m30s` or `250ms`: how Kubernetes writes them in JSON.
+//! Go duration strings, such as `1m30s` or `250ms`, as Kubernetes uses them in JSON.
 
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Units with their nanoseconds; those that end like another come first.
+/// Units and their length in nanoseconds. A unit that ends in another unit comes first.
 const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
 
-/// Reads a duration; `None` if it is none, or negative.
+/// Parses a duration. Returns `None` if it is invalid or negative.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text.is_empty() { None } else { Duration::try_from_secs_f64(nanos / 1e9).ok() }
 }
 
-/// Writes a duration as Go does.
+/// Formats a duration as Go does.
 #[must_use]
 pub fn to_text(duration: Duration) -> String {
     let nanos = duration.subsec_nanos();

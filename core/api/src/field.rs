@@ -1,29 +1,29 @@
-//! Validation errors that name the field, in Kubernetes' reasons and wording.
+//! Field validation errors, with Kubernetes' reasons and wording.
 //!
-//! Source of the shapes: k8s.io/apimachinery/pkg/util/validation/field.
+//! Source: k8s.io/apimachinery/pkg/util/validation/field.
 
 use std::fmt;
 
-/// What is wrong with a field.
+/// The type and detail of a field error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// A value is needed. The text may be empty.
+    /// A value is required. The detail may be empty.
     Required(String),
-    /// The value is not acceptable: the value as shown, and why.
+    /// The value is invalid: the formatted value and the detail.
     Invalid(String, String),
-    /// The field as it is is not acceptable, and why: for values too large to show.
+    /// The field is invalid; detail only, for values too large to show.
     Unacceptable(String),
-    /// The value is none of the supported ones: the value as shown, and those.
+    /// The value is unsupported: the formatted value and the supported values.
     NotSupported(String, Vec<String>),
     /// Another entry has this value.
     Duplicate(String),
-    /// The value names something that is not there.
+    /// The value refers to something that does not exist.
     NotFound(String),
-    /// The field may not be set here, and why.
+    /// The field may not be set here; holds the detail.
     Forbidden(String),
-    /// Longer than so many bytes.
+    /// The value exceeds this many bytes.
     TooLong(usize),
-    /// More than so many entries: how many there are, how many may be.
+    /// The list has too many items: the actual and the maximum count.
     TooMany(usize, usize),
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A problem and the field it is in, such as `spec.containers[0].image`.
+/// A validation error in one field, such as `spec.containers[0].image`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// Path from the object's root.
@@ -79,53 +79,53 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// The problems found in one object, in the order found.
+/// The validation errors of one object, in the order found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldErrors(pub Vec<FieldError>);
 
 impl FieldErrors {
-    /// Adds a problem.
+    /// Adds an error.
     pub fn push(&mut self, field: impl Into<String>, problem: Problem) {
         self.0.push(FieldError { field: field.into(), problem });
     }
 
-    /// A value is missing.
+    /// Adds a `Required value` error.
     pub fn required(&mut self, field: impl Into<String>, why: impl Into<String>) {
         self.push(field, Problem::Required(why.into()));
     }
 
-    /// A value is not acceptable. Strings are shown in quotes, numbers bare.
+    /// Adds an `Invalid value` error. Strings are quoted, numbers are not.
     pub fn invalid(&mut self, field: impl Into<String>, value: impl fmt::Debug, why: impl Into<String>) {
         self.push(field, Problem::Invalid(format!("{value:?}"), why.into()));
     }
 
-    /// A field as it is is not acceptable, whatever its value.
+    /// Adds an `Invalid value` error that omits the value.
     pub fn unacceptable(&mut self, field: impl Into<String>, why: impl Into<String>) {
         self.push(field, Problem::Unacceptable(why.into()));
     }
 
-    /// A value is none of the supported ones.
+    /// Adds an `Unsupported value` error.
     pub fn not_supported(&mut self, field: impl Into<String>, value: impl fmt::Debug, supported: &[&str]) {
         let supported = supported.iter().map(|&value| value.to_owned()).collect();
         self.push(field, Problem::NotSupported(format!("{value:?}"), supported));
     }
 
-    /// Another entry has this value.
+    /// Adds a `Duplicate value` error.
     pub fn duplicate(&mut self, field: impl Into<String>, value: impl fmt::Debug) {
         self.push(field, Problem::Duplicate(format!("{value:?}")));
     }
 
-    /// The value names something that is not there.
+    /// Adds a `Not found` error.
     pub fn not_found(&mut self, field: impl Into<String>, value: impl fmt::Debug) {
         self.push(field, Problem::NotFound(format!("{value:?}")));
     }
 
-    /// The field may not be set or changed.
+    /// Adds a `Forbidden` error: the field may not be set or changed.
     pub fn forbidden(&mut self, field: impl Into<String>, why: impl Into<String>) {
         self.push(field, Problem::Forbidden(why.into()));
     }
 
-    /// Whether nothing was wrong.
+    /// Whether there are no errors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

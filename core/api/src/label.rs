@@ -1,4 +1,4 @@
-//! The syntax of label keys and values, in the wording of Kubernetes.
+//! Validation of label keys and values, with upstream's messages.
 //!
 //! Source: k8s.io/apimachinery/pkg/util/validation (`IsQualifiedName`, `IsValidLabelValue`).
 
@@ -8,7 +8,7 @@ const SUBDOMAIN_PATTERN: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z
 const CHARACTERS: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                           alphanumeric character";
 
-/// What is wrong with a label key, taint key, annotation key or resource name (`prefix/name`); empty if nothing.
+/// Validates a label key, taint key, annotation key or resource name (`prefix/name`) and returns the errors.
 #[must_use]
 pub fn key_problems(key: &str) -> Vec<String> {
     let mut problems = Vec::new();
@@ -43,7 +43,7 @@ pub fn key_problems(key: &str) -> Vec<String> {
     problems
 }
 
-/// What is wrong with a label value; empty if nothing.
+/// Validates a label value and returns the errors.
 #[must_use]
 pub fn value_problems(value: &str) -> Vec<String> {
     let mut problems = Vec::new();
@@ -60,7 +60,7 @@ pub fn value_problems(value: &str) -> Vec<String> {
     problems
 }
 
-/// What is wrong with a DNS subdomain (RFC 1123), which most object names are; empty if nothing.
+/// Validates an RFC 1123 DNS subdomain, the format of most object names, and returns the errors.
 #[must_use]
 pub fn subdomain_problems(text: &str) -> Vec<String> {
     let mut problems = Vec::new();

@@ -1,5 +1,5 @@
-//! The vocabulary of Kubernetes: typed kinds, names of kinds, schema graph, codecs, patches,
-//! selectors, quantities, `Status` answers and validation errors.
+//! Kubernetes API machinery: typed kinds, resource names, the schema graph, codecs, patches, selectors, quantities,
+//! `Status` responses and validation errors.
 //!
 //! Architecture invariant: no I/O, no clock, no async. Everything here is a function of its arguments.
 

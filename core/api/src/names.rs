@@ -1,4 +1,4 @@
-//! What a kind is called, and where its objects live.
+//! Resource names and scope of a kind.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl Names {
         if self.group.is_empty() { self.version.to_owned() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// `pods` or `deployments.apps`: how messages name a resource.
+    /// Returns the group-qualified resource used in messages: `pods` or `deployments.apps`.
     #[must_use]
     pub fn qualified_resource(&self) -> String {
         if self.group.is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural, self.group) }
@@ -41,11 +41,11 @@ impl fmt::Display for Names {
     }
 }
 
-/// Whether objects of a kind live in namespaces.
+/// Whether a resource is namespaced or cluster-scoped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// One per cluster and name.
+    /// Names are unique in the cluster.
     Cluster,
-    /// One per namespace and name.
+    /// Names are unique within a namespace.
     Namespaced,
 }

@@ -1,5 +1,4 @@
-//! Which nodes a pod may go to, as far as it says so itself: by node selector, by required node affinity, and by the
-//! taints that it tolerates.
+//! Matching of pods to nodes by node selector, required node affinity and tolerations.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/>
 
@@ -11,7 +10,7 @@ use crate::selector::selects_node;
 
 type Labels = BTreeMap<String, String>;
 
-/// Whether a pod asks for a node of this name and these labels.
+/// Whether a node with this name and these labels matches the pod's node selector and required node affinity.
 #[must_use]
 pub fn selects(pod: &PodSpec, name: &str, labels: Option<&Labels>) -> bool {
     let none = Labels::new();
@@ -26,7 +25,7 @@ fn required(pod: &PodSpec) -> Option<&NodeSelector> {
     pod.affinity.as_ref()?.node_affinity.as_ref()?.required_during_scheduling_ignored_during_execution.as_ref()
 }
 
-/// The node that a pod is on, or the only one that its affinity lets it go to.
+/// Returns the node that a pod is bound to, or the single node that its affinity names.
 #[must_use]
 pub fn target(pod: &PodSpec) -> Option<&str> {
     if let Some(node) = pod.node_name.as_deref().filter(|node| !node.is_empty()) {
@@ -40,13 +39,13 @@ pub fn target(pod: &PodSpec) -> Option<&str> {
     })
 }
 
-/// Whether one of the tolerations is for this taint.
+/// Whether any of the tolerations matches the taint.
 #[must_use]
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|toleration| covers(toleration, taint))
 }
 
-/// Whether a toleration is for this taint.
+/// Whether a toleration matches the taint.
 #[must_use]
 pub fn covers(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.as_deref().unwrap_or_default();

@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
 const NANOS: i128 = 1_000_000_000;
 
-/// A parsed quantity, exact to 1/1,000,000,000 (as Kubernetes has it), with the suffix family it was written in.
+/// A parsed quantity, exact to 1/1,000,000,000 as in Kubernetes, with the suffix family it was written in.
 ///
 /// Compares by value alone: `1Ki` equals `1024`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,13 +34,13 @@ enum Family {
     Binary,
 }
 
-/// Text that is no quantity.
+/// An error from parsing a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseQuantityError {
-    /// Neither a number nor a number with something like a suffix.
+    /// The text is not a number with an optional suffix.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// A number with a suffix that does not exist.
+    /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
@@ -62,65 +62,65 @@ impl FromStr for Quantity {
 }
 
 impl Quantity {
-    /// Nothing.
+    /// The zero quantity.
     pub const ZERO: Self = Self { nanos: 0, family: Family::Decimal };
 
-    /// So many thousandths, such as millicores.
+    /// Creates a quantity from thousandths, such as millicores.
     #[must_use]
     pub fn from_millis(millis: i64) -> Self {
         Self { nanos: i128::from(millis) * 1_000_000, family: Family::Decimal }
     }
 
-    /// So many whole units, such as pods.
+    /// Creates a quantity from whole units, such as a pod count.
     #[must_use]
     pub fn from_units(units: i64) -> Self {
         Self { nanos: i128::from(units) * NANOS, family: Family::Decimal }
     }
 
-    /// So many bytes, written with binary suffixes.
+    /// Creates a quantity from bytes, formatted with binary suffixes.
     #[must_use]
     pub fn from_bytes(bytes: i64) -> Self {
         Self { nanos: i128::from(bytes) * NANOS, family: Family::Binary }
     }
 
-    /// Thousandths, rounded up: what CPU is counted in.
+    /// Returns the value in thousandths, rounded up, as used for CPU.
     #[must_use]
     pub fn millis(self) -> i64 {
         saturate(ceil(self.nanos, 1_000_000))
     }
 
-    /// Whole units, rounded up: what memory is counted in.
+    /// Returns the value in whole units, rounded up, as used for memory.
     #[must_use]
     pub fn units(self) -> i64 {
         saturate(ceil(self.nanos, NANOS))
     }
 
-    /// Whether this is exactly nothing.
+    /// Whether the value is zero.
     #[must_use]
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
 
-    /// Whether nothing is left after the decimal point.
+    /// Whether the value is an integer.
     #[must_use]
     pub fn is_whole(self) -> bool {
         self.nanos % NANOS == 0
     }
 
-    /// Whether this is less than nothing.
+    /// Whether the value is negative.
     #[must_use]
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
 
-    /// Parses what a typed object holds.
+    /// Parses the quantity string of a typed object.
     pub fn of(text: &Text) -> Result<Self, ParseQuantityError> {
         text.0.parse()
     }
 }
 
-/// Puts text into the form in which Kubernetes writes it back: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`.
-/// As upstream, text that already needs no suffix change is kept letter by letter (`1.500` stays).
+/// Returns the canonical form of a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. As upstream, text that needs
+/// no suffix change is preserved verbatim (`1.500` stays).
 pub fn canonical(text: &str) -> Result<String, ParseQuantityError> {
     let quantity: Quantity = text.parse()?;
     let parts = Parts::split(text)?;
@@ -182,7 +182,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// How many digits `text` begins with.
+/// Returns the number of leading digits in `text`.
 fn digits(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
@@ -214,7 +214,7 @@ fn suffix(text: &str) -> Result<(Family, i32), ParseQuantityError> {
     Ok(found)
 }
 
-/// Digits as a number: what was kept, how many places after the point it has, whether anything that is not zero was cut.
+/// Parsed digits: the retained value, its number of decimal places, and whether nonzero digits were truncated.
 struct Mantissa {
     value: i128,
     places: i64,
@@ -243,7 +243,7 @@ impl Mantissa {
         mantissa
     }
 
-    /// The value without its last digit.
+    /// Drops the last digit.
     fn shorten(&mut self) {
         self.cut |= self.value % 10 != 0;
         self.value /= 10;
@@ -266,7 +266,7 @@ fn decimal_nanos(parts: &Parts<'_>, exponent: i32) -> i128 {
     }
 }
 
-/// `mantissa · 2^exponent` in billionths, where tens are split into twos and fives so that little overflows.
+/// Returns `mantissa · 2^exponent` in billionths. Powers of ten are split into twos and fives to limit overflow.
 fn binary_nanos(parts: &Parts<'_>, exponent: i32) -> i128 {
     let mut mantissa = Mantissa::read(parts);
     if mantissa.places < 0 {
@@ -289,12 +289,12 @@ fn binary_nanos(parts: &Parts<'_>, exponent: i32) -> i128 {
     }
 }
 
-/// `base^exponent`, 1 for negative exponents, nothing on overflow.
+/// Returns `base^exponent`: 1 for negative exponents, `None` on overflow.
 fn power(base: i128, exponent: i64) -> Option<i128> {
     base.checked_pow(u32::try_from(exponent.max(0)).ok()?)
 }
 
-/// Division of what is not negative, rounding up; `more` says that the value is a little larger than given.
+/// Divides a non-negative value, rounding up. `truncated` means that the true value is slightly larger than `value`.
 fn round_up(value: i128, by: i128, more: bool) -> i128 {
     value / by + i128::from(more || value % by != 0)
 }
@@ -509,7 +509,7 @@ mod tests {
             if let Ok(once) = canonical(&text) {
                 let back: Quantity = once.parse().unwrap();
                 let first: Quantity = text.parse().unwrap();
-                // Text beyond what fits saturates, and then its own text may differ.
+                // Out-of-range values saturate and may not round-trip.
                 if first.nanos.unsigned_abs() < 1 << 120 {
                     prop_assert_eq!(back, first);
                 }

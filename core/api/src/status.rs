@@ -1,4 +1,4 @@
-//! `Status`: how the API says no.
+//! `Status` error responses.
 //!
 //! Shapes and wording: k8s.io/apimachinery/pkg/api/errors.
 
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use crate::field::FieldErrors;
 use crate::names::Names;
 
-/// An object that is made of mistakes gets no answer of many times its size.
+/// Keeps the response to an object with many errors from being far larger than the object.
 const MOST_CAUSES: usize = 100;
 
-/// An answer that is not an object: HTTP code, reason, message and details.
+/// An API error response: HTTP code, reason, message and details.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
@@ -18,7 +18,7 @@ pub struct Status {
     pub code: u16,
     /// Machine-readable reason, such as `NotFound`.
     pub reason: &'static str,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
     /// `details` of the `Status` object, if any.
     pub details: Option<Value>,
@@ -62,7 +62,7 @@ impl Status {
             .about(names, name)
     }
 
-    /// 404 `NotFound` for a path that nothing is served on.
+    /// 404 `NotFound` for a path that is not served.
     #[must_use]
     pub fn no_such_path() -> Self {
         let mut status = Self::failure(404, "NotFound", "the server could not find the requested resource");
@@ -83,7 +83,7 @@ impl Status {
         Self::failure(409, "AlreadyExists", message).about(names, name)
     }
 
-    /// 409 `AlreadyExists` for a name that the server drew, again and again.
+    /// 409 `AlreadyExists` after repeated `generateName` collisions.
     #[must_use]
     pub fn no_unique_name(names: &Names, name: &str) -> Self {
         let mut status = Self::already_exists(names, name);
@@ -102,14 +102,14 @@ impl Status {
         Self::failure(409, "Conflict", message).about(names, name)
     }
 
-    /// 409 `Conflict`: the object is not what the writer had read.
+    /// 409 `Conflict`: the object was modified after the client read it.
     #[must_use]
     pub fn modified(names: &Names, name: &str) -> Self {
         let why = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict(names, name, why)
     }
 
-    /// 410 `Expired`: a revision that is compacted.
+    /// 410 `Expired`: the requested revision has been compacted.
     #[must_use]
     pub fn expired(message: impl Into<String>) -> Self {
         Self::failure(410, "Expired", message)
@@ -150,7 +150,7 @@ impl Status {
         Self::failure(500, "InternalError", format!("Internal error occurred: {message}"))
     }
 
-    /// Says which object this is about. `kind` in details is the resource, as upstream has it.
+    /// Sets the details that identify the object. As upstream, `kind` holds the resource.
     #[must_use]
     fn about(mut self, names: &Names, name: &str) -> Self {
         let mut details = serde_json::Map::new();
@@ -165,7 +165,7 @@ impl Status {
         self
     }
 
-    /// The `Status` object as clients read it.
+    /// Returns the `Status` object as JSON.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let mut object = json!({

@@ -1,6 +1,6 @@
-//! Settings of the kernel in pods.
+//! Pod sysctls.
 
-/// What every pod may set: it matters to nobody else.
+/// Safe sysctls: any pod may set them, because they affect neither other pods nor the node.
 ///
 /// Source: <https://kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster/#safe-and-unsafe-sysctls>
 pub const SAFE: [&str; 12] = [

@@ -1,39 +1,40 @@
-//! Typed objects from JSON and back.
+//! JSON conversion of typed objects.
 //!
-//! serde's code is generic: each crate that names a deep type such as Pod in a call of `serde_json` compiles some thousand
-//! functions for it again. The code behind [`Typed`] is compiled here, once (docs/adr/0007-compiled-once.md).
+//! serde's code is generic: each crate that calls `serde_json` with a deeply nested type such as Pod instantiates
+//! thousands of functions again. The implementations of [`Typed`] are compiled once, here
+//! (docs/adr/0007-compiled-once.md).
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::{Result, Value};
 
-/// An object, or a part of one, whose type is known when corten is built.
+/// An object, or a part of one, whose type is known at compile time.
 pub trait Typed: Sized {
-    /// An object from its text.
+    /// Deserializes from JSON text.
     ///
     /// # Errors
     ///
-    /// If the text is no JSON, or none of this type.
+    /// If the text is not valid JSON for this type.
     fn from_json(text: &[u8]) -> Result<Self>;
 
-    /// An object from its value.
+    /// Deserializes from a JSON value.
     ///
     /// # Errors
     ///
-    /// If the value is none of this type.
+    /// If the value does not match this type.
     fn from_value(value: Value) -> Result<Self>;
 
-    /// The object as text.
+    /// Serializes to JSON text.
     ///
     /// # Errors
     ///
-    /// None that the types of Kubernetes can cause.
+    /// Never fails for Kubernetes types.
     fn to_json(&self) -> Result<Vec<u8>>;
 
-    /// The object as a value.
+    /// Serializes to a JSON value.
     ///
     /// # Errors
     ///
-    /// None that the types of Kubernetes can cause.
+    /// Never fails for Kubernetes types.
     fn to_value(&self) -> Result<Value>;
 }
 

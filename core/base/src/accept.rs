@@ -1,4 +1,4 @@
-//! Taking in connections.
+//! Accept loop for TCP and Unix listeners.
 
 use std::future::Future;
 use std::io;
@@ -10,17 +10,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::chain;
 
-/// A machine that is out of descriptors needs a moment.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
-/// After so long a silence the kernel asks whether a client is still there, as for upstream's API server.
+/// Idle time before TCP keepalive probes start; the same as in upstream's API server.
 const KEEP_ALIVE: Duration = Duration::from_secs(180);
 
-/// What connections come in by.
+/// A source of incoming connections.
 pub trait Listener {
-    /// A connection.
+    /// The type of an accepted connection.
     type Connection;
 
-    /// The next connection.
+    /// Accepts the next connection.
     fn next(&self) -> impl Future<Output = io::Result<Self::Connection>> + Send;
 }
 
@@ -29,7 +29,7 @@ impl Listener for TcpListener {
 
     async fn next(&self) -> io::Result<TcpStream> {
         let (stream, _) = self.accept().await?;
-        // What is written is whole; waiting for more only delays it.
+        // Writes are complete messages, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let _ = set_socket_keepalive(&stream, true).and(set_tcp_keepidle(&stream, KEEP_ALIVE));
         Ok(stream)
@@ -44,8 +44,8 @@ impl Listener for UnixListener {
     }
 }
 
-/// Hands every connection to `take` until `cancel` fires. `what` says in the log where they come in. A connection that
-/// cannot be taken in is no reason to stop: the next one may come when others have gone.
+/// Passes each accepted connection to `handle` until `cancel` fires. `listener_name` identifies the listener in logs. A
+/// failed accept is logged and retried: it may succeed once other connections have closed.
 pub async fn accept<L: Listener>(
     listener: &L,
     what: &str,
@@ -89,12 +89,12 @@ mod tests {
     async fn one_connection_that_fails_does_not_end_the_others() {
         let (cancel, taken) = (CancellationToken::new(), Mutex::new(Vec::new()));
         let listener = Flaky(AtomicU32::new(0));
-        let accepting = accept(&listener, "a test", &cancel, |number| taken.lock().expect("sound").push(number));
+        let accepting = accept(&listener, "a test", &cancel, |number| taken.lock().expect("not poisoned").push(number));
         let end = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             cancel.cancel();
         };
         tokio::join!(accepting, end);
-        assert_eq!(*taken.lock().expect("sound"), [0, 1, 3, 4]);
+        assert_eq!(*taken.lock().expect("not poisoned"), [0, 1, 3, 4]);
     }
 }

@@ -1,4 +1,4 @@
-//! Exponential back-off as a plain value.
+//! Exponential backoff.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A back-off whose first delay is `initial`.
+    /// Creates a backoff whose first delay is `initial`.
     #[must_use]
     pub const fn new(initial: Duration, factor: u32, max: Duration) -> Self {
         Self { initial, factor, max, next: initial }
     }
 
-    /// The delay to wait now; the one after it is longer.
+    /// Returns the current delay and increases the next one.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
         self.next = (self.next * self.factor).min(self.max);
         delay
     }
 
-    /// Starts over after a success.
+    /// Resets to the initial delay after a success.
     pub fn reset(&mut self) {
         self.next = self.initial;
     }

@@ -1,10 +1,10 @@
-//! Work that waits for the disk.
+//! Running blocking disk I/O from async code.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Does what waits for the disk where it holds up nobody. A runtime of one thread does it in place, so that what
-/// happens there always happens in the same order. An error if the work panicked on its own thread.
+/// Runs `work` on the blocking thread pool. On a current-thread runtime it runs inline, so that execution order is
+/// deterministic. Returns an error if `work` panicked on a pool thread.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Ok(work()),

@@ -1,4 +1,4 @@
-//! Wall-clock time that tests can hold still.
+//! Wall clock that tests can control.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -7,9 +7,9 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
 
-/// Tells the time of day. Cheap to clone; every clone tells the same time.
+/// A wall clock. Cheap to clone; all clones report the same time.
 ///
-/// Pure code takes `now: Timestamp` as an argument; only the shells that call it own a clock.
+/// Pure code takes `now: Timestamp` as an argument; only its I/O callers hold a clock.
 #[derive(Clone, Debug)]
 pub struct Clock(Source);
 
@@ -20,26 +20,26 @@ enum Source {
     Virtual {
         epoch: Timestamp,
         start: Instant,
-        /// By how many seconds it was set forward.
+        /// Offset in seconds added by [`Clock::jump`].
         ahead: Arc<AtomicI64>,
     },
 }
 
 impl Clock {
-    /// The machine's clock.
+    /// Returns the system clock.
     #[must_use]
     pub fn system() -> Self {
         Self(Source::System)
     }
 
-    /// A clock that shows `epoch` now and moves only as tokio's time does, so that
-    /// `tokio::time::pause` and `advance` move it too. Needs a tokio runtime.
+    /// Creates a clock that starts at `epoch` and follows tokio's time, including `tokio::time::pause` and `advance`.
+    /// Requires a tokio runtime.
     #[must_use]
     pub fn virtual_from(epoch: Timestamp) -> Self {
         Self(Source::Virtual { epoch, start: Instant::now(), ahead: Arc::default() })
     }
 
-    /// The time of day, UTC.
+    /// Returns the current time, in UTC.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         match &self.0 {
@@ -50,8 +50,8 @@ impl Clock {
         }
     }
 
-    /// Sets a virtual clock and all its clones forward, or back, as people and time servers do to machines. Timers do
-    /// not follow: they count the time that passes. The machine's own clock is left alone.
+    /// Steps a virtual clock and its clones forward or backward, as an administrator or NTP would. Timers are monotonic
+    /// and unaffected. Has no effect on the system clock.
     pub fn jump(&self, seconds: i64) {
         if let Source::Virtual { ahead, .. } = &self.0 {
             ahead.fetch_add(seconds, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Errors as one line of text.
+//! Single-line formatting of error chains.
 
 use std::error::Error;
 use std::fmt::Write;

@@ -1,7 +1,6 @@
-//! What every crate needs and no crate should write twice: time, randomness,
-//! back-off, supervised tasks, error chains and the numbers of this process.
+//! Utilities shared by all crates: time, randomness, backoff, supervised tasks, error chains and process metrics.
 //!
-//! Architecture invariant: nothing here knows of Kubernetes.
+//! Architecture invariant: nothing here depends on Kubernetes.
 
 mod accept;
 mod backoff;

@@ -1,8 +1,8 @@
-//! Connections whose clients have not yet shown who they are.
+//! Limiter for unauthenticated connections.
 //!
-//! Anybody can open them, and each takes memory and a descriptor of the process that also writes the store and runs the pods.
-//! So there are only so many, for only so long. Room is made at the cost of the address that has the most: a flood from one
-//! machine keeps nobody else out.
+//! Any client can open such connections, and each uses memory and a file descriptor of the process that also writes the
+//! store and runs the pods. Their number and lifetime are therefore bounded. At the limit, a connection of the address
+//! with the most connections is evicted, so a flood from one host does not lock out others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -12,23 +12,23 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-/// Enough for all nodes of a large cluster to be in their handshakes at once.
+/// Enough for concurrent handshakes from all nodes of a large cluster.
 const MOST: usize = 1024;
-/// Longer than clients in Go keep a connection that they do not use, so that it is they who close it.
+/// Longer than the idle connection timeout of Go clients, so that the client closes first.
 const LONGEST: Duration = Duration::from_secs(120);
 
-/// The strangers of one listener. Clones share them.
+/// Limits the unauthenticated connections of one listener. Clones share state.
 #[derive(Clone, Default)]
 pub struct Lobby(Arc<Mutex<Strangers>>);
 
 #[derive(Default)]
 struct Strangers {
     arrivals: u64,
-    /// What turns each of them away, by address and number of arrival.
+    /// Eviction token of each connection, by peer address and connection ID.
     waiting: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
 }
 
-/// One connection. It leaves the lobby when it is dropped.
+/// A connection tracked by a [`ConnectionLimiter`]. Dropping it releases its slot.
 pub struct Visit {
     lobby: Lobby,
     from: IpAddr,
@@ -38,12 +38,12 @@ pub struct Visit {
 }
 
 impl Lobby {
-    /// Lets `serve` have a connection in a task of its own, until it ends or is turned away.
+    /// Spawns a task that runs `serve` on the connection until it returns or the connection is evicted.
     pub fn receive<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream, Arc<Visit>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        // One without an address is closed already.
+        // A socket without a peer address is already closed.
         let Ok(from) = stream.peer_addr() else { return };
         let visit = Arc::new(self.enter(from.ip()));
         let served = Box::pin(serve(stream, Arc::clone(&visit)));
@@ -72,7 +72,7 @@ impl Lobby {
 }
 
 impl Strangers {
-    /// Turns away the oldest connection of those whose addresses have the most.
+    /// Evicts the oldest connection among the addresses with the most connections.
     fn make_room(&mut self) {
         let most = self.waiting.values().map(BTreeMap::len).max();
         let crowded = self.waiting.iter().filter(|(_, own)| Some(own.len()) == most);
@@ -99,7 +99,7 @@ impl Visit {
         self.from
     }
 
-    /// Its client has good credentials: it may stay.
+    /// Marks the connection as authenticated, which exempts it from the limits.
     pub fn admit(&self) {
         if !self.known.is_cancelled() {
             self.known.cancel();
@@ -107,7 +107,7 @@ impl Visit {
         }
     }
 
-    /// Returns when the connection is to be closed; never once it is admitted.
+    /// Completes when the connection is evicted or times out; never once it is authenticated.
     async fn turned_away(&self) {
         let over = tokio::time::timeout(LONGEST, self.turned_away.cancelled());
         self.known.run_until_cancelled(over).await;
@@ -140,7 +140,7 @@ mod tests {
         let flood: Vec<Visit> = (0..MOST).map(|_| enter(2)).collect();
         assert!(!stays(&flood[0], moment).await);
         assert!(stays(&flood[1], moment).await && stays(&other, moment).await);
-        assert!(!stays(&other, 2 * LONGEST).await, "no stranger stays for ever");
+        assert!(!stays(&other, 2 * LONGEST).await, "unauthenticated connections time out");
         assert!(stays(&known, 2 * LONGEST).await);
         drop((other, flood));
         assert!(lobby.strangers().waiting.is_empty());

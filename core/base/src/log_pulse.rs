@@ -1,13 +1,13 @@
-//! Whether the log still takes lines.
+//! Detection of stalled log output.
 //!
-//! Lines are written where they come up. A log that takes none (a pipe that nobody reads) stops one thread after the
-//! other, and whoever asks must not have to write a line to find out.
+//! Log lines are written synchronously, so blocked output (such as a pipe with no reader) blocks one thread after
+//! another. A health check must be able to detect that without writing a line itself.
 
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Writes that are under way, and since when nothing has been written although something was to be.
+/// Number of writes in flight, and the time since which they have made no progress.
 static PULSE: Mutex<Pulse> = Mutex::new(Pulse { under_way: 0, since: None });
 
 struct Pulse {
@@ -27,7 +27,7 @@ impl Pulse {
     }
 }
 
-/// A log whose pulse is felt.
+/// A log writer whose progress is tracked for [`log_stuck_for`].
 pub struct Pulsing<W>(pub W);
 
 impl<W: Write> Write for Pulsing<W> {
@@ -57,7 +57,7 @@ impl Drop for Beat {
     }
 }
 
-/// How long the log has taken no line although there was one; nothing while it is quiet.
+/// Returns how long pending log writes have made no progress, or `None` if no write is pending.
 #[must_use]
 pub fn log_stuck_for() -> Option<Duration> {
     PULSE.lock().unwrap_or_else(PoisonError::into_inner).since.map(|since| since.elapsed())

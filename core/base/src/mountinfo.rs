@@ -1,10 +1,10 @@
-//! Places in `/proc/self/mountinfo`. Format: proc_pid_mountinfo(5).
+//! Paths in `/proc/self/mountinfo`. Format: proc_pid_mountinfo(5).
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The path that a field names: the kernel writes blanks and backslashes as three octal digits.
+/// Decodes a path field, in which the kernel escapes whitespace and backslashes as three octal digits.
 #[must_use]
 pub fn unescape_mount(field: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), field.as_bytes());

@@ -1,4 +1,4 @@
-//! Randomness that a test can seed.
+//! Random number generator that tests can seed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,18 +20,18 @@ impl Random {
         Self(Arc::new(Mutex::new(StdRng::from_os_rng())))
     }
 
-    /// The same stream for the same `seed`.
+    /// Creates a deterministic generator from `seed`.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
 
-    /// Starts the stream of `seed`, for all clones.
+    /// Reseeds the generator shared by all clones.
     pub fn reseed(&self, seed: u64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = StdRng::seed_from_u64(seed);
     }
 
-    /// `length` letters fit for the end of an object's name.
+    /// Returns `length` random characters for a generated name suffix.
     #[must_use]
     pub fn suffix(&self, length: usize) -> String {
         let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);

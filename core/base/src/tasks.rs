@@ -1,4 +1,4 @@
-//! Tasks with an owner that notices when one of them dies.
+//! Supervision of long-running tasks.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,13 +19,13 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// No tasks.
+    /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Fires when the process is to stop.
+    /// Returns the token that is cancelled on shutdown.
     #[must_use]
     pub fn cancelled(&self) -> CancellationToken {
         self.cancel.clone()
@@ -52,7 +52,7 @@ impl Tasks {
     }
 }
 
-/// Reports the end of a task, also when it panics.
+/// Logs an unexpected task exit, including a panic, and triggers shutdown.
 struct EndGuard {
     name: &'static str,
     cancel: CancellationToken,

@@ -1,4 +1,4 @@
-//! Disruption budgets: which pods should rather not be preempted.
+//! PodDisruptionBudgets, which preemption avoids violating.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use corten_client::Key;
 
 use crate::model::{PodInfo, Selector};
 
-/// A budget.
+/// A PodDisruptionBudget.
 pub(crate) struct Budget {
     pub(crate) namespace: u64,
     pub(crate) selector: Selector,
     pub(crate) allowed: i32,
-    /// Pods whose disruption is under way and counted already.
+    /// Pods whose disruption is in progress and already counted.
     pub(crate) disrupted: Vec<String>,
 }
 
@@ -26,7 +26,7 @@ impl Budgets {
         }
     }
 
-    /// For each of the pods, in this order, whether losing it too would break a budget.
+    /// Returns, for each pod, whether evicting it after the preceding ones would violate a budget.
     pub(crate) fn broken_by(&self, pods: &[&PodInfo]) -> Vec<bool> {
         if self.0.is_empty() {
             return vec![false; pods.len()];

@@ -1,4 +1,4 @@
-//! How many nodes have what most have not: a filter that would find nothing need not be asked.
+//! Counts of cordoned and tainted nodes, so that filters with nothing to reject can be skipped.
 
 use crate::model::NodeFacts;
 

@@ -1,4 +1,4 @@
-//! Which images are on how many nodes.
+//! The size of each image and the number of nodes that have it.
 
 use crate::model::{HashMap, NodeFacts};
 

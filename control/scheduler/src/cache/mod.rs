@@ -1,9 +1,9 @@
-//! What the scheduler knows of the cluster, kept up to date change by change.
+//! The scheduler cache: cluster state, updated incrementally.
 //!
-//! One task owns it and no one else reads it, so there are no locks and no snapshots: a decision is a pure function of
-//! the cache. Nodes live in numbered slots; whatever is counted per node is a plain vector by slot.
+//! One task owns the cache, so there are no locks and no snapshots: a decision is a pure function of it. Nodes occupy
+//! numbered slots, and per-node counts are vectors indexed by slot.
 //!
-//! Invariant: a cache that saw any sequence of changes decides as one that is built of the last state alone.
+//! Invariant: after any sequence of updates, the cache yields the same decisions as one built from the final state.
 
 mod budgets;
 mod census;
@@ -37,11 +37,11 @@ use images::Images;
 use nodes::Nodes;
 use tallies::Tallies;
 
-/// Everything that is known.
+/// The scheduler cache.
 #[derive(Default)]
 pub(crate) struct Cache {
     nodes: Nodes,
-    /// Pods that have a node, or are about to.
+    /// Assigned and assumed pods.
     pods: ByText<Key, Placed>,
     /// Labels of namespaces.
     namespaces: HashMap<u64, Labels>,
@@ -56,11 +56,11 @@ pub(crate) struct Cache {
     tallies: RefCell<Tallies>,
 }
 
-/// A pod in its place.
+/// An assigned or assumed pod and its node slot.
 struct Placed {
     pod: Arc<PodInfo>,
     slot: u32,
-    /// Decided here, not yet seen in the API.
+    /// Scheduled here, but the binding has not been observed yet.
     assumed: bool,
 }
 
@@ -70,12 +70,12 @@ impl Cache {
         self.nodes.order().len()
     }
 
-    /// Slots of all nodes, in turns between zones.
+    /// Returns the slots of all nodes, interleaved by zone.
     pub(crate) fn order(&self) -> &[u32] {
         self.nodes.order()
     }
 
-    /// Puts the order right after nodes came or went; to be called before a decision.
+    /// Rebuilds the node order if nodes were added or removed. Call before each scheduling cycle.
     pub(crate) fn settle(&mut self) {
         self.nodes.settle();
     }
@@ -93,7 +93,7 @@ impl Cache {
         self.nodes.slot_of(name)
     }
 
-    /// Takes in what a node says of itself; what it said before.
+    /// Adds or updates a node and returns its previous attributes.
     pub(crate) fn set_node(&mut self, facts: NodeFacts) -> Option<Arc<NodeFacts>> {
         let slot = self.nodes.claim(&facts.name);
         let facts = Arc::new(facts);
@@ -117,7 +117,7 @@ impl Cache {
         old
     }
 
-    /// Forgets a node; its pods stay known until they are gone themselves.
+    /// Removes a node. Its pods remain until they are removed themselves.
     pub(crate) fn remove_node(&mut self, name: &str) -> Option<Arc<NodeFacts>> {
         let slot = self.nodes.slot(name).filter(|slot| self.nodes.at(*slot).exists)?;
         self.tallies.get_mut().node_changes(self.nodes.at(slot), &self.namespaces);
@@ -138,22 +138,22 @@ impl Cache {
         self.tallies.get_mut().node_changed(self.nodes.at(slot), topologies, &self.namespaces);
     }
 
-    /// Takes in a pod that has a node; the pod as it was.
+    /// Adds or updates an assigned pod and returns its previous state.
     pub(crate) fn place(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         self.put(pod, false)
     }
 
-    /// Counts a pod on the node that was decided for it, before the API shows it.
+    /// Assumes a pod on its selected node, before the binding is observed.
     pub(crate) fn assume(&mut self, pod: Arc<PodInfo>) {
         self.put(pod, true);
     }
 
-    /// Whether this pod was given a node that the API does not show yet.
+    /// Whether the pod is assumed and its binding has not been observed yet.
     pub(crate) fn is_assumed(&self, pod: &PodInfo) -> bool {
         self.pods.get(&pod.key).is_some_and(|placed| placed.assumed && placed.pod.uid == pod.uid)
     }
 
-    /// Takes back what was assumed; nothing if the API has shown it meanwhile.
+    /// Forgets an assumed pod. Does nothing if its binding has been observed.
     pub(crate) fn forget(&mut self, pod: &PodInfo) {
         if self.is_assumed(pod) {
             self.remove_pod(&pod.key);
@@ -166,7 +166,7 @@ impl Cache {
             && placed.slot == slot
             && counts_as(&placed.pod, &pod)
         {
-            // The common case: the API shows what was assumed, or a status changed.
+            // The common case: an assumed pod is confirmed, or only the status changed.
             let node = self.nodes.at_mut(slot);
             if let Some(own) = node.pods.iter_mut().find(|own| own.uid == pod.uid) {
                 *own = Arc::clone(&pod);
@@ -182,7 +182,7 @@ impl Cache {
         old
     }
 
-    /// Forgets a pod that is gone or has ended.
+    /// Removes a pod that was deleted or has terminated.
     pub(crate) fn remove_pod(&mut self, key: &Key) -> Option<Arc<PodInfo>> {
         let Placed { pod, slot, .. } = self.pods.remove(key)?;
         self.nodes.at_mut(slot).remove(&pod);
@@ -197,7 +197,7 @@ impl Cache {
         self.storage.use_claims(pod, comes);
     }
 
-    /// Whether this very pod has a node and is not about to leave it.
+    /// Whether the pod with this UID is on a node and not terminating.
     pub(crate) fn is_staying(&self, pod: &PodInfo) -> bool {
         self.pods.get(&pod.key).is_some_and(|placed| placed.pod.uid == pod.uid && !placed.pod.deleting)
     }
@@ -207,7 +207,7 @@ impl Cache {
         &self.namespaces
     }
 
-    /// Takes in the labels of a namespace, or that it is gone; whether something changed.
+    /// Sets a namespace's labels, or removes it. Returns whether anything changed.
     pub(crate) fn set_namespace(&mut self, name: u64, labels: Option<Labels>) -> bool {
         let changed = self.namespaces.get(&name) != labels.as_ref();
         if changed {
@@ -220,34 +220,34 @@ impl Cache {
         changed
     }
 
-    /// Affinity terms of pods that have a node.
+    /// Returns the affinity terms of assigned pods.
     pub(crate) fn terms(&self) -> &TermIndex {
         &self.terms
     }
 
-    /// What few nodes have.
+    /// Returns the numbers of cordoned and tainted nodes.
     pub(crate) fn census(&self) -> &Census {
         &self.census
     }
 
-    /// Image sizes and how many nodes have them.
+    /// Returns an image's size and the number of nodes that have it.
     pub(crate) fn image(&self, name: u64) -> Option<(i64, usize)> {
         self.images.get(name)
     }
 
-    /// Which nodes share the value of a label.
+    /// Returns the topology domains of a label key.
     pub(crate) fn topology(&self, key: u64) -> Arc<Topology> {
         self.topologies.borrow_mut().get(key, &self.nodes)
     }
 
-    /// How many of the pods that are asked for each domain has.
+    /// Returns the number of matching pods in each topology domain.
     pub(crate) fn tally(&self, question: &Question) -> Tally {
         let topology = || self.topology(question.topology);
         self.tallies.borrow_mut().get(question, topology, &self.nodes, &self.namespaces)
     }
 }
 
-/// Whether nothing that is counted differs.
+/// Whether two states of a pod are equal in everything that the cache counts.
 fn counts_as(old: &PodInfo, new: &PodInfo) -> bool {
     old.uid == new.uid
         && old.node == new.node

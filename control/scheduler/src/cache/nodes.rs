@@ -39,7 +39,7 @@ impl Nodes {
         &self.order
     }
 
-    /// The slot of a node, a new one if it has none: a pod may be known before its node.
+    /// Returns a node's slot, allocating one if needed: a pod may be observed before its node.
     pub(super) fn claim(&mut self, name: &str) -> u32 {
         let hash = hashed(name);
         if let Some(slot) = self.slots.get(&hash) {
@@ -55,7 +55,7 @@ impl Nodes {
         slot
     }
 
-    /// Gives a slot back if there is neither a node nor a pod in it.
+    /// Frees a slot if it holds neither a node nor pods.
     pub(super) fn release(&mut self, slot: u32) {
         let node = &self.all[slot as usize];
         if !node.exists && node.pods.is_empty() && self.slots.remove(&node.facts.hash).is_some() {
@@ -68,7 +68,7 @@ impl Nodes {
         self.stale = true;
     }
 
-    /// Orders nodes by name, taking turns between zones, so that the first few are in different ones.
+    /// Orders nodes by name, round-robin across zones, so that consecutive nodes are in different zones.
     pub(super) fn settle(&mut self) {
         if !std::mem::take(&mut self.stale) {
             return;

@@ -1,4 +1,4 @@
-//! Pods for which preemption is making room: they count on their node for others that are no more important.
+//! Nominated pods: preemptors that count on their nominated node when pods of equal or lower priority are scheduled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ pub(crate) struct Nominated {
     nodes: BTreeMap<Key, (u64, Arc<str>)>,
 }
 
-/// A pod for which room is no longer kept, and the node on which it was: others may have waited for that room.
+/// A dropped nomination: the pod and its former node. Other pods may now fit there.
 pub(crate) type Dropped = (Arc<PodInfo>, Arc<str>);
 
 impl Nominated {
-    /// A pod waits for room on this node, in place of any other: which it was, if it was another.
+    /// Nominates a pod to a node. Returns its previous nomination if that was to another node.
     pub(crate) fn set(&mut self, pod: &Arc<PodInfo>, node: &str) -> Option<Dropped> {
         let dropped = self.remove(&pod.key);
         let hash = hashed(node);
@@ -27,14 +27,14 @@ impl Nominated {
         dropped.filter(|(_, old)| **old != *node)
     }
 
-    /// The pod asks for something else now.
+    /// Updates the stored state of a nominated pod.
     pub(crate) fn update(&mut self, pod: &Arc<PodInfo>) {
         let node = self.nodes.get(&pod.key);
         let pods = node.and_then(|(hash, _)| self.by_node.get_mut(hash)).into_iter().flatten();
         pods.filter(|own| own.key == pod.key).for_each(|own| *own = Arc::clone(pod));
     }
 
-    /// The pod waits for room nowhere.
+    /// Removes a pod's nomination.
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Dropped> {
         let (hash, node) = self.nodes.remove(key)?;
         let pods = self.by_node.get_mut(&hash)?;
@@ -46,12 +46,12 @@ impl Nominated {
         Some((pod, node))
     }
 
-    /// Pods that wait for room on this node.
+    /// Returns the pods nominated to a node.
     pub(crate) fn on(&self, node: u64) -> &[Arc<PodInfo>] {
         self.by_node.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    /// The node (as a hash) on which room is being made for a pod.
+    /// Returns the name hash of a pod's nominated node.
     pub(crate) fn node_of(&self, key: &Key) -> Option<u64> {
         self.nodes.get(key).map(|(hash, _)| *hash)
     }

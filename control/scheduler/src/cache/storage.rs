@@ -1,4 +1,4 @@
-//! Claims, volumes, storage classes, and what drivers allow and have room for on each node.
+//! Claims, volumes, storage classes, and per-node CSI volume limits and capacity.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap as ByText};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use kube::ResourceExt;
 
 use crate::model::{HashMap, Labels, NodeSelector, PodInfo, Selector, hashed};
 
-/// The annotation that tells the provisioner where a volume is wanted.
+/// The annotation that gives the provisioner the node selected for a claim.
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const ZONES: [&str; 4] = [
@@ -22,14 +22,14 @@ const ZONES: [&str; 4] = [
     "failure-domain.beta.kubernetes.io/region",
 ];
 
-/// A claim.
+/// A PersistentVolumeClaim.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ClaimInfo {
     pub(crate) uid: String,
     pub(crate) owner: String,
     pub(crate) deleting: bool,
     pub(crate) lost: bool,
-    /// Whether it has its volume for good.
+    /// Whether binding has completed.
     pub(crate) bound: bool,
     pub(crate) volume: String,
     pub(crate) class: String,
@@ -40,7 +40,7 @@ pub(crate) struct ClaimInfo {
     pub(crate) selector: Option<Selector>,
 }
 
-/// A volume.
+/// A PersistentVolume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct VolumeInfo {
     pub(crate) name: String,
@@ -61,21 +61,21 @@ pub(crate) struct VolumeInfo {
 /// A storage class.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ClassInfo {
-    /// Whether claims wait for their first pod.
+    /// Whether the binding mode is `WaitForFirstConsumer`.
     pub(crate) waits: bool,
     /// Empty if nothing is provisioned.
     pub(crate) provisioner: String,
-    /// Alternatives of labels that nodes must have; none for all nodes.
+    /// `allowedTopologies`: a node must match one of the terms. Empty allows all nodes.
     pub(crate) nodes: Vec<Vec<(u64, Vec<u64>)>>,
 }
 
-/// How large a volume of a class can be, where.
+/// A CSIStorageCapacity: the largest volume that a class can provision in a topology segment.
 #[derive(Clone, Debug)]
 pub(crate) struct CapacityInfo {
     class: String,
-    /// Nothing if the driver does not know.
+    /// `None` if the driver does not report it.
     most: Option<i64>,
-    /// Labels of the nodes from which it is reached.
+    /// Selects the nodes that can access this storage.
     nodes: Selector,
 }
 
@@ -84,16 +84,16 @@ pub(crate) struct Storage {
     claims: ByText<Key, Arc<ClaimInfo>>,
     volumes: BTreeMap<String, Arc<VolumeInfo>>,
     classes: ByText<String, ClassInfo>,
-    /// How many volumes of each driver a node takes, by the hash of its name.
+    /// Volume limit of each driver, by the hash of the node's name.
     limits: HashMap<u64, Vec<(String, i64)>>,
-    /// Drivers that tell for how much they have room.
+    /// Drivers that publish storage capacity.
     telling: BTreeSet<String>,
     capacities: ByText<Key, Arc<CapacityInfo>>,
-    /// The same by a label of the nodes: there may be one for each node, and each node is asked about.
+    /// `capacities` indexed by a node label, because there may be one per node and every node is checked.
     near: HashMap<Option<(u64, u64)>, Vec<Arc<CapacityInfo>>>,
-    /// How many pods with a node use each claim, and on which nodes they are.
+    /// Names of the assigned pods that use each claim.
     users: ByText<Key, Vec<String>>,
-    /// Volumes promised to claims by decisions that are not in the API yet.
+    /// Volumes assumed for claims, whose binding has not been observed yet.
     promised: ByText<String, Key>,
 }
 
@@ -124,7 +124,7 @@ impl ClaimInfo {
         }
     }
 
-    /// Whether only one pod may use it.
+    /// Whether the access mode is `ReadWriteOncePod`.
     pub(crate) fn is_for_one_pod(&self) -> bool {
         self.modes.iter().any(|mode| mode == "ReadWriteOncePod")
     }
@@ -156,7 +156,7 @@ impl VolumeInfo {
         }
     }
 
-    /// Whether the volume is free for, or was made for, the claim and satisfies it.
+    /// Whether the volume is unclaimed or pre-bound to the claim, and satisfies it.
     fn suits(&self, key: &Key, claim: &ClaimInfo) -> bool {
         let free = match &self.claim {
             None => true,
@@ -185,7 +185,7 @@ impl ClassInfo {
         }
     }
 
-    /// Whether volumes can be made for nodes with these labels.
+    /// Whether the allowed topologies include a node with these labels.
     pub(crate) fn serves(&self, labels: &Labels) -> bool {
         let all = |term: &Vec<(u64, Vec<u64>)>| {
             term.iter().all(|(key, values)| labels.get(*key).is_some_and(|value| values.contains(&value)))
@@ -196,7 +196,7 @@ impl ClassInfo {
 
 impl CapacityInfo {
     pub(crate) fn of(capacity: &CSIStorageCapacity) -> Self {
-        // The size of one volume is the better answer, where there are both.
+        // Prefer `maximumVolumeSize` if both are set.
         let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
         Self {
             class: capacity.storage_class_name.clone(),
@@ -219,12 +219,13 @@ impl Storage {
         self.classes.get(name)
     }
 
-    /// How many volumes of each driver a node takes.
+    /// Returns a node's volume limit for each driver.
     pub(crate) fn limits(&self, node: u64) -> &[(String, i64)] {
         self.limits.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether this driver has room for the claim where nodes have these labels. One that does not tell is taken to have.
+    /// Whether the driver has capacity for the claim on a node with these labels. Always true for a driver that does
+    /// not publish capacity.
     pub(crate) fn has_room(&self, driver: &str, claim: &ClaimInfo, labels: &Labels) -> bool {
         let fits = |own: &Arc<CapacityInfo>| {
             own.class == claim.class && own.most.is_some_and(|most| most >= claim.size) && own.nodes.matches(labels)
@@ -275,12 +276,12 @@ impl Storage {
         changed
     }
 
-    /// Notes whether a driver tells for how much it has room.
+    /// Records whether a driver publishes storage capacity. Returns whether that changed.
     pub(crate) fn set_telling(&mut self, driver: &str, tells: bool) -> bool {
         if tells { self.telling.insert(driver.to_owned()) } else { self.telling.remove(driver) }
     }
 
-    /// Notes how much room there is; whether there is more than before.
+    /// Updates a capacity object. Returns whether the capacity increased.
     pub(crate) fn set_capacity(&mut self, key: &Key, capacity: Option<CapacityInfo>) -> bool {
         let most = capacity.as_ref().and_then(|own| own.most);
         let old = match capacity.map(Arc::new) {
@@ -316,12 +317,12 @@ impl Storage {
         }
     }
 
-    /// How many pods that have a node use a claim.
+    /// Returns the number of assigned pods that use a claim.
     pub(crate) fn users(&self, key: &Key) -> usize {
         self.users.get(key).map_or(0, Vec::len)
     }
 
-    /// Free volumes that satisfy the claim, wherever they are: first those made for it, then the smallest.
+    /// Returns the available volumes that satisfy the claim, on any node: pre-bound ones first, then by ascending size.
     pub(crate) fn free(&self, key: &Key, claim: &ClaimInfo) -> Vec<Arc<VolumeInfo>> {
         let is_free = |volume: &&Arc<VolumeInfo>| {
             volume.suits(key, claim) && self.promised.get(&volume.name).is_none_or(|own| own == key)
@@ -331,12 +332,12 @@ impl Storage {
         volumes
     }
 
-    /// A decision gave the volume to the claim.
+    /// Assumes that the volume is bound to the claim.
     pub(crate) fn promise(&mut self, volume: &str, claim: Key) {
         self.promised.insert(volume.to_owned(), claim);
     }
 
-    /// The promise is kept, or void.
+    /// Drops the assumption once the binding has succeeded or failed.
     pub(crate) fn release(&mut self, volume: &str) {
         self.promised.remove(volume);
     }

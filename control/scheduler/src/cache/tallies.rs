@@ -1,5 +1,5 @@
-//! How many pods of a group each domain of a topology has, counted as pods come and go: what makes spreading and
-//! affinity quick.
+//! Tallies: incrementally maintained counts of matching pods per topology domain, used for topology spread and
+//! inter-pod affinity.
 
 use std::sync::Arc;
 
@@ -7,23 +7,23 @@ use super::nodes::Nodes;
 use super::topology::{NOWHERE, Topologies, Topology};
 use crate::model::{HashMap, Labels, NodeFacts, NodeInfo, PodGroup, PodInfo, RequiredNodes, Tolerations};
 
-/// Questions whose answers are kept up to date; the one that was not asked for longest gives way.
+/// Maximum number of maintained tallies; the least recently used is evicted.
 const MOST: usize = 512;
 
-/// Which pods are counted, by domains of which topology, and on which nodes.
+/// Defines a tally: which pods to count, by which topology key, and on which nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Question {
     /// A pod counts if it is in all of these.
     pub(crate) groups: Vec<PodGroup>,
-    /// Pods that are being deleted do not count.
+    /// Whether to exclude terminating pods.
     pub(crate) alive: bool,
-    /// The label whose values are the domains.
+    /// The topology key.
     pub(crate) topology: u64,
-    /// Other labels that nodes must have to count.
+    /// Other label keys that a node must have to count.
     pub(crate) labelled: Vec<u64>,
-    /// Nodes that this does not accept do not count.
+    /// Only nodes that match this affinity count.
     pub(crate) required: RequiredNodes,
-    /// Nodes with taints that these do not cover do not count.
+    /// If set, nodes with taints that these do not tolerate do not count.
     pub(crate) tolerations: Option<Tolerations>,
 }
 
@@ -39,7 +39,7 @@ impl Question {
             && self.tolerations.as_ref().is_none_or(|tolerations| tolerations.repelled_by(node).is_none())
     }
 
-    /// Changes the tally by one pod that comes or goes, if it counts; whether it does.
+    /// Updates the tally for an added or removed pod. Returns whether the pod counts.
     pub(crate) fn count(
         &self,
         tally: &mut Tally,
@@ -56,7 +56,7 @@ impl Question {
         counts
     }
 
-    /// Changes the tally by a node that comes or goes with its pods, if it counts.
+    /// Updates the tally for an added or removed node and its pods.
     fn count_node(&self, tally: &mut Tally, node: &NodeInfo, comes: bool, namespaces: &HashMap<u64, Labels>) {
         let domain = tally.topology.domain(node.slot);
         if node.exists && domain != NOWHERE && self.counts_on(&node.facts) {
@@ -66,14 +66,14 @@ impl Question {
     }
 }
 
-/// What counts in a domain.
+/// The counted pods and nodes of a domain.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     pods: u32,
     nodes: u32,
 }
 
-/// The number of pods in each domain. Clones share it until one of them changes.
+/// The number of pods in each domain. Clones are copy-on-write.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     topology: Arc<Topology>,
@@ -87,13 +87,13 @@ impl Tally {
         *own = Count { pods: change(own.pods, by.pods), nodes: change(own.nodes, by.nodes) };
     }
 
-    /// How many there are in the node's domain; `None` if it is in no domain.
+    /// Returns the pod count of the node's domain, or `None` if the node is in no domain.
     pub(crate) fn at(&self, slot: u32) -> Option<u32> {
         let domain = self.topology.domain(slot);
         (domain != NOWHERE).then(|| self.counts[domain as usize].pods)
     }
 
-    /// The domains in which nodes count, and the pods of each.
+    /// Returns each domain that has eligible nodes, with its pod count.
     pub(crate) fn domains(&self) -> impl Iterator<Item = (usize, u32)> {
         self.counts.iter().enumerate().filter(|(_, count)| count.nodes > 0).map(|(domain, count)| (domain, count.pods))
     }
@@ -108,7 +108,7 @@ impl Tally {
 
 #[derive(Default)]
 pub(super) struct Tallies {
-    /// With the turn in which each was asked for last.
+    /// Each tally and the value of `tick` at its last use.
     all: HashMap<Question, (Tally, u64)>,
     turn: u64,
 }
@@ -126,22 +126,22 @@ impl Tallies {
         }
     }
 
-    /// What was counted by labels of namespaces is void.
+    /// Drops the tallies that depend on namespace labels.
     pub(super) fn namespaces_changed(&mut self) {
         self.all.retain(|question, _| !question.groups.iter().any(PodGroup::asks_for_namespaces));
     }
 
-    /// A node is about to come, to go, or to have other labels or taints: what it counts for is taken out.
-    /// [`Self::node_changed`] must follow.
+    /// Subtracts a node before it is added or removed or its labels or taints change. [`Self::after_node_change`] must
+    /// follow.
     pub(super) fn node_changes(&mut self, node: &NodeInfo, namespaces: &HashMap<u64, Labels>) {
         for (question, (tally, _)) in &mut self.all {
             question.count_node(tally, node, false, namespaces);
-            // Nobody else holds the topology while it changes, so that it need not be copied.
+            // Release the topology so that it can be updated without copying.
             tally.topology = Arc::default();
         }
     }
 
-    /// Counts the node as it is now.
+    /// Adds the node back in its new state.
     pub(super) fn node_changed(&mut self, node: &NodeInfo, topologies: &Topologies, namespaces: &HashMap<u64, Labels>) {
         for (question, (tally, _)) in &mut self.all {
             tally.topology = topologies.known(question.topology);

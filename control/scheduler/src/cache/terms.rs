@@ -1,18 +1,18 @@
-//! Affinity terms of pods that have a node, each with the nodes of the pods that have it. Pods of one workload have
-//! the same terms, so there are few.
+//! Index of assigned pods' affinity terms, with the nodes that those pods are on. Pods of one workload share terms, so
+//! the index is small.
 
 use crate::model::{HashMap, PodInfo, Term};
 
-/// How many pods on each slot have a term.
+/// Number of pods with a term, by node slot.
 pub(crate) type Places = HashMap<u32, u32>;
 
 #[derive(Default)]
 pub(crate) struct TermIndex {
-    /// Required: these pods want to be near.
+    /// Required affinity terms.
     pub(crate) near: HashMap<Term, Places>,
-    /// Required: these pods want to be apart.
+    /// Required anti-affinity terms.
     pub(crate) apart: HashMap<Term, Places>,
-    /// Preferred, by weight: positive near, negative apart.
+    /// Preferred terms by weight: positive for affinity, negative for anti-affinity.
     pub(crate) preferred: HashMap<(i64, Term), Places>,
 }
 
@@ -24,7 +24,7 @@ impl TermIndex {
         terms.preferred.iter().for_each(|term| change(&mut self.preferred, term, slot, comes));
     }
 
-    /// Whether no pod has a term that scores look at.
+    /// Whether no pod has a term that affects scoring.
     pub(crate) fn weighs_nothing(&self) -> bool {
         self.near.is_empty() && self.preferred.is_empty()
     }

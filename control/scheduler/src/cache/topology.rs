@@ -1,4 +1,4 @@
-//! Which nodes share the value of a label: the domains of a topology.
+//! Topology domains: groups of nodes with the same value of a label.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// The domain of a node; [`NOWHERE`] if it has none.
+    /// Returns the domain of a node; [`NO_DOMAIN`] if it has none.
     pub(crate) fn domain(&self, slot: u32) -> u32 {
         self.domains.get(slot as usize).copied().unwrap_or(NOWHERE)
     }
 
-    /// One more than the greatest number of a domain.
+    /// Returns the highest domain number plus one.
     pub(crate) fn len(&self) -> usize {
         self.sizes.len()
     }
@@ -64,7 +64,7 @@ impl Topology {
     }
 }
 
-/// The topologies that somebody asked for.
+/// Topologies by label key, built on first use.
 #[derive(Default)]
 pub(crate) struct Topologies(HashMap<u64, Arc<Topology>>);
 
@@ -80,7 +80,7 @@ impl Topologies {
         Arc::clone(self.0.entry(key).or_insert_with(make))
     }
 
-    /// One that was asked for before.
+    /// Returns a topology that has already been built.
     pub(super) fn known(&self, key: u64) -> Arc<Topology> {
         self.0.get(&key).cloned().unwrap_or_default()
     }

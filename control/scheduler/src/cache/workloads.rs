@@ -1,4 +1,4 @@
-//! Which pods belong together when their spec does not say: those of a service, those of a controller.
+//! Selectors of services and controllers, from which default topology spread constraints are derived.
 
 use std::collections::{BTreeMap, HashMap as ByText};
 
@@ -15,7 +15,7 @@ pub(crate) struct Workloads {
 }
 
 impl Workloads {
-    /// Takes in a service; one without a selector selects no pods.
+    /// Updates a service. One without a selector selects no pods.
     pub(crate) fn set_service(&mut self, key: &Key, selector: Option<Selector>) {
         let namespace = hashed(&key.namespace);
         match selector {
@@ -31,7 +31,7 @@ impl Workloads {
         }
     }
 
-    /// Takes in a controller of pods.
+    /// Updates a controller.
     pub(crate) fn set_owner(&mut self, kind: &'static str, key: Key, selector: Option<Selector>) {
         match selector {
             Some(selector) => drop(self.owners.insert((kind, key), selector)),
@@ -39,7 +39,7 @@ impl Workloads {
         }
     }
 
-    /// Selects the pods that belong together with this one; `None` if nothing says so.
+    /// Returns the default selector for a pod's peers, from its services and controller; `None` if there is none.
     pub(crate) fn peers(&self, pod: &PodInfo) -> Option<Selector> {
         let services = self.services.get(&pod.namespace).into_iter().flat_map(BTreeMap::values);
         let of_services = services.filter(|selector| selector.matches(&pod.labels)).cloned();

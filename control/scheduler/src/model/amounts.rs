@@ -1,4 +1,4 @@
-//! Amounts of resources.
+//! Resource vectors.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use corten_api::quantity::Quantity;
 
 use super::hashed;
 
-/// A resource, for those who ask for it often.
+/// A pre-parsed resource name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Cpu,
@@ -28,14 +28,14 @@ impl Resource {
     }
 }
 
-/// Amounts of resources: what a node has, what a pod asks for, what is in use.
+/// A resource vector: a node's allocatable, a pod's requests, or their sum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amounts {
-    /// Thousandths of a CPU.
+    /// Millicores.
     pub(crate) cpu: i64,
     /// Bytes.
     pub(crate) memory: i64,
-    /// Bytes on disk.
+    /// Ephemeral storage in bytes.
     pub(crate) storage: i64,
     /// All others, by the hash of their name.
     others: Vec<(u64, i64)>,
@@ -70,22 +70,22 @@ impl Amounts {
         &mut self.others[at].1
     }
 
-    /// So much of a resource that has no field of its own.
+    /// Returns the amount of a resource that has no dedicated field.
     pub(crate) fn get_other(&self, name: u64) -> i64 {
         self.others.iter().find(|(own, _)| *own == name).map_or(0, |(_, amount)| *amount)
     }
 
-    /// All that has no field of its own.
+    /// Returns all resources that have no dedicated field.
     pub(crate) fn others(&self) -> &[(u64, i64)] {
         &self.others
     }
 
-    /// So much of the resource of this name.
+    /// Returns the amount of the named resource.
     pub(crate) fn get(&self, name: &str) -> i64 {
         self.of_resource(Resource::of(name))
     }
 
-    /// So much of a resource.
+    /// Returns the amount of a resource.
     pub(crate) fn of_resource(&self, resource: Resource) -> i64 {
         match resource {
             Resource::Cpu => self.cpu,
@@ -108,13 +108,13 @@ impl Amounts {
         self.others.retain(|(_, amount)| *amount != 0);
     }
 
-    /// Whether an amount is as great as can be told: what was added up may have been more.
+    /// Whether any amount has saturated at `i64::MAX`, so that the true sum may be larger.
     pub(crate) fn is_saturated(&self) -> bool {
         [self.cpu, self.memory, self.storage].contains(&i64::MAX)
             || self.others.iter().any(|(_, amount)| *amount == i64::MAX)
     }
 
-    /// The greater of each.
+    /// Sets each amount to the maximum of the two.
     pub(crate) fn raise(&mut self, other: &Self) {
         self.merge(other, i64::max);
     }
@@ -129,7 +129,7 @@ impl Amounts {
         }
     }
 
-    /// Whether nothing is more than in `other`.
+    /// Whether no amount exceeds that in `other`.
     pub(crate) fn fit_in(&self, other: &Self) -> bool {
         self.cpu <= other.cpu
             && self.memory <= other.memory
@@ -137,7 +137,7 @@ impl Amounts {
             && self.others.iter().all(|(name, amount)| *amount <= other.get_other(*name))
     }
 
-    /// Whether something is asked for of which `other` has some.
+    /// Whether some resource is positive in both.
     pub(crate) fn share_with(&self, other: &Self) -> bool {
         self.cpu > 0 && other.cpu > 0
             || self.memory > 0 && other.memory > 0

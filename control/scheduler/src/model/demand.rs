@@ -1,4 +1,4 @@
-//! What a pod needs of a node.
+//! The effective resource requests of a pod.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/workloads/pods/init-containers/#resource-sharing-within-containers>
 
@@ -6,11 +6,11 @@ use corten_api::api::core::v1::{Container, ContainerStatus, Pod, PodSpec};
 
 use super::Amounts;
 
-/// What scores count for a container that asks for nothing, so that such pods do not pile up.
+/// Default requests used for scoring containers that request nothing, so that such pods do not pile up on one node.
 const CPU_IF_UNASKED: i64 = 100;
 const MEMORY_IF_UNASKED: i64 = 200 << 20;
 
-/// What a pod asks for, and the CPU and memory that scores count for it.
+/// Returns a pod's effective requests, and its non-zero CPU and memory requests for scoring.
 pub(super) fn demand(pod: &Pod) -> (Amounts, i64, i64) {
     let Some(spec) = &pod.spec else { return Default::default() };
     let asked = total(pod, spec, false);
@@ -56,7 +56,7 @@ fn total(pod: &Pod, spec: &PodSpec, fill: bool) -> Amounts {
     total
 }
 
-/// What is asked for the pod as a whole stands above what its containers ask for.
+/// Pod-level requests override the sum of the containers' requests.
 fn of_whole_pod(pod: &Pod, spec: &PodSpec, total: &mut Amounts) {
     let Some(requests) = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()) else { return };
     let asked = Amounts::of(Some(requests));
@@ -66,13 +66,14 @@ fn of_whole_pod(pod: &Pod, spec: &PodSpec, total: &mut Amounts) {
     }
 }
 
-/// Whether the node has said that it will never grant what is asked for now.
+/// Whether the kubelet has marked the pending resize as infeasible.
 fn is_refused(pod: &Pod) -> bool {
     let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|own| own.type_ == "PodResizePending" && own.reason.as_deref() == Some("Infeasible"))
 }
 
-/// What a container asks for, or still has while it is being resized, whichever is more.
+/// Returns the maximum of a container's desired, allocated and actual requests, which differ during a resize. An
+/// infeasible resize is ignored.
 fn of_container(container: &Container, statuses: &[ContainerStatus], refused: bool) -> Amounts {
     let asked = Amounts::of(container.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
     let Some(status) = statuses.iter().find(|status| status.name == container.name) else { return asked };

@@ -1,22 +1,22 @@
-//! Texts as numbers: labels, namespaces and names are compared far more often than they are read.
+//! String hashing: labels, namespaces and names are compared far more often than they are displayed.
 //!
-//! The hash is keyed by random numbers of this process, so nobody can choose two texts that collide; by accident it
-//! happens once in 10^13 pairs of a million texts. Nothing may depend on the order of hashes: it differs in every run.
+//! The 64-bit hash is keyed randomly per process, so collisions cannot be crafted; the chance of an accidental one
+//! among a million strings is about 3 in 10^8. Nothing may depend on the order of hashes, which differs between runs.
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use std::sync::LazyLock;
 
 static KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// The number of a text.
+/// Returns the keyed hash of a string.
 pub(crate) fn hashed(text: &str) -> u64 {
     KEYS.hash_one(text)
 }
 
-/// A map by hashes of texts, or by other small numbers that no stranger chooses.
+/// A map keyed by string hashes or by other small integers that clients do not control.
 pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<Mixed>>;
 
-/// Mixes numbers that are random, or few, already.
+/// A cheap hasher for keys that are already random or few.
 #[derive(Default)]
 pub(crate) struct Mixed(u64);
 

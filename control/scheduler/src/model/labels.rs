@@ -1,4 +1,4 @@
-//! Labels and label selectors as numbers.
+//! Hashed labels and label selectors.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Labels {
 
     /// The value of a label.
     pub(crate) fn get(&self, key: u64) -> Option<u64> {
-        // Objects have few labels: looking at each is quickest.
+        // Objects have few labels, so a linear search is fastest.
         self.0.iter().find(|(own, _)| *own == key).map(|(_, value)| *value)
     }
 
@@ -34,7 +34,7 @@ impl Labels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Selector(Option<Vec<(u64, Test)>>);
 
-/// What is asked of a label.
+/// A requirement on a label's value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Test {
     In(Vec<u64>),
@@ -44,7 +44,7 @@ pub(super) enum Test {
 }
 
 impl Test {
-    /// The test of an operator that all selectors know; `None` for one that they do not.
+    /// Parses one of the operators common to all selectors; `None` for any other.
     pub(super) fn of(operator: &str, values: &[String]) -> Option<Self> {
         let values = || {
             let mut values: Vec<u64> = values.iter().map(|value| hashed(value)).collect();
@@ -74,7 +74,7 @@ impl Selector {
     /// Selects nothing.
     pub(crate) const NOTHING: Self = Self(None);
 
-    /// A selector of the API; a missing one, or one with an operator that does not exist, selects nothing.
+    /// Converts an API selector. A missing selector, or one with an unknown operator, selects nothing.
     pub(crate) fn of(selector: Option<&LabelSelector>) -> Self {
         let Some(selector) = selector else { return Self::NOTHING };
         let mut tests = Self::pairs(selector.match_labels.iter().flatten());
@@ -87,17 +87,17 @@ impl Selector {
         Self::sorted(tests)
     }
 
-    /// What a map of labels selects: objects that have them all.
+    /// Creates a selector that requires all labels in the map.
     pub(crate) fn of_map(map: &BTreeMap<String, String>) -> Self {
         Self::sorted(Self::pairs(map.iter()))
     }
 
-    /// Whether nothing is asked for, so that everything is selected.
+    /// Whether the selector is empty and therefore selects everything.
     pub(crate) fn is_everything(&self) -> bool {
         self.0.as_ref().is_some_and(Vec::is_empty)
     }
 
-    /// A label, key and value, that all have that are selected; `None` if the selector names no such label.
+    /// Returns a label (key and value) that every selected object must have, if there is one.
     pub(crate) fn pinned(&self) -> Option<(u64, u64)> {
         self.0.iter().flatten().find_map(|(key, test)| match test {
             Test::In(values) if values.len() == 1 => Some((*key, values[0])),
@@ -105,7 +105,7 @@ impl Selector {
         })
     }
 
-    /// What both select.
+    /// Returns the intersection of two selectors.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self.0, other.0) {
             (Some(own), Some(other)) => Self::sorted(own.into_iter().chain(other).collect()),
@@ -113,7 +113,8 @@ impl Selector {
         }
     }
 
-    /// Asks, for each of the keys that `labels` has, for the same value, or for another one.
+    /// Adds `matchLabelKeys` (`same`) and `mismatchLabelKeys` (`other`) requirements, with values from `labels`. Keys
+    /// missing from `labels` are ignored.
     pub(crate) fn like(self, labels: &Labels, same: &[String], other: &[String]) -> Self {
         let Some(mut tests) = self.0 else { return self };
         let value = |key: &String| Some((hashed(key), labels.get(hashed(key))?));
@@ -130,7 +131,7 @@ impl Selector {
         pairs.map(|(key, value)| (hashed(key), Test::In(vec![hashed(value)]))).collect()
     }
 
-    /// Equal selectors are equal however they were written.
+    /// Normalizes the requirements, so that equivalent selectors compare equal.
     fn sorted(mut tests: Vec<(u64, Test)>) -> Self {
         tests.sort_unstable();
         tests.dedup();

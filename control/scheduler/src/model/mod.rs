@@ -1,4 +1,4 @@
-//! Pods and nodes, trimmed to what decides where a pod goes, in forms that are quick to compare.
+//! Compact representations of pods and nodes, reduced to what scheduling needs and cheap to compare.
 
 mod amounts;
 mod demand;

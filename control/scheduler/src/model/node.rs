@@ -1,4 +1,4 @@
-//! A node, and what is on it.
+//! Nodes and the pods assigned to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use kube::ResourceExt;
 
 use super::{Amounts, HostPort, Labels, PodInfo, hashed};
 
-/// What a node says of itself.
+/// The attributes of a Node object that matter for scheduling.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeFacts {
     pub(crate) name: Arc<str>,
@@ -19,7 +19,7 @@ pub(crate) struct NodeFacts {
     pub(crate) unschedulable: bool,
     pub(crate) allocatable: Amounts,
     pub(crate) most_pods: i64,
-    /// Region and zone, for turns between zones.
+    /// Hash of region and zone, for interleaving nodes by zone.
     pub(crate) zone: u64,
     /// Images by the hash of their names, with their size.
     pub(crate) images: Vec<(u64, i64)>,
@@ -55,7 +55,7 @@ impl NodeFacts {
         }
     }
 
-    /// Whether something that decides about pods differs; images only weigh.
+    /// Whether all attributes used in filtering are equal. Images affect only scoring.
     pub(crate) fn decides_as(&self, other: &Self) -> bool {
         self.labels == other.labels
             && self.taints == other.taints
@@ -67,17 +67,17 @@ impl NodeFacts {
 /// A node with its pods.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeInfo {
-    /// Its number in the cache.
+    /// Its slot in the cache.
     pub(crate) slot: u32,
     pub(crate) facts: Arc<NodeFacts>,
-    /// Whether there is a node at all, and not only pods that name one.
+    /// Whether the Node exists, as opposed to only being named by pods.
     pub(crate) exists: bool,
     pub(crate) pods: Vec<Arc<PodInfo>>,
     pub(crate) requested: Amounts,
-    /// CPU and memory as scores count them.
+    /// CPU and memory requests with defaults applied, for scoring (upstream's `NonZeroRequested`).
     pub(crate) counted_cpu: i64,
     pub(crate) counted_memory: i64,
-    /// Ports of the host in use.
+    /// Host ports in use.
     pub(crate) ports: Vec<HostPort>,
 }
 
@@ -88,13 +88,13 @@ impl NodeInfo {
         self.pods.push(pod);
     }
 
-    /// Takes a pod away, if it is there.
+    /// Removes a pod, if present.
     pub(crate) fn remove(&mut self, pod: &PodInfo) {
         let Some(at) = self.pods.iter().position(|own| own.uid == pod.uid) else { return };
-        // In order: what two caches decide must not depend on what came and went.
+        // Preserve the order, so that decisions do not depend on the history of updates.
         let pod = self.pods.remove(at);
         if self.requested.is_saturated() || self.counted_cpu == i64::MAX || self.counted_memory == i64::MAX {
-            // Such sums do not say what they would be without the pod.
+            // A saturated sum cannot be corrected by subtraction.
             self.recount();
         } else {
             self.requested.subtract(&pod.requests);

@@ -1,28 +1,28 @@
-//! Which nodes a pod or a volume may be on, by their labels and names.
+//! Node selectors of pods and volumes, on node labels and names.
 
 use corten_api::api::core::v1 as core;
 
 use super::labels::Test;
 use super::{NodeFacts, hashed};
 
-/// What a pod requires of its node: labels, and a selector.
+/// A pod's `nodeSelector` and required node affinity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct RequiredNodes {
     labels: Vec<(u64, u64)>,
     selector: Option<NodeSelector>,
 }
 
-/// Alternatives, one of which must match.
+/// Node selector terms, one of which must match.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct NodeSelector(Vec<NodeTerm>);
 
-/// Conditions, all of which must hold.
+/// A node selector term: requirements that must all hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct NodeTerm {
     labels: Vec<Condition>,
-    /// Conditions on the name, the only field there is.
+    /// Requirements on `metadata.name`, the only supported field.
     names: Vec<Test>,
-    /// A condition that does not exist: nothing matches.
+    /// The term has an invalid requirement and matches nothing.
     broken: bool,
 }
 
@@ -51,7 +51,7 @@ impl RequiredNodes {
         }
     }
 
-    /// Whether any node will do.
+    /// Whether there are no requirements.
     pub(crate) fn is_nothing(&self) -> bool {
         self.labels.is_empty() && self.selector.is_none()
     }
@@ -61,7 +61,7 @@ impl RequiredNodes {
             && self.selector.as_ref().is_none_or(|selector| selector.matches(node))
     }
 
-    /// The names (as hashes) of the nodes that alone come into question; `None` if that is left open.
+    /// Returns the name hashes of the only nodes that can match, or `None` if names are unrestricted.
     pub(crate) fn names(&self) -> Option<Vec<u64>> {
         self.selector.as_ref()?.names()
     }
@@ -76,7 +76,7 @@ impl NodeSelector {
         self.0.iter().any(|term| term.matches(node))
     }
 
-    /// The names (as hashes) to which the selector confines itself; `None` if some alternative leaves the name open.
+    /// Returns the name hashes to which the selector is restricted, or `None` if a term does not restrict the name.
     fn names(&self) -> Option<Vec<u64>> {
         let mut all = Vec::new();
         for term in &self.0 {

@@ -1,4 +1,4 @@
-//! A pod that wants a node, or has one.
+//! The scheduler's view of a pod.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use super::demand::demand;
 use super::{Amounts, Labels, NodeTerm, RequiredNodes, Selector, Term, Tolerations, hashed};
 
-/// A pod.
+/// A pending or assigned pod.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PodInfo {
     pub(crate) key: Key,
@@ -21,25 +21,25 @@ pub(crate) struct PodInfo {
     pub(crate) priority: i32,
     pub(crate) created: Timestamp,
     pub(crate) started: Option<Timestamp>,
-    /// Empty while it has none.
+    /// The assigned node; empty while the pod is pending.
     pub(crate) node: String,
-    /// The node that preemption makes room on.
+    /// `status.nominatedNodeName`.
     pub(crate) nominated: String,
     pub(crate) requests: Amounts,
     pub(crate) counted_cpu: i64,
     pub(crate) counted_memory: i64,
     pub(crate) ports: Vec<HostPort>,
     pub(crate) claims: Vec<ClaimName>,
-    /// Terms of affinity, which bind other pods as well; most pods have none.
+    /// Inter-pod affinity terms, which also constrain other pods. Most pods have none.
     pub(crate) terms: Option<Arc<Terms>>,
     pub(crate) deleting: bool,
-    /// Whether it is being removed to make room for another.
+    /// Whether the pod is a preemption victim.
     pub(crate) preempted: bool,
-    /// What is asked for until it has a node.
+    /// Scheduling constraints; `None` once the pod has a node.
     pub(crate) wants: Option<Arc<Wants>>,
 }
 
-/// A port of the host.
+/// A host port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostPort {
     pub(crate) protocol: String,
@@ -51,20 +51,20 @@ pub(crate) struct HostPort {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClaimName {
     pub(crate) name: String,
-    /// Whether the claim is made for this pod, and must be owned by it.
+    /// Whether this is a generic ephemeral volume, whose claim the pod must own.
     pub(crate) own: bool,
 }
 
-/// Terms of affinity to other pods.
+/// Inter-pod affinity and anti-affinity terms.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Terms {
     pub(crate) near: Vec<Term>,
     pub(crate) apart: Vec<Term>,
-    /// Preferences with their weights: positive to be near, negative to be apart.
+    /// Preferred terms with their weights: positive for affinity, negative for anti-affinity.
     pub(crate) preferred: Vec<(i64, Term)>,
 }
 
-/// What a pod without a node asks for.
+/// The parts of a pod's spec that are needed only while it is pending.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Wants {
     pub(crate) scheduler: String,
@@ -76,14 +76,14 @@ pub(crate) struct Wants {
     pub(crate) spread: Vec<SpreadConstraint>,
     /// Hashes of the names of its images.
     pub(crate) images: Vec<u64>,
-    /// Kind, name of the controller.
+    /// Kind and name of the controller.
     pub(crate) controller: Option<(String, String)>,
-    /// Names of resources that have no field of their own.
+    /// Names of the requested resources other than CPU, memory and ephemeral storage.
     pub(crate) resource_names: Vec<(u64, String)>,
     pub(crate) has_resource_claims: bool,
 }
 
-/// A constraint of spreading, as the pod has it.
+/// A topology spread constraint.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SpreadConstraint {
     pub(crate) topology: u64,
@@ -91,13 +91,13 @@ pub(crate) struct SpreadConstraint {
     pub(crate) min_domains: usize,
     pub(crate) otherwise: Unsatisfiable,
     pub(crate) selector: Selector,
-    /// Nodes that the pod's node affinity leaves out do not count.
+    /// Nodes that do not match the pod's node affinity do not count.
     pub(crate) honour_affinity: bool,
     /// Nodes whose taints the pod does not tolerate do not count.
     pub(crate) honour_taints: bool,
 }
 
-/// What happens when a constraint cannot be kept.
+/// The action when a constraint cannot be satisfied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unsatisfiable {
     DoNotSchedule,
@@ -139,7 +139,7 @@ impl PodInfo {
         }
     }
 
-    /// Whether it asks for the same as before: its status alone is no reason to look at it again.
+    /// Whether the scheduling inputs are equal. A status change alone does not trigger a retry.
     pub(crate) fn asks_as(&self, other: &Self) -> bool {
         self.labels == other.labels
             && self.requests == other.requests
@@ -149,21 +149,21 @@ impl PodInfo {
             && self.priority == other.priority
     }
 
-    /// Since when it runs, for those who choose whom to remove.
+    /// Returns the start time, or the creation time if not started. Used to rank preemption victims.
     pub(crate) fn start(&self) -> Timestamp {
         self.started.unwrap_or(self.created)
     }
 }
 
-/// Pods that were made from one template want the same, and there may be many: those that come one after another share it.
+/// Deduplicates [`SchedulingSpec`]s: pods from one template have equal specs and tend to arrive together.
 #[derive(Default)]
 pub(crate) struct Alike(VecDeque<Arc<Wants>>);
 
 impl Alike {
-    /// So many different templates may take turns.
+    /// Number of recent distinct specs to remember.
     const MOST: usize = 16;
 
-    /// Has the pod share what it wants with those before it.
+    /// Replaces the pod's spec with an equal recent one, if there is one.
     pub(crate) fn share(&mut self, pod: &mut PodInfo) {
         let Some(wants) = &mut pod.wants else { return };
         if let Some(index) = self.0.iter().position(|own| own == wants) {
@@ -211,7 +211,7 @@ impl Wants {
     }
 }
 
-/// The name of an image as nodes list it.
+/// Returns an image name as nodes report it, with the default tag added.
 fn full_name(image: &str) -> String {
     let tagged = image.rfind(':') > image.rfind('/') || image.contains('@');
     if tagged { image.to_owned() } else { format!("{image}:latest") }
@@ -248,7 +248,7 @@ fn spread(constraint: &core::TopologySpreadConstraint, labels: &Labels) -> Sprea
 }
 
 fn ports(spec: &core::PodSpec) -> Vec<HostPort> {
-    // Sidecars run beside the containers; other init containers have ended by then.
+    // Sidecars run alongside the containers; other init containers have exited by then.
     let sidecars = spec.init_containers.iter().flatten().filter(|own| own.restart_policy.as_deref() == Some("Always"));
     let ports = sidecars.chain(&spec.containers).flat_map(|container| container.ports.iter().flatten());
     ports
@@ -303,13 +303,13 @@ mod tests {
             let wants = Wants { images: vec![image], ..Wants::default() };
             let mut pod = PodInfo { wants: Some(Arc::new(wants)), ..PodInfo::default() };
             alike.share(&mut pod);
-            pod.wants.expect("it wants something")
+            pod.wants.expect("a pending pod")
         };
         let first = wants(0);
         assert!(!Arc::ptr_eq(&first, &wants(1)));
-        assert!(Arc::ptr_eq(&first, &wants(0)), "the two take turns");
+        assert!(Arc::ptr_eq(&first, &wants(0)), "alternating templates are both remembered");
         (2..=17).for_each(|image| drop(wants(image)));
         let again = wants(0);
-        assert!(!Arc::ptr_eq(&first, &again) && first == again, "so many are not remembered");
+        assert!(!Arc::ptr_eq(&first, &again) && first == again, "evicted beyond the capacity");
     }
 }

@@ -1,4 +1,4 @@
-//! Which pods a term of affinity, or a constraint of spreading, is about.
+//! The set of pods that an affinity term or a topology spread constraint selects.
 
 use corten_api::api::core::v1::PodAffinityTerm;
 
@@ -9,7 +9,7 @@ use super::{HashMap, Labels, Selector, hashed};
 pub(crate) struct PodGroup {
     /// Hashes of namespaces, sorted.
     namespaces: Vec<u64>,
-    /// Namespaces by their labels.
+    /// The namespace selector.
     chosen: Option<Selector>,
     selector: Selector,
 }
@@ -25,7 +25,7 @@ impl PodGroup {
         self.chosen.is_some()
     }
 
-    /// Whether a pod of this namespace with these labels is meant.
+    /// Whether the group contains a pod with this namespace and these labels.
     pub(crate) fn contains(&self, namespace: u64, labels: &Labels, namespaces: &HashMap<u64, Labels>) -> bool {
         let chosen = || {
             self.chosen.as_ref().is_some_and(|chosen| match namespaces.get(&namespace) {
@@ -41,7 +41,7 @@ impl PodGroup {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Term {
     pub(crate) group: PodGroup,
-    /// The label of nodes by which they are near each other.
+    /// The topology key.
     pub(crate) topology: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Which taints a pod lives with.
+//! Matching of tolerations against taints.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/taint-and-toleration/>
 
@@ -9,17 +9,17 @@ use corten_api::placement::tolerates;
 
 use super::NodeFacts;
 
-/// Taints of this effect only ask to be avoided.
+/// The taint effect that affects only scoring.
 pub(crate) const PREFER: &str = "PreferNoSchedule";
 
-/// The taint of a node that was cordoned.
+/// The taint of a cordoned node.
 pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
-/// What a pod tolerates.
+/// A pod's tolerations.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tolerations(pub(crate) Vec<Toleration>);
 
-// They are made of texts and whole numbers.
+// Tolerations contain only strings and integers.
 impl Eq for Tolerations {}
 
 impl Hash for Tolerations {
@@ -33,7 +33,7 @@ impl Tolerations {
         tolerates(&self.0, taint)
     }
 
-    /// The first taint that keeps the pod off the node.
+    /// Returns the first untolerated taint that prevents scheduling on the node.
     pub(crate) fn repelled_by<'a>(&self, node: &'a NodeFacts) -> Option<&'a Taint> {
         node.taints.iter().find(|taint| taint.effect != PREFER && !self.cover(taint))
     }

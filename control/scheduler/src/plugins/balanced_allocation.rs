@@ -1,4 +1,4 @@
-//! The nearer the shares of CPU and memory in use, the better: neither is left over alone.
+//! NodeResourcesBalancedAllocation: favours nodes whose CPU and memory utilization would be similar.
 
 use crate::framework::{Cycle, MOST, Plugin, State};
 use crate::model::NodeInfo;
@@ -11,7 +11,7 @@ impl Plugin for NodeResourcesBalancedAllocation {
     }
 
     fn before_score(&self, cycle: &Cycle<'_>, _state: &mut State, _nodes: &[u32]) -> bool {
-        // A pod that asks for nothing changes no balance.
+        // A pod without requests does not change the balance.
         cycle.pod.requests.cpu > 0 || cycle.pod.requests.memory > 0
     }
 
@@ -21,7 +21,7 @@ impl Plugin for NodeResourcesBalancedAllocation {
         };
         let (has, used, wanted) = (&node.facts.allocatable, &node.requested, &cycle.pod.requests);
         let (cpu, memory) = (share(has.cpu, used.cpu, wanted.cpu), share(has.memory, used.memory, wanted.memory));
-        // Half the distance is the standard deviation of two values.
+        // The standard deviation of two values is half their distance.
         let deviation = cpu.zip(memory).map_or(0.0, |(cpu, memory)| ((cpu - memory) / 2.0).abs());
         ((1.0 - deviation) * MOST as f64) as i64
     }

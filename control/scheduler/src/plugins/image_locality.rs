@@ -1,18 +1,18 @@
-//! A node that has the pod's images starts it sooner.
+//! ImageLocality: favours nodes that already have the pod's images.
 
 use crate::framework::{Cycle, MOST, Plugin, State};
 use crate::model::NodeInfo;
 
 const MEGABYTE: i64 = 1024 * 1024;
-/// Less than this, for each container, is not worth a thought.
+/// Total image size at or below which a node scores zero.
 const LEAST: i64 = 23 * MEGABYTE;
-/// More than this, for each container, counts no more.
+/// Image size per container at which the score saturates.
 const ENOUGH: i64 = 1000 * MEGABYTE;
 
 pub(crate) struct ImageLocality;
 
-/// Images that some node has, with the weight of each: its size, the less the fewer nodes have it, so that not all pods
-/// go to the first node that has the image.
+/// The pod's images that some node has, each with its size scaled by the share of nodes that have it. The scaling keeps
+/// pods from piling up on the first node that pulled the image.
 #[derive(Clone, Default)]
 pub(crate) struct ImageState(Vec<(u64, i64)>);
 

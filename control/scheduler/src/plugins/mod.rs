@@ -1,4 +1,4 @@
-//! What decides: filters say which nodes cannot take a pod and why, scores say which of the others is best.
+//! Scheduler plugins: filters reject nodes that cannot run a pod, and scores rank the rest.
 
 mod balanced_allocation;
 mod image_locality;
@@ -23,8 +23,7 @@ pub(crate) use pod_affinity::PodAffinityState;
 pub(crate) use pod_topology_spread::SpreadState;
 pub(crate) use volume_binding::{ClaimPlan, VolumeState, plan as plan_claims, waiting};
 
-/// All plugins, in the order in which filters are asked, with the weights of their scores. The first filter that
-/// objects speaks for the node.
+/// All plugins in filter order, with their score weights. The first filter that rejects a node supplies the reason.
 pub(crate) const PLUGINS: &[(&dyn Plugin, i64)] = &[
     (&node_unschedulable::NodeUnschedulable, 0),
     (&taint_toleration::TaintToleration, 3),

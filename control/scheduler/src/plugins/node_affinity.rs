@@ -1,5 +1,4 @@
-//! Pods go only to nodes whose labels they ask for, by node selector and required node affinity, and rather to those
-//! that they prefer.
+//! NodeAffinity: filters by node selector and required node affinity, and scores by preferred node affinity.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/>
 
@@ -19,7 +18,7 @@ impl Plugin for NodeAffinity {
         if nodes.is_nothing() && cycle.profile.added_affinity.required.is_none() {
             return Ahead::Skip;
         }
-        // Pods of daemon sets name their node: no other needs a look.
+        // DaemonSet pods name their node, so no other node needs to be evaluated.
         match nodes.names() {
             Some(names) if names.is_empty() => Ahead::Refuse(Rejection::for_good("pod affinity terms conflict")),
             Some(names) => Ahead::LookAt(names),
@@ -56,7 +55,8 @@ impl Plugin for NodeAffinity {
 
     fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
         let Some(wants) = &pod.wants else { return false };
-        // Also if the pod itself would have taken the node before: it may be its profile that would not.
+        // Requeue even if the pod's own affinity matched before: the profile's added affinity may have rejected the
+        // node.
         change
             .node()
             .is_some_and(|(old, new)| wants.nodes.accept(new) && old.is_none_or(|old| old.labels != new.labels))

@@ -1,4 +1,4 @@
-//! A port of the host has one user.
+//! NodePorts: rejects nodes on which a requested host port is in use.
 
 use crate::cache::Cache;
 use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};

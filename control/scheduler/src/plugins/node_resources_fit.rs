@@ -1,4 +1,4 @@
-//! A node takes only as much as it has; and the emptier (or the fuller) it is, the better.
+//! NodeResourcesFit: rejects nodes with insufficient resources, and scores by the profile's scoring strategy.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use crate::model::{Amounts, NodeInfo, PodInfo, Resource};
 
 pub(crate) struct NodeResourcesFit;
 
-/// What is scored: a resource, its weight, and how much the pod wants of it.
+/// The scored resources, each with its weight and the pod's request.
 #[derive(Clone, Default)]
 pub(crate) struct FitState(Vec<(Resource, i64, i64)>);
 
@@ -44,7 +44,7 @@ impl Plugin for NodeResourcesFit {
             };
             (resource, *weight, wanted)
         });
-        // What the pod does not ask for says nothing about where it should go.
+        // Apart from CPU and memory, score only the resources that the pod requests.
         let matters = |(resource, _, wanted): &(Resource, i64, i64)| {
             matches!(resource, Resource::Cpu | Resource::Memory) || *wanted != 0
         };
@@ -90,7 +90,7 @@ impl Plugin for NodeResourcesFit {
     }
 }
 
-/// Whether the pod that is gone was one too many on its node.
+/// Whether the removed pod's node was at its pod limit.
 fn was_full(gone: &PodInfo, cache: &Cache) -> bool {
     cache.slot(&gone.node).is_some_and(|slot| {
         let node = cache.node(slot);
@@ -98,7 +98,7 @@ fn was_full(gone: &PodInfo, cache: &Cache) -> bool {
     })
 }
 
-/// All that is lacking.
+/// Returns a rejection that lists every insufficient resource.
 fn objection(cycle: &Cycle<'_>, node: &NodeInfo) -> Rejection {
     let (wanted, has, used) = (&cycle.pod.requests, &node.facts.allocatable, &node.requested);
     let (mut reasons, mut hopeless) = (Vec::new(), false);
@@ -108,7 +108,7 @@ fn objection(cycle: &Cycle<'_>, node: &NodeInfo) -> Rejection {
     let mut check = |reason: Cow<'static, str>, wanted: i64, has: i64, used: i64| {
         if wanted > 0 && wanted > has - used {
             reasons.push(reason);
-            // Not even an empty node of this size would do.
+            // Preemption cannot help if the request exceeds the node's allocatable.
             hopeless |= wanted > has;
         }
     };
@@ -127,7 +127,7 @@ fn share(scoring: &Scoring, has: i64, used: i64) -> i64 {
     match scoring {
         Scoring::LeastAllocated if used > has => 0,
         Scoring::LeastAllocated => scaled(has - used, has),
-        // The pod is on no node that it does not fit on, but what is counted for nothing may exceed the node.
+        // The pod fits, but the default requests used for scoring may exceed the allocatable.
         Scoring::MostAllocated => scaled(used.min(has), has),
         Scoring::RequestedToCapacityRatio(points) => between(points, if used > has { 100 } else { scaled(used, has) }),
     }
@@ -140,7 +140,7 @@ fn scaled(part: i64, whole: i64) -> i64 {
     i64::try_from(i128::from(part) * i128::from(MOST) / i128::from(whole)).unwrap_or(0)
 }
 
-/// The height of a line through points, scaled from ten to [`MOST`].
+/// Interpolates linearly between the points, scaling scores from 0..=10 to 0..=[`MAX_NODE_SCORE`].
 fn between(points: &[(i64, i64)], at: i64) -> i64 {
     let scale = |score: i64| score * MOST / 10;
     let Some(next) = points.iter().position(|(place, _)| at <= *place) else {

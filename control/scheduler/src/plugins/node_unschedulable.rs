@@ -1,4 +1,4 @@
-//! Nodes that are cordoned take no new pods, unless the pod tolerates that.
+//! NodeUnschedulable: rejects cordoned nodes unless the pod tolerates the unschedulable taint.
 
 use corten_api::api::core::v1::Taint;
 

@@ -1,4 +1,4 @@
-//! A node takes only as many volumes of a driver as the driver allows there.
+//! NodeVolumeLimits: enforces the per-node volume limits of CSI drivers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct NodeVolumeLimits;
 
-/// The volumes of a pod by driver; one that is not made yet goes by the name of its claim.
+/// Collects a pod's volumes by driver. A volume that is not provisioned yet is identified by its claim.
 fn add_volumes(cache: &Cache, pod: &PodInfo, to: &mut BTreeMap<String, BTreeSet<String>>) {
     let namespace = &pod.key.namespace;
     for claim_name in &pod.claims {

@@ -1,4 +1,4 @@
-//! Pods near other pods, or apart from them; and pods that others want near, or apart.
+//! InterPodAffinity: the affinity and anti-affinity of the incoming pod and of existing pods.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/#inter-pod-affinity-and-anti-affinity>
 
@@ -10,7 +10,7 @@ use crate::model::{NodeInfo, PodGroup, PodInfo, Term};
 
 pub(crate) struct InterPodAffinity;
 
-/// What weights come to in each domain of a topology.
+/// A sum of weights or counts for each domain of a topology.
 #[derive(Clone)]
 struct ByDomain {
     key: u64,
@@ -31,24 +31,24 @@ impl ByDomain {
         }
     }
 
-    /// The number where the node is; `None` if it is in no domain.
+    /// Returns the sum for the node's domain, or `None` if the node is in no domain.
     fn at(&self, slot: u32) -> Option<i64> {
         let domain = self.topology.domain(slot);
         (domain != NOWHERE).then(|| self.counts[domain as usize])
     }
 
-    /// Adds so much for each pod of a tally of the same topology.
+    /// Adds `weight` for each pod in a tally of the same topology.
     fn add_all(&mut self, tally: &Tally, weight: i64) {
         tally.domains().for_each(|(domain, count)| self.counts[domain] += i64::from(count) * weight);
     }
 }
 
-/// Pods that are in all of these groups.
+/// Returns a query for the pods that are in all of these groups.
 fn question(groups: Vec<PodGroup>, topology: u64) -> Question {
     Question { groups, topology, ..Question::default() }
 }
 
-/// The entry of a topology, made if it is missing.
+/// Returns the entry for a topology key, creating it if missing.
 fn entry<'a>(all: &'a mut Vec<ByDomain>, cycle: &Cycle<'_>, key: u64) -> &'a mut ByDomain {
     let at = all.iter().position(|own| own.key == key).unwrap_or_else(|| {
         all.push(ByDomain::of(cycle, key));
@@ -57,7 +57,7 @@ fn entry<'a>(all: &'a mut Vec<ByDomain>, cycle: &Cycle<'_>, key: u64) -> &'a mut
     &mut all[at]
 }
 
-/// Pods that a term means, and where they are.
+/// The pods that match a term, counted per topology domain.
 #[derive(Clone)]
 struct Company {
     question: Question,
@@ -77,15 +77,15 @@ impl Company {
 
 #[derive(Clone, Default)]
 pub(crate) struct PodAffinityState {
-    /// For each term that asks for company: where the pods are that all such terms mean.
+    /// For each required affinity term: the pods that match all such terms.
     near: Vec<Company>,
-    /// Whether the pod is what it asks for: the first of a group needs no company.
+    /// Whether the pod matches its own affinity terms, which lets the first pod of a group be scheduled.
     is_own_company: bool,
-    /// For each term that asks for distance: where the pods are that it means.
+    /// For each required anti-affinity term: the matching pods.
     apart: Vec<Company>,
-    /// Where pods are that want to be apart from this one.
+    /// Existing pods whose anti-affinity matches the incoming pod.
     unwelcome: Vec<ByDomain>,
-    /// What all preferences together come to.
+    /// The summed weights of all preferred terms.
     scores: Vec<ByDomain>,
 }
 

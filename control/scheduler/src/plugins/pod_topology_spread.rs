@@ -1,4 +1,4 @@
-//! Pods spread over the domains of a topology: zones, nodes.
+//! PodTopologySpread: spreads pods over topology domains such as zones and nodes.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/topology-spread-constraints/>
 
@@ -17,23 +17,23 @@ const UNLABELLED: &str = "node(s) didn't match pod topology spread constraints (
 pub(crate) struct SpreadState {
     strict: Vec<Strict>,
     soft: Vec<Soft>,
-    /// Candidates that lack a label of a constraint: the worst there are.
+    /// Feasible nodes that lack a constraint's topology key; they score zero.
     ignored: Vec<u32>,
 }
 
-/// A constraint that must be kept.
+/// A `DoNotSchedule` constraint.
 #[derive(Clone)]
 struct Strict {
     max_skew: i64,
     min_domains: usize,
     question: Question,
     tally: Tally,
-    /// Whether the pod counts itself.
+    /// 1 if the pod matches its own selector, otherwise 0.
     own: i64,
     least: i64,
 }
 
-/// A constraint that weighs.
+/// A `ScheduleAnyway` constraint.
 #[derive(Clone)]
 struct Soft {
     max_skew: i64,
@@ -42,7 +42,7 @@ struct Soft {
 }
 
 impl Strict {
-    /// The least of all domains; none if there are fewer than there should be.
+    /// Recomputes the global minimum, which is 0 if there are fewer than `min_domains` domains.
     fn settle(&mut self) {
         let (mut domains, mut least) = (0, u32::MAX);
         for (_, count) in self.tally.domains() {
@@ -61,7 +61,7 @@ fn constraints<'a>(cycle: &Cycle<'a>, kind: Unsatisfiable) -> Cow<'a, [SpreadCon
     Cow::Owned(own.iter().filter(|constraint| constraint.otherwise == kind).cloned().collect())
 }
 
-/// Constraints of pods that have none, if something says which pods belong together.
+/// Returns the default constraints for a pod without any, if it belongs to a service or controller.
 fn defaults(cycle: &Cycle<'_>) -> Vec<SpreadConstraint> {
     let peers = if cycle.profile.spread_by_default { cycle.cache.workloads.peers(cycle.pod) } else { None };
     let Some(selector) = peers else { return Vec::new() };
@@ -80,7 +80,7 @@ fn defaults(cycle: &Cycle<'_>) -> Vec<SpreadConstraint> {
     ]
 }
 
-/// Which pods a constraint counts, and where; `labelled` are the labels that nodes must have.
+/// Returns the tally query of a constraint. `labelled` lists the label keys that nodes must have.
 fn question(cycle: &Cycle<'_>, constraint: &SpreadConstraint, labelled: Vec<u64>) -> Question {
     let wants = cycle.wants;
     Question {
@@ -141,7 +141,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn before_score(&self, cycle: &Cycle<'_>, state: &mut State, nodes: &[u32]) -> bool {
-        // Constraints that nobody wrote do not ask for their labels.
+        // Default constraints do not require nodes to have their topology keys.
         let (constraints, labelled) = if cycle.wants.spread.is_empty() {
             (Cow::Owned(defaults(cycle)), Vec::new())
         } else {
@@ -157,7 +157,7 @@ impl Plugin for PodTopologySpread {
             let domains = tally.domains_of(nodes.iter().copied().filter(|slot| !lacks(slot)));
             Soft {
                 max_skew: constraint.max_skew,
-                // The more domains, the less each pod counts in one of them, and the more does the constraint.
+                // Upstream's normalizing weight: it grows with the number of domains, as each holds fewer pods.
                 weight: ((domains + 2) as f64).ln(),
                 tally: tally.clone(),
             }

@@ -1,4 +1,5 @@
-//! Devices by resource claims are not given out yet: a pod that asks for one waits, instead of running without it.
+//! DynamicResources: device allocation is not implemented, so a pod with resource claims stays pending instead of
+//! running without its devices.
 
 use crate::framework::{Ahead, Cycle, Plugin, Rejection, State};
 

@@ -1,4 +1,4 @@
-//! Taints repel pods that do not tolerate them; those that only prefer to be left alone weigh.
+//! TaintToleration: rejects nodes with untolerated taints, and penalizes untolerated `PreferNoSchedule` taints.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/taint-and-toleration/>
 
@@ -19,7 +19,7 @@ impl Plugin for TaintToleration {
 
     fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(taint) = cycle.wants.tolerations.repelled_by(&node.facts) else { return Ok(()) };
-        // Upstream keeps keys and values out of what every reader of the pod sees.
+        // As upstream, keep taint keys and values out of the message that any reader of the pod can see.
         let value = taint.value.as_deref().unwrap_or_default();
         let detail = Some(format!("{{{}: {value}}}", taint.key));
         Err(Rejection::of(vec!["node(s) had untolerated taint(s)".into()], detail, true))

@@ -1,7 +1,7 @@
-//! A pod goes where its volumes are, or where volumes for its claims can be.
+//! VolumeBinding: rejects nodes that cannot access the pod's bound volumes or satisfy its unbound claims.
 //!
-//! Claims whose class waits for the first consumer get their volume here: one that is free and reachable from the node,
-//! or the provisioner is told the node.
+//! `WaitForFirstConsumer` claims are resolved here: they are bound to an available volume that the node can access, or
+//! provisioned for the selected node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ pub(crate) struct VolumeBinding;
 
 #[derive(Clone, Default)]
 pub(crate) struct VolumeState {
-    /// Volumes that the pod's claims have.
+    /// The volumes of the pod's bound claims.
     bound: Vec<Arc<VolumeInfo>>,
-    /// Whether a claim has a volume that is gone.
+    /// Whether a claim is bound to a volume that does not exist.
     is_missing_one: bool,
-    /// Claims that wait for their first consumer, and the volumes that each could have, the best first.
+    /// Unbound `WaitForFirstConsumer` claims, each with its candidate volumes, best first.
     waiting: Vec<(Key, Arc<ClaimInfo>, Vec<Arc<VolumeInfo>>)>,
-    /// How many pods use claims of this pod that are for one pod only.
+    /// Number of pods that use this pod's `ReadWriteOncePod` claims.
     pub(super) users_of_single: usize,
 }
 
-/// What becomes of a claim when its pod goes to a node.
+/// How an unbound claim is satisfied on the selected node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimPlan {
-    /// It gets this volume.
+    /// Bind it to an existing volume.
     Bind { claim: Key, uid: String, volume: String },
-    /// A volume is made for it, near the node.
+    /// Provision a volume for the node.
     Provision { claim: Key },
 }
 
-/// The claims of a plan, for people.
+/// Formats the claim names of the plans for messages.
 pub(crate) fn waiting(plans: &[ClaimPlan]) -> String {
     let names = plans.iter().map(|plan| match plan {
         ClaimPlan::Bind { claim, .. } | ClaimPlan::Provision { claim } => claim.to_string(),
@@ -43,7 +43,7 @@ pub(crate) fn waiting(plans: &[ClaimPlan]) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// What becomes of the pod's waiting claims on this node.
+/// Plans how to satisfy the pod's unbound claims on this node.
 pub(crate) fn plan(cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> Result<Vec<ClaimPlan>, Rejection> {
     let storage = &cycle.cache.storage;
     let (mut plans, mut taken) = (Vec::new(), BTreeSet::new());
@@ -104,7 +104,7 @@ impl Plugin for VolumeBinding {
                     None => state.volumes.is_missing_one = true,
                 }
             } else if claim.volume.is_empty() && storage.class(&claim.class).is_some_and(|class| class.waits) {
-                // Once provisioning has begun, nothing else will come of it.
+                // Once provisioning has started, existing volumes are no longer considered.
                 let volumes = if claim.selected_node.is_none() { storage.free(&key, claim) } else { Vec::new() };
                 state.volumes.waiting.push((key, Arc::clone(claim), volumes));
             } else {

@@ -1,4 +1,4 @@
-//! A claim that is for one pod has one user.
+//! VolumeRestrictions: a `ReadWriteOncePod` claim may be used by only one pod.
 
 use crate::cache::Cache;
 use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};

@@ -1,4 +1,4 @@
-//! A volume with labels of a zone is used in that zone.
+//! VolumeZone: rejects nodes outside the zone or region in a volume's labels.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Plugin for VolumeZone {
     }
 
     fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        // A node without any zone is in a cluster without zones.
+        // A node without zone labels is assumed to be in a single-zone cluster.
         let keys = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
         let old = ["failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region"];
         let label = |key: &str| node.facts.labels.get(hashed(key));
@@ -34,7 +34,7 @@ impl Plugin for VolumeZone {
         }
         let value = |key: u64| {
             let own = node.facts.labels.get(key);
-            // Labels were renamed; either name stands for the other.
+            // The current and the deprecated label keys are interchangeable.
             own.or_else(|| {
                 let other = keys.iter().zip(&old).flat_map(|(new, old)| [(new, old), (old, new)]);
                 other.into_iter().find(|(from, _)| hashed(from) == key).and_then(|(_, to)| label(to))

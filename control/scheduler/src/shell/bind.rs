@@ -1,4 +1,4 @@
-//! Carries out a placement: volumes first, then the binding.
+//! The binding cycle: binds volumes, then the pod.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use crate::core::Placement;
 use crate::model::NodeFacts;
 use crate::plugins::{ClaimPlan, waiting};
 
-/// How long volumes may take.
+/// Timeout for volume binding.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// They mostly come sooner; then the pod is told what it waits for.
+/// If volume binding takes longer than this, an event reports which claims the pod waits for.
 const SOON: Duration = Duration::from_secs(10);
 
-/// Why a placement was not carried out.
+/// The error message of a failed binding.
 type Failure = String;
 
 fn failure(error: &kube::Error) -> Failure {
@@ -29,7 +29,7 @@ fn failure(error: &kube::Error) -> Failure {
 }
 
 impl Writer {
-    /// Gives the pod its node; whether it worked.
+    /// Binds the pod to its node. Returns whether it succeeded.
     pub(super) async fn bind(&self, placement: &Placement) -> bool {
         let pod = &placement.pod;
         let result = match self.provide(placement).await {
@@ -47,8 +47,8 @@ impl Writer {
                 true
             }
             Err(error) => {
-                tracing::debug!(pod = %pod.key, node = %placement.node, error, "a pod was not bound");
-                // A pod that is gone needs no explanation.
+                tracing::debug!(pod = %pod.key, node = %placement.node, error, "cannot bind pod");
+                // No event is recorded for a deleted pod.
                 if let Some((object, recorder)) = object.zip(recorder) {
                     recorder.warning(&self.clock, object, "FailedScheduling", format!("binding failed: {error}"));
                 }
@@ -76,7 +76,7 @@ impl Writer {
         api.post_part("binding", &key.name, &binding).await.map_err(|error| failure(&error))
     }
 
-    /// Has the pod's claims get their volumes.
+    /// Binds or provisions the pod's unbound claims and waits until they are bound.
     async fn provide(&self, placement: &Placement) -> Result<(), Failure> {
         if placement.claims.is_empty() {
             return Ok(());
@@ -121,11 +121,11 @@ impl Writer {
         }
     }
 
-    /// Keeps a volume for a claim; the binder does the rest.
+    /// Sets a volume's `claimRef`; the volume controller completes the binding.
     async fn reserve(&self, claim: &Key, uid: &str, volume: &str) -> Result<PersistentVolume, Failure> {
         let known = self.feed.volumes.get("", volume).ok_or_else(|| format!("volume {volume} is gone"))?;
         let patch = json!({
-            // Nobody else may have taken it since.
+            // Fails if the volume has changed since, for example by another claim.
             "metadata": {
                 "resourceVersion": known.resource_version(),
                 "annotations": {"pv.kubernetes.io/bound-by-controller": "yes"},
@@ -140,7 +140,7 @@ impl Writer {
         patched.map_err(|error| failure(&error))
     }
 
-    /// Whether all claims have volumes that the node reaches.
+    /// Whether all claims are bound to volumes that the node can access.
     fn is_provided(&self, placement: &Placement) -> Result<bool, Failure> {
         for plan in &placement.claims {
             let (ClaimPlan::Bind { claim: key, .. } | ClaimPlan::Provision { claim: key }) = plan;
@@ -148,21 +148,22 @@ impl Writer {
             let claim = claim.ok_or_else(|| format!("claim {key} is gone"))?;
             if claim.bound {
                 let volume = self.feed.volumes.get("", &claim.volume).map(|volume| VolumeInfo::of(&volume));
-                // The cache of volumes may lag behind that of claims: then the claim's next change is too late to wait for.
+                // The volume informer may lag behind the claim informer. Skip the check then, because the claim may not
+                // change again.
                 let nodes = volume.and_then(|volume| volume.nodes);
                 let node = self.feed.nodes.get("", &placement.node).map(|node| NodeFacts::of(&node));
                 if let Some((nodes, node)) = nodes.zip(node)
                     && !nodes.matches(&node)
                 {
-                    return Err(format!("volume {} of claim {key} is out of the node's reach", claim.volume));
+                    return Err(format!("volume {} of claim {key} is not accessible from the node", claim.volume));
                 }
                 continue;
             }
-            // The provisioner gave up on this node.
+            // The provisioner removed the selected-node annotation to request rescheduling.
             let withdrawn =
                 matches!(plan, ClaimPlan::Provision { .. }) && claim.selected_node.as_deref() != Some(&*placement.node);
             if withdrawn {
-                return Err(format!("no volume could be provisioned for claim {key} near this node"));
+                return Err(format!("no volume could be provisioned for claim {key} on this node"));
             }
             return Ok(false);
         }

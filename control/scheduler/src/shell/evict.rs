@@ -1,4 +1,4 @@
-//! Removes pods that have to make room.
+//! Deletion of preemption victims.
 
 use corten_api::api::core::v1::Pod;
 use corten_client::{Api, reference};
@@ -9,13 +9,13 @@ use super::Writer;
 use crate::model::PodInfo;
 
 impl Writer {
-    /// Removes the victims; whether all of them are on their way.
+    /// Deletes the victims. Returns whether all of them are terminating or gone.
     pub(super) async fn evict(&self, pod: &PodInfo, scheduler: &str, victims: &[std::sync::Arc<PodInfo>]) -> bool {
         let each = victims.iter().map(|victim| self.evict_one(pod, scheduler, victim));
         let mut all = true;
         for result in futures::future::join_all(each).await {
             if let Err(error) = result {
-                tracing::warn!(pod = %pod.key, error = corten_base::chain(&error), "a pod could not be preempted");
+                tracing::warn!(pod = %pod.key, error = corten_base::chain(&error), "cannot delete preemption victim");
                 all = false;
             }
         }
@@ -52,8 +52,8 @@ impl Writer {
     }
 }
 
-/// Whether a write failed because the victim is gone, or another pod of that name has taken its place. A conflict alone
-/// does not say so: others may just have written to the pod as well.
+/// Whether a write failed because the victim was deleted or replaced by a pod with the same name. A conflict alone does
+/// not prove that: it may come from a concurrent update.
 async fn is_gone<T>(api: &Api<Pod>, victim: &PodInfo, result: Result<T, kube::Error>) -> Result<bool, kube::Error> {
     let Err(error) = result else { return Ok(false) };
     let code = if let kube::Error::Api(status) = &error { status.code } else { 0 };
@@ -67,7 +67,7 @@ async fn is_gone<T>(api: &Api<Pod>, victim: &PodInfo, result: Result<T, kube::Er
     }
 }
 
-/// Whether what was found under the victim's name is the victim.
+/// Whether the pod found under the victim's name has the victim's UID.
 fn is_still(found: Option<&Pod>, victim: &PodInfo) -> bool {
     found.is_some_and(|pod| pod.metadata.uid.as_deref() == Some(victim.uid.as_str()))
 }

@@ -1,4 +1,4 @@
-//! From shared caches into the core.
+//! Feeds informer events into the core.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::cache::{Budget, CapacityInfo, ClaimInfo, ClassInfo, VolumeInfo};
 use crate::core::Core;
 use crate::model::{Labels, NodeFacts, PodInfo, Selector, hashed};
 
-/// The caches, and what has changed in them.
+/// The scheduler's informers and the set of changed objects.
 pub(super) struct Feed {
     inbox: Arc<Inbox>,
-    /// Counts up with every change of a claim.
+    /// Incremented on every claim event.
     claims_changed: watch::Receiver<u64>,
     pub(super) pods: Informer<Pod>,
     pub(super) nodes: Informer<Node>,
@@ -39,7 +39,7 @@ pub(super) struct Feed {
     controllers: Informer<ReplicationController>,
 }
 
-/// Has an informer put what changes into the inbox.
+/// Registers an event handler that adds changed objects to the inbox.
 fn listen<K: corten_client::Kind>(informer: &Informer<K>, inbox: &Arc<Inbox>, id: fn(Key) -> Id) {
     let inbox = Arc::clone(inbox);
     informer.on_change(move |old, new| {
@@ -89,7 +89,7 @@ impl Feed {
         feed
     }
 
-    /// Returns once all caches are complete.
+    /// Waits until all informers have synced.
     pub(super) async fn synced(&self) {
         tokio::join!(self.nodes.synced(), self.pods.synced(), self.claims.synced(), self.volumes.synced());
         tokio::join!(self.namespaces.synced(), self.classes.synced(), self.csi_nodes.synced(), self.budgets.synced());
@@ -98,27 +98,27 @@ impl Feed {
         tokio::join!(self.stateful_sets.synced(), self.controllers.synced());
     }
 
-    /// What has changed since the last call.
+    /// Returns the objects that changed since the last call.
     pub(super) fn drain(&self) -> Vec<Id> {
         self.inbox.drain()
     }
 
-    /// Returns once something has changed.
+    /// Waits until an object has changed.
     pub(super) async fn changed(&self) {
         self.inbox.changed().await;
     }
 
-    /// Tells of every change of a claim from now on.
+    /// Subscribes to claim events.
     pub(super) fn watch_claims(&self) -> watch::Receiver<u64> {
         self.claims_changed.clone()
     }
 
-    /// A pod as the cache has it, unless it has ended.
+    /// Returns a pod from the informer cache, unless it has terminated.
     pub(super) fn pod(&self, key: &Key) -> Option<PodInfo> {
         self.pods.by_key(key).filter(|pod| !has_ended(pod)).map(|pod| PodInfo::of(&pod))
     }
 
-    /// Brings the core up to date about one object.
+    /// Updates the core with the latest state of one object.
     pub(super) fn apply(&self, core: &mut Core, id: &Id, now: Timestamp) {
         match id {
             Id::Pod(key) => core.set_pod(key, self.pod(key), now),

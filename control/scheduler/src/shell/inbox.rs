@@ -1,4 +1,4 @@
-//! Which objects have changed since the scheduler looked: each once, however often it changed.
+//! Deduplicating queue of changed objects.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
@@ -27,7 +27,7 @@ pub(super) enum Id {
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// In the order in which they changed first.
+    /// In order of first change.
     changed: Mutex<(Vec<Id>, HashSet<Id>)>,
     notify: Notify,
 }
@@ -48,7 +48,7 @@ impl Inbox {
         std::mem::take(&mut changed.0)
     }
 
-    /// Returns once something has changed since the last drain.
+    /// Waits until an object has changed since the last drain.
     pub(super) async fn changed(&self) {
         self.notify.notified().await;
     }

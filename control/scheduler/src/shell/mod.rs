@@ -1,7 +1,7 @@
-//! Watches, carries out what was decided, and tells.
+//! The scheduler's I/O: informers, bindings, evictions, status updates and events.
 //!
-//! One task owns the core. Caches tell it which objects have changed; bindings and statuses are written by others, a
-//! bounded number at a time, while it decides on.
+//! One task owns the core. Informers report which objects changed. API writes run in a bounded number of concurrent
+//! tasks while scheduling continues.
 
 mod bind;
 mod evict;
@@ -26,10 +26,10 @@ use crate::model::PodInfo;
 use feed::Feed;
 use tell::Told;
 
-/// Writes that are under way at a time.
+/// Maximum number of concurrent API writes.
 const MOST_WRITES: usize = 128;
-/// Decisions before other tasks have their turn. After a single one the runtime would keep its write for this very thread, and
-/// leave the other processors idle.
+/// Scheduling cycles between yields. After a single cycle, tokio would keep the spawned write on this worker thread and
+/// leave the others idle.
 const IN_A_ROW: usize = 16;
 
 /// Schedules until `cancel` fires.
@@ -58,23 +58,23 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
     .boxed()
 }
 
-/// What those who write need.
+/// State shared by the write tasks.
 struct Writer {
     client: Client,
     clock: Clock,
-    /// By the name of the scheduler.
+    /// Event recorders by scheduler name.
     recorders: HashMap<String, Arc<Recorder>>,
     feed: Feed,
 }
 
-/// What a write was about.
+/// The result of a write task.
 enum Done {
     Bound(Placement, bool),
     Told(Key),
     Evicted(Arc<PodInfo>, bool),
 }
 
-/// What is to be done about a pod once its status is written.
+/// Work that is queued behind a pod's in-flight status update.
 #[derive(Default)]
 struct Next {
     told: Option<Told>,
@@ -85,9 +85,9 @@ struct Shell {
     core: Core,
     random: Random,
     writes: JoinSet<Done>,
-    /// How many of them wait for volumes, which may take minutes and keep nobody else waiting.
+    /// Number of writes that wait for volumes. They may take minutes and do not count towards the limit.
     slow: usize,
-    /// Pods whose status is being written, and what comes next: in the order in which it was decided.
+    /// Pods with a status update in flight, and the writes queued behind it to preserve their order.
     telling: HashMap<Key, Next>,
     writer: Arc<Writer>,
 }
@@ -112,7 +112,7 @@ impl Shell {
         }
     }
 
-    /// Decides on the next pod; whether there was one, and room for its write.
+    /// Schedules the next pod. Returns false if there is none or the write limit is reached.
     fn decide(&mut self) -> bool {
         self.look();
         if self.writes.len() - self.slow >= MOST_WRITES {
@@ -123,7 +123,7 @@ impl Shell {
         true
     }
 
-    /// Takes in what has happened.
+    /// Processes finished writes and informer events.
     fn look(&mut self) {
         while let Some(done) = self.writes.try_join_next() {
             self.finish(done);
@@ -143,7 +143,7 @@ impl Shell {
     fn carry_out(&mut self, step: Step) {
         match step {
             Step::Bind(placement) => match self.telling.get_mut(&placement.pod.key) {
-                // That it fits nowhere must not be written after that it was placed.
+                // An Unschedulable status must not be written after the binding.
                 Some(next) => *next = Next { told: None, bind: Some(placement) },
                 None => self.bind(placement),
             },
@@ -176,7 +176,7 @@ impl Shell {
         }
     }
 
-    /// Writes a pod's status, after what is being written already.
+    /// Updates a pod's status, after any update already in flight.
     fn tell(&mut self, key: Key, told: Told) {
         match self.telling.get_mut(&key) {
             Some(next) => next.told = Some(told.after(next.told.take())),
@@ -208,7 +208,7 @@ impl Shell {
                 }
             }
             Ok(Done::Evicted(pod, all)) => self.core.evicted(&pod, all, now),
-            // The scheduler must not go on without knowing what became of a pod.
+            // Propagate the panic: the pod's state would otherwise be unknown.
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => {}
         }

@@ -1,4 +1,4 @@
-//! Says in a pod's status why it has no node.
+//! Pod status updates: the `PodScheduled` condition and the nominated node.
 
 use corten_api::api::core::v1::Pod;
 use corten_api::meta::Time;
@@ -13,33 +13,33 @@ use crate::core::{Core, Nomination};
 
 const GATED: &str = "Scheduling is blocked due to non-empty scheduling gates";
 
-/// What is to be written into a status.
+/// A pending update of a pod's status.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Told {
-    /// Reason and message of the condition `PodScheduled`; `None` to leave it.
+    /// Reason and message of the `PodScheduled` condition; `None` leaves it unchanged.
     condition: Option<(&'static str, String)>,
     nomination: Nomination,
 }
 
 impl Told {
-    /// It fits nowhere.
+    /// Marks the pod as unschedulable.
     pub(super) fn unschedulable(message: String, nomination: Nomination) -> Self {
         Self { condition: Some(("Unschedulable", message)), nomination }
     }
 
-    /// The room that was to be made for it is another's.
+    /// Clears the nomination of a pod that was displaced by a higher-priority one.
     pub(super) fn without_room() -> Self {
         Self { condition: None, nomination: Nomination::Clear }
     }
 
-    /// This, and of what was to be written before it whatever this leaves open.
+    /// Merges this update over an earlier one, which supplies whatever this one leaves unchanged.
     pub(super) fn after(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         let nomination = if self.nomination == Nomination::Keep { earlier.nomination } else { self.nomination };
         Self { condition: self.condition.or(earlier.condition), nomination }
     }
 
-    /// What has to change in the status of the pod; `None` if it says so already.
+    /// Returns the status patch, or `None` if the status is already up to date.
     fn patch(&self, pod: &Pod, now: Timestamp) -> Option<Value> {
         let mut status = serde_json::Map::new();
         let own = pod.status.as_ref();
@@ -74,13 +74,13 @@ impl Told {
 }
 
 impl Writer {
-    /// The time as the API writes it.
+    /// Returns the current time, truncated to seconds as in the API.
     pub(super) fn seconds(&self) -> Time {
         let now = self.clock.now();
         Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
     }
 
-    /// What is to be said of a pod whose gates are closed.
+    /// Returns the status update for a pod with scheduling gates, if it needs one.
     pub(super) fn gated(&self, core: &Core, key: &Key) -> Option<Told> {
         let pod = self.feed.pods.by_key(key)?;
         let gates = pod.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_ref());
@@ -91,23 +91,23 @@ impl Writer {
         told.patch(&pod, self.clock.now()).is_some().then_some(told)
     }
 
-    /// Tells people that a pod fits nowhere.
+    /// Records a `FailedScheduling` event.
     pub(super) fn report(&self, key: &Key, scheduler: &str, message: &str) {
         if let Some((pod, recorder)) = self.feed.pods.by_key(key).zip(self.recorders.get(scheduler)) {
             recorder.warning(&self.clock, reference(&*pod), "FailedScheduling", message);
         }
     }
 
-    /// Writes a pod's status, if it has to change.
+    /// Patches a pod's status, if it has to change.
     pub(super) async fn tell(&self, key: &Key, told: &Told) {
         let Some(pod) = self.feed.pods.by_key(key) else { return };
         let Some(patch) = told.patch(&pod, self.seconds().0) else { return };
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         match api.patch_status(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await {
-            // It is gone, or another pod of that name has taken its place.
+            // The pod was deleted or replaced by one with the same name.
             Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
             Err(error) => {
-                tracing::warn!(pod = %key, error = corten_base::chain(&error), "a pod was not told why it waits");
+                tracing::warn!(pod = %key, error = corten_base::chain(&error), "cannot update pod status");
             }
             Ok(_) => {}
         }

@@ -1,4 +1,4 @@
-//! Pods near others, and apart from them.
+//! Inter-pod affinity and anti-affinity.
 
 use serde_json::{Value, json};
 
@@ -80,7 +80,7 @@ fn preferences_work_both_ways() {
     world.placed("d", pod("db", json!({"labels": {"app": "db"}})));
     assert_eq!(world.try_pod(preferred("podAffinity", term(HOST, "db"))), "d");
     assert!(["a", "b"].contains(&world.try_pod(preferred("podAntiAffinity", term(ZONE, "db"))).as_str()));
-    // A pod that is there wants company, or asks for it.
+    // An existing pod has preferred or required affinity to the incoming pod.
     for spec in [preferred("podAffinity", term(HOST, "guest")), required("podAffinity", json!([term(HOST, "guest")]))] {
         let mut world = super::affinity::world();
         world.placed("b", pod("host", spec));

@@ -75,10 +75,10 @@ fn what_is_wrong_or_would_not_be_done_is_refused() {
         ),
         (arguments("Coscheduling", ""), "unknown variant `Coscheduling`"),
         (arguments("InterPodAffinity", "hardPodAffinityWeight: 1, more: 1"), "unknown field `more`"),
-        (arguments("NodeAffinity", "addedAffinity: {required: {}}"), "a field is unknown or missing: it reads as {}"),
+        (arguments("NodeAffinity", "addedAffinity: {required: {}}"), "a field is unknown or missing: parsed as {}"),
         (arguments("PodTopologySpread", "defaultingType: List, defaultConstraints: [{}]"), "must be empty"),
         (shape(""), "shape: Required value"),
-        (shape("{utilization: 5, score: 1}, {utilization: 5, score: 2}"), "must grow"),
+        (shape("{utilization: 5, score: 1}, {utilization: 5, score: 2}"), "must be strictly increasing"),
         (shape("{utilization: 5, score: 11}"), "shape[0].score: Invalid value: 11"),
     ] {
         let why = read(&text).expect_err(&text);

@@ -1,4 +1,4 @@
-//! Nodes that cannot take a pod, and what is said of them.
+//! Filter plugins and their rejection messages.
 
 use serde_json::json;
 
@@ -132,7 +132,7 @@ fn a_port_of_the_host_has_one_user_per_address_and_protocol() {
     assert_eq!(world.try_pod(port("UDP", "127.0.0.1")), "a");
     let taken = "node(s) didn't have free ports for the requested pod ports";
     assert!(world.try_pod(port("TCP", "127.0.0.1")).contains(taken));
-    assert!(world.try_pod(port("TCP", "")).contains(taken), "all addresses are one of them");
+    assert!(world.try_pod(port("TCP", "")).contains(taken), "the wildcard address conflicts with any address");
     world.gone("one");
     assert_eq!(world.try_pod(port("TCP", "")), "a");
 }

@@ -1,4 +1,4 @@
-//! Decisions, without a network: objects go in as the API has them, and what is decided is compared as text.
+//! Tests of the scheduler core without I/O: API objects go in, and decisions are compared as text.
 
 mod affinity;
 mod config_file;
@@ -24,7 +24,7 @@ use crate::core::{Core, Step};
 use crate::model::{Labels, NodeFacts, PodInfo, hashed};
 use crate::{Decisions, Profile};
 
-/// A scheduler whose world a test makes.
+/// A scheduler core with a simulated cluster.
 struct World {
     core: Core,
     decisions: Decisions,
@@ -42,7 +42,7 @@ impl World {
         Self { core, decisions, now: Timestamp::UNIX_EPOCH }
     }
 
-    /// Nodes `a`, `b` and on, all alike.
+    /// Adds identical nodes with these names.
     fn nodes(mut self, names: &[&str], cpu: &str) -> Self {
         names.iter().for_each(|name| self.node(&node(name, cpu)));
         self
@@ -60,7 +60,7 @@ impl World {
         self.core.set_pod(&Key::of(&pod), Some(PodInfo::of(&pod)), self.now);
     }
 
-    /// A pod that is on a node.
+    /// Adds a pod that is assigned to a node.
     fn placed(&mut self, node: &str, mut object: Value) {
         object["spec"]["nodeName"] = node.into();
         self.pod(&object);
@@ -108,7 +108,7 @@ impl World {
         self.now += Duration::from_secs(seconds);
     }
 
-    /// One decision; what was decided comes true at once. Nothing if no pod is due.
+    /// Runs one scheduling cycle and reports its binding or evictions as successful. Returns `None` if no pod is ready.
     fn decide(&mut self) -> Option<String> {
         match self.core.next(self.now, 0)? {
             Step::Bind(placement) => {
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// All decisions that are due, one a line.
+    /// Schedules all ready pods and returns one line per decision.
     fn decide_all(&mut self) -> String {
         let mut lines = Vec::new();
         while let Some(line) = self.decide() {
@@ -135,7 +135,7 @@ impl World {
         lines.join("\n")
     }
 
-    /// What is decided about one pod that comes now and goes again.
+    /// Adds a pod, returns the decision for it, and deletes it again.
     fn try_pod(&mut self, spec: Value) -> String {
         self.pod(&pod("try", spec));
         let line = self.decide().expect("a decision");
@@ -158,7 +158,7 @@ fn node_in(zone: &str, name: &str, cpu: &str) -> Value {
     node
 }
 
-/// A pod; its spec needs no containers if it asks for nothing.
+/// Builds a pod, with a default container if the spec has none.
 fn pod(name: &str, mut spec: Value) -> Value {
     if spec["containers"].is_null() {
         spec["containers"] = json!([{"name": "c"}]);
@@ -167,7 +167,7 @@ fn pod(name: &str, mut spec: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "default", "uid": name, "labels": labels}, "spec": spec})
 }
 
-/// A spec that asks for so much CPU.
+/// Builds a spec with this CPU request.
 fn asking(cpu: &str) -> Value {
     json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]})
 }

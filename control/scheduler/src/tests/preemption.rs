@@ -1,4 +1,4 @@
-//! Less important pods make room.
+//! Preemption.
 
 use corten_client::Key;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ fn the_least_important_make_room_and_no_more_of_them_than_must() {
     world.placed("b", pod("b-mid", with_priority(3, "4")));
     world.pod(&pod("big", with_priority(4, "2")));
     assert_eq!(world.decide_all(), "big: 0/2 nodes are available: 2 Insufficient cpu. preempts a-low, a-lower");
-    // Room is kept for it: another pod, no more important, does not take it.
+    // The nomination keeps a pod of equal priority off the node.
     world.gone("a-low");
     world.pod(&pod("small", with_priority(4, "1")));
     world.gone("a-lower");
@@ -66,7 +66,7 @@ fn budgets_are_spared_where_possible() {
     assert!(world.try_pod(with_priority(1, "1")).ends_with("preempts b-0"));
     world.gone("b-0");
     world.placed("b", pod("b-1", with_priority(9, "1")));
-    // A budget does not keep a pod from making room if nothing else does.
+    // A PDB does not prevent preemption if there is no other candidate.
     assert!(world.try_pod(with_priority(1, "1")).ends_with("preempts a-0"));
 }
 
@@ -97,7 +97,7 @@ fn room_is_made_for_affinity_and_spreading_too() {
     assert!(line.ends_with("preempts there"), "{line}");
 }
 
-/// A pod of no importance that was told to go.
+/// Builds a terminating preemption victim with priority 0.
 fn leaving(name: &str) -> Value {
     let mut leaving = pod(name, with_priority(0, "1"));
     leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -113,7 +113,7 @@ fn while_victims_leave_no_others_are_asked() {
     world.pod(&pod("big", with_priority(1, "1")));
     assert!(world.decide_all().ends_with("preempts there"));
     world.placed("a", leaving("there"));
-    assert_eq!(world.decide_all(), "", "that it is leaving frees nothing yet");
+    assert_eq!(world.decide_all(), "", "a terminating pod frees nothing yet");
     world.advance(301);
     let line = world.decide_all();
     assert!(line.ends_with("preemption: not eligible due to a terminating pod on the nominated node."), "{line}");
@@ -128,12 +128,12 @@ fn no_others_are_asked_before_the_first_have_been() {
         world.placed(name, pod(&format!("on-{name}"), with_priority(0, "1")));
     }
     world.pod(&pod("big", with_priority(1, "1")));
-    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("there is no room") };
+    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
     assert_eq!(first.victims.len(), 1);
     let waits = |world: &mut World| {
         world.advance(60);
         world.core.queue.retry(&Key::new("default", "big"), world.now);
-        let Some(Step::Reject(second)) = world.core.next(world.now, 0) else { panic!("there is no room yet") };
+        let Some(Step::Reject(second)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
         let why = "preemption: waiting for the preemption for this pod to be finished";
         assert!(second.message.ends_with(why), "{}", second.message);
         assert!(second.victims.is_empty());
@@ -141,7 +141,7 @@ fn no_others_are_asked_before_the_first_have_been() {
     };
     waits(&mut world);
     world.core.evicted(&first.pod, true, world.now);
-    // The API knows that the victim is leaving; the cache does not yet.
+    // The victim's deletion has been requested, but the cache does not show it yet.
     waits(&mut world);
     let victim = first.victims[0].key.name.clone();
     world.placed(victim.trim_start_matches("on-"), leaving(&victim));
@@ -155,14 +155,14 @@ fn who_loses_the_room_looks_for_another_place_while_the_victims_still_leave() {
     world.placed("a", pod("on-a", with_priority(0, "1")));
     world.placed("b", pod("on-b", with_priority(4, "1")));
     world.pod(&pod("big", with_priority(1, "1")));
-    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("there is no room") };
+    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
     assert_eq!(first.victims[0].key.name, "on-a");
-    // A more important pod takes the room before the victim was told to go.
+    // A higher-priority pod takes over the nomination before the victim is deleted.
     world.pod(&pod("bigger", with_priority(2, "1")));
-    let Some(Step::Reject(second)) = world.core.next(world.now, 0) else { panic!("there is no room") };
+    let Some(Step::Reject(second)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
     assert_eq!(second.displaced[0].key.name, "big");
     world.advance(60);
-    assert!(world.decide_all().contains("big: "), "it hears that its own preemption is not finished");
+    assert!(world.decide_all().contains("big: "), "rejected while its preemption is in progress");
     assert_eq!(world.decide_all(), "");
     world.core.evicted(&first.pod, true, world.now);
     world.placed("a", leaving("on-a"));
@@ -175,7 +175,7 @@ fn if_victims_cannot_be_removed_it_is_decided_again() {
     let mut world = World::new().nodes(&["a"], "1");
     world.placed("a", pod("there", with_priority(0, "1")));
     world.pod(&pod("big", with_priority(1, "1")));
-    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("there is no room") };
+    let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
     world.core.evicted(&first.pod, false, world.now);
     assert_eq!(world.decide_all(), "", "not at once");
     world.advance(60);
@@ -194,7 +194,7 @@ fn big() -> Value {
     pod("big", spec)
 }
 
-/// Has room be made for `big` on a node that `small` wants too, then something happen; what is decided then.
+/// Nominates `big` to a node that `small` also needs, applies `change`, and returns the resulting decisions.
 fn after_nomination(change: impl Fn(&mut World)) -> String {
     let mut world = World::new();
     world.node(&with_disk("a"));
@@ -221,21 +221,21 @@ fn wakes(what: &str, change: impl Fn(&mut World)) {
 
 #[test]
 fn room_that_is_kept_no_longer_wakes_who_waits_for_it() {
-    wakes("it is gone", |world| world.gone("big"));
-    wakes("it is about to go", |world| {
+    wakes("deleted", |world| world.gone("big"));
+    wakes("terminating", |world| {
         let mut leaving = big();
         leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         world.pod(&leaving);
     });
-    wakes("somebody placed it elsewhere", |world| world.placed("b", big()));
+    wakes("bound to another node", |world| world.placed("b", big()));
     wakes("it fits elsewhere", |world| world.node(&with_disk("b")));
-    wakes("room is made elsewhere", |world| {
+    wakes("nominated to another node", |world| {
         world.placed("a", leaving("there"));
         world.placed("b", pod("other", with_priority(0, "1")));
         world.node(&with_disk("b"));
         world.node(&node("a", "1"));
     });
-    assert_eq!(after_nomination(|world| world.placed("a", big())), "", "it has the room");
+    assert_eq!(after_nomination(|world| world.placed("a", big())), "", "bound to its nominated node");
     let lines = after_nomination(|world| {
         world.placed("a", leaving("there"));
         let mut shrunk = with_disk("a");
@@ -243,5 +243,5 @@ fn room_that_is_kept_no_longer_wakes_who_waits_for_it() {
         world.node(&shrunk);
         world.core.queue.retry(&Key::new("default", "big"), world.now);
     });
-    assert!(lines.starts_with("big: ") && lines.contains("\nsmall: "), "there is no way to make room: {lines}");
+    assert!(lines.starts_with("big: ") && lines.contains("\nsmall: "), "preemption cannot help: {lines}");
 }

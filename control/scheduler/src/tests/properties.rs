@@ -1,4 +1,5 @@
-//! A cache that saw any sequence of changes decides as one that is built of the last state alone.
+//! Property tests: after any sequence of updates, the cache yields the same decisions as one built from the final
+//! state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,7 +89,7 @@ fn any_placed() -> impl Strategy<Value = (u8, Value)> {
     })
 }
 
-/// The state of a cluster beside a world that has seen how it came about.
+/// The current cluster state, and a world that has seen every update.
 struct Both {
     world: World,
     nodes: BTreeMap<u8, Value>,
@@ -100,7 +101,7 @@ impl Both {
         Self { world: World::new(), nodes: BTreeMap::new(), pods: BTreeMap::new() }
     }
 
-    /// Takes a step; what is asked is left to the caller.
+    /// Applies a step. Returns the pod spec of an `Ask` step for the caller to schedule.
     fn take(&mut self, step: Step) -> Option<Value> {
         let Self { world, nodes, pods } = self;
         match step {
@@ -126,17 +127,17 @@ impl Both {
     }
 }
 
-/// A question, and a slow way to answer it.
+/// A tally query and its naive reference implementation.
 struct Asked {
     question: Question,
-    /// The label whose values are the domains.
+    /// The topology key.
     topology: &'static str,
     counts: fn(pod: &Value) -> bool,
     counts_on: fn(node: &Value) -> bool,
 }
 
 impl Asked {
-    /// How many pods are in the domain of each node; nothing for a node without one.
+    /// Returns the pod count of each node's domain; `None` for a node without a domain.
     fn answer(&self, nodes: &BTreeMap<u8, Value>, pods: &BTreeMap<u8, Value>) -> Vec<Option<usize>> {
         let domain = |node: &Value| node["metadata"]["labels"][self.topology].as_str().map(ToOwned::to_owned);
         let node_of = |pod: &Value| nodes.values().find(|node| node["metadata"]["name"] == pod["spec"]["nodeName"]);
@@ -280,10 +281,10 @@ proptest! {
                 let profile = Profile::default();
                 let cycle = cycle(cache, &profile, &asking).expect("it has no node");
                 let (mut state, mut asked) = (State::default(), 0);
-                prepare(&cycle, &mut state, &mut asked).expect("nothing refuses it");
+                prepare(&cycle, &mut state, &mut asked).expect("passes PreFilter");
                 let mut node = cache.node(slot).clone();
                 let there = node.pods.clone();
-                // They leave, the first of them comes back, and leaves again.
+                // Remove all pods, then add the first back and remove it again.
                 there.iter().for_each(|pod| move_pod(&cycle, &mut state, asked, &mut node, pod, false));
                 if let Some(first) = there.first() {
                     move_pod(&cycle, &mut state, asked, &mut node, first, true);
@@ -296,7 +297,7 @@ proptest! {
             let profile = Profile::default();
             let cycle = cycle(cache, &profile, &asking).expect("it has no node");
             let (mut state, mut asked) = (State::default(), 0);
-            prepare(&cycle, &mut state, &mut asked).expect("nothing refuses it");
+            prepare(&cycle, &mut state, &mut asked).expect("passes PreFilter");
             let real = filter(&cycle, &state, asked, cache.node(slot)).is_ok();
             prop_assert_eq!(tried, real);
             there.into_iter().for_each(|pod| drop(world.core.cache.place(pod)));

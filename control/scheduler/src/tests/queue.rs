@@ -1,4 +1,4 @@
-//! Who is next, and what wakes those who wait.
+//! Queue order and queueing hints.
 
 use corten_client::Key;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ fn gates_hold_until_they_open() {
     assert_eq!(world.decide_all(), "gated -> a");
 }
 
-/// Has one pod be rejected, then something happen; whether it was tried again at once.
+/// Makes a pod unschedulable, applies `change`, and returns whether the pod was retried immediately.
 fn wakes(spec: Value, prepare: impl Fn(&mut World), change: impl Fn(&mut World)) -> bool {
     let mut world = World::new().nodes(&["a"], "4");
     prepare(&mut world);
@@ -65,7 +65,7 @@ fn only_what_may_help_wakes_who_waits() {
     };
     assert!(!wakes(wants_ssd(), nothing, large), "a node without the label");
     assert!(wakes(wants_ssd(), nothing, labelled), "the label");
-    assert!(!wakes(wants_ssd(), busy, |world| world.gone("there")), "room is not what it lacks");
+    assert!(!wakes(wants_ssd(), busy, |world| world.gone("there")), "it does not lack resources");
 
     let cordon = |world: &mut World| {
         let mut node = node("a", "4");
@@ -78,8 +78,8 @@ fn only_what_may_help_wakes_who_waits() {
         {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}}]}}});
     let comes =
         |app: &'static str| move |world: &mut World| world.placed("a", pod("db", json!({"labels": {"app": app}})));
-    assert!(wakes(near.clone(), nothing, comes("db")), "the company it wants");
-    assert!(!wakes(near, nothing, comes("web")), "other company");
+    assert!(wakes(near.clone(), nothing, comes("db")), "a pod that matches its affinity");
+    assert!(!wakes(near, nothing, comes("web")), "a pod that does not match");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_failed_preemption_is_not_repeated_at_once_and_waits_longer_each_time() {
     let mut waits = Vec::new();
     for _ in 0..6 {
         let Some(crate::core::Step::Reject(rejected)) = world.core.next(world.now, 0) else {
-            panic!("there is no room")
+            panic!("expected an unschedulable pod")
         };
         assert_eq!(rejected.victims.len(), 1);
         world.core.evicted(&rejected.pod, false, world.now);

@@ -1,4 +1,4 @@
-//! Which of the nodes that would do is best.
+//! Score plugins.
 
 use serde_json::json;
 
@@ -25,7 +25,7 @@ fn the_emptier_or_the_fuller_the_better() {
 fn neither_cpu_nor_memory_is_left_over() {
     let mut world = World::new().nodes(&["a", "b"], "4");
     let both = |cpu: &str, memory: &str| json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]});
-    // As much in use on both, but a has CPU left over.
+    // Both nodes have equal total utilization, but `a` has spare CPU.
     world.placed("a", pod("one", both("1", "3Gi")));
     world.placed("b", pod("two", both("3", "1Gi")));
     assert_eq!(world.try_pod(both("1", "100Mi")), "a");

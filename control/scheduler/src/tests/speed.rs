@@ -1,4 +1,4 @@
-//! How quickly is decided. `cargo nextest run -p corten-scheduler --run-ignored only --release --no-capture speed`
+//! Scheduling throughput. `cargo nextest run -p corten-scheduler --run-ignored only --release --no-capture speed`
 
 use std::time::Instant;
 

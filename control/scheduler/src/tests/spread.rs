@@ -1,4 +1,4 @@
-//! Pods spread over zones and nodes.
+//! Pod topology spread.
 
 use serde_json::{Value, json};
 
@@ -36,12 +36,12 @@ fn no_zone_has_more_than_the_others_by_more_than_is_allowed() {
     let mut skewed = world(&[("b", 1), ("c", 1)]);
     let mut stuck = constraint(ZONE, json!({}));
     stuck["nodeSelector"] = json!({HOST: "b"});
-    // Only zone y counts for a pod that goes nowhere else.
+    // Only zone y counts for a pod whose node selector excludes the others.
     assert_eq!(skewed.try_pod(stuck.clone()), "b");
     stuck["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = "Ignore".into();
     let line = skewed.try_pod(stuck);
     assert!(line.contains(&format!("1 {SKEWED}")), "{line}");
-    // Fewer domains than wanted: as if there were an empty one.
+    // With fewer domains than `minDomains`, the global minimum is 0.
     let line = world(&[("a", 1), ("b", 1)]).try_pod(constraint(ZONE, json!({"minDomains": 3})));
     assert!(line.contains(&format!("3 {SKEWED}")), "{line}");
     assert!(

@@ -1,4 +1,4 @@
-//! Pods and their volumes.
+//! Volume plugins.
 
 use serde_json::{Value, json};
 
@@ -84,7 +84,7 @@ fn a_waiting_claim_gets_a_volume_near_its_pod() {
     world.claim(claim("wait", json!({})));
     let line = world.try_pod(user("data"));
     assert!(line.contains("Provision"), "{line}");
-    // Once a node was selected, there is no other.
+    // A claim with a selected node restricts the pod to that node.
     world.claim(claim("wait", json!({"annotations": {"volume.kubernetes.io/selected-node": "b"}})));
     assert!(world.try_pod(user("data")).starts_with("b Provision"));
 }
@@ -113,12 +113,12 @@ fn a_volume_is_made_where_its_driver_has_room() {
     world.gone("waiting");
     world.core.cache.storage.set_telling("example.com/disk", false);
     world.capacity(capacity("y", json!({})));
-    assert!(world.try_pod(user("data")).contains("Provision"), "a driver that does not tell has room");
+    assert!(world.try_pod(user("data")).contains("Provision"), "capacity is not checked if the driver does not publish it");
     world.core.cache.storage.set_telling("example.com/disk", true);
     let mut anywhere = capacity("y", json!({"capacity": "5Gi"}));
     anywhere["nodeTopology"] = json!({});
     world.capacity(anywhere);
-    assert!(world.try_pod(user("data")).contains("Provision"), "it is reached from all nodes");
+    assert!(world.try_pod(user("data")).contains("Provision"), "accessible from all nodes");
     world.capacity(capacity("y", json!({})));
     let line = world.try_pod(user("data"));
     assert!(line.contains("2 node(s) did not have enough free storage"), "{line}");

@@ -1,4 +1,4 @@
-//! What differs between two states of an object.
+//! Comparison of two states of an object.
 
 use serde_json::{Map, Value};
 
@@ -6,13 +6,13 @@ use super::shape::{Absent, Index, Node, Shape};
 use super::{Element, FieldSet};
 use crate::schema::{Field, Object};
 
-/// What differs.
+/// The added, removed and modified fields (structured-merge-diff's `Comparison`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Difference {
     pub(super) added: FieldSet,
     pub(super) removed: FieldSet,
     pub(super) modified: FieldSet,
-    /// Of the compared value itself.
+    /// Changes to the compared value itself, as opposed to its children.
     own: Own,
 }
 
@@ -28,12 +28,12 @@ impl Difference {
         self.added.is_empty() && self.removed.is_empty() && self.modified.is_empty()
     }
 
-    /// What was written (added or modified), and what is gone.
+    /// Returns the written (added or modified) fields and the removed fields.
     pub(super) fn split(self) -> (FieldSet, FieldSet) {
         (self.added.join(self.modified), self.removed)
     }
 
-    /// The difference in what somebody can own.
+    /// Applies `filter` to each set, for example to drop fields that cannot be owned.
     pub(super) fn map(self, keep: impl Fn(FieldSet) -> FieldSet) -> Self {
         Self { added: keep(self.added), removed: keep(self.removed), modified: keep(self.modified), own: self.own }
     }
@@ -48,7 +48,7 @@ impl Difference {
         Self { own, ..Self::default() }
     }
 
-    /// Takes in what differs below a step.
+    /// Adds the differences of a child under its path element.
     fn absorb(&mut self, element: impl Fn() -> Element, below: Self) {
         let Own { added, removed, modified } = below.own;
         for (is, set, child) in [
@@ -72,11 +72,11 @@ impl Difference {
     }
 }
 
-/// Compares two states of a value; `None` is one that is not there.
+/// Compares two states of a value; `None` means absent.
 pub(super) fn compare(node: Node<'_>, left: Option<&Value>, right: Option<&Value>) -> Difference {
     let (one, other) = (node.shape(left.or(right)), node.shape(right.or(left)));
     if node.is_any() && matches!(one, Shape::Leaf) != matches!(other, Shape::Leaf) {
-        // Raw JSON that was a scalar or list and is a map now, or the other way round.
+        // Untyped JSON changed from a scalar or list to a map, or vice versa.
         let mut difference = Difference::leaf(left, right);
         let (left, right) = (left.filter(|v| v.is_object()), right.filter(|v| v.is_object()));
         let below = entries(node, Shape::Map(node), left, right);
@@ -144,7 +144,7 @@ fn entries(node: Node<'_>, shape: Shape<'_>, left: Option<&Value>, right: Option
     difference
 }
 
-/// Structs that Go writes although nobody set anything in them come and go with their holder.
+/// Records structs that Go serializes even when empty: they are added and removed with their parent.
 fn unsaid(
     node: Node<'_>,
     object: &Object,
@@ -180,7 +180,7 @@ fn list(node: Node<'_>, shape: Shape<'_>, left: &[Value], right: &[Value]) -> Di
         let below = match (left.get(element), right.get(element)) {
             ([old], [new]) => single(Some(old), Some(new)),
             ([old], []) => single(Some(old), None),
-            // What appears twice has no parts of its own.
+            // Items with duplicate keys are compared as a whole.
             (old, new) if old == new => Difference::default(),
             (_, []) => whole(Own { removed: true, ..Own::default() }),
             _ => whole(Own { modified: true, ..Own::default() }),

@@ -14,33 +14,33 @@ use super::validate::validate;
 use super::{FieldSet, LAST_APPLIED, Reset, Typed};
 use crate::codec::{self, Findings};
 
-/// An applied configuration.
+/// The result of an apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The object as it is to be, without managedFields.
+    /// The merged object, without managedFields.
     pub object: Value,
-    /// Its managers.
+    /// The updated managed fields.
     pub managers: Managers,
 }
 
-/// Why a configuration is not applied.
+/// An apply error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// It does not fit its schema.
+    /// The configuration does not match the schema.
     Invalid(String),
-    /// Others own what it would change.
+    /// The apply would change fields that other managers own.
     Conflicts(Vec<Conflict>),
 }
 
-/// The manager of fields that were there before anything was recorded.
+/// The manager of fields that existed before ownership was tracked.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// Most bytes of all annotations together.
+/// Maximum total size of all annotations, in bytes.
 const MOST_ANNOTATIONS: usize = 256 << 10;
-/// The manager that takes over from client-side apply.
+/// The manager that can upgrade from client-side apply.
 const KUBECTL: &str = "kubectl";
 
-/// Applies a configuration to a live object (`None`: there is none yet). Neither has managedFields. With `force`, fields
-/// are taken from their owners.
+/// Applies a configuration to a live object (`None` if it does not exist yet). Neither has managedFields. With `force`,
+/// ownership of conflicting fields is transferred to the applier.
 pub fn apply(
     typed: Typed<'_>,
     reset: Reset,
@@ -66,7 +66,7 @@ pub fn apply(
     let run = |force| run(typed, reset, managers.clone(), author, live_or_blank, &config, force);
     let applied = match run(force) {
         Err(conflicts) if author.manager == KUBECTL => match taken_over(typed, live_or_blank) {
-            // What client-side apply set itself may be taken from it.
+            // Conflicts on fields set by client-side apply are forced.
             Some(own) => {
                 let left: Vec<Conflict> =
                     conflicts.into_iter().filter(|conflict| !own.contains(&conflict.path)).collect();
@@ -83,7 +83,7 @@ pub fn apply(
     Ok(applied)
 }
 
-/// The configuration with quantities and times in canonical form, and with the nulls that it says.
+/// Returns the configuration with quantities and times in canonical form and its explicit nulls preserved.
 fn canonical(typed: Typed<'_>, config: &Value) -> Result<Value, Problem> {
     let mut value = config.clone();
     codec::conform_part(typed.schema, typed.root, &mut value, &mut Findings::default())
@@ -128,7 +128,7 @@ fn run(
         Some(last) => prune(typed, &merged, &managers, author, &own, last),
         None => merged,
     };
-    // An apply creates; a pruned object without anything left is still an object.
+    // An object that is pruned to nothing remains an (empty) object.
     let difference = differs(typed, reset, live, &object);
     let is_same = difference.is_empty();
     let (written, removed) = difference.split();
@@ -158,7 +158,7 @@ fn run(
     let own = own.without_identity();
     if !own.is_empty() {
         let mut entry = Entry::new(author, own);
-        // An apply that changes nothing leaves no trace.
+        // A no-op apply keeps the previous timestamp.
         if let Some(last) = last
             && is_same
             && last.set() == entry.set()
@@ -171,9 +171,9 @@ fn run(
     Ok(Applied { object, managers: Managers { entries: others } })
 }
 
-/// Removes what the author applied before and does not apply now, unless others own it or nobody said that it may go.
+/// Removes fields that the manager applied last time but not this time, unless another manager owns them.
 fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, own: &FieldSet, last: &Entry) -> Value {
-    // In the version in which the last configuration was applied.
+    // Work in the API version of the previous apply.
     let (merged_then, root) = if last.api_version == author.api_version {
         (merged.clone(), typed.root)
     } else {
@@ -191,7 +191,7 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
             None => versions.push((&entry.api_version, entry.set())),
         }
     }
-    // Give back what others own, or the author still does.
+    // Add back fields that other managers own or that this manager still applies.
     for (version, managed) in versions {
         let see = |value: &Value| {
             if version == last.api_version {
@@ -213,7 +213,7 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
             typed.versions.convert(&back, &last.api_version).map_or(back, |(back, _)| back)
         };
     }
-    // Give back what the author never owned.
+    // Add back fields that this manager never owned.
     let node = Node::root(typed.schema, root);
     let all = field_set(node, &merged_then).with_structs(node);
     let kept = field_set(node, &pruned).with_structs(node);
@@ -224,7 +224,7 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
     typed.versions.convert(&pruned, &author.api_version).map_or(pruned, |(pruned, _)| pruned)
 }
 
-/// What client-side apply set and nobody changed since.
+/// Returns the fields that client-side apply set and that are unchanged since.
 fn taken_over(typed: Typed<'_>, live: &Value) -> Option<FieldSet> {
     let text = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str().filter(|text| !text.is_empty())?;
     let (config, _) = codec::json(text.as_bytes()).ok()?;
@@ -237,7 +237,7 @@ fn taken_over(typed: Typed<'_>, live: &Value) -> Option<FieldSet> {
     Some(field_set(node, &config).difference(&difference.modified).difference(&difference.added))
 }
 
-/// Keeps the annotation of client-side apply up to date, so that users can go back.
+/// Keeps the last-applied annotation up to date, so that users can switch back to client-side apply.
 fn renew_last_applied(live: &Value, config: &Value, object: &mut Value) {
     let annotations = |object: &Value| object["metadata"]["annotations"][LAST_APPLIED].as_str().map(str::to_owned);
     if annotations(live).is_none_or(|text| text.is_empty()) {
@@ -261,7 +261,7 @@ fn renew_last_applied(live: &Value, config: &Value, object: &mut Value) {
     }
 }
 
-/// As Go writes maps: keys in order.
+/// Sorts map keys recursively, as Go's JSON encoder does.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => {

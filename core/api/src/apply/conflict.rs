@@ -1,4 +1,4 @@
-//! Fields that an apply would change and others own.
+//! Apply conflicts: fields that an apply would change and other managers own.
 
 use serde_json::{Value, json};
 
@@ -10,19 +10,19 @@ use crate::status::Status;
 /// One field that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The owner, as messages name it: `"kubectl" using apps/v1`.
+    /// The owning manager, formatted for messages: `"kubectl" using apps/v1`.
     pub manager: String,
     /// The field.
     pub path: Vec<Element>,
 }
 
-/// The conflicts with one manager.
+/// Returns the conflicts with one manager.
 pub(super) fn with(entry: &Entry, set: &FieldSet) -> impl Iterator<Item = Conflict> {
     let manager = entry.describe();
     set.paths().into_iter().map(move |path| Conflict { manager: manager.clone(), path })
 }
 
-/// The refusal of an apply: 409, with a cause per field.
+/// Returns the 409 response for a conflicting apply, with one cause per field.
 #[must_use]
 pub fn conflicts(conflicts: &[Conflict]) -> Status {
     let causes: Vec<Value> = conflicts

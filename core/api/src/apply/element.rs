@@ -1,4 +1,4 @@
-//! One step of a path: a field, an item of a list by its key or value, or an index.
+//! Path elements: a field name, a list item by key or value, or an index.
 
 use std::cmp::Ordering;
 use std::fmt::{self, Write};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-/// A step of a path.
+/// One element of a field path (structured-merge-diff's `PathElement`).
 #[derive(Clone, Debug)]
 pub enum Element {
     /// A field of a struct, or a key of a map.
@@ -20,13 +20,13 @@ pub enum Element {
 }
 
 impl Element {
-    /// The step to a field.
+    /// Creates a field name element.
     #[must_use]
     pub fn field(name: &str) -> Self {
         Self::Field(Arc::from(name))
     }
 
-    /// As FieldsV1 writes it: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0`.
+    /// Encodes the element as a FieldsV1 key: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0`.
     pub(super) fn encode(&self) -> String {
         match self {
             Self::Field(name) => {
@@ -50,7 +50,7 @@ impl Element {
         }
     }
 
-    /// Reads a key of FieldsV1. `Ok(None)` is a kind of step that we do not know, which is to be passed over.
+    /// Decodes a FieldsV1 key. Returns `Ok(None)` for an unknown element type, which callers skip.
     pub(super) fn decode(text: &str) -> Result<Option<Self>, String> {
         let Some((kind, rest)) = text.split_once(':') else {
             return Err(format!("missing colon in the path element {text:?}"));
@@ -85,7 +85,7 @@ impl Element {
     }
 }
 
-/// As messages show paths: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
+/// The format used in messages: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
 impl fmt::Display for Element {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -138,7 +138,7 @@ impl Ord for Element {
     }
 }
 
-/// Numbers, then texts, then booleans, lists, maps and null.
+/// Orders numbers, then strings, booleans, lists, maps and null.
 fn compare(left: &Value, right: &Value) -> Ordering {
     fn rank(value: &Value) -> u8 {
         match value {
@@ -152,7 +152,7 @@ fn compare(left: &Value, right: &Value) -> Ordering {
     }
     match (left, right) {
         (Value::Number(left), Value::Number(right)) => {
-            // Whole numbers before others: compared as fractions, large ones would have no order.
+            // Integers sort before floats: comparing large integers as floats would break the total order.
             match (left.as_i128(), right.as_i128()) {
                 (Some(left), Some(right)) => left.cmp(&right),
                 (None, None) => left.as_f64().unwrap_or(0.0).total_cmp(&right.as_f64().unwrap_or(0.0)),

@@ -1,18 +1,18 @@
-//! The set of an applied configuration: what its author wants to own.
+//! Extraction of the field set of an applied configuration.
 
 use serde_json::Value;
 
 use super::shape::{Index, Node, Shape};
 use super::{Element, FieldSet};
 
-/// The set of all that a configuration says.
+/// Returns the set of all fields that a configuration specifies.
 pub(super) fn field_set(node: Node<'_>, value: &Value) -> FieldSet {
     let mut set = FieldSet::default();
     collect(node, value, &mut set);
     set
 }
 
-/// Adds what is below a value; whether the value's own path is in the set.
+/// Adds the paths below a value. Returns whether the value's own path is a member.
 fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
     let shape = node.shape(Some(value));
     match (shape, value) {
@@ -20,7 +20,7 @@ fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
         (Shape::Set | Shape::Keyed(..), Value::Array(items)) => {
             let index = Index::new(node, shape, items);
             for element in index.order() {
-                // Of a key that appears twice, the items cannot be told apart.
+                // Items with duplicate keys cannot be distinguished, so their fields are not tracked.
                 if let (Shape::Keyed(_, inner), [item]) = (shape, index.get(element)) {
                     let mut below = FieldSet::default();
                     collect(inner, item, &mut below);
@@ -57,8 +57,8 @@ fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
 }
 
 impl FieldSet {
-    /// The set with the struct fields that lead to its paths. Paths of fields imply the structs that hold them; paths
-    /// of map entries and list items do not.
+    /// Returns the set plus the struct fields that lead to its paths (`EnsureNamedFieldsAreMembers` upstream). Field
+    /// paths imply their parent structs; paths of map entries and list items do not.
     pub(super) fn with_structs(&self, node: Node<'_>) -> FieldSet {
         let shape = node.shape(Some(&Value::Object(serde_json::Map::new())));
         let mut set = FieldSet::default();

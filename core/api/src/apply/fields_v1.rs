@@ -1,7 +1,7 @@
-//! FieldsV1: the JSON of a set, in upstream's canonical order.
+//! FieldsV1: the JSON encoding of a field set, in upstream's canonical order.
 //!
-//! `{"f:spec":{"f:replicas":{}}}`: a key is a step, an empty object is a member; `.` marks a member that also has
-//! something below it.
+//! In `{"f:spec":{"f:replicas":{}}}`, each key is a path element and an empty object is a member; `.` marks a member
+//! that also has children.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::{Element, FieldSet};
 
-/// The JSON of a set.
+/// Encodes a set as FieldsV1.
 pub(super) fn encode(set: &FieldSet) -> Value {
     Value::Object(object(set, false))
 }
@@ -33,13 +33,13 @@ fn object(set: &FieldSet, member: bool) -> Map<String, Value> {
     map
 }
 
-/// Reads the JSON of a set. Steps of kinds that we do not know are passed over.
+/// Decodes FieldsV1. Path elements of unknown types are skipped.
 pub(super) fn decode(value: &Value) -> Result<FieldSet, String> {
     let Value::Object(map) = value else { return Err("fieldsV1 must be an object".to_owned()) };
     let mut set = FieldSet::default();
     for (key, below) in map {
         if key == "." {
-            // Of the set itself: the one above has seen it.
+            // Marks this node as a member; handled by the parent.
             continue;
         }
         let Some(element) = Element::decode(key)? else { continue };
@@ -53,9 +53,10 @@ pub(super) fn decode(value: &Value) -> Result<FieldSet, String> {
     Ok(set)
 }
 
-/// Takes the paths of a set out of FieldsV1 that [`encode`] wrote, without decoding it. Whether anything is left.
+/// Removes the paths of `set` from FieldsV1 written by [`encode`], without decoding it. Returns whether anything
+/// remains.
 pub(super) fn subtract(fields: &mut Map<String, Value>, set: &FieldSet) -> bool {
-    // What is to be taken at each key; taken at one go, since a removal moves all that follow.
+    // Collect the removals by key and apply them in one pass, because each removal shifts all later entries.
     let mut gone: HashMap<String, (bool, Option<&FieldSet>)> = HashMap::new();
     for member in set.members() {
         gone.insert(member.encode(), (true, None));
@@ -65,7 +66,7 @@ pub(super) fn subtract(fields: &mut Map<String, Value>, set: &FieldSet) -> bool 
     }
     fields.retain(|key, value| {
         let (Some(&(member, below)), Value::Object(child)) = (gone.get(key), value) else { return true };
-        // An empty object is a member without anything below.
+        // An empty object is a member without children.
         let mut is_member = child.is_empty() || child.shift_remove(".").is_some();
         is_member &= !member;
         if let Some(below) = below {

@@ -4,12 +4,12 @@ use serde_json::{Map, Value, json};
 
 use super::{FieldSet, fields_v1};
 
-/// How a manager came by its fields.
+/// The operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// By applying a configuration.
+    /// Server-side apply.
     Apply,
-    /// By any other write.
+    /// Any other write.
     Update,
 }
 
@@ -22,33 +22,33 @@ impl Operation {
     }
 }
 
-/// Who writes, how, and when.
+/// The field manager, operation and time of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Author {
     /// Name of the manager.
     pub manager: String,
-    /// How.
+    /// Apply or Update.
     pub operation: Operation,
     /// Version of the object in the request, such as `apps/v1`.
     pub api_version: String,
-    /// Subresource through which it writes; empty for the object itself.
+    /// The subresource being written; empty for the main resource.
     pub subresource: String,
-    /// Now, to the second, as metadata holds it.
+    /// Time of the write, to the second, formatted as in metadata.
     pub time: String,
 }
 
-/// Most entries of updates. Older ones are put together.
+/// Maximum number of Update entries. Older ones are merged.
 const MOST_UPDATES: usize = 10;
-/// Manager of the entries that were put together.
+/// Manager name of the merged entries.
 const ANCIENT: &str = "ancient-changes";
-/// Most entries that a client may send.
+/// Maximum number of entries that a client may send.
 const MOST_GIVEN: usize = 1000;
-/// Longest name of a manager.
+/// Maximum length of a manager name.
 const LONGEST_MANAGER: usize = 128;
-/// Longest name of a subresource.
+/// Maximum length of a subresource name.
 const LONGEST_SUBRESOURCE: usize = 256;
 
-/// One entry.
+/// One managedFields entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Entry {
     pub(super) manager: String,
@@ -59,17 +59,17 @@ pub(super) struct Entry {
     pub(super) fields: Fields,
 }
 
-/// A set, read or as it was stored.
+/// A field set, either decoded or in its stored form.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fields {
-    /// As [`fields_v1::encode`] wrote it.
+    /// As written by [`fields_v1::encode`].
     Raw(Map<String, Value>),
-    /// Read.
+    /// Decoded.
     Set(FieldSet),
 }
 
 impl Entry {
-    /// Whether the author writes this entry. Appliers keep theirs when they move to another version.
+    /// Whether this entry belongs to `author`. An Apply entry is shared across API versions.
     pub(super) fn is_of(&self, author: &Author) -> bool {
         self.manager == author.manager
             && self.operation == author.operation
@@ -95,7 +95,7 @@ impl Entry {
         }
     }
 
-    /// The set. What was stored is readable; if it is not, nobody owns it.
+    /// Returns the field set. Stored fields that cannot be decoded are treated as unowned.
     pub(super) fn set(&self) -> FieldSet {
         match &self.fields {
             Fields::Set(set) => set.clone(),
@@ -103,7 +103,7 @@ impl Entry {
         }
     }
 
-    /// Takes a set away; whether anything is left.
+    /// Removes the fields in `set`. Returns whether any remain.
     pub(super) fn subtract(&mut self, set: &FieldSet) -> bool {
         match &mut self.fields {
             Fields::Set(own) => {
@@ -114,7 +114,7 @@ impl Entry {
         }
     }
 
-    /// As conflicts name it: `"kubectl" with subresource "scale" using apps/v1`.
+    /// Formats the manager for conflict messages: `"kubectl" with subresource "scale" using apps/v1`.
     pub(super) fn describe(&self) -> String {
         let mut text = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
@@ -152,14 +152,14 @@ impl Entry {
     }
 }
 
-/// All entries of an object.
+/// All managedFields entries of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Managers {
     pub(super) entries: Vec<Entry>,
 }
 
 impl Managers {
-    /// Entries that this server stored.
+    /// Loads entries stored by this server, without decoding their field sets.
     #[must_use]
     pub fn stored(managed_fields: Option<Value>) -> Self {
         let Some(Value::Array(entries)) = managed_fields else { return Self::default() };
@@ -173,7 +173,7 @@ impl Managers {
         Self { entries: entries.collect() }
     }
 
-    /// Entries that a client sent: everything is checked, and what would change nothing is left out.
+    /// Parses and validates entries sent by a client.
     pub fn parse(managed_fields: &Value) -> Result<Self, String> {
         let Value::Array(list) = managed_fields else { return Err("managedFields must be a list".to_owned()) };
         if list.len() > MOST_GIVEN {
@@ -186,20 +186,20 @@ impl Managers {
                 Some(fields) => fields_v1::decode(fields)?,
             };
             let entry = head(entry, Fields::Set(set)).map_err(|why| format!("managed fields entry #{index}: {why}"))?;
-            // Of two entries of one manager the later counts.
+            // The last entry of a manager wins.
             managers.entries.retain(|other| !other.is_same(&entry));
             managers.entries.push(entry);
         }
         Ok(managers)
     }
 
-    /// Whether nobody is recorded.
+    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The value of `metadata.managedFields`; `None` if there is nothing to tell.
+    /// Returns the value of `metadata.managedFields`, or `None` if there are no entries.
     #[must_use]
     pub fn encode(mut self) -> Option<Value> {
         if self.entries.is_empty() {
@@ -217,7 +217,7 @@ impl Managers {
         Some(Value::Array(self.entries.into_iter().map(Entry::encode).collect()))
     }
 
-    /// The set of a manager, for those who look at what it owns.
+    /// Returns the fields that a manager owns.
     #[must_use]
     pub fn set_of(&self, manager: &str, operation: Operation, subresource: &str) -> Option<FieldSet> {
         let is = |entry: &&Entry| {
@@ -226,7 +226,7 @@ impl Managers {
         self.entries.iter().find(is).map(Entry::set)
     }
 
-    /// Puts the oldest updates of a version together until there are few enough.
+    /// Merges the oldest Update entries of each API version until at most `MAX_UPDATE_MANAGERS` remain.
     pub(super) fn cap(&mut self) {
         let mut updates: Vec<Entry> =
             self.entries.extract_if(.., |entry| entry.operation == Operation::Update).collect();
@@ -263,7 +263,7 @@ impl Managers {
     }
 }
 
-/// An entry without its set.
+/// Parses and validates everything in an entry except its field set.
 fn head(entry: &Value, fields: Fields) -> Result<Entry, String> {
     let text = |name: &str| match entry.get(name) {
         None | Some(Value::Null) => Ok(String::new()),
@@ -296,7 +296,7 @@ fn head(entry: &Value, fields: Fields) -> Result<Entry, String> {
 }
 
 impl Managers {
-    /// Whether two values of `metadata.managedFields` say the same, save for when.
+    /// Whether two values of `metadata.managedFields` are equal, ignoring timestamps.
     #[must_use]
     pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         let timeless = |value: Option<&Value>| -> Vec<String> {
@@ -310,14 +310,14 @@ impl Managers {
                     entry.to_string()
                 })
                 .collect();
-            // Entries are in the order of their times.
+            // Entries are ordered by timestamp, so sort them again.
             lines.sort_unstable();
             lines
         };
         left == right || timeless(left) == timeless(right)
     }
 
-    /// Whether a client asks to forget all owners: an empty list, or one empty entry.
+    /// Whether a client asks to clear managedFields: an empty list, or a single empty entry.
     #[must_use]
     pub fn is_reset(managed_fields: &Value) -> bool {
         match managed_fields.as_array().map(Vec::as_slice) {

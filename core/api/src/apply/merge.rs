@@ -1,4 +1,4 @@
-//! Puts an applied configuration over a live object.
+//! Merging of an applied configuration into a live object.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::Element;
 use super::shape::{Index, Node, Shape};
 
-/// The live value with the configuration over it: what the configuration says wins, everything else stays.
+/// Returns the live value merged with the configuration. Fields in the configuration win; all others are kept.
 pub(super) fn merge(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
     let Some(live) = live else { return merged(node, None, config) };
     if node.is_any() && live.is_object() != config.is_object() && !config.is_null() {
@@ -23,7 +23,7 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
         Shape::Set | Shape::Keyed(..) => {
             let of = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
             let (old, new) = (of(live), of(Some(config)));
-            // Both empty: the configuration may tell null from an empty list.
+            // Both are empty: use the configuration, which may distinguish null from an empty list.
             if old.is_empty() && new.is_empty() {
                 return config.clone();
             }
@@ -53,11 +53,11 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
     }
 }
 
-/// Items of both lists. Items of the configuration stand in its order; items that only the live list has stay where
-/// they are, as far as the configuration's order lets them.
+/// Merges two lists. Items of the configuration keep its order; items that are only in the live list keep their
+/// position as far as that order allows.
 fn list(node: Node<'_>, shape: Shape<'_>, live: &[Value], config: &[Value]) -> Vec<Value> {
     let (old, new) = (Index::new(node, shape, live), Index::new(node, shape, config));
-    // Of the live list each item, also those whose key appears twice.
+    // Every live item, including those with duplicate keys.
     let live: Vec<(Element, &Value)> =
         live.iter().filter_map(|item| Some((node.element(shape, item).ok()?, item))).collect();
     let config = new.order();
@@ -81,7 +81,7 @@ fn list(node: Node<'_>, shape: Shape<'_>, live: &[Value], config: &[Value]) -> V
                 (left, right) = (left + 1, right + 1);
                 continue;
             }
-            // Shared, but not the one whose turn it is: the configuration's order will bring it.
+            // In both lists but out of order: it is emitted later, in the configuration's order.
             if !new.get(here).is_empty() && shared.peek().is_some_and(|next| *next != here) {
                 left += 1;
                 continue;

@@ -1,11 +1,11 @@
-//! Server-side apply: who owns which field, and how applied configurations are merged into live objects.
+//! Server-side apply: field ownership and the merging of applied configurations into live objects.
 //!
-//! Behaviour: KEP-555 and sigs.k8s.io/structured-merge-diff. Read in this order:
-//! [`Element`] and [`FieldSet`] name fields; `fields_v1` is their JSON; `shape` says how the schema splits values;
-//! `extract`, `compare`, `merge`, `remove` and `validate` walk values by shape; [`Managers`] holds the entries of
-//! `metadata.managedFields`; `update` and `configuration` put all of it together.
+//! Behaviour: KEP-555 and sigs.k8s.io/structured-merge-diff. Read in this order: [`Element`] and [`FieldSet`] identify
+//! fields; `fields_v1` is their JSON encoding; `shape` derives the merge topology from the schema; `extract`,
+//! `compare`, `merge`, `remove` and `validate` walk values by shape; [`Managers`] holds the entries of
+//! `metadata.managedFields`; `update` and `configuration` implement the Update and Apply operations.
 //!
-//! Architecture invariant: everything here is a function of its arguments; the caller says what time it is.
+//! Architecture invariant: everything here is a pure function; the caller supplies the time.
 
 mod compare;
 mod configuration;
@@ -34,23 +34,23 @@ pub use managers::{Author, Managers, Operation};
 pub use set::FieldSet;
 pub use update::update;
 
-/// The annotation in which client-side apply keeps what it applied last.
+/// The annotation in which client-side apply stores the last applied configuration.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// An object's type, in the version of the request, and how to see objects in other versions.
+/// An object's type in the request's version, and a converter to other versions.
 #[derive(Clone, Copy)]
 pub struct Typed<'a> {
-    /// Where types are.
+    /// The schema that defines the types.
     pub schema: &'a Schema,
     /// Type of the object.
     pub root: TypeRef,
-    /// Knows other versions of the kind.
+    /// Converts to other versions of the kind.
     pub versions: &'a dyn Versions,
 }
 
-/// Other versions of a kind. Ownership is recorded in the version in which a manager spoke.
+/// Version converter for a kind. Ownership is recorded in the API version that each manager used.
 pub trait Versions: Sync {
-    /// The object as that version has it, and its type; `None` if the version is not served.
+    /// Returns the object converted to `api_version`, and its type; `None` if the version is not served.
     fn convert(&self, object: &Value, api_version: &str) -> Option<(Value, TypeRef)>;
 }
 
@@ -64,10 +64,10 @@ impl Versions for OneVersion {
     }
 }
 
-/// Which fields of an object a request cannot own, because it cannot change them.
+/// Reset fields: those that a request cannot change and therefore cannot own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reset {
-    /// All can be owned.
+    /// All fields can be owned.
     Nothing,
     /// The status is written through its subresource.
     Status,
@@ -76,7 +76,7 @@ pub enum Reset {
 }
 
 impl Reset {
-    /// What is left of a set.
+    /// Removes the reset fields from a set.
     fn keep(self, set: FieldSet) -> FieldSet {
         match self {
             Self::Nothing => set,

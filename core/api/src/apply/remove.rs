@@ -1,11 +1,11 @@
-//! Takes paths out of an object.
+//! Removal of field paths from an object.
 
 use serde_json::{Map, Value};
 
 use super::FieldSet;
 use super::shape::{Node, Shape};
 
-/// The value without what is in the set; `None` if nothing is left of it.
+/// Returns the value without the fields in `set`, or `None` if nothing remains.
 pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Value> {
     let shape = node.shape(Some(value));
     match (shape, value) {

@@ -1,16 +1,16 @@
-//! Sets of fields, as trees that share the beginnings of their paths.
+//! Field sets, stored as prefix trees of path elements.
 
 use std::cmp::Ordering;
 use std::fmt::Write;
 
 use super::Element;
 
-/// A set of paths. A path may be in the set without what is below it, and the other way round.
+/// A set of field paths. A path can be a member without its children, and vice versa.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    /// Last steps of paths that are in the set; sorted.
+    /// Final elements of member paths; sorted.
     members: Vec<Element>,
-    /// What is below; sorted, none empty.
+    /// Subsets by first path element; sorted, none empty.
     children: Vec<(Element, FieldSet)>,
 }
 
@@ -29,7 +29,7 @@ impl FieldSet {
         &self.children
     }
 
-    /// Whether the path of this one step is in the set.
+    /// Whether the single-element path is in the set.
     pub(super) fn has(&self, element: &Element) -> bool {
         self.members.binary_search(element).is_ok()
     }
@@ -44,25 +44,25 @@ impl FieldSet {
         }
     }
 
-    /// The paths below a step.
+    /// Returns the subset below a path element.
     pub(super) fn child(&self, element: &Element) -> Option<&FieldSet> {
         let at = self.children.binary_search_by(|(own, _)| own.cmp(element)).ok()?;
         self.children.get(at).map(|(_, set)| set)
     }
 
-    /// Adds a path of one step, in any order; [`Self::settle`] is to follow.
+    /// Adds a single-element path, in any order. Call [`Self::normalize`] afterwards.
     pub(super) fn push(&mut self, element: Element) {
         self.members.push(element);
     }
 
-    /// Adds what is below a step, in any order and each step once; [`Self::settle`] is to follow.
+    /// Adds the subset below an element, in any order and once per element. Call [`Self::normalize`] afterwards.
     pub(super) fn push_child(&mut self, element: Element, child: FieldSet) {
         if !child.is_empty() {
             self.children.push((element, child));
         }
     }
 
-    /// Puts in order what was pushed.
+    /// Sorts the pushed entries and removes duplicate members.
     pub(super) fn settle(&mut self) {
         if !self.members.is_sorted() {
             self.members.sort_unstable();
@@ -93,7 +93,7 @@ impl FieldSet {
         }
     }
 
-    /// What is in either.
+    /// Returns the paths in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         let members = merge(&self.members, &other.members, Element::cmp, |left, right| left.or(right).cloned());
@@ -105,7 +105,7 @@ impl FieldSet {
         Self { members, children }
     }
 
-    /// What is in either, without copying where one is empty.
+    /// Like [`Self::union`], but avoids copying if either set is empty.
     #[must_use]
     pub(super) fn join(self, other: Self) -> Self {
         match (self.is_empty(), other.is_empty()) {
@@ -115,7 +115,7 @@ impl FieldSet {
         }
     }
 
-    /// What is in this one and not in the other.
+    /// Returns the paths in this set that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let members = self.members.iter().filter(|element| !other.has(element)).cloned().collect();
@@ -126,7 +126,7 @@ impl FieldSet {
         Self { members, children: self.children.iter().filter_map(rest).collect() }
     }
 
-    /// What is in both.
+    /// Returns the paths in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let members = self.members.iter().filter(|element| other.has(element)).cloned().collect();
@@ -137,7 +137,7 @@ impl FieldSet {
         Self { members, children: self.children.iter().filter_map(both).collect() }
     }
 
-    /// The set without a field and all that is below it.
+    /// Removes a top-level field and its children.
     #[must_use]
     pub(super) fn without_field(mut self, name: &str) -> Self {
         let is = |element: &Element| matches!(element, Element::Field(own) if **own == *name);
@@ -146,7 +146,7 @@ impl FieldSet {
         self
     }
 
-    /// These fields and all that is below them.
+    /// Keeps only these top-level fields and their children.
     #[must_use]
     pub(super) fn only_fields(mut self, names: &[&str]) -> Self {
         let is = |element: &Element| matches!(element, Element::Field(own) if names.contains(&&**own));
@@ -155,7 +155,7 @@ impl FieldSet {
         self
     }
 
-    /// The set without fields that the server alone decides, which nobody owns.
+    /// Removes the identity and server-set fields, which no manager owns.
     #[must_use]
     pub(super) fn without_identity(mut self) -> Self {
         const ROOT: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -182,7 +182,7 @@ impl FieldSet {
         self
     }
 
-    /// All paths, members before what is below them.
+    /// Returns all paths, members before children.
     #[must_use]
     pub fn paths(&self) -> Vec<Vec<Element>> {
         let mut paths = Vec::new();
@@ -212,7 +212,7 @@ impl FromIterator<Vec<Element>> for FieldSet {
     }
 }
 
-/// A path as messages show it: `.spec.containers[name="a"].image`.
+/// Formats a path for messages: `.spec.containers[name="a"].image`.
 pub(super) fn show(path: &[Element]) -> String {
     let mut text = String::new();
     for element in path {
@@ -221,7 +221,7 @@ pub(super) fn show(path: &[Element]) -> String {
     text
 }
 
-/// Walks two sorted lists at once.
+/// Merge-joins two sorted lists.
 fn merge<T, U>(
     left: &[T],
     right: &[T],

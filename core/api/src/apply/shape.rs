@@ -1,4 +1,4 @@
-//! How the schema splits values into parts that can have owners.
+//! Merge topology: how the schema divides values into separately owned parts.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -11,7 +11,7 @@ use super::Element;
 use crate::protobuf::{EmptyFields, Protobuf};
 use crate::schema::{Facts, Field, ListKind, MapKind, Object, Scalar, Schema, Type, TypeRef};
 
-/// A place in the schema.
+/// A position in the schema.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
     pub(super) schema: &'a Schema,
@@ -19,18 +19,18 @@ pub(super) struct Node<'a> {
     facts: Option<&'a Facts>,
 }
 
-/// What values at a place are made of.
+/// The merge topology of the values at a schema position.
 #[derive(Clone, Copy)]
 pub(super) enum Shape<'a> {
-    /// One value with one owner: a scalar, or a list or map that is replaced as a whole.
+    /// An atomic value with one owner: a scalar, or a list or map that is replaced as a whole.
     Leaf,
-    /// Unique scalars.
+    /// A list of unique scalars (`listType=set`).
     Set,
-    /// Objects told apart by these fields.
+    /// A list of objects identified by these key fields (`listType=map`).
     Keyed(&'a [Cow<'static, str>], Node<'a>),
-    /// Known fields.
+    /// An object with declared fields.
     Struct(&'a Object),
-    /// Any keys.
+    /// A map with arbitrary keys.
     Map(Node<'a>),
 }
 
@@ -52,7 +52,7 @@ impl<'a> Node<'a> {
         matches!(self.schema.get(self.ty), Type::Any)
     }
 
-    /// The shape of values here; of raw JSON, the shape of this value.
+    /// Returns the shape at this position. For untyped JSON it depends on `value`.
     pub(super) fn shape(self, value: Option<&Value>) -> Shape<'a> {
         let atomic = self.facts.is_some_and(|facts| facts.map == MapKind::Atomic);
         match self.schema.get(self.ty) {
@@ -74,7 +74,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The step to an item of a list, if it has one.
+    /// Returns the path element that identifies a list item.
     pub(super) fn element(self, shape: Shape<'a>, item: &Value) -> Result<Element, String> {
         match shape {
             Shape::Keyed(keys, node) => node.key(keys, item).map(|fields| Element::Key(fields.into())),
@@ -115,7 +115,7 @@ impl<'a> Node<'a> {
         Ok(fields)
     }
 
-    /// What a key that is left out is taken for: its default, or if it is required, its zero.
+    /// Returns the value of an omitted key field: its default, or its zero value if it is required.
     fn default(self, field: &Field) -> Option<Value> {
         if let Some(default) = field.facts().default {
             return serde_json::from_str(default).ok();
@@ -128,8 +128,8 @@ impl<'a> Node<'a> {
     }
 }
 
-/// What Go writes for fields that were left out of one struct, unless it is a plain value. Go's side of a comparison always
-/// has these.
+/// The values that Go serializes for the omitted non-primitive fields of one struct. Upstream's comparison always sees
+/// them.
 pub(super) struct Absent<'a> {
     schema: &'a Schema,
     object: &'a Object,
@@ -143,7 +143,7 @@ impl<'a> Absent<'a> {
 
     pub(super) fn get(&self, field: &Field) -> Option<&'static Value> {
         match self.schema.get(field.ty) {
-            // Most fields are: they need not be looked up.
+            // Most fields are primitive and need no lookup.
             Type::Scalar(Scalar::String | Scalar::Bool | Scalar::Int32 | Scalar::Int64) => None,
             _ => {
                 let fields = self.fields.get_or_init(|| Protobuf::shared().empty_fields(&self.object.name));
@@ -153,16 +153,16 @@ impl<'a> Absent<'a> {
     }
 }
 
-/// The items of a list by their steps. Items without a step are passed over.
+/// List items indexed by path element. Items without a valid element are skipped.
 pub(super) struct Index<'a> {
     order: Vec<Element>,
-    /// The items of each step, in that order.
+    /// The items of each element, parallel to `order`.
     items: Vec<Vec<&'a Value>>,
-    /// Where steps are in the order: for lists that are too long to look through.
+    /// Position of each element in `order`; only for lists too long for a linear search.
     places: BTreeMap<Element, usize>,
 }
 
-/// Longest list that is looked through.
+/// Maximum list length for a linear search.
 const SHORT: usize = 12;
 
 impl<'a> Index<'a> {
@@ -191,12 +191,12 @@ impl<'a> Index<'a> {
         index
     }
 
-    /// The steps, in the order in which they come first.
+    /// Returns the elements in order of first appearance.
     pub(super) fn order(&self) -> &[Element] {
         &self.order
     }
 
-    /// The items of a step.
+    /// Returns the items with this element.
     pub(super) fn get(&self, element: &Element) -> &[&'a Value] {
         let place = if self.places.is_empty() {
             self.order.iter().position(|own| own == element)
@@ -206,7 +206,7 @@ impl<'a> Index<'a> {
         place.and_then(|place| self.items.get(place)).map_or(&[], Vec::as_slice)
     }
 
-    /// The item of a step, if it is the only one.
+    /// Returns the item with this element, if there is exactly one.
     pub(super) fn single(&self, element: &Element) -> Option<&'a Value> {
         match self.get(element) {
             [item] => Some(item),

@@ -1,4 +1,4 @@
-//! Scripts of writes, and who owns what after them.
+//! Sequences of writes and the resulting field ownership.
 
 use std::sync::LazyLock;
 
@@ -97,7 +97,7 @@ impl Live {
 
     fn refused(mut self, manager: &str, config: Value, why: Expect) -> Self {
         let before = (self.object.clone(), self.managers.clone());
-        why.assert_eq(&self.apply(manager, config, false).expect_err("is refused"));
+        why.assert_eq(&self.apply(manager, config, false).expect_err("is rejected"));
         assert_eq!((self.object.clone(), self.managers.clone()), before);
         self
     }
@@ -168,13 +168,13 @@ fn others_fields_conflict_are_shared_or_taken() {
                 - .spec.paused
                 - .spec.replicas"#]],
         )
-        // The same value makes both owners.
+        // Applying the same value shares ownership.
         .applied("b", json!({"spec": {"replicas": 3}}))
         .is(expect![[r#"
             {"spec":{"replicas":3,"paused":true}}
             a Apply 01: {"f:spec":{"f:paused":{},"f:replicas":{}}}
             b Apply 04: {"f:spec":{"f:replicas":{}}}"#]])
-        // What one owner leaves, the other keeps.
+        // A shared field survives when one owner omits it.
         .applied("a", json!({"spec": {"paused": true}}))
         .is(expect![[r#"
             {"spec":{"replicas":3,"paused":true}}
@@ -205,7 +205,7 @@ fn updates_take_what_they_change_and_conflict_with_the_next_apply() {
         .is(expect![[r#"
             {"spec":{"replicas":5}}
             kubectl-scale Update 02: {"f:spec":{"f:replicas":{}}}"#]])
-        // No change: no time.
+        // A no-op update does not change timestamps.
         .updated("other", json!({"spec": {"replicas": 5}}))
         .is(expect![[r#"
             {"spec":{"replicas":5}}
@@ -338,7 +338,7 @@ fn removing_an_item_spares_what_others_own_in_it() {
             {"spec":{"containers":[{"name":"c","stdin":true}],"hostNetwork":true}}
             b Apply 02: {"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:name":{},"f:stdin":{}}}}}
             a Apply 03: {"f:spec":{"f:hostNetwork":{}}}"#]]);
-    // Unowned parts go with their item.
+    // Unowned fields are removed with their item.
     let mut pod = pod().applied("a", container(json!({"name": "c", "image": "1"})));
     pod.object.as_mut().expect("there")["spec"]["containers"][0]["tty"] = true.into();
     pod.applied("a", json!({"spec": {"hostNetwork": true}})).is(expect![[r#"
@@ -399,7 +399,7 @@ fn kubectl_takes_over_from_client_side_apply() {
             {"metadata":{"name":"x","annotations":{"kubectl.kubernetes.io/last-applied-configuration":"{\"apiVersion\":\"apps/v1\",\"kind\":\"Deployment\",\"metadata\":{\"name\":\"x\"},\"spec\":{\"replicas\":4}}\n"}},"spec":{"replicas":4,"paused":true}}
             kubectl Apply 04: {"f:spec":{"f:replicas":{}}}
             kubectl-client-side-apply Update 01: {"f:metadata":{"f:annotations":{".":{},"f:kubectl.kubernetes.io/last-applied-configuration":{}}},"f:spec":{"f:paused":{}}}"#]]);
-    // What was changed since is not client-side apply's any more.
+    // A field changed since the last client-side apply still conflicts.
     deployment().updated("kubectl-client-side-apply", annotated(5, 3)).refused(
         "kubectl",
         json!({"spec": {"replicas": 4}}),
@@ -527,7 +527,7 @@ fn large_objects_take_no_square_of_time() {
     };
     let object = pod().updated("u", containers(0)).forced("a", containers(1_000)).forced("a", json!({}));
     let left = object.object.expect("there")["spec"]["containers"].as_array().map(Vec::len);
-    assert_eq!(left, Some(2_000), "those that somebody else made stay");
+    assert_eq!(left, Some(2_000), "containers of the other manager remain");
 }
 
 /// Versions in which one field has another name.
@@ -639,14 +639,14 @@ fn pods() -> impl Strategy<Value = Value> {
     )
 }
 
-/// All that a manager owns is in the object, and what one just applied is there as applied.
+/// Checks that every owned field exists in the object.
 fn holds(live: &Live) -> Result<(), TestCaseError> {
     let node = shape::Node::root(&SCHEMA, live.typed().root);
     let object = live.object.clone().unwrap_or_default();
     let there = extract::field_set(node, &object).with_structs(node);
     for entry in &live.managers.entries {
         let owned = entry.set();
-        // A map or list that is empty now is no path of its own; nor is a struct that Go writes unasked.
+        // An emptied map or list has no path, nor does a struct that Go serializes implicitly.
         let gone: Vec<String> = owned
             .difference(&there)
             .paths()
@@ -751,7 +751,7 @@ fn element() -> impl Strategy<Value = Element> {
     ]
 }
 
-/// Values that have the right names and the wrong everything else.
+/// Generates values with real field names but arbitrary types.
 fn wild() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),

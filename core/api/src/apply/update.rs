@@ -1,4 +1,4 @@
-//! Who owns what after a create, update or patch.
+//! Field ownership after a create, update or patch.
 
 use std::borrow::Cow;
 
@@ -9,8 +9,8 @@ use super::managers::{Author, Entry, Fields, Managers};
 use super::shape::Node;
 use super::{FieldSet, Reset, Typed};
 
-/// The managers after `author` wrote `new` over `live` (`None`: a new object). What the author changed is its own now
-/// and nobody else's; what is gone is nobody's. Neither object has managedFields.
+/// Returns the managers after `author` replaced `live` (`None` on create) with `new`. The author becomes the sole owner
+/// of the fields it changed, and removed fields become unowned. Neither object has managedFields.
 #[must_use]
 pub fn update(
     typed: Typed<'_>,
@@ -20,7 +20,7 @@ pub fn update(
     live: Option<&Value>,
     new: &Value,
 ) -> Managers {
-    // What Go has before a create: an object of which only the kind is known.
+    // As upstream, a create is compared against an empty object of the kind.
     let blank = Value::Object(Map::new());
     let live = live.unwrap_or(&blank);
     let difference = differs(typed, reset, live, new);
@@ -47,13 +47,13 @@ pub fn update(
     managers
 }
 
-/// What differs, of what can be owned.
+/// Compares two objects, ignoring reset fields.
 pub(super) fn differs(typed: Typed<'_>, reset: Reset, live: &Value, new: &Value) -> Difference {
     let node = Node::root(typed.schema, typed.root);
     compare(node, Some(live), Some(new)).map(|set| reset.keep(set))
 }
 
-/// Takes from all entries what was written or removed. Entries in other versions are met in their version.
+/// Removes written and removed fields from all entries. Each entry is compared in its own API version.
 fn disown(
     typed: Typed<'_>,
     reset: Reset,
@@ -72,13 +72,13 @@ fn disown(
                 let (written, removed) = difference.split();
                 entry.subtract(&written.join(removed))
             }
-            // The version is served no more, and so nobody can speak for the entry.
+            // Drop entries whose version is no longer served.
             None => false,
         }
     });
 }
 
-/// What differs in another version.
+/// Compares two objects after converting them to `api_version`.
 pub(super) fn elsewhere(
     typed: Typed<'_>,
     reset: Reset,

@@ -1,4 +1,4 @@
-//! Whether an applied configuration fits its schema.
+//! Schema validation of an applied configuration.
 
 use serde_json::Value;
 
@@ -7,10 +7,11 @@ use super::set::show;
 use super::shape::{Index, Node, Shape};
 use crate::schema::{Scalar, Type};
 
-/// Mistakes that are told; a configuration made of mistakes gets no answer of its own size.
+/// Maximum number of reported errors, which bounds the size of the response.
 const MOST_MISTAKES: usize = 100;
 
-/// What is wrong with a configuration, as one text: unknown fields, wrong types, items without key or with the same.
+/// Validates a configuration. The error lists unknown fields, wrong types, and list items with missing or duplicate
+/// keys.
 pub(super) fn validate(node: Node<'_>, config: &Value) -> Result<(), String> {
     let mut mistakes = Vec::new();
     Walk { mistakes: &mut mistakes, path: Vec::new() }.value(node, config);

@@ -1,4 +1,4 @@
-//! Holds a value against its type, as Go's decoder does.
+//! Type checking and normalization of a value, matching Go's decoder.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -12,11 +12,10 @@ use super::{DecodeError, Findings, Twice};
 use crate::quantity;
 use crate::schema::{Field, Object, Scalar, Schema, Type, TypeRef};
 
-/// Levels of lists and maps in an object. Clients read lists and events with parsers that take 128, and there the object
-/// lies a few levels down.
+/// Maximum nesting depth of an object. Client parsers accept 128 levels, and lists and watch events add a few.
 const MOST_LEVELS: usize = 100;
 
-/// Go's zero time: nobody has set it.
+/// Go's zero time, meaning unset.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 const NO_MICRO_TIME: &str = "0001-01-01T00:00:00.000000Z";
 
@@ -28,16 +27,15 @@ fn is_within(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// Holds `value` against the type: removes unknown fields and reports them, and rejects wrong types with Go's wording
-/// (`json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`).
-/// Nulls of fields are removed, as Go's zero values would be; quantities and times get their canonical form. A time that
-/// the type requires and the value lacks becomes Go's zero time, such as that of a condition.
-/// Values that nest deeper than [`MOST_LEVELS`] are refused.
+/// Checks `value` against its type: removes and reports unknown fields, and rejects wrong types with Go's wording
+/// (`json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`). Null fields are
+/// removed, as Go's zero values would be; quantities and times are canonicalized. A missing required time, such as that
+/// of a condition, becomes Go's zero time. Values nested deeper than [`MAX_DEPTH`] are rejected.
 pub fn conform(schema: &Schema, root: TypeRef, value: &mut Value, findings: &mut Findings) -> Result<(), DecodeError> {
     walk(schema, root, value, findings, true)
 }
 
-/// The same for a value that is a part of an object, and says nothing of what it leaves out.
+/// Like [`conform`], for a partial object: missing required times are not added.
 pub(crate) fn conform_part(
     schema: &Schema,
     root: TypeRef,
@@ -68,15 +66,15 @@ fn walk(
 struct Walk<'a> {
     schema: &'a Schema,
     findings: &'a mut Findings,
-    /// Keys that came twice, by the paths of their objects. Where anything goes, and in unknown fields, they do not matter.
+    /// Duplicate keys by object path. Those in untyped JSON and in unknown fields are not reported.
     twice: HashMap<String, Vec<Twice>>,
-    /// Whether what the value lacks is to be empty.
+    /// Whether the value is a complete object, so that missing required times are added.
     is_whole: bool,
     /// With indexes, as strict decoding reports it: `spec.containers[0].image`.
     path: String,
     /// Without indexes, as Go's decoder reports it: `spec.containers.image`.
     go_path: String,
-    /// The struct that holds the value.
+    /// Name of the Go struct that contains the value.
     holder: String,
 }
 
@@ -143,7 +141,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Adds the times that the object cannot be without.
+    /// Sets missing required times to Go's zero time.
     fn add_times(&self, object: &Object, map: &mut Map<String, Value>) {
         let none = |field: &Field| match self.schema.get(field.ty) {
             Type::Scalar(Scalar::Time) => Some(NO_TIME),
@@ -221,7 +219,7 @@ impl Walk<'_> {
         })
     }
 
-    /// What Go makes of a null in a list or map.
+    /// Returns the zero value that Go uses for a null in a list or map.
     fn zero(&self, ty: TypeRef) -> Value {
         match self.schema.get(ty) {
             Type::Object(_) | Type::Map(_) => Value::Object(serde_json::Map::new()),
@@ -254,7 +252,7 @@ impl Walk<'_> {
         self.findings.add("unknown", &self.path, key);
     }
 
-    /// The keys that the object at this path has twice, if they count.
+    /// Takes the duplicate keys of the object at the current path that `counts` accepts.
     fn twice(&mut self, counts: impl Fn(&str) -> bool) -> Peekable<IntoIter<Twice>> {
         let own = if self.twice.is_empty() { None } else { self.twice.remove(&self.path) };
         let mut own = own.unwrap_or_default();
@@ -262,7 +260,7 @@ impl Walk<'_> {
         own.into_iter().peekable()
     }
 
-    /// Notes those that came again before the key of this index came.
+    /// Reports the duplicates that appeared before the key at `index`.
     fn duplicates(&mut self, twice: &mut Peekable<IntoIter<Twice>>, index: usize) {
         while let Some(own) = twice.next_if(|own| own.after <= index) {
             self.findings.add("duplicate", &own.object, &own.key);
@@ -284,7 +282,7 @@ impl Walk<'_> {
     }
 }
 
-/// What Go calls a value that does not fit.
+/// Returns Go's description of a mismatched value.
 fn describe(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
@@ -299,7 +297,7 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// Where a text stops being base64, counted as Go counts it: the wrong byte, or where what is too short begins.
+/// Returns the offset of a base64 error as Go reports it: the invalid byte, or the start of a truncated group.
 fn illegal_base64(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\n' | b'\r'));
     loop {
@@ -426,7 +424,7 @@ mod tests {
         assert_eq!(check(("events.k8s.io", "Event"), value.clone()), Ok((value, vec![])));
     }
 
-    /// Clients in Go leave the time of a condition out by sending `null`.
+    /// Go clients send `null` for an unset condition time.
     #[test]
     fn a_condition_has_a_time_even_if_nobody_set_it() {
         for given in [json!({"type": "A"}), json!({"type": "A", "lastTransitionTime": null})] {

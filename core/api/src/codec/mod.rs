@@ -1,4 +1,4 @@
-//! Text to values: JSON and YAML that lose nothing silently.
+//! JSON and YAML decoding that reports unknown and duplicate fields.
 
 mod conform;
 mod parse;
@@ -7,43 +7,43 @@ pub use conform::conform;
 pub(crate) use conform::conform_part;
 pub use parse::{json, yaml};
 
-/// Findings that are kept, as many as upstream keeps: an input made of mistakes gets no answer of its own size.
+/// Maximum number of strict decoding errors, as upstream; bounds the size of the response.
 const MOST_FINDINGS: usize = 100;
 
-/// What a decode found besides the value: fields that the schema does not know, and keys that an object has twice.
+/// Strict decoding errors: unknown fields and duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// In upstream's words and order, which is that of the text.
+    /// Messages in upstream's wording, in input order.
     found: Vec<String>,
-    /// What has no place among them yet: the type tells which keys count.
+    /// Duplicate keys not yet in `messages`: the schema decides which of them are reported.
     twice: Vec<Twice>,
 }
 
-/// A key that came a second time.
+/// A repeated key of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Twice {
-    /// Path of the object that has it.
+    /// Path of the containing object.
     object: String,
     key: String,
-    /// How many different keys the object had by then.
+    /// Number of distinct keys in the object before the repetition.
     after: usize,
 }
 
 impl Findings {
-    /// Whether nothing was found.
+    /// Whether there are no errors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.found.is_empty() && self.twice.is_empty()
     }
 
-    /// One text per finding, as upstream words them: `unknown field "spec.replicaz"`.
+    /// Returns one message per error, in upstream's wording: `unknown field "spec.replicaz"`.
     #[must_use]
     pub fn messages(&self) -> Vec<String> {
         self.clone().settled().found
     }
 
-    /// The same, but all keys that came twice count, and stand before what a type will find: so upstream reads YAML and
-    /// patches.
+    /// Reports all pending duplicate keys, ahead of any errors that the schema check adds. Upstream does this for YAML
+    /// and patches.
     #[must_use]
     pub fn settled(mut self) -> Self {
         for own in std::mem::take(&mut self.twice) {
@@ -63,14 +63,14 @@ impl Findings {
         }
     }
 
-    /// What a strict decode fails with: `strict decoding error: unknown field "spec.replicaz"`.
+    /// Returns the error message of a strict decode: `strict decoding error: unknown field "spec.replicaz"`.
     #[must_use]
     pub fn strict_message(&self) -> String {
         format!("strict decoding error: {}", self.messages().join(", "))
     }
 }
 
-/// Why bytes are no value, or a value does not fit its type.
+/// A parse error, or a mismatch between a value and its type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DecodeError(pub String);

@@ -1,4 +1,4 @@
-//! Bytes to values, with an eye on keys that appear twice.
+//! JSON and YAML parsing with duplicate key detection.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
@@ -9,8 +9,8 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::{DecodeError, Findings, MOST_FINDINGS, Twice};
 
-/// Parses JSON; duplicate keys are reported in the findings (the last one wins, as in Go).
-/// Nesting is bounded (128 levels); no input panics.
+/// Parses JSON and reports duplicate keys (the last one wins, as in Go). Nesting is limited to 128 levels; no input
+/// panics.
 pub fn json(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
     let state = State::default();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
@@ -21,10 +21,10 @@ pub fn json(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
     Ok((value, state.findings.into_inner()))
 }
 
-/// Parses one YAML document. Keys are strings; duplicate keys are met as in JSON. Aliases and nesting are bounded.
+/// Parses one YAML document. Keys are strings; duplicate keys are handled as in JSON. Aliases and nesting are bounded.
 pub fn yaml(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
     let state = State::default();
-    // All entries come to the visitor, which tells of the duplicates.
+    // Pass all entries to the visitor, which reports duplicates.
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough };
     let value = serde_saphyr::with_deserializer_from_slice_with_options(bytes, options, |deserializer| {
         Node(&state).deserialize(deserializer)
@@ -33,7 +33,7 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
     Ok((value, state.findings.into_inner().settled()))
 }
 
-/// The parser draws the place of the error over several lines; the first says what and where.
+/// Returns the first line of a parser error, which has the message and position; the rest is a source snippet.
 fn one_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
@@ -46,7 +46,7 @@ struct State {
 }
 
 impl State {
-    /// Appends to the path for the time of `inner`.
+    /// Extends the path while `inner` runs.
     fn within<T>(&self, add: impl FnOnce(&mut String), inner: impl FnOnce() -> T) -> T {
         let length = self.path.borrow().len();
         add(&mut self.path.borrow_mut());
@@ -100,7 +100,7 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("a number that JSON cannot hold"))
+        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("number cannot be represented in JSON"))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(value, json!({"a": 3, "b": [{"c": 2}]}));
         assert_eq!(findings.messages(), [r#"duplicate field "b[0].c""#, r#"duplicate field "a""#]);
         let (value, findings) = yaml(b"a: &a {b: 1, c: 2}\nd:\n  <<: *a\n  b: 3\n").expect("parses");
-        assert_eq!(value["d"]["b"], 3, "what is said outweighs what is merged");
+        assert_eq!(value["d"]["b"], 3, "explicit keys override merged keys");
         assert!(findings.is_empty() && value["d"]["c"] == 2, "{value}");
         assert!(yaml(b"a: [1\n").is_err());
     }

@@ -1,8 +1,8 @@
-//! How schedules are written.
+//! Cron schedule parser.
 
 use super::{Fields, Schedule, Times, zone};
 
-/// A field of a schedule: its least and largest number, and names for the numbers from the least on.
+/// A cron field: its minimum and maximum, and the names of its values starting at the minimum.
 struct Field {
     least: u32,
     most: u32,
@@ -18,7 +18,7 @@ const FIELDS: [Field; 5] = [
     Field { least: 1, most: 12, names: MONTHS },
     Field { least: 0, most: 6, names: DAYS },
 ];
-/// Names for schedules.
+/// Predefined schedules.
 const DESCRIPTORS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
@@ -75,7 +75,7 @@ fn descriptor(text: &str) -> Result<Times, String> {
     }
 }
 
-/// Durations as Go writes them: `1h30m`, `1.5s`. At least a second, and whole ones.
+/// Parses a Go duration (`1h30m`, `1.5s`) into whole seconds, at least one.
 fn seconds(text: &str) -> Result<u32, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -103,7 +103,7 @@ fn seconds(text: &str) -> Result<u32, String> {
         total += number.parse::<f64>().map_err(|_| invalid())? * size;
         rest = &after[end..];
     }
-    // What is longer than Go's durations can be is none.
+    // Reject durations that overflow Go's `time.Duration`.
     if total >= 9_223_372_036_854_775_807.0 {
         return Err(invalid());
     }
@@ -113,7 +113,7 @@ fn seconds(text: &str) -> Result<u32, String> {
 }
 
 impl Field {
-    /// The numbers of `*`, `a`, `a-b` and each with a step, such as `*/5`; and whether any number will do.
+    /// Parses `*`, `a` or `a-b`, with an optional step such as `*/5`. Returns the bit set and whether it is a wildcard.
     fn range(&self, text: &str) -> Result<(u64, bool), String> {
         let (range, step) = match text.split('/').collect::<Vec<_>>().as_slice() {
             [range] => (*range, None),

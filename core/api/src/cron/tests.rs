@@ -75,7 +75,7 @@ fn zones_are_known_by_their_exact_names() {
     }
 }
 
-/// The next three times after a wall time of a zone.
+/// Formats the next three activations after a time, in a zone.
 fn times(schedule: &str, zone_name: &str, after: &str) -> String {
     let (schedule, zone) = (Schedule::parse(schedule).expect("a schedule"), zone(zone_name).expect("a zone"));
     let mut time = after.parse::<Timestamp>().expect("a time");
@@ -107,7 +107,7 @@ fn times_are_those_of_the_wall_clock() {
         times("30 2 * * *", "Europe/Vienna", "2026-03-28T00:00:00Z"),
         times("30 2 * * *", "Europe/Vienna", "2026-10-24T12:00:00Z"),
         times("0 * * * *", "Europe/Vienna", "2026-03-29T00:00:00Z"),
-        // Half an hour, and a day that begins at one o'clock.
+        // A half-hour DST shift, and a day that begins at 01:00.
         times("*/30 2 * * *", "Australia/Lord_Howe", "2026-10-03T14:00:00Z"),
         times("0 0 * * *", "America/Sao_Paulo", "2018-11-03T12:00:00Z"),
     ];

@@ -1,4 +1,4 @@
-//! Definitions as documents hold them.
+//! Schema definitions of OpenAPI documents.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +8,17 @@ use super::operations::{DELETE_OPTIONS, Gvk, WATCH_EVENT};
 use crate::schema::{Field, ListKind, MapKind, Schema, Type, descriptions};
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
-/// Kinds of discovery, which are no objects.
+/// Discovery kinds, which are not API objects.
 const DISCOVERY: [&str; 4] = ["APIGroup", "APIGroupList", "APIResourceList", "APIVersions"];
 
-/// Fields that are required besides those that k8s-openapi says are.
+/// Required fields in addition to those that k8s-openapi declares.
 const REQUIRED: &[(&str, &str)] =
     &[("io.k8s.api.core.v1.Event", "metadata"), ("io.k8s.api.events.v1.Event", "eventTime")];
 
-/// Fields of a union, and what its discriminator calls them.
+/// The fields of a union, each with its discriminator value.
 type Members = [(&'static str, &'static str)];
 
-/// Types of which one field counts: the type, the field that says which, and the fields by its values.
+/// Union types: the type, its discriminator field, and its members.
 const UNIONS: &[(&str, &str, &Members)] = &[
     ("io.k8s.api.core.v1.AppArmorProfile", "type", &[("localhostProfile", "LocalhostProfile")]),
     ("io.k8s.api.core.v1.PodSchedulingGroup", "", &[("podGroupName", "PodGroupName")]),
@@ -36,7 +36,7 @@ const UNIONS: &[(&str, &str, &Members)] = &[
     ),
 ];
 
-/// Which OpenAPI.
+/// The OpenAPI version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     V2,
@@ -44,7 +44,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// What a reference begins with.
+    /// Returns the prefix of `$ref` values.
     pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::V2 => "#/definitions/",
@@ -58,11 +58,11 @@ impl Form {
     }
 }
 
-/// All definitions, as schemars tells them, and the graph that knows more of their fields.
+/// All schemars definitions, and the schema graph with the markers of their fields.
 pub(super) struct Library {
     definitions: Map<String, Value>,
     schema: Schema,
-    /// What kinds of all groups are of.
+    /// All served group versions, for kinds that exist in every group.
     group_versions: Vec<(&'static str, &'static str)>,
 }
 
@@ -71,7 +71,7 @@ impl Library {
         Self { definitions: descriptions(), schema: Schema::build(), group_versions }
     }
 
-    /// Name of the definition of a kind; that of nothing if there is none.
+    /// Returns the definition name of a kind, or an empty string if there is none.
     pub(super) fn find(&self, (group, version, kind): Gvk) -> String {
         let found = self.schema.find(group, version, kind).and_then(|ty| self.schema.object(ty));
         found.map(|object| object.name.to_string()).unwrap_or_default()
@@ -162,18 +162,18 @@ impl Library {
     }
 }
 
-/// Lists of what discovery answers are owned as a whole.
+/// Marks the lists of discovery types as atomic.
 fn atomic_lists(definition: &mut Map<String, Value>) {
     let properties = definition.get_mut("properties").and_then(Value::as_object_mut);
     for (name, property) in properties.into_iter().flatten() {
-        // The one that upstream leaves undeclared.
+        // Upstream leaves `verbs` undeclared.
         if property["type"] == "array" && name != "verbs" {
             property["x-kubernetes-list-type"] = "atomic".into();
         }
     }
 }
 
-/// A union: its discriminator, if it has one, and its fields by what the discriminator calls them.
+/// Builds `x-kubernetes-unions` from an optional discriminator and the members.
 fn union(discriminator: &str, fields: &Members) -> Value {
     let fields: Map<String, Value> =
         fields.iter().map(|(field, value)| ((*field).to_owned(), (*value).into())).collect();
@@ -184,7 +184,7 @@ fn union(discriminator: &str, fields: &Members) -> Value {
     json!([union])
 }
 
-/// Adds what strategic merge and apply need to know.
+/// Adds the `x-kubernetes-*` extensions for strategic merge patch and server-side apply.
 fn extend(property: &mut Map<String, Value>, facts: &crate::schema::Facts, is_list: bool, form: Form) {
     let mut add = |name: &str, value: Value| property.insert(format!("x-kubernetes-{name}"), value);
     match &facts.list {
@@ -218,7 +218,7 @@ fn extend(property: &mut Map<String, Value>, facts: &crate::schema::Facts, is_li
     }
 }
 
-/// A property with its references in this document, and without what OpenAPI does not know.
+/// Rewrites a property's references for this document and drops keys that OpenAPI does not support.
 fn rewritten(property: &Value, form: Form) -> Value {
     let mut new = Map::new();
     if let Some(name) = property.get("$ref").and_then(Value::as_str).and_then(|path| path.rsplit('/').next()) {
@@ -246,7 +246,7 @@ fn rewritten(property: &Value, form: Form) -> Value {
     new.into()
 }
 
-/// A lone reference needs no wrapping.
+/// Unwraps an `allOf` that holds only a reference.
 fn plain(schema: Value) -> Value {
     match schema.get("allOf").and_then(|all| all.get(0)) {
         Some(reference) if schema.get("description").is_none() => reference.clone(),
@@ -260,7 +260,7 @@ fn copy(from: &Value, key: &str, to: &mut Map<String, Value>) {
     }
 }
 
-/// Names that a definition refers to.
+/// Collects the names that a definition refers to.
 pub(super) fn references(value: &Value, into: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
@@ -274,7 +274,7 @@ pub(super) fn references(value: &Value, into: &mut Vec<String>) {
     }
 }
 
-/// Definitions whose JSON is not what their struct says.
+/// Returns the definitions of types with custom JSON serialization.
 fn special(name: &str, form: Form) -> Option<Value> {
     let (_, short) = name.rsplit_once('.')?;
     Some(match (short, form) {
@@ -284,15 +284,15 @@ fn special(name: &str, form: Form) -> Option<Value> {
             "oneOf": [{"type": "string"}, {"type": "number"}],
         }),
         ("IntOrString", Form::V2) => {
-            json!({"type": "string", "format": "int-or-string", "description": "A 32-bit number or a text."})
+            json!({"type": "string", "format": "int-or-string", "description": "A 32-bit integer or a string."})
         }
         ("IntOrString", Form::V3) => json!({
-            "description": "A 32-bit number or a text.",
+            "description": "A 32-bit integer or a string.",
             "format": "int-or-string",
             "oneOf": [{"type": "integer"}, {"type": "string"}],
         }),
         ("Time" | "MicroTime", _) => {
-            json!({"type": "string", "format": "date-time", "description": "A moment, as RFC 3339 writes it."})
+            json!({"type": "string", "format": "date-time", "description": "A timestamp in RFC 3339 format."})
         }
         ("FieldsV1" | "RawExtension", _) => json!({"type": "object", "description": "Any object."}),
         _ => return None,

@@ -1,10 +1,10 @@
-//! OpenAPI v2 in gnostic's protobuf form, which kubectl up to 1.26 asks for.
+//! OpenAPI v2 in gnostic's protobuf encoding, which kubectl up to 1.26 requests.
 //!
 //! Field numbers: github.com/google/gnostic-models/openapiv2/OpenAPIv2.proto.
 
 use serde_json::Value;
 
-/// A message that is being written.
+/// A protobuf message encoder.
 #[derive(Default)]
 struct Message(Vec<u8>);
 
@@ -23,7 +23,7 @@ impl Message {
         self.0.extend_from_slice(bytes);
     }
 
-    /// A text, if there is one.
+    /// Writes a string field, if present.
     fn text(&mut self, field: u64, value: Option<&Value>) {
         if let Some(text) = value.and_then(Value::as_str) {
             self.bytes(field, text.as_bytes());
@@ -57,7 +57,7 @@ impl Message {
         });
     }
 
-    /// All `x-` keys; their values are YAML, of which JSON is a part.
+    /// Writes all `x-` keys. Their values are YAML, of which JSON is a subset.
     fn extensions(&mut self, field: u64, object: &Value) {
         for (name, value) in entries(object).filter(|(name, _)| name.starts_with("x-")) {
             self.named(field, name, |any| any.bytes(2, value.to_string().as_bytes()));
@@ -148,7 +148,7 @@ fn parameter(message: &mut Message, value: &Value) {
         }),
         place => message.message(2, |non_body| {
             let is_path = place == Some("path");
-            // Those in paths have one field less before their type.
+            // Path parameters have one field fewer before their type.
             let (field, kind, unique) = if is_path { (4, 5, 19) } else { (3, 6, 20) };
             non_body.message(field, |message| {
                 message.flag(1, value.get("required"));

@@ -1,4 +1,4 @@
-//! OpenAPI documents, made from schemars' definitions, the fact table and the list of what is served.
+//! OpenAPI documents, generated from schemars' definitions, the marker table and the list of served resources.
 //!
 //! `kubectl` reads v3 (explain, validation by the server) and, up to 1.26, v2 in gnostic's protobuf form.
 //! Specs: OpenAPI 2.0 and 3.0; extensions as k8s.io/kube-openapi writes them.
@@ -16,7 +16,7 @@ use crate::names::{Names, Scope};
 use definitions::{Form, Library, references};
 use operations::{DELETE_OPTIONS, Gvk, PATCH, STATUS, WATCH_EVENT};
 
-/// A kind as it is served.
+/// A served resource.
 #[derive(Clone, Debug)]
 pub struct Served {
     /// Its names.
@@ -27,24 +27,24 @@ pub struct Served {
     pub scope: Scope,
     /// Its verbs.
     pub verbs: &'static [&'static str],
-    /// Whether a deletion is answered with the object.
+    /// Whether a delete responds with the deleted object.
     pub shows_deleted: bool,
     /// Its subresources.
     pub subresources: &'static [ServedPart],
 }
 
-/// A subresource as it is served.
+/// A served subresource.
 #[derive(Clone, Copy, Debug)]
 pub struct ServedPart {
     /// Its name in paths.
     pub name: &'static str,
-    /// The group, version and kind that it speaks.
+    /// The group, version and kind of its requests and responses.
     pub gvk: (&'static str, &'static str, &'static str),
     /// Its verbs.
     pub verbs: &'static [&'static str],
 }
 
-/// Makes documents. Holds megabytes: make one, use it, drop it.
+/// OpenAPI document generator. Holds megabytes, so drop it after use.
 pub struct Documents<'a> {
     served: &'a [Served],
     group_versions: &'a [(&'static str, &'static str)],
@@ -59,7 +59,7 @@ impl<'a> Documents<'a> {
         Self { served, group_versions, library: Library::read(group_versions.to_vec()), version }
     }
 
-    /// Names of the v3 documents: the paths that they describe what is below of, such as `apis/apps/v1`.
+    /// Returns the names of the v3 documents: the path prefixes that they describe, such as `apis/apps/v1`.
     #[must_use]
     pub fn v3_names(&self) -> Vec<String> {
         surroundings::all(self.group_versions, Form::V3).into_keys().collect()
@@ -96,7 +96,7 @@ impl<'a> Documents<'a> {
         })
     }
 
-    /// The v2 document of everything.
+    /// Returns the v2 document for all groups.
     #[must_use]
     pub fn v2(&self) -> Value {
         let (mut paths, mut roots) = (Map::new(), Vec::new());
@@ -120,7 +120,7 @@ impl<'a> Documents<'a> {
         })
     }
 
-    /// The definitions that a kind's operations name.
+    /// Returns the definitions that a kind's operations refer to.
     fn roots(&self, kind: &Served) -> Vec<String> {
         let names = kind.names;
         let own = [names.kind, kind.list_kind].map(|kind| (names.group, names.version, kind));
@@ -183,7 +183,7 @@ mod tests {
         assert!(!schemas.contains_key("io.k8s.api.core.v1.Node"), "only what is referred to");
         let text = document.to_string();
         assert!(!text.contains("$defs"), "all references are resolved");
-        assert!(!text.contains("#/parameters/"), "v3 says parameters on the spot");
+        assert!(!text.contains("#/parameters/"), "v3 inlines parameters");
     }
 
     #[test]

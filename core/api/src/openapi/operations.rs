@@ -1,11 +1,11 @@
-//! Operations: one method on one path, as a document describes it.
+//! OpenAPI operations: one method on one path.
 
 use serde_json::{Map, Value, json};
 
 use super::definitions::Form;
 use super::parameters::{self, Parameter};
 
-/// What clients may send and get.
+/// Media types of requests and responses.
 const ANYTHING: &[&str] = &["*/*"];
 const OBJECTS: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 const LISTS: &[&str] = &[
@@ -31,13 +31,13 @@ pub(super) const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Watch
 pub(super) const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
-/// Tag of the keys that sign tokens.
+/// Tag of the service account signing keys endpoint.
 pub(super) const KEYS: &str = "openid";
 
 /// Group, version, kind.
 pub(super) type Gvk = (&'static str, &'static str, &'static str);
 
-/// What an operation answers with.
+/// The response body of an operation.
 #[derive(Clone, Debug)]
 pub(super) enum Answer {
     /// An object of this definition.
@@ -50,13 +50,13 @@ pub(super) enum Answer {
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) method: &'static str,
-    /// `x-kubernetes-action`; empty for what is no object.
+    /// `x-kubernetes-action`; empty for non-resource paths.
     pub(super) action: &'static str,
     pub(super) id: String,
     pub(super) tag: String,
     pub(super) description: String,
     pub(super) parameters: Vec<Parameter>,
-    /// Definition of the body, and whether there must be one.
+    /// Definition of the request body, and whether it is required.
     pub(super) body: Option<(String, bool)>,
     pub(super) answer: Answer,
     pub(super) codes: &'static [(&'static str, &'static str)],
@@ -89,7 +89,7 @@ impl Operation {
         }
     }
 
-    /// Of what is no object: discovery is said in every form, the version in one, and nothing is sent for text.
+    /// Media types of non-resource paths: all object types for discovery, JSON for the version, none for text.
     fn document(&self) -> &'static [&'static str] {
         match &self.answer {
             Answer::Text => &[],
@@ -105,7 +105,7 @@ impl Operation {
         }
     }
 
-    /// The operation without the parameters that its path has already.
+    /// Describes the operation, omitting the parameters declared on its path.
     fn describe(&self, common: &[Parameter], form: Form) -> Value {
         let own: Vec<Parameter> = self.parameters.iter().filter(|one| !common.contains(one)).copied().collect();
         let mut parameters = parameters::list(&own, form);
@@ -166,7 +166,7 @@ fn content(kinds: &[&str], schema: &Value) -> Value {
     kinds.iter().map(|kind| ((*kind).to_owned(), json!({"schema": schema}))).collect::<Map<_, _>>().into()
 }
 
-/// A path with its operations; parameters that all of them have are the path's.
+/// Builds a path item. Parameters common to all operations are declared on the path.
 pub(super) fn item(operations: &[Operation], form: Form) -> Value {
     let Some((first, rest)) = operations.split_first() else { return json!({}) };
     let everywhere = |one: &&Parameter| rest.iter().all(|operation| operation.parameters.contains(one));

@@ -1,10 +1,10 @@
-//! Parameters of operations, by name.
+//! OpenAPI operation parameters.
 
 use serde_json::{Map, Value, json};
 
 use super::definitions::Form;
 
-/// A parameter as a document describes it.
+/// A path or query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Parameter {
     pub(super) name: &'static str,
@@ -22,38 +22,38 @@ const fn path(name: &'static str, description: &'static str) -> Parameter {
 }
 
 pub(super) const NAME: Parameter = path("name", "Name of the object.");
-pub(super) const NAMESPACE: Parameter = path("namespace", "Namespace in which the object is.");
-/// What is below a proxy.
+pub(super) const NAMESPACE: Parameter = path("namespace", "Namespace of the object.");
+/// The path suffix of a proxy request.
 pub(super) const BELOW: Parameter = path("path", "Path on the server behind the proxy.");
-pub(super) const PRETTY: Parameter = query("pretty", "string", "Whether to indent the answer for people.");
+pub(super) const PRETTY: Parameter = query("pretty", "string", "Whether to pretty-print the response.");
 
 const DRY_RUN: Parameter =
-    query("dryRun", "string", "With the value All the request is checked and answered, and nothing is changed.");
+    query("dryRun", "string", "If All, the request is fully processed but nothing is persisted.");
 const FIELD_VALIDATION: Parameter = query(
     "fieldValidation",
     "string",
-    "How unknown and duplicate fields are met: Strict refuses them, Warn (the default) warns of them, Ignore drops them.",
+    "Handling of unknown and duplicate fields: Strict rejects them, Warn (the default) warns, Ignore drops them.",
 );
 const FIELD_MANAGER: Parameter =
-    query("fieldManager", "string", "Who makes the change, as managed fields are to remember it.");
+    query("fieldManager", "string", "Name of the field manager to record in managedFields.");
 const CONTINUE: Parameter =
-    query("continue", "string", "Token of the piece of the list that comes next, from the metadata of the last one.");
+    query("continue", "string", "Token for the next page of a list, from the metadata of the previous page.");
 const FIELD_SELECTOR: Parameter = query("fieldSelector", "string", "Selects objects by values of their fields.");
 const LABEL_SELECTOR: Parameter = query("labelSelector", "string", "Selects objects by their labels.");
-const LIMIT: Parameter = query("limit", "integer", "Most objects that one answer holds; the rest comes in pieces.");
+const LIMIT: Parameter = query("limit", "integer", "Maximum number of objects per page of a list.");
 const VERSION: Parameter =
-    query("resourceVersion", "string", "Version of the data that is asked for, as resourceVersionMatch reads it.");
+    query("resourceVersion", "string", "Requested resource version, interpreted according to resourceVersionMatch.");
 const VERSION_MATCH: Parameter =
-    query("resourceVersionMatch", "string", "How resourceVersion is meant: Exact or NotOlderThan.");
+    query("resourceVersionMatch", "string", "How resourceVersion is applied: Exact or NotOlderThan.");
 const INITIAL: Parameter = query(
     "sendInitialEvents",
     "boolean",
-    "Whether a watch begins with the objects that are there and a bookmark that ends them.",
+    "Whether a watch begins with events for all existing objects, followed by a bookmark.",
 );
-const TIMEOUT: Parameter = query("timeoutSeconds", "integer", "Seconds after which the list or the watch ends.");
+const TIMEOUT: Parameter = query("timeoutSeconds", "integer", "Timeout of the list or watch, in seconds.");
 
 pub(super) const LIST: &[Parameter] = &[
-    query("allowWatchBookmarks", "boolean", "Whether a watch may send bookmarks, which tell how far it is."),
+    query("allowWatchBookmarks", "boolean", "Whether a watch may send bookmark events, which report its progress."),
     CONTINUE,
     FIELD_SELECTOR,
     LABEL_SELECTOR,
@@ -62,7 +62,7 @@ pub(super) const LIST: &[Parameter] = &[
     VERSION_MATCH,
     INITIAL,
     TIMEOUT,
-    query("watch", "boolean", "Whether to go on with the changes of the objects instead of listing them."),
+    query("watch", "boolean", "Whether to stream changes to the objects instead of listing them."),
 ];
 
 pub(super) const WRITE: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
@@ -74,16 +74,16 @@ pub(super) const PATCH: &[Parameter] = &[
     query("force", "boolean", "Whether an apply takes over fields that other managers own."),
 ];
 
-const GRACE: Parameter = query("gracePeriodSeconds", "integer", "Seconds that the object gets to end; 0 is at once.");
+const GRACE: Parameter = query("gracePeriodSeconds", "integer", "Grace period in seconds; 0 deletes immediately.");
 const UNREADABLE: Parameter = query(
     "ignoreStoreReadErrorWithClusterBreakingPotential",
     "boolean",
-    "Whether to delete an object that cannot be read from the store, without what depends on reading it.",
+    "Whether to delete an object that cannot be read from the store, skipping the steps that need its content.",
 );
 const ORPHAN: Parameter =
-    query("orphanDependents", "boolean", "Deprecated: propagationPolicy says it. Whether dependents stay.");
+    query("orphanDependents", "boolean", "Deprecated: use propagationPolicy. Whether to orphan dependents.");
 const PROPAGATION: Parameter =
-    query("propagationPolicy", "string", "What becomes of dependents: Orphan, Background or Foreground.");
+    query("propagationPolicy", "string", "Garbage collection policy for dependents: Orphan, Background or Foreground.");
 
 pub(super) const DELETE: &[Parameter] = &[DRY_RUN, GRACE, UNREADABLE, ORPHAN, PROPAGATION];
 
@@ -103,15 +103,15 @@ pub(super) const DELETE_COLLECTION: &[Parameter] = &[
     TIMEOUT,
 ];
 
-const CONTAINER: Parameter = query("container", "string", "The container that is meant; the only one if left out.");
-const STDERR: Parameter = query("stderr", "boolean", "Whether to pass on the standard error stream.");
-const STDIN: Parameter = query("stdin", "boolean", "Whether to pass on the standard input stream.");
-const STDOUT: Parameter = query("stdout", "boolean", "Whether to pass on the standard output stream.");
-const TTY: Parameter = query("tty", "boolean", "Whether to give the process a terminal.");
+const CONTAINER: Parameter = query("container", "string", "Container name; optional if the pod has only one.");
+const STDERR: Parameter = query("stderr", "boolean", "Whether to redirect the standard error stream.");
+const STDIN: Parameter = query("stdin", "boolean", "Whether to redirect the standard input stream.");
+const STDOUT: Parameter = query("stdout", "boolean", "Whether to redirect the standard output stream.");
+const TTY: Parameter = query("tty", "boolean", "Whether to allocate a TTY.");
 
 pub(super) const ATTACH: &[Parameter] = &[CONTAINER, STDERR, STDIN, STDOUT, TTY];
 pub(super) const EXEC: &[Parameter] = &[
-    query("command", "string", "The command, one parameter for each of its words."),
+    query("command", "string", "The command, one parameter per argument."),
     CONTAINER,
     STDERR,
     STDIN,
@@ -122,18 +122,19 @@ pub(super) const PORT_FORWARD: &[Parameter] = &[query("ports", "integer", "Ports
 pub(super) const PROXY: &[Parameter] = &[query("path", "string", "Path on the server behind the proxy.")];
 pub(super) const LOG: &[Parameter] = &[
     CONTAINER,
-    query("follow", "boolean", "Whether to go on with what the container writes from now on."),
-    query("insecureSkipTLSVerifyBackend", "boolean", "Whether to trust the node without checking its certificate."),
-    query("limitBytes", "integer", "Most bytes to answer."),
-    query("previous", "boolean", "Whether the container's last run is meant."),
-    query("sinceSeconds", "integer", "Answers what was written in the last so many seconds."),
+    query("follow", "boolean", "Whether to stream new log output."),
+    query("insecureSkipTLSVerifyBackend", "boolean", "Whether to skip verification of the node's certificate."),
+    query("limitBytes", "integer", "Maximum number of bytes to return."),
+    query("previous", "boolean", "Whether to return the logs of the previous container instance."),
+    query("sinceSeconds", "integer", "Return only logs newer than this many seconds."),
     query("stream", "string", "Which stream: All, Stdout or Stderr."),
-    query("tailLines", "integer", "Answers the last so many lines."),
-    query("timestamps", "boolean", "Whether to begin each line with its time."),
+    query("tailLines", "integer", "Number of lines to return from the end of the log."),
+    query("timestamps", "boolean", "Whether to prefix each line with its timestamp."),
 ];
 
 impl Parameter {
-    /// Whether a v2 document says it once for all operations. kubectl up to 1.26 looks for these two on the spot.
+    /// Whether a v2 document declares the parameter once and references it. kubectl up to 1.26 needs `dryRun` and
+    /// `fieldValidation` inline.
     fn is_shared(self) -> bool {
         self != NAME && self != DRY_RUN && self != FIELD_VALIDATION
     }

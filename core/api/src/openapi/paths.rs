@@ -1,4 +1,4 @@
-//! Paths of a kind: its objects, its subresources, and the old form of watches.
+//! OpenAPI paths of a kind: its objects, its subresources, and the deprecated watch paths.
 
 use serde_json::{Map, Value};
 
@@ -64,7 +64,7 @@ impl Writer<'_> {
         (names.group, names.version, names.kind)
     }
 
-    /// `AppsV1`, what ids have after their verb.
+    /// Returns the group and version part of an operation ID, such as `AppsV1`.
     fn stem(&self) -> String {
         format!("{}{}", group_word(self.kind.names.group, true), capital(self.kind.names.version))
     }
@@ -103,7 +103,7 @@ impl Writer<'_> {
         operation
     }
 
-    /// A list, of one place or of all namespaces.
+    /// Returns the list operation, within one scope or across all namespaces.
     fn list(&self, everywhere: bool) -> Operation {
         let names = self.kind.names;
         let list = (self.find)((names.group, names.version, self.kind.list_kind));
@@ -115,7 +115,7 @@ impl Writer<'_> {
         operation
     }
 
-    /// The id of an operation on many objects.
+    /// Returns the ID of a collection operation. With `all_namespaces`, also removes the namespace parameter.
     fn listed(&self, verb: &str, suffix: &str, everywhere: bool, parameters: &mut Vec<Parameter>) -> String {
         if everywhere {
             parameters.retain(|one| *one != NAMESPACE);
@@ -194,7 +194,7 @@ impl Writer<'_> {
         operations
     }
 
-    /// What is read and written whole: an object, or a part of it.
+    /// Returns the read, replace and patch operations of an object or subresource.
     fn like_object(&self, suffix: &str, gvk: Gvk, verbs: &[&str]) -> Vec<Operation> {
         let kind = self.kind.names.kind;
         let definition = (self.find)(gvk);
@@ -222,7 +222,7 @@ impl Writer<'_> {
         if verbs.contains(&"patch") {
             operations.push(Operation {
                 id: id("patch"),
-                description: format!("Change {what} in part."),
+                description: format!("Partially update {what}."),
                 body: Some((PATCH.to_owned(), true)),
                 codes: REPLACED,
                 ..self.named("patch", "patch", parameters::PATCH)
@@ -261,7 +261,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Operations that become streams, or requests to somebody else.
+    /// Returns the connect operations of a streaming or proxy subresource.
     fn connections(&self, part: &ServedPart, below: bool) -> Vec<Operation> {
         const STREAM: &[&str] = &["get", "post"];
         const PROXY: &[&str] = &["get", "put", "post", "delete", "options", "head", "patch"];

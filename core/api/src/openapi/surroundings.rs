@@ -1,4 +1,4 @@
-//! Paths that are no objects: discovery, version, keys.
+//! Non-resource paths: discovery, version and OpenID keys.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::paths::group_word;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
-/// Definitions that these paths answer with.
+/// Definitions of the responses of these paths.
 pub(super) const DEFINITIONS: [&str; 5] = ["APIVersions", "APIGroupList", "APIGroup", "APIResourceList", "Info"];
 
 fn operation(id: &str, tag: &str, description: &str, answer: Answer) -> Operation {
@@ -36,7 +36,7 @@ pub(super) fn definition(kind: &str) -> String {
     }
 }
 
-/// Documents of these paths: the name of each, its path, and what is there.
+/// Returns the path and path item of each non-resource document, by document name.
 pub(super) fn all(group_versions: &[(&'static str, &'static str)], form: Form) -> BTreeMap<String, (String, Value)> {
     let object = |kind: &str| Answer::Object(definition(kind));
     let mut all = BTreeMap::new();
@@ -47,10 +47,10 @@ pub(super) fn all(group_versions: &[(&'static str, &'static str)], form: Form) -
     put("apis", operation("getAPIVersions", "apis", "Groups and their versions.", object("APIGroupList")));
     put("version", operation("getCodeVersion", "version", "Version of this server.", object("Info")));
     let (id, tag) = ("getServiceAccountIssuerOpenIDConfiguration", "WellKnown");
-    let what = "How tokens of service accounts can be checked, as OpenID Connect describes it.";
+    let what = "OpenID Connect discovery document of the service account issuer.";
     put(".well-known/openid-configuration", operation(id, tag, what, Answer::Text));
     let id = "getServiceAccountIssuerOpenIDKeyset";
-    put("openid/v1/jwks", operation(id, KEYS, "Keys that sign tokens of service accounts.", Answer::Text));
+    put("openid/v1/jwks", operation(id, KEYS, "Public keys for verifying service account tokens.", Answer::Text));
     for (group, version) in group_versions {
         let (stem, tag) = (group_word(group, true), group_word(group, false));
         if !group.is_empty() {

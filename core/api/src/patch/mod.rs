@@ -9,13 +9,13 @@ use serde_json::{Map, Value};
 
 pub use strategic::strategic_merge_patch;
 
-/// Why a patch cannot be applied. `code` is the HTTP code Kubernetes answers (400 or 422).
+/// A patch error. `code` is the HTTP status code that Kubernetes returns (400, 413 or 422).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PatchError {
     /// HTTP code.
     pub code: u16,
-    /// What is wrong.
+    /// Description of the error.
     pub message: String,
 }
 
@@ -25,23 +25,23 @@ impl PatchError {
         Self { code: 400, message: message.into() }
     }
 
-    /// The patch does not fit the object.
+    /// The patch cannot be applied to the object.
     fn unfit(message: impl Into<String>) -> Self {
         Self { code: 422, message: message.into() }
     }
 }
 
-/// Most operations of a JSON patch, as upstream.
+/// Maximum number of operations in a JSON patch, as upstream.
 const MOST_OPERATIONS: usize = 10_000;
 
-/// Most bytes that the copies of a JSON patch may add together, as upstream.
+/// Maximum total bytes added by the copy operations of a JSON patch, as upstream.
 const MOST_COPIED: usize = 3 << 20;
 
-/// Most values that the operations of a JSON patch may move out of their way: insertions at the front of long lists cost
-/// the whole list each.
+/// Maximum total number of values that a JSON patch may shift. Each insertion at the front of a list shifts the whole
+/// list.
 const MOST_WORK: usize = 20_000_000;
 
-/// Applies a JSON patch; all or nothing.
+/// Applies a JSON patch atomically.
 pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let count = patch.as_array().map_or(0, Vec::len);
     if count > MOST_OPERATIONS {
@@ -50,7 +50,8 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     }
     let operations: json_patch::Patch = serde_json::from_value(patch.clone())
         .map_err(|error| PatchError::malformed(format!("error decoding patch: {error}")))?;
-    // One at a time: copies of copies double with each operation, and must stop before the memory is full.
+    // Apply one operation at a time: repeated copies can double the size each time and must be stopped before memory
+    // runs out.
     let (mut new, mut copied) = (target.clone(), 0);
     let mut work = 0;
     for operation in &operations.0 {
@@ -68,7 +69,7 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
                 return Err(PatchError::unfit(message));
             }
         }
-        // What fails leaves the object as it was before.
+        // On failure, `target` is left unchanged.
         json_patch::patch(&mut new, std::slice::from_ref(operation))
             .map_err(|error| PatchError::unfit(describe(&new, operation, &error.kind)))?;
     }
@@ -76,7 +77,7 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     Ok(())
 }
 
-/// How many neighbours an operation may have to move.
+/// Returns how many sibling values an operation may have to shift.
 fn effort(target: &Value, operation: &PatchOperation) -> usize {
     let siblings = |path: &str| {
         let parent = path.rsplit_once('/').and_then(|(parent, _)| target.pointer(parent));
@@ -89,7 +90,7 @@ fn effort(target: &Value, operation: &PatchOperation) -> usize {
     from + siblings(operation.path().as_str())
 }
 
-/// Why an operation does not apply to this object, in the words of the library that upstream has for it.
+/// Describes why an operation failed, in the wording of upstream's JSON patch library.
 fn describe(target: &Value, operation: &PatchOperation, kind: &PatchErrorKind) -> String {
     let path = operation.path().as_str();
     let (parent, key) = path.rsplit_once('/').unwrap_or(("", path));
@@ -140,7 +141,7 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
         *target = Value::Object(Map::new());
     }
     let Value::Object(map) = target else { return };
-    // Removed at one go: one by one, each removal would move all that follow.
+    // Remove in one pass, because each single removal would shift all later entries.
     let mut removed: HashSet<&str> = HashSet::new();
     for (key, change) in changes {
         if change.is_null() {

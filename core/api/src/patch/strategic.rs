@@ -1,4 +1,4 @@
-//! Strategic merge patch: lists of objects are merged by key, and directives say more than values can.
+//! Strategic merge patch: merges lists of objects by key and supports patch directives.
 //!
 //! Behaviour: k8s.io/apimachinery/pkg/util/strategicpatch. Directives:
 //! `$patch: replace|delete|merge` in an object, or in an item of a list; `$retainKeys: [..]` in an object;
@@ -16,7 +16,7 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
 
-/// Applies a strategic merge patch, with all directives, by the merge keys of the schema. All or nothing.
+/// Applies a strategic merge patch atomically, with all directives, using the schema's merge keys.
 pub fn strategic_merge_patch(
     schema: &Schema,
     root: TypeRef,
@@ -30,7 +30,7 @@ pub fn strategic_merge_patch(
     Ok(())
 }
 
-/// The type and facts of a field; `None` where the schema says nothing.
+/// Returns the type and markers of a field; `None` where the schema has none.
 fn field<'a>(schema: &'a Schema, ty: Option<TypeRef>, name: &str) -> (Option<TypeRef>, Option<&'a Facts>) {
     match ty.map(|ty| schema.get(ty)) {
         Some(Type::Object(object)) => {
@@ -80,7 +80,7 @@ fn merge_maps(
             list.retain(|item| !gone.contains(&item.to_string()));
         }
     }
-    // Removed at one go: one by one, each removal would move all that follow.
+    // Remove in one pass, because each single removal would shift all later entries.
     let mut removed: HashSet<&str> = HashSet::new();
     for (key, change) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
         let (field_type, facts) = field(schema, ty, key);
@@ -108,7 +108,7 @@ fn merge_maps(
         target.insert(key.clone(), merged);
     }
     target.retain(|key, _| !removed.contains(key.as_str()));
-    // An order without changes still orders.
+    // `$setElementOrder` applies even if the patch does not change the list.
     for (name, order) in patch.iter().filter_map(|(key, value)| Some((key.strip_prefix(SET_ORDER)?, value))) {
         let Value::Array(order) = order else { return Err(bad_order()) };
         if patch.contains_key(name) {
@@ -136,7 +136,7 @@ fn no_key(item: &Value, key: &str) -> PatchError {
     PatchError::unfit(format!("map: {item} does not contain declared merge key: {key}"))
 }
 
-/// What makes an item of a list what it is: the value of its merge key, or itself.
+/// Returns the identity of a list item: the value of its merge key, or the item itself.
 fn identity(item: &Value, key: Option<&str>) -> Option<String> {
     match key {
         Some(key) => item.get(key).map(Value::to_string),
@@ -236,7 +236,7 @@ fn merge_by_key(
     Ok(list)
 }
 
-/// Refuses an order in which the patch's own items do not come in the patch's order.
+/// Rejects a `$setElementOrder` list that disagrees with the order of the patch's items.
 fn fits_order(changes: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     if order.is_empty() {
         return Ok(());
@@ -255,8 +255,7 @@ fn fits_order(changes: &[Value], order: &[Value], key: Option<&str>) -> Result<(
     Ok(())
 }
 
-/// Puts `list` in the asked order. Items that the order does not name stay where they were relative to the
-/// others, as far as `before` tells.
+/// Sorts `list` by `order`. Items that `order` does not name keep their position in `before` relative to the others.
 fn ordered(before: &[Value], list: Vec<Value>, order: &[Value], key: Option<&str>) -> Result<Vec<Value>, PatchError> {
     let places = |items: &[Value]| -> Result<HashMap<String, usize>, PatchError> {
         let mut places = HashMap::with_capacity(items.len());
@@ -321,7 +320,7 @@ mod tests {
         assert_eq!(new["spec"]["containers"], expected);
     }
 
-    /// Each row: what is there, what changes it, what comes of it.
+    /// Each row: original items, patch items, `$setElementOrder`, expected result.
     #[test]
     fn lists_come_in_the_order_that_patches_want() {
         let cases = [

@@ -1,4 +1,4 @@
-//! Protobuf to the JSON that Go would write of the same object.
+//! Protobuf decoder that produces the JSON that Go would write for the same object.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,16 +11,17 @@ use super::{Field, Kind, MAGIC, Message, MessageRef, Or, Protobuf, Shape};
 use crate::codec::DecodeError;
 use crate::{duration, quantity};
 
-/// Messages in messages that are followed, as deep as JSON may be.
+/// Maximum message nesting depth, the same as for JSON.
 const MOST_DEPTH: usize = 100;
-/// Values in an object. Two bytes of protobuf can stand for a large empty message; this bounds what they become.
+/// Maximum number of values in an object. Two bytes of protobuf can expand to a large empty message; this bounds the
+/// expansion.
 const MOST_VALUES: usize = 500_000;
 
 pub(super) struct Decoder<'a> {
     protobuf: &'a Protobuf,
     depth: usize,
     values: usize,
-    /// Whether an error has been said where it is.
+    /// Whether the error already names its field.
     located: bool,
 }
 
@@ -29,7 +30,7 @@ impl<'a> Decoder<'a> {
         Self { protobuf, depth: 0, values: 0, located: false }
     }
 
-    /// Reads a message into what is there of it already, and adds what Go's JSON shows even if it is empty.
+    /// Merges a message into `into`, and adds the empty fields that Go's JSON always includes.
     pub(super) fn message(
         &mut self,
         message: MessageRef,
@@ -129,14 +130,14 @@ impl<'a> Decoder<'a> {
         }
         let value = match value {
             Some(value) => value,
-            // An entry that is there holds bytes, if only none.
+            // A bytes entry without a value is empty, not null.
             None if matches!(kind, Kind::Bytes) => Value::String(String::new()),
             None => self.zero(kind)?,
         };
         Ok((key, value))
     }
 
-    /// A value. `known` is what an earlier occurrence of the field left.
+    /// Decodes one value. `previous` is the result of an earlier occurrence of the field.
     fn element(
         &mut self,
         kind: Kind,
@@ -197,7 +198,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// JSON in a message of its own, or a whole body in its place.
+    /// Decodes a raw wrapper message, which holds JSON or a nested protobuf body.
     fn raw(&mut self, bytes: &[u8]) -> Result<Value, DecodeError> {
         let mut reader = Reader::new(bytes);
         let mut raw: &[u8] = &[];
@@ -259,7 +260,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// Adds what Go's JSON shows even if it is empty.
+    /// Adds the empty fields that Go's JSON always includes.
     pub(super) fn fill(&mut self, message: &Message, into: &mut Map<String, Value>) -> Result<(), DecodeError> {
         for &index in &message.shown {
             let field = &message.slots[index].field;
@@ -290,7 +291,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// Says where an error is: the innermost field.
+    /// Adds the innermost field's name to an error.
     fn within(&mut self, message: &Message, field: &Field, error: DecodeError) -> DecodeError {
         if std::mem::replace(&mut self.located, true) {
             return error;
@@ -325,7 +326,7 @@ pub(super) fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// As Go does, the lower half counts.
+/// Truncates to the low 32 bits, as Go does.
 fn int32(wide: u64) -> i32 {
     let [a, b, c, d, ..] = wide.to_le_bytes();
     i32::from_le_bytes([a, b, c, d])
@@ -344,7 +345,7 @@ fn last_string(bytes: &[u8], wanted: u32) -> Result<Option<&str>, DecodeError> {
     Ok(found)
 }
 
-/// A duration in Go's words.
+/// Decodes a duration into Go's string format.
 fn span(bytes: &[u8]) -> Result<Value, DecodeError> {
     let (mut reader, mut nanos) = (Reader::new(bytes), 0);
     while let Some((tag, wire)) = reader.key()? {
@@ -374,7 +375,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     }
 }
 
-/// A moment; `null` for Go's zero time.
+/// Decodes a timestamp; `null` for Go's zero time.
 fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
     let mut reader = Reader::new(bytes);
     if reader.is_empty() {
@@ -388,9 +389,9 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
             (_, wire) => reader.skip(wire)?,
         }
     }
-    // Times in JSON are to the second, and so are those in protobuf.
+    // `Time` has second precision in both JSON and protobuf.
     let time = Timestamp::new(seconds, if micro { nanos } else { 0 });
-    let time = time.map_err(|_| DecodeError(format!("proto: no time has {seconds} seconds, {nanos} nanoseconds")))?;
+    let time = time.map_err(|_| DecodeError(format!("proto: timestamp out of range: {seconds} seconds, {nanos} nanoseconds")))?;
     let printer = DateTimePrinter::new().precision(Some(if micro { 6 } else { 0 }));
     Ok(Value::String(printer.timestamp_to_string(&time)))
 }

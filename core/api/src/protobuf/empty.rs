@@ -1,7 +1,7 @@
-//! Fields that are empty. Go's types cannot tell most of them from those that are not there, and leave them out: what
-//! people write as `hostNetwork: false` or `args: []` is stored without, as upstream stores it, so that a client written in
-//! Go gives back all that it has read. Others Go always writes, such as a `status` of which nothing is known yet, and
-//! clients count on them: a JSON patch needs the parents of what it adds, and some types demand them.
+//! Go's `omitempty` semantics. Go's types cannot distinguish most empty fields from absent ones and omit them, so
+//! `hostNetwork: false` or `args: []` is not stored, as upstream, and objects round-trip unchanged through Go clients.
+//! Other fields, such as an empty `status`, are always serialized, and clients rely on them: a JSON patch needs the
+//! parents of what it adds, and some client types require them.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use super::{Field, Kind, Message, MessageRef, Protobuf, Shape};
 pub(crate) struct EmptyFields<'a>(&'a Message);
 
 impl EmptyFields<'_> {
-    /// `{}` or null. `None` if Go leaves the field out, or writes a plain value.
+    /// Returns `{}` or null. Returns `None` if Go omits the field or writes a primitive value.
     pub(crate) fn get(&self, field: &str) -> Option<&'static Value> {
         static EMPTY: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
         static NULL: Value = Value::Null;
@@ -29,21 +29,21 @@ impl EmptyFields<'_> {
 }
 
 impl Protobuf {
-    /// Leaves out the empty fields that Go leaves out. Entries of maps and items of lists are no fields, and stay.
+    /// Removes the empty fields that Go omits. Map entries and list items are not fields and are kept.
     pub fn omit_empty(&self, api_version: &str, kind: &str, object: &mut Value) {
         if let Some(message) = self.find(api_version, kind) {
             self.settle(message, object, false);
         }
     }
 
-    /// The same, and adds the empty fields that Go always writes.
+    /// Like [`Self::omit_empty`], and also adds the empty fields that Go always writes.
     pub fn settle_empty(&self, api_version: &str, kind: &str, object: &mut Value) {
         if let Some(message) = self.find(api_version, kind) {
             self.settle(message, object, true);
         }
     }
 
-    /// What Go writes for the fields of a definition of which nothing is said.
+    /// Returns the values that Go writes for the unset fields of a definition.
     pub(crate) fn empty_fields(&self, definition: &str) -> Option<EmptyFields<'_>> {
         self.names.get(definition).map(|message| EmptyFields(self.message(*message)))
     }
@@ -53,7 +53,7 @@ impl Protobuf {
         let message = self.message(message);
         map.retain(|name, value| {
             let is_empty = is_empty(value);
-            // Most fields are scalars that say something: they need not be looked up.
+            // Most fields are non-empty scalars and need no lookup.
             if !is_empty && !value.is_object() && !value.is_array() {
                 return true;
             }
@@ -65,7 +65,7 @@ impl Protobuf {
             stays
         });
         if adds {
-            // It fails for whole bodies alone, which may hold too many values.
+            // This can fail only when decoding a whole body, on the value limit.
             let _ = Decoder::new(self).fill(message, map);
         }
     }

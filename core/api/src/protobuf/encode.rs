@@ -1,6 +1,7 @@
-//! JSON text to what Go's marshaller writes, in one pass.
+//! Single-pass encoder from JSON text to the protobuf bytes that Go's marshaller writes.
 //!
-//! JSON has fields in any order, protobuf by tag: each message is written as it comes and put in order at its end.
+//! JSON fields come in any order and protobuf fields are ordered by tag, so fields are written as they arrive and
+//! sorted at the end of each message.
 
 use std::fmt;
 
@@ -14,22 +15,22 @@ use super::wire::{FIXED64, VARINT, close, field, key, open, varint};
 use super::{Field, Kind, Message, MessageRef, Or, Place, Protobuf, Shape};
 use crate::duration;
 
-/// Why an object cannot be written in protobuf.
+/// A protobuf encoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
     /// The kind has no message.
-    #[error("{kind} of {api_version} has no protobuf form")]
+    #[error("{kind} of {api_version} has no protobuf encoding")]
     Unknown {
-        /// As the object has it.
+        /// The object's apiVersion.
         api_version: String,
-        /// As the object has it.
+        /// The object's kind.
         kind: String,
     },
-    /// The text is no JSON, or a value does not fit its field.
-    #[error("cannot write an object in protobuf")]
+    /// The JSON is invalid, or a value does not match its field.
+    #[error("cannot encode object as protobuf")]
     Json(#[from] serde_json::Error),
     /// The text is not UTF-8.
-    #[error("cannot write an object in protobuf: its JSON is not UTF-8")]
+    #[error("cannot encode object as protobuf: JSON is not valid UTF-8")]
     Utf8(#[from] std::str::Utf8Error),
 }
 
@@ -53,7 +54,7 @@ pub(super) fn message(
     result.map(drop)
 }
 
-/// A part of a message that has been written.
+/// The byte range of one encoded field.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     place: Place,
@@ -92,7 +93,7 @@ impl<'p> Encoder<'p> {
         Ok(seed(self).deserialize(&mut json)?)
     }
 
-    /// Writes a field of which there is nothing.
+    /// Writes a field's zero value.
     fn zero(&mut self, kind: Kind, tag: u32) {
         let out = &mut self.out;
         match kind {
@@ -123,7 +124,7 @@ impl<'p> Encoder<'p> {
         }
     }
 
-    /// Puts the segments of a message in order, those of inlined messages into these.
+    /// Sorts the segments of a message by tag and nests those of inlined messages.
     fn arrange(&mut self, first: usize, start: usize) {
         let in_order = self.segments[first..].windows(2).all(|pair| pair[0].place <= pair[1].place);
         let flat = self.segments[first..].iter().all(|segment| segment.place.depth == 0);
@@ -140,7 +141,7 @@ impl<'p> Encoder<'p> {
     }
 }
 
-/// Copies segments; `base` is where the source began.
+/// Copies segments to `out`; `base` is the original offset of `source`.
 fn emit(out: &mut Vec<u8>, segments: &[Segment], level: u8, source: &[u8], base: usize) {
     let mut rest = segments;
     while let Some((segment, others)) = rest.split_first() {
@@ -159,7 +160,7 @@ fn emit(out: &mut Vec<u8>, segments: &[Segment], level: u8, source: &[u8], base:
     }
 }
 
-/// A whole message, without key and length. Its value is whether it was there.
+/// Encodes a message without key and length. Yields `false` for null.
 struct MessageSeed<'e, 'p> {
     encoder: &'e mut Encoder<'p>,
     message: &'p Message,
@@ -242,7 +243,7 @@ impl Visitor<'_> for SlotSeed<'_> {
     }
 }
 
-/// All of a field. Its value is whether anything was there.
+/// Encodes a whole field. Yields `false` for null.
 struct FieldSeed<'e, 'p> {
     encoder: &'e mut Encoder<'p>,
     field: &'p Field,
@@ -292,7 +293,7 @@ impl<'de> Visitor<'de> for FieldSeed<'_, '_> {
             return Err(A::Error::custom(format!("{} must be a list", field.name)));
         }
         let start = encoder.out.len();
-        // Where the key and the whole of each entry are.
+        // Byte ranges of each entry's key and of the whole entry.
         let mut entries: Vec<(usize, usize, usize, usize)> = Vec::new();
         loop {
             let at = encoder.out.len();
@@ -329,7 +330,7 @@ impl<'de> Visitor<'de> for FieldSeed<'_, '_> {
     }
 }
 
-/// Writes a map's key as field 1. Its value is the length of the key.
+/// Writes a map key as field 1. Yields the length of the key.
 struct KeySeed<'e>(&'e mut Vec<u8>);
 
 impl<'de> DeserializeSeed<'de> for KeySeed<'_> {
@@ -353,7 +354,7 @@ impl Visitor<'_> for KeySeed<'_> {
     }
 }
 
-/// One value with its key. Its value is whether it was there.
+/// Encodes one value with its key. Yields `false` for null.
 struct Element<'e, 'p> {
     encoder: &'e mut Encoder<'p>,
     kind: Kind,
@@ -382,7 +383,7 @@ impl<'de> DeserializeSeed<'de> for Element<'_, '_> {
                 if there {
                     close(&mut self.encoder.out, start);
                 } else {
-                    // The key and the length of nothing.
+                    // Remove the key and length placeholder that `open` wrote.
                     let mut opening = Vec::new();
                     let size = open(&mut opening, self.tag);
                     self.encoder.out.truncate(start - size);
@@ -447,10 +448,10 @@ impl Element<'_, '_> {
                     field(out, self.tag, b"");
                     return Ok(true);
                 }
-                let time: Timestamp = text.parse().map_err(|_| E::custom(format!("{text:?} is no time")))?;
+                let time: Timestamp = text.parse().map_err(|_| E::custom(format!("{text:?} is not a valid time")))?;
                 let start = open(out, self.tag);
                 key(out, 1, VARINT);
-                // Fractions of times before 1970 count downwards in jiff, upwards in protobuf.
+                // Before 1970, subseconds are negative in jiff but non-negative in protobuf.
                 let (seconds, nanos) = match (time.as_second(), time.subsec_nanosecond()) {
                     (seconds, nanos) if nanos < 0 => (seconds - 1, nanos + 1_000_000_000),
                     whole => whole,
@@ -468,7 +469,7 @@ impl Element<'_, '_> {
             }
             Kind::Duration => {
                 let given = duration::parse(text).and_then(|own| u64::try_from(own.as_nanos()).ok());
-                let nanos = given.ok_or_else(|| E::custom(format!("{text:?} is no duration")))?;
+                let nanos = given.ok_or_else(|| E::custom(format!("{text:?} is not a valid duration")))?;
                 let start = open(out, self.tag);
                 key(out, 1, VARINT);
                 varint(out, nanos);

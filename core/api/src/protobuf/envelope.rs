@@ -1,4 +1,4 @@
-//! What is around a message: its version and kind, and the frames of watches.
+//! The protobuf envelope (`runtime.Unknown`) and watch framing.
 
 use serde_json::{Map, Value};
 
@@ -85,7 +85,7 @@ pub(super) fn encode(
     Ok(out)
 }
 
-/// All of a list: what is before the items' bytes, and the rest.
+/// Encodes a list as two chunks: the envelope header and the rest.
 pub(super) fn list<'a>(
     protobuf: &Protobuf,
     message: MessageRef,
@@ -128,7 +128,7 @@ fn head(api_version: &str, kind: &str, length: usize, room: usize) -> Vec<u8> {
     out
 }
 
-/// Content encoding and type, which are empty.
+/// Appends the empty content encoding and content type.
 fn tail(out: &mut Vec<u8>) {
     field(out, 3, b"");
     field(out, 4, b"");

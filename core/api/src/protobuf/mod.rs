@@ -1,8 +1,8 @@
-//! Protobuf: what client-go speaks by preference, transcoded from and to our JSON.
+//! Transcoding between JSON and protobuf, client-go's preferred encoding.
 //!
-//! `table.txt` says how each message is laid out; types come from the schema graph. Decoding gives the JSON that Go would
-//! write of the same object; encoding goes from JSON bytes to what Go's marshaller writes, byte for byte, without a
-//! `Value` in between.
+//! `table.txt` defines the layout of each message; types come from the schema graph. Decoding produces the JSON that Go
+//! would write for the same object. Encoding converts JSON bytes to exactly the bytes that Go's marshaller writes,
+//! without an intermediate `Value`.
 //!
 //! Wire format: <https://kubernetes.io/docs/reference/using-api/api-concepts/#protobuf-encoding>
 
@@ -26,12 +26,12 @@ use crate::schema::Schema;
 pub(crate) use empty::EmptyFields;
 pub use encode::EncodeError;
 
-/// What every body begins with.
+/// The magic prefix of every protobuf body.
 pub const MAGIC: &[u8; 4] = b"k8s\0";
 /// The media type of bodies.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// All messages. Takes about a millisecond to build, immutable.
+/// All message descriptors. Immutable; takes about a millisecond to build.
 #[derive(Debug)]
 pub struct Protobuf {
     messages: Vec<Message>,
@@ -48,12 +48,12 @@ struct Message {
     name: Arc<str>,
     /// Sorted by tag; inlined messages are fields here.
     fields: Vec<Field>,
-    /// What JSON has in place of this message: its own fields and those of inlined messages, sorted by name.
+    /// The JSON fields of this message, including those of inlined messages, sorted by name.
     slots: Vec<Slot>,
-    /// Indexes of slots that are written even if JSON has nothing for them, and of those that Go's JSON always has.
+    /// Indexes of the slots that are always encoded in protobuf, and of those that are always present in Go's JSON.
     always: Vec<usize>,
     shown: Vec<usize>,
-    /// Places of the messages that are inlined: they are always written.
+    /// Tag paths of the inlined messages, which are always encoded.
     inlines: Vec<Place>,
 }
 
@@ -66,22 +66,23 @@ struct Field {
     shape: Shape,
     /// A pointer in Go: may be absent.
     pointer: bool,
-    /// Whether Go's JSON shows the field if it is empty.
+    /// Whether Go's JSON includes the field even when it is empty.
     shown: bool,
 }
 
-/// A field as JSON has it.
+/// A JSON field and its position in the protobuf message.
 #[derive(Clone, Debug)]
 struct Slot {
     field: Field,
     place: Place,
 }
 
-/// Where a field is written: tags from the outermost message inwards, 16 bits each from the top.
+/// The position of a field: its tags from the outermost message inwards, packed 16 bits each from the most significant
+/// end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     path: u64,
-    /// How many inlined messages are around it.
+    /// Number of enclosing inlined messages.
     depth: u8,
 }
 
@@ -89,11 +90,11 @@ struct Place {
 enum Shape {
     One,
     List,
-    /// By strings.
+    /// A map with string keys.
     Map,
 }
 
-/// What a value is on the wire.
+/// The wire representation of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     String,
@@ -105,21 +106,21 @@ enum Kind {
     Time,
     MicroTime,
     Quantity,
-    /// Go's words in JSON, nanoseconds in a message of their own on the wire.
+    /// A Go duration string in JSON; nanoseconds in a wrapper message on the wire.
     Duration,
     IntOrString,
-    /// JSON text in a message of its own.
+    /// JSON text in a wrapper message.
     Raw,
-    /// Strings in a message of their own.
+    /// A list of strings in a wrapper message.
     Items,
     Message(MessageRef),
-    /// A message whose fields JSON has in the outer one.
+    /// A message whose fields are inlined into the parent in JSON.
     Inline(MessageRef),
-    /// A JSON schema, or something else.
+    /// A JSON schema or an alternative type.
     SchemaOr(Or, MessageRef),
 }
 
-/// What can be in place of a JSON schema.
+/// The alternative to a JSON schema in a `JSONSchemaPropsOr*` type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Or {
     Bool,
@@ -127,12 +128,12 @@ enum Or {
     Strings,
 }
 
-/// An object out of an envelope.
+/// An object decoded from an envelope.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
-    /// As the envelope says; may be empty.
+    /// From the envelope; may be empty.
     pub api_version: String,
-    /// As the envelope says; may be empty.
+    /// From the envelope; may be empty.
     pub kind: String,
     /// The object, with `apiVersion` and `kind`.
     pub value: Value,
@@ -145,14 +146,14 @@ impl Protobuf {
         table::build(schema)
     }
 
-    /// The one that all of this process share.
+    /// Returns the process-wide instance.
     #[must_use]
     pub fn shared() -> &'static Self {
         static SHARED: LazyLock<Protobuf> = LazyLock::new(|| Protobuf::build(Schema::shared()));
         &SHARED
     }
 
-    /// The message of a kind. Kinds of meta/v1 are known in every group.
+    /// Returns the message of a kind. The meta/v1 kinds are available in every group.
     #[must_use]
     pub fn find(&self, api_version: &str, kind: &str) -> Option<MessageRef> {
         const META: &str = "io.k8s.apimachinery.pkg.apis.meta";
@@ -165,7 +166,7 @@ impl Protobuf {
             "metrics" => "io.k8s.metrics.pkg.apis.metrics".to_owned(),
             first => format!("io.k8s.api.{first}"),
         };
-        // The groups of others may begin like ours: `batch.example.com`.
+        // Third-party groups may start like built-in ones: `batch.example.com`.
         let is_ours = !group.contains('.') || group.ends_with(".k8s.io");
         let own = self.names.get(format!("{package}.{version}.{kind}").as_str()).filter(|_| is_ours);
         own.or_else(|| {
@@ -176,23 +177,23 @@ impl Protobuf {
         .copied()
     }
 
-    /// An object from a body. `default` is the apiVersion and kind that an envelope without them stands for.
+    /// Decodes a body. `default` supplies the apiVersion and kind if the envelope has none.
     pub fn decode(&self, body: &[u8], default: Option<(&str, &str)>) -> Result<Decoded, DecodeError> {
         envelope::decode(self, body, default)
     }
 
-    /// A body from the JSON text of an object.
+    /// Encodes an object's JSON as a body.
     pub fn encode(&self, api_version: &str, kind: &str, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
         let message = self.find(api_version, kind).ok_or_else(|| EncodeError::unknown(api_version, kind))?;
         envelope::encode(self, message, api_version, kind, json)
     }
 
-    /// A message alone, without envelope, appended to `out`.
+    /// Appends a bare message, without envelope, to `out`.
     pub fn encode_message(&self, message: MessageRef, json: &[u8], out: &mut Vec<u8>) -> Result<(), EncodeError> {
         encode::message(self, message, json, out)
     }
 
-    /// A list from the JSON texts of its metadata and its items, in pieces that follow each other.
+    /// Encodes a list from the JSON of its metadata and items. Returns the body as two consecutive chunks.
     pub fn encode_list<'a>(
         &self,
         api_version: &str,
@@ -204,14 +205,14 @@ impl Protobuf {
         envelope::list(self, message, api_version, kind, metadata, items)
     }
 
-    /// An event of a watch, with its length before it. `object` is a body with its envelope.
+    /// Encodes a length-prefixed watch event. `object` is a body with its envelope.
     #[must_use]
     pub fn watch_frame(event: &str, object: &[u8]) -> Vec<u8> {
         envelope::watch_frame(event, object)
     }
 
     fn message(&self, message: MessageRef) -> &Message {
-        // References are made with the table.
+        // References are created only with the table, so the index is in range.
         &self.messages[message.0 as usize]
     }
 }
@@ -226,19 +227,19 @@ impl Message {
         self.slots.binary_search_by(|slot| (*slot.field.name).cmp(name)).ok()
     }
 
-    /// A field as JSON has it.
+    /// Looks up a field by JSON name, including fields of inlined messages.
     fn field(&self, name: &str) -> Option<&Field> {
         self.slots.get(self.by_name(name)?).map(|slot| &slot.field)
     }
 
-    /// For messages to people.
+    /// Returns the unqualified name, for error messages.
     fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or_default()
     }
 }
 
 impl Field {
-    /// Whether Go's JSON leaves the field out if it is empty, so that this is the same as none.
+    /// Whether Go's JSON omits the field when empty, making empty equivalent to absent.
     fn omits_empty(&self) -> bool {
         !self.pointer && !self.shown
     }

@@ -1,4 +1,4 @@
-//! From the table and the schema graph to messages.
+//! Builds message descriptors from the table and the schema graph.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::schema::{Object, Scalar, Schema, Type, TypeRef};
 
 const TABLE: &str = include_str!("table.txt");
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
-/// Inlined messages are nested at most so deep.
+/// Maximum nesting depth of inlined messages.
 const MOST_INLINED: u8 = 3;
 
 /// A line of the table.
@@ -56,7 +56,7 @@ pub(super) fn build(schema: &Schema) -> Protobuf {
     Protobuf { messages, names: builder.names }
 }
 
-/// The fields of a message as JSON has them.
+/// Collects the JSON fields of a message, including those of inlined messages.
 fn flatten(messages: &[Message], index: usize, outer: Place, slots: &mut Vec<Slot>, inlines: &mut Vec<Place>) {
     for field in &messages[index].fields {
         let place = Place::new(outer, field.tag);
@@ -73,7 +73,7 @@ fn flatten(messages: &[Message], index: usize, outer: Place, slots: &mut Vec<Slo
 struct Builder<'a> {
     schema: &'a Schema,
     names: HashMap<Arc<str>, MessageRef>,
-    /// The message that an inlined message is found in: the graph has its fields there.
+    /// The parent of each inlined message; the schema graph lists its fields there.
     holders: HashMap<String, String>,
 }
 
@@ -116,7 +116,7 @@ impl Builder<'_> {
         Some(Field { name: Arc::from(bare), tag: tag.parse().ok()?, kind, shape, pointer, shown })
     }
 
-    /// The type that the table tells.
+    /// Parses a type given explicitly in the table.
     fn explicit(&self, package: &str, text: &str) -> Option<(Shape, Kind)> {
         if let Some(item) = text.strip_prefix("[]") {
             return Some((Shape::List, self.explicit(package, item)?.1));
@@ -150,7 +150,7 @@ impl Builder<'_> {
         Some((Shape::One, kind))
     }
 
-    /// The type that the graph knows.
+    /// Looks up a field's type in the schema graph.
     fn known(&self, message: &str, field: &str) -> Option<(Shape, Kind)> {
         let mut name = message;
         loop {

@@ -1,4 +1,4 @@
-//! The golden objects of Kubernetes both ways, where they are at hand; hostile bytes.
+//! Round trips of upstream's golden objects, if available, and malformed input.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,8 @@ use super::*;
 
 static PROTOBUF: LazyLock<Protobuf> = LazyLock::new(|| Protobuf::build(&Schema::build()));
 
-/// Upstream's example objects: by `group.version.kind` JSON and protobuf. None where the reference data is not at hand.
+/// Upstream's example objects as JSON and protobuf, by `group.version.kind`. Empty if the reference data is
+/// unavailable.
 static GOLDEN: LazyLock<BTreeMap<String, (Value, Vec<u8>)>> = LazyLock::new(|| golden().unwrap_or_default());
 
 fn golden() -> Option<BTreeMap<String, (Value, Vec<u8>)>> {
@@ -46,12 +47,12 @@ fn names(object: &Value) -> (&str, &str) {
 #[test]
 fn golden_objects_go_both_ways() {
     if GOLDEN.is_empty() {
-        eprintln!("skipped: the golden objects are not at hand");
+        eprintln!("skipped: the golden objects are not available");
         return;
     }
     let (mut done, mut skipped) = (0, Vec::new());
     for (name, (json, bytes)) in GOLDEN.iter() {
-        // An event of a watch has neither version nor kind.
+        // A watch event has neither version nor kind.
         let (api_version, kind) = if name == "core.v1.WatchEvent" { ("v1", "WatchEvent") } else { names(json) };
         if PROTOBUF.find(api_version, kind).is_none() {
             skipped.push(format!("{api_version} {kind}"));
@@ -66,7 +67,7 @@ fn golden_objects_go_both_ways() {
         }
         assert_eq!(&decoded, json, "{name} from protobuf");
         PROTOBUF.settle_empty(api_version, kind, &mut decoded);
-        assert_eq!(&decoded, json, "{name} is as Go has it");
+        assert_eq!(&decoded, json, "{name} is already normalized");
         let message = PROTOBUF.find(api_version, kind).expect("found before");
         let text = json.to_string();
         let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, text.as_bytes());
@@ -76,7 +77,7 @@ fn golden_objects_go_both_ways() {
         let turned = turned(json).to_string();
         let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, turned.as_bytes());
         if !name.ends_with("WatchEvent") && !text.contains("fieldsV1") && !text.contains("apiVersion\":\"example.com") {
-            assert!(&encoded.expect("encodes") == bytes, "{name} with keys turned around");
+            assert!(&encoded.expect("encodes") == bytes, "{name} with reversed keys");
         }
         done += 1;
     }
@@ -92,7 +93,7 @@ fn golden_objects_go_both_ways() {
     assert_eq!((done, GOLDEN.len()), (90, 185), "the others are of alpha and beta versions");
 }
 
-/// The value with the keys of all objects the other way round.
+/// Reverses the key order of all objects.
 fn turned(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -128,7 +129,7 @@ fn fields_that_go_leaves_out_are_left_out() {
         PROTOBUF.omit_empty(api_version, kind, &mut given);
         assert_eq!(given, expected);
         PROTOBUF.omit_empty(api_version, kind, &mut given);
-        assert_eq!(given, expected, "once is enough");
+        assert_eq!(given, expected, "idempotent");
     };
     let container = json!({"name": "a", "stdin": false, "args": [], "image": "", "env": [{"name": "X", "value": ""}],
         "ports": [{"containerPort": 0, "hostPort": 0}], "resources": {"limits": {}}});
@@ -139,16 +140,16 @@ fn fields_that_go_leaves_out_are_left_out() {
         json!({"metadata": {}, "spec": {"priority": 0, "containers": [
             {"name": "a", "env": [{"name": "X"}], "ports": [{"containerPort": 0}], "resources": {}}]}}),
     );
-    // What Go has a pointer to is something even if it is empty; some fields are always written.
+    // Pointer fields are kept even when empty, and some fields are always written.
     let pod = json!({"spec": {"enableServiceLinks": false, "containers": [], "securityContext": {"runAsUser": 0},
         "volumes": [{"name": "v", "emptyDir": {}}]}, "status": {}});
     check("v1", "Pod", pod.clone(), pod);
-    // Entries of maps and items of lists are no fields; fields in them are.
+    // Map entries and list items are kept; fields within them are omitted as usual.
     let map = json!({"metadata": {"annotations": {"a": ""}}, "data": {"a": ""}, "binaryData": {}});
     check("v1", "ConfigMap", map, json!({"metadata": {"annotations": {"a": ""}}, "data": {"a": ""}}));
     let revision = json!({"data": {"spec": {"hostNetwork": false}}, "revision": 0});
     check("apps/v1", "ControllerRevision", revision.clone(), revision);
-    // Nothing is known of the kinds of others.
+    // Third-party kinds are left unchanged.
     let foreign = json!({"spec": {"paused": false}});
     check("apps.example.com/v1", "Deployment", foreign.clone(), foreign);
 }
@@ -160,7 +161,7 @@ fn fields_that_go_always_writes_are_added() {
         PROTOBUF.settle_empty(api_version, kind, &mut given);
         assert_eq!(given, expected);
         PROTOBUF.settle_empty(api_version, kind, &mut given);
-        assert_eq!(given, expected, "once is enough");
+        assert_eq!(given, expected, "idempotent");
         seen_by_go.as_object_mut().expect("an object").retain(|key, _| !["kind", "apiVersion"].contains(&key.as_str()));
         assert_eq!(given, seen_by_go);
     };
@@ -169,7 +170,7 @@ fn fields_that_go_always_writes_are_added() {
     check("networking.k8s.io/v1", "Ingress", json!({}), json!({"metadata": {}, "spec": {}, "status": status}));
     let map = json!({"metadata": {"name": "a"}, "data": {"a": ""}});
     check("v1", "ConfigMap", map.clone(), map);
-    // In items of lists as well, and where a time or an amount is not known.
+    // Also within list items, and for unset times and quantities.
     let pod = |amount: Value, resources: Value, condition: Value| {
         let env = json!([{"name": "X", "valueFrom": {"resourceFieldRef": amount}}]);
         let container = json!({"name": "a", "env": env, "resources": resources});
@@ -243,7 +244,7 @@ fn bad_bytes_say_what_is_wrong() {
         pod(b"\x0a\x03\x0a\x01\xff"),
         pod(b"\x04"),
         pod(b"\x7f"),
-        // A pod's resources with a quantity that is none.
+        // A pod's resources with an invalid quantity.
         pod(b"\x12\x13\x12\x11\x42\x0f\x0a\x0d\x0a\x03cpu\x12\x06\x0a\x04much"),
     ];
     expect![[r#"
@@ -273,7 +274,7 @@ fn an_entry_without_bytes_holds_none() {
 
 #[test]
 fn depth_and_size_are_bounded() {
-    // A schema in a schema in a schema …: field 28 is `not`.
+    // Deeply nested schemas: field 28 is `not`.
     let mut schema = Vec::new();
     for _ in 0..10_000 {
         let mut outer = Vec::new();
@@ -323,7 +324,7 @@ proptest! {
                 bytes[at] = byte;
             }
             if let Ok(decoded) = PROTOBUF.decode(&bytes, None) {
-                // What was read can be written, unless it holds what JSON cannot.
+                // Anything that decodes can be encoded again.
                 let text = decoded.value.to_string();
                 PROTOBUF.encode(&decoded.api_version, &decoded.kind, text.as_bytes()).expect("encodes");
             }

@@ -35,19 +35,19 @@ pub(super) fn field(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Bytes of a varint.
+/// Returns the encoded length of a varint.
 pub(super) fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Begins a field whose length is not known yet; [`close`] wants what this returns.
+/// Starts a length-delimited field of unknown length. Pass the result to [`close`].
 pub(super) fn open(out: &mut Vec<u8>, tag: u32) -> usize {
     key(out, tag, BYTES);
     out.push(0);
     out.len()
 }
 
-/// Ends a field: puts its length before it.
+/// Ends a field started by [`open`] and writes its length prefix.
 pub(super) fn close(out: &mut Vec<u8>, start: usize) {
     let length = out.len() - start;
     let more = varint_len(length as u64) - 1;
@@ -122,7 +122,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Skips the value of a field that is not known.
+    /// Skips the value of an unknown field.
     pub(super) fn skip(&mut self, wire: u8) -> Result<(), DecodeError> {
         let mut groups = 0_usize;
         let mut wire = wire;

@@ -1,4 +1,4 @@
-//! From schemars' definitions and the fact table to the graph.
+//! Builds the schema graph from schemars' definitions and the marker table.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) fn schema() -> Schema {
 #[derive(Default)]
 struct Builder {
     schema: Schema,
-    /// Types without name, so that there is one of each.
+    /// Interned anonymous types.
     scalars: HashMap<Scalar, TypeRef>,
     lists: HashMap<TypeRef, TypeRef>,
     maps: HashMap<TypeRef, TypeRef>,
@@ -55,7 +55,7 @@ impl Builder {
         new
     }
 
-    /// Gives a definition its place in the graph, so that others can refer to it.
+    /// Reserves a definition's index in the graph, so that other types can refer to it.
     fn declare(&mut self, name: &str) {
         let ty = match special(name) {
             Some(Type::Scalar(scalar)) => self.scalar(scalar),
@@ -95,9 +95,9 @@ impl Builder {
         }
     }
 
-    /// `atomic` means the list or the map, whichever the field is.
+    /// Resolves `atomic` to the list type or the map type, depending on the field's type.
     fn settle(&self, mut facts: Facts, ty: TypeRef) -> Facts {
-        // Bytes are a list of bytes to Go.
+        // In Go, bytes are a slice.
         let is_list = matches!(self.schema.get(ty), Type::List(_) | Type::Scalar(Scalar::Bytes));
         if facts.list == ListKind::Atomic && !is_list {
             facts.list = ListKind::Undeclared;
@@ -169,13 +169,13 @@ impl Builder {
     }
 }
 
-/// `metadata` is never required, whatever k8s-openapi says.
+/// `metadata` is never required, even if k8s-openapi declares it so.
 fn is_required(definition: &Value, field: &str) -> bool {
     let required = definition.get("required").and_then(Value::as_array);
     field != "metadata" && required.is_some_and(|required| required.iter().any(|name| name.as_str() == Some(field)))
 }
 
-/// Definitions that are no structs.
+/// Returns the type of definitions that are not structs.
 fn special(name: &str) -> Option<Type> {
     const META: &str = "io.k8s.apimachinery.pkg.";
     const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.";

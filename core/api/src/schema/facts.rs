@@ -1,4 +1,4 @@
-//! The fact table: list types, merge strategies, Go type names and defaults of fields.
+//! The marker table: list types, merge strategies, Go type names and defaults of fields.
 //!
 //! Source: field markers and struct tags of Kubernetes v1.36, in the compact form that `facts.txt` explains.
 
@@ -7,16 +7,16 @@ use std::collections::HashMap;
 
 const TABLE: &str = include_str!("facts.txt");
 
-/// What is known of a field besides its type.
+/// The markers and struct tags of a field, such as `+listType` and `patchStrategy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// How server-side apply sees the list.
+    /// The list type for server-side apply.
     pub list: ListKind,
-    /// How server-side apply sees the map or struct.
+    /// The map or struct type for server-side apply.
     pub map: MapKind,
     /// Strategic merge merges the list instead of replacing it.
     pub merge: bool,
-    /// The key by which strategic merge finds equal items.
+    /// The key by which strategic merge matches list items.
     pub merge_key: Option<Cow<'static, str>>,
     /// Strategic merge may drop the keys that a `$retainKeys` directive does not name.
     pub retain_keys: bool,
@@ -24,11 +24,11 @@ pub struct Facts {
     pub replace: bool,
     /// Go's name of the type, where it does not follow from the schema: `v1.RestartPolicy`.
     pub go: Option<&'static str>,
-    /// The default that OpenAPI tells, as JSON.
+    /// The OpenAPI default, as JSON.
     pub default: Option<&'static str>,
 }
 
-/// How server-side apply sees a list.
+/// The server-side apply topology of a list (`x-kubernetes-list-type`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ListKind {
     /// Nothing is declared: atomic in effect.
@@ -38,23 +38,24 @@ pub enum ListKind {
     Atomic,
     /// Unique scalars.
     Set,
-    /// Objects told apart by these fields.
+    /// Objects identified by these key fields.
     Map(Box<[Cow<'static, str>]>),
 }
 
-/// How server-side apply sees a map or struct.
+/// The server-side apply topology of a map or struct (`x-kubernetes-map-type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MapKind {
     /// Nothing is declared: granular in effect.
     #[default]
     Undeclared,
-    /// Each entry has its owner.
+    /// Each entry is owned separately.
     Granular,
     /// One value, owned as a whole.
     Atomic,
 }
 
-/// Facts by definition name (`io.k8s.api.core.v1.PodSpec`), then field; an empty field stands for the type itself.
+/// Markers by definition name (`io.k8s.api.core.v1.PodSpec`), then by field; an empty field name stands for the type
+/// itself.
 pub(crate) struct Table(HashMap<(&'static str, &'static str), HashMap<&'static str, Facts>>);
 
 impl Table {
@@ -77,7 +78,7 @@ impl Table {
         Self(table)
     }
 
-    /// The facts about one definition's fields.
+    /// Returns the markers of one definition's fields.
     pub(crate) fn of<'a>(&'a self, definition: &'a str) -> Option<&'a HashMap<&'static str, Facts>> {
         let (package, name) = definition.rsplit_once('.')?;
         self.0.get(&(package, name))
@@ -90,7 +91,7 @@ impl Facts {
         match (word, value) {
             ("atomic", _) if of_type => self.map = MapKind::Atomic,
             ("granular", _) => self.map = MapKind::Granular,
-            // Whether the field is a list or a map is the builder's to know.
+            // The builder resolves whether the field is a list or a map.
             ("atomic", _) => self.list = ListKind::Atomic,
             ("set", _) => self.list = ListKind::Set,
             ("map", Some(keys)) => self.list = ListKind::Map(keys.split(',').map(Cow::Borrowed).collect()),

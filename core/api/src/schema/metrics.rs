@@ -1,4 +1,4 @@
-//! metrics.k8s.io/v1beta1, which k8s-openapi does not have: what nodes and pods use.
+//! Schema of metrics.k8s.io/v1beta1 (node and pod resource usage), which k8s-openapi does not provide.
 //!
 //! Source of names and types: k8s.io/metrics/pkg/apis/metrics/v1beta1/types.go.
 
@@ -18,28 +18,28 @@ pub(super) fn name(kind: &str) -> String {
 pub(super) fn kinds() -> [(&'static str, &'static str, Value); 2] {
     let usage = (
         "usage",
-        json!({"description": "What is in use, by resource.", "type": "object",
+        json!({"description": "Usage by resource.", "type": "object",
         "additionalProperties": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.api.resource.Quantity"}}),
     );
     let containers = (
         "containers",
-        json!({"description": "What each container uses.", "type": "array",
+        json!({"description": "Resource usage of each container.", "type": "array",
         "items": {"$ref": format!("#/$defs/{PACKAGE}.ContainerMetrics")}}),
     );
     [
-        ("NodeMetrics", "NodeMetricsList", measured("What a node uses.", usage)),
-        ("PodMetrics", "PodMetricsList", measured("What the containers of a pod use.", containers)),
+        ("NodeMetrics", "NodeMetricsList", measured("Resource usage of a node.", usage)),
+        ("PodMetrics", "PodMetricsList", measured("Resource usage of a pod's containers.", containers)),
     ]
 }
 
-/// The definition of a container's part.
+/// Returns the definition of `ContainerMetrics`.
 pub(super) fn container() -> Value {
     json!({
-        "description": "What a container uses.",
+        "description": "Resource usage of a container.",
         "type": "object",
         "properties": {
             "name": {"description": "Name of the container in its pod.", "type": "string"},
-            "usage": {"description": "What is in use, by resource.", "type": "object",
+            "usage": {"description": "Usage by resource.", "type": "object",
                 "additionalProperties": {"$ref": "#/$defs/io.k8s.apimachinery.pkg.api.resource.Quantity"}},
         },
         "required": ["name", "usage"],
@@ -57,8 +57,8 @@ fn measured(description: &str, (name, what): (&str, Value)) -> Value {
             },
             "kind": {"description": "The kind of this object, in CamelCase.", "type": "string"},
             "metadata": {"description": "Standard metadata of an object.", "$ref": format!("#/$defs/{META}.ObjectMeta")},
-            "timestamp": {"description": "Until when it was measured.", "$ref": format!("#/$defs/{META}.Time")},
-            "window": {"description": "Over which time it was measured, such as `10.5s`.", "type": "string"},
+            "timestamp": {"description": "End of the measurement window.", "$ref": format!("#/$defs/{META}.Time")},
+            "window": {"description": "Length of the measurement window, such as `10.5s`.", "type": "string"},
         },
         "required": ["timestamp", "window", name],
     });

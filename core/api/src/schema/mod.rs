@@ -1,9 +1,9 @@
 //! The schema graph: every type, every field, in one place.
 //!
-//! Joined from k8s-openapi's schemars output (names, types) and our own fact tables (list types and keys, merge
-//! strategies, Go type names). Serves decoding, defaulting, patches, OpenAPI and explain.
+//! Built from k8s-openapi's schemars output (names, types) and the marker table (list types and keys, merge strategies,
+//! Go type names). Used for decoding, defaulting, patches, OpenAPI and explain.
 //!
-//! Architecture invariant: descriptions are not held in memory; OpenAPI asks schemars for them again.
+//! Architecture invariant: descriptions are not held in memory; OpenAPI regenerates them from schemars.
 
 mod build;
 mod facts;
@@ -21,7 +21,7 @@ pub use facts::{Facts, ListKind, MapKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TypeRef(pub u32);
 
-/// The graph. Takes a few milliseconds to build, immutable.
+/// The schema graph. Immutable; takes a few milliseconds to build.
 #[derive(Debug, Default)]
 pub struct Schema {
     types: Vec<Type>,
@@ -40,16 +40,16 @@ pub enum Type {
     Map(TypeRef),
     /// Items of one type.
     List(TypeRef),
-    /// A value without parts.
+    /// A scalar value.
     Scalar(Scalar),
-    /// Anything: raw JSON that is kept as it is.
+    /// Untyped JSON, preserved as is.
     Any,
 }
 
-/// Values without parts.
+/// Scalar types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scalar {
-    /// Text.
+    /// A string.
     String,
     /// `true` or `false`.
     Bool,
@@ -57,7 +57,7 @@ pub enum Scalar {
     Int32,
     /// 64 bits, signed.
     Int64,
-    /// A number with fraction.
+    /// A floating-point number.
     Double,
     /// Bytes, written as base64.
     Bytes,
@@ -65,7 +65,7 @@ pub enum Scalar {
     Time,
     /// Time to the microsecond.
     MicroTime,
-    /// A 32-bit number or text.
+    /// A 32-bit integer or a string.
     IntOrString,
     /// A quantity such as `100m`.
     Quantity,
@@ -76,7 +76,7 @@ pub enum Scalar {
 pub struct Object {
     /// Definition name, such as `io.k8s.api.core.v1.PodSpec`.
     pub name: Arc<str>,
-    /// Whether server-side apply sees it as one value.
+    /// Whether server-side apply treats it as atomic.
     pub map: MapKind,
     /// Sorted by name.
     fields: Box<[Field]>,
@@ -101,7 +101,7 @@ impl Schema {
         build::schema()
     }
 
-    /// The one that all of this process share.
+    /// Returns the process-wide instance.
     #[must_use]
     pub fn shared() -> &'static Self {
         static SHARED: LazyLock<Schema> = LazyLock::new(Schema::build);
@@ -141,7 +141,7 @@ impl Schema {
         }
     }
 
-    /// The type that a dotted path of fields leads to, through lists and maps: `spec.containers.ports`.
+    /// Returns the field at a dotted path, looking through lists and maps: `spec.containers.ports`.
     #[must_use]
     pub fn walk(&self, from: TypeRef, path: &str) -> Option<&Field> {
         let mut ty = from;
@@ -215,7 +215,7 @@ impl Object {
 }
 
 impl Field {
-    /// What is known of the field besides its type.
+    /// Returns the field's markers.
     #[must_use]
     pub fn facts(&self) -> &Facts {
         static NONE: Facts = Facts {
@@ -251,8 +251,8 @@ impl Scalar {
     }
 }
 
-/// All definitions as schemars tells them, with descriptions; references read `#/$defs/NAME`.
-/// Takes milliseconds and megabytes: for OpenAPI documents only, and not to be kept.
+/// Returns all schemars definitions, with descriptions; references have the form `#/$defs/NAME`. Takes milliseconds and
+/// megabytes: use only for OpenAPI documents, and do not cache.
 pub(crate) fn descriptions() -> Map<String, Value> {
     roots::documented()
 }

@@ -1,4 +1,4 @@
-//! The kinds that the graph is built from. Adding a kind is adding a line.
+//! The kinds from which the schema graph is built. Each kind needs one line in `register`.
 
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -89,7 +89,7 @@ fn register(roots: &mut Roots) {
     roots.part::<meta::ListMeta>();
 }
 
-/// What only documents speak of.
+/// Registers the types that appear only in OpenAPI documents.
 fn document(roots: &mut Roots) {
     roots.part::<meta::APIGroupList>();
     roots.part::<meta::APIResourceList>();
@@ -108,7 +108,7 @@ pub(super) struct Root {
     pub(super) definition: String,
 }
 
-/// The definitions as schemars tells them, descriptions and all, with lists added; and what kind each describes.
+/// Returns the schemars definitions, with descriptions and added list kinds, and the kind that each describes.
 pub(super) fn definitions() -> (Map<String, Value>, Vec<Root>) {
     let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), written: Vec::new() };
     register(&mut roots);
@@ -117,7 +117,7 @@ pub(super) fn definitions() -> (Map<String, Value>, Vec<Root>) {
     (definitions, roots.roots)
 }
 
-/// All definitions, with those that only documents speak of.
+/// Returns all definitions, including those that appear only in OpenAPI documents.
 pub(super) fn documented() -> Map<String, Value> {
     let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), written: Vec::new() };
     register(&mut roots);
@@ -130,7 +130,7 @@ pub(super) fn documented() -> Map<String, Value> {
 struct Roots {
     generator: SchemaGenerator,
     roots: Vec<Root>,
-    /// Definitions that are written by hand.
+    /// Definitions that do not come from schemars.
     written: Vec<(String, Value)>,
 }
 
@@ -169,13 +169,13 @@ impl Roots {
         self.roots.push(Root { gvk: ("*", "v1", kind), definition: T::schema_name().into_owned() });
     }
 
-    /// A type that is no kind.
+    /// Registers a type that is not a kind.
     fn part<T: JsonSchema>(&mut self) {
         self.generator.subschema_for::<T>();
     }
 }
 
-/// k8s-openapi has one generic list without schema.
+/// Builds the definition of a list kind; k8s-openapi has only a generic list without a schema.
 fn list_definition(list_kind: &str, kind: &str, item: &str) -> Value {
     json!({
         "description": format!("{list_kind} is a list of {kind} objects."),

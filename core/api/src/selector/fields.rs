@@ -31,13 +31,13 @@ impl Fields {
         self.terms.is_empty()
     }
 
-    /// The value that `field` must have, if the selector demands one: lets lists use an index.
+    /// Returns the value that the selector requires for `field`, if any. Lets lists use an index.
     #[must_use]
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|(name, _, equal)| *equal && name == field).map(|(_, value, _)| value.as_str())
     }
 
-    /// Whether an object is selected whose fields `lookup` tells. A field without value counts as empty.
+    /// Whether the selector matches the fields returned by `lookup`. A missing field counts as empty.
     #[must_use]
     pub fn matches<S: AsRef<str>>(&self, lookup: impl Fn(&str) -> Option<S>) -> bool {
         self.terms.iter().all(|(field, value, equal)| {
@@ -64,7 +64,7 @@ impl fmt::Display for Fields {
     }
 }
 
-/// Splits at commas that no backslash precedes.
+/// Splits at unescaped commas.
 fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let (mut start, mut escaped) = (0, false);

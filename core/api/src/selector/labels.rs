@@ -1,4 +1,4 @@
-//! Label selectors: conditions on labels, all of which must hold.
+//! Label selectors: a conjunction of requirements on labels.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,11 +11,11 @@ use crate::meta::LabelSelector;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels {
     requirements: Vec<Requirement>,
-    /// Selects nothing, whatever the requirements are: what a missing selector means.
+    /// Matches nothing regardless of the requirements, like a nil selector.
     nothing: bool,
 }
 
-/// One condition on one label.
+/// A requirement on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Requirement {
     key: String,
@@ -24,7 +24,7 @@ pub(super) struct Requirement {
     values: Vec<String>,
 }
 
-/// What a condition asks of a label.
+/// The operator of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operator {
     Equals,
@@ -77,7 +77,7 @@ impl Labels {
         Self { requirements: map.iter().map(requirement).collect(), nothing: false }
     }
 
-    /// Selects nothing: what a missing `LabelSelector` means.
+    /// Returns a selector that matches nothing, as a missing `LabelSelector` does.
     #[must_use]
     pub fn nothing() -> Self {
         Self { requirements: Vec::new(), nothing: true }
@@ -94,7 +94,7 @@ impl Labels {
         !self.nothing && self.requirements.is_empty()
     }
 
-    /// The value that the label `key` must have, if the selector demands one.
+    /// Returns the value that the selector requires for label `key`, if any.
     #[must_use]
     pub fn exact(&self, key: &str) -> Option<&str> {
         self.requirements.iter().find(|requirement| requirement.key == key).and_then(|requirement| {
@@ -111,13 +111,13 @@ impl Labels {
         self.matches_by(|key| labels.get(key).map(String::as_str))
     }
 
-    /// Whether an object with these labels is selected; an object without labels has none.
+    /// Like [`Self::matches`]; `None` is treated as no labels.
     #[must_use]
     pub fn matches_optional(&self, labels: Option<&BTreeMap<String, String>>) -> bool {
         self.matches_by(|key| labels.and_then(|labels| labels.get(key)).map(String::as_str))
     }
 
-    /// Whether an object is selected whose labels `lookup` tells.
+    /// Whether the selector matches the labels returned by `lookup`.
     #[must_use]
     pub fn matches_by<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing && self.requirements.iter().all(|requirement| requirement.holds(lookup(&requirement.key)))
@@ -125,7 +125,7 @@ impl Labels {
 }
 
 impl Requirement {
-    /// A condition whose key and values are valid.
+    /// Creates a requirement, validating its key and values.
     pub(super) fn checked(key: &str, operator: Operator, mut values: Vec<String>) -> Result<Self, ParseSelectorError> {
         let mut problems = Vec::new();
         let key_problems = label::key_problems(key);

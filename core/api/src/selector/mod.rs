@@ -11,7 +11,7 @@ pub use fields::Fields;
 pub use labels::Labels;
 pub use nodes::selects_node;
 
-/// Text that is no selector, in Kubernetes' wording.
+/// A selector parse error, in upstream's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ParseSelectorError(pub String);

@@ -1,4 +1,4 @@
-//! Node selectors: terms of which one must hold.
+//! Node selectors: a disjunction of terms.
 
 use std::collections::BTreeMap;
 

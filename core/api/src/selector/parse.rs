@@ -1,10 +1,10 @@
-//! The parser of label selectors. Its complaints are upstream's, since clients show them.
+//! Label selector parser. Error messages match upstream's, because clients display them.
 
 use super::ParseSelectorError;
 use super::labels::{Operator, Requirement};
 use crate::label;
 
-/// The conditions of a selector, in the order written.
+/// Parses the requirements of a selector, in input order.
 pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, ParseSelectorError> {
     let mut parser = Parser { tokens: tokens(text), at: 0 };
     let mut requirements = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, ParseSelector
     }
 }
 
-/// A piece of the text.
+/// A lexical token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token<'a> {
     /// A key, a value, or one of the words `in` and `notin`.
@@ -97,7 +97,7 @@ impl<'a> Parser<'a> {
         };
         let problems = label::key_problems(key);
         if !problems.is_empty() {
-            // Upstream prints an empty path so.
+            // Upstream prints an empty field path as `<nil>`.
             return Err(ParseSelectorError(format!("<nil>: Invalid value: {key:?}: {}", problems.join("; "))));
         }
         if negated {
@@ -127,7 +127,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// The single value of a comparison; nothing at all is the empty value.
+    /// Parses the value of a comparison; a missing value is the empty string.
     fn value(&mut self) -> Result<String, ParseSelectorError> {
         match self.peek() {
             Token::End | Token::Symbol(",") => Ok(String::new()),
