@@ -1,5 +1,9 @@
 //! The write-ahead log: preallocated segments of checksummed frames.
 //!
+//! ```text
+//! log-<first index, 16 hex digits>
+//!   frame: magic, length of the payload, crc32c of the payload; payload = one or more entries; padded to 8 bytes
+//! ```
 //! A frame is one group commit: one `write` followed by one `fdatasync`, after which the next frame may be written.
 //! After a crash only the last frame can therefore be torn, and none of it was acknowledged. A damaged frame followed
 //! by an intact one is corruption.

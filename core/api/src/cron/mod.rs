@@ -55,6 +55,7 @@ pub fn zone(name: &str) -> Option<TimeZone> {
 impl Schedule {
     /// Parses a schedule.
     ///
+    /// # Errors
     /// If the schedule is invalid; the message is upstream's.
     pub fn parse(text: &str) -> Result<Self, String> {
         parse::schedule(text)
