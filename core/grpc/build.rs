@@ -1,8 +1,8 @@
-//! Turns the `.proto` files beside it into Rust: `protox` reads them, so that no `protoc` is needed.
+//! Generates Rust code from the `.proto` files. `protox` parses them, so `protoc` is not needed.
 
 use std::error::Error;
 
-/// One file a protocol; each becomes the module of its name in `src/lib.rs`.
+/// One file per protocol; each becomes a module in `src/lib.rs`.
 const PROTOCOLS: &[&str] = &[
     "proto/cri.proto",
     "proto/csi.proto",

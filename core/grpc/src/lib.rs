@@ -1,7 +1,7 @@
-//! The gRPC services that a node speaks with programs beside it, over Unix sockets.
+//! gRPC protocols between a node and its runtimes and plugins, over Unix sockets.
 //!
-//! Messages and services are made from the files in `proto/`, which hold the names and numbers of the protocols and
-//! nothing else. [`connect`] reaches a server, [`listen`] takes the calls of clients.
+//! Messages and services are generated from the files in `proto/`, which contain only the protocols' names and field
+//! numbers. [`connect`] creates a client channel, and [`listen`] a server's listener.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,38 +14,38 @@ use tonic::transport::{Channel, Endpoint};
 
 pub use tonic;
 
-/// How a kubelet speaks with a container runtime (`runtime.v1`).
+/// Container Runtime Interface (`runtime.v1`).
 #[allow(clippy::all)]
 pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
 
-/// Storage drivers (`csi`, v1).
+/// Container Storage Interface (`csi`, v1).
 #[allow(clippy::all)]
 pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// How vendors tell a node of their devices (`deviceplugin`, v1beta1).
+/// Device plugin API (`deviceplugin`, v1beta1).
 #[allow(clippy::all)]
 pub mod device_plugin {
     tonic::include_proto!("v1beta1");
 }
 
-/// Who has which of a node's devices (`podresources`, v1).
+/// Pod resources API, which reports device assignments (`podresources`, v1).
 #[allow(clippy::all)]
 pub mod pod_resources {
     tonic::include_proto!("v1");
 }
 
-/// How plugins make themselves known to a node (`pluginregistration`, v1).
+/// Plugin registration API (`pluginregistration`, v1).
 #[allow(clippy::all)]
 pub mod registration {
     tonic::include_proto!("pluginregistration");
 }
 
-/// A channel to the server that listens on `socket`. It connects at the first call, and again after the server has gone and
-/// come back; until then calls fail with `Unavailable`.
+/// Returns a channel to the server on `socket`. It connects on the first call and reconnects after a server restart;
+/// calls fail with `Unavailable` while the server is down.
 pub fn connect(socket: &Path) -> Channel {
     let socket = socket.to_owned();
     endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
@@ -54,8 +54,8 @@ pub fn connect(socket: &Path) -> Channel {
     }))
 }
 
-/// The same for a socket in a place where others may put links: `open` finds it for each connection, as a path descriptor
-/// (`O_PATH`), and what it has found is what the channel connects to.
+/// Like [`connect`], for a socket in a directory where others can create symlinks. For each connection `open` resolves
+/// the socket to an `O_PATH` descriptor, and the channel connects to exactly that file.
 pub fn connect_to(open: impl Fn() -> io::Result<OwnedFd> + Send + Sync + 'static) -> Channel {
     endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
         let found = open();
@@ -67,15 +67,14 @@ pub fn connect_to(open: impl Fn() -> io::Result<OwnedFd> + Send + Sync + 'static
 }
 
 fn endpoint() -> Endpoint {
-    // The name goes into the `:authority` of each request, where servers expect a host.
+    // The host is sent as each request's `:authority`, which servers expect to be a host name.
     Endpoint::from_static("http://localhost")
 }
 
-/// The connections that clients open to `socket`, for `Server::serve_with_incoming`. It takes the place of whatever is left
-/// there of a server that has ended.
+/// Listens on `socket`, for `Server::serve_with_incoming`. Replaces any stale file at that path.
 ///
 /// # Errors
-/// If the folder is missing or may not be written.
+/// If the directory is missing or not writable.
 pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
     match std::fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,4 +1,4 @@
-//! Calls over a Unix socket reach a server, also one that has come back.
+//! Tests that calls over a Unix socket reach a server, including after a restart.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ impl Registration for Plugin {
     }
 }
 
-/// Serves until the token is cancelled; the task ends when all connections have.
+/// Serves until the token is cancelled. The task ends when all connections have closed.
 fn serve(socket: &Path, name: &'static str) -> (CancellationToken, JoinHandle<()>) {
     let incoming = corten_grpc::listen(socket).unwrap();
     let stop = CancellationToken::new();

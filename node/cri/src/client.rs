@@ -1,4 +1,4 @@
-//! Calls to a container runtime.
+//! gRPC client of a CRI runtime.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,24 +9,24 @@ use corten_grpc::cri::runtime_service_client::RuntimeServiceClient;
 use corten_grpc::tonic::transport::Channel;
 use corten_grpc::tonic::{Code, Response, Status};
 
-/// How long a runtime may take for an answer, as upstream for its slowest call. Only pulls and commands take any time.
+/// Timeout of a call, matching upstream's longest. Only pulls and exec have no timeout.
 const PATIENCE: Duration = Duration::from_secs(240);
-/// Most bytes of an answer, as upstream.
+/// Maximum response size in bytes, as upstream.
 const LIMIT: usize = 16 << 20;
 
-/// The socket that an endpoint names: `unix:///run/containerd/containerd.sock`, or the path alone.
+/// Parses an endpoint, either `unix:///run/containerd/containerd.sock` or a plain path, into a socket path.
 ///
 /// # Errors
-/// If it is neither.
+/// If it has neither form.
 pub fn socket(endpoint: &str) -> Result<PathBuf, String> {
     let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
     if path.is_absolute() && path.file_name().is_some() {
         return Ok(path.to_owned());
     }
-    Err("it must be a Unix socket, such as unix:///run/containerd/containerd.sock".to_owned())
+    Err("expected a Unix socket, such as unix:///run/containerd/containerd.sock".to_owned())
 }
 
-/// A runtime's two services.
+/// Clients of the runtime service and the image service.
 #[derive(Clone)]
 pub(crate) struct Client {
     runtime: RuntimeServiceClient<Channel>,
@@ -34,7 +34,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects at the first call, and again whenever the runtime has come back.
+    /// Creates a client that connects lazily and reconnects after a runtime restart.
     pub(crate) fn new(runtime: &Path, images: &Path) -> Self {
         let channel = corten_grpc::connect(runtime);
         let for_images = if images == runtime { channel.clone() } else { corten_grpc::connect(images) };
@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    /// To be called once; clones share the connection.
+    /// Returns a client for one call. Clones share the connection.
     pub(crate) fn runtime(&self) -> RuntimeServiceClient<Channel> {
         self.runtime.clone()
     }
@@ -54,17 +54,17 @@ impl Client {
     }
 }
 
-/// The answer to a call, or a failure with this reason.
+/// Awaits a call. Any failure, including NotFound, becomes an error with the given reason.
 pub(crate) async fn answer<T>(
     reason: &'static str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, PortError> {
     found(reason, call)
         .await?
-        .ok_or_else(|| PortError { reason, message: "the container runtime has no such".to_owned() })
+        .ok_or_else(|| PortError { reason, message: "not found in the container runtime".to_owned() })
 }
 
-/// The same for what may not be there.
+/// Awaits a call, mapping NotFound to `None`.
 pub(crate) async fn found<T>(
     reason: &'static str,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -74,16 +74,16 @@ pub(crate) async fn found<T>(
         Ok(Err(status)) if status.code() == Code::NotFound => Ok(None),
         Ok(Err(status)) => Err(failed(reason, &status)),
         Err(_) => {
-            let message = format!("the container runtime has not answered for {} s", PATIENCE.as_secs());
+            let message = format!("the container runtime did not respond within {} s", PATIENCE.as_secs());
             Err(PortError { reason, message })
         }
     }
 }
 
-/// What a runtime says of a failure; of one that it had no say in, what happened.
+/// Converts a gRPC status to an error: the runtime's message, or the transport error if it is unreachable.
 pub(crate) fn failed(reason: &'static str, status: &Status) -> PortError {
     let message = match status.code() {
-        Code::Unavailable => format!("the container runtime is out of reach: {}", corten_base::chain(status)),
+        Code::Unavailable => format!("the container runtime is unreachable: {}", corten_base::chain(status)),
         _ => status.message().to_owned(),
     };
     PortError { reason, message }

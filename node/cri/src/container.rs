@@ -1,4 +1,4 @@
-//! From a container to what a runtime is told, and back: pure.
+//! Conversions between container specs and CRI container configs and statuses. Performs no I/O.
 
 use std::path::Path;
 
@@ -19,8 +19,8 @@ use crate::info::Features;
 use crate::labels::{CONTAINER_NAME, IMAGE, STREAMS, labels, text};
 use crate::sandbox::resources;
 
-/// What a container must not see of the kernel, and what it must not write to, unless the pod says so. A runtime hides
-/// nothing by itself. Source: pkg/securitycontext/util.go of Kubernetes v1.36.
+/// Default masked and read-only paths, which apply unless the pod opts out. CRI runtimes mask nothing by default.
+/// Source: pkg/securitycontext/util.go of Kubernetes v1.36.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -46,24 +46,24 @@ fn device(own: &ports::Device) -> Device {
     Device { container_path: path(&own.target), host_path: path(&own.source), permissions: own.access.clone() }
 }
 
-/// A container in a sandbox. What the runtime would leave out without a word is refused.
+/// Builds the CRI config of a container. Rejects settings that the runtime would silently ignore.
 pub(crate) fn container(
     spec: &ContainerSpec,
     pod: &PodSandboxConfig,
     features: Features,
 ) -> Result<ContainerConfig, PortError> {
     if spec.user.strict && !features.strict_groups {
-        return Err(refused("the container runtime does not know supplementalGroupsPolicy Strict".to_owned()));
+        return Err(refused("the container runtime does not support supplementalGroupsPolicy Strict".to_owned()));
     }
     let log_path = spec.log_path.strip_prefix(&pod.log_directory);
-    let log_path = log_path.map_err(|_| refused(format!("its log {:?} is in a strange place", spec.log_path)))?;
+    let log_path = log_path.map_err(|_| refused(format!("log path {:?} is outside the sandbox's log directory", spec.log_path)))?;
     let mut own = pod.labels.clone();
     own.insert(CONTAINER_NAME.to_owned(), spec.name.clone());
     let streams = [(spec.stdin, "stdin"), (spec.tty, "tty")].into_iter().filter_map(|(has, name)| has.then_some(name));
     Ok(ContainerConfig {
         metadata: Some(ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
         image: Some(ImageSpec { image: spec.image.clone(), ..ImageSpec::default() }),
-        // The image's words are in there already.
+        // `args` already includes the image's entrypoint and command.
         command: spec.args.clone(),
         working_dir: spec.cwd.to_string_lossy().into_owned(),
         envs: spec.env.iter().map(|variable| key_value(variable)).collect(),
@@ -96,10 +96,10 @@ fn mount(own: &Mount, features: Features) -> Result<CriMount, PortError> {
     let what = target.display();
     let recursive = *read_only && *recursive && (features.recursive_read_only || !if_possible);
     if recursive && !features.recursive_read_only {
-        return Err(refused(format!("the container runtime does not know recursiveReadOnly, which {what} asks for")));
+        return Err(refused(format!("the container runtime does not support recursiveReadOnly, which {what} requires")));
     }
     if image.is_none() && source.as_os_str().is_empty() {
-        return Err(refused(format!("the container runtime makes no file system for {what}")));
+        return Err(refused(format!("the container runtime cannot create a file system for {what}")));
     }
     let text = |path: &Path| path.to_string_lossy().into_owned();
     Ok(CriMount {
@@ -176,7 +176,8 @@ fn number(id: u32) -> Int64Value {
     Int64Value { value: id.into() }
 }
 
-/// By number or by name. The image's own user is known to the runtime, but a group is only taken beside a user.
+/// Returns the UID or user name to run as. The runtime defaults to the image's user, but accepts a group only together
+/// with a user.
 fn user(own: &User) -> (Option<Int64Value>, String) {
     let name = own.name.split(':').next().unwrap_or_default();
     match (own.uid, own.gid) {
@@ -190,7 +191,7 @@ fn user(own: &User) -> (Option<Int64Value>, String) {
     }
 }
 
-/// What the runtime tells of a container. `pid` is that of its first process, while it runs.
+/// Converts a CRI container status. `pid` is the container's main process, while it runs.
 pub(crate) fn state(status: ContainerStatus, pid: Option<i32>) -> ContainerState {
     let exit = ended(&status);
     let metadata = status.metadata.unwrap_or_default();
@@ -216,7 +217,7 @@ pub(crate) fn state(status: ContainerStatus, pid: Option<i32>) -> ContainerState
     }
 }
 
-/// How a container ended, if it did. A runtime tells no signals, only codes.
+/// Returns a container's exit, if it has exited. CRI reports only exit codes, not signals.
 pub(crate) fn ended(status: &ContainerStatus) -> Option<Exit> {
     (status.state() == Phase::ContainerExited).then(|| Exit {
         code: status.exit_code,
@@ -241,7 +242,7 @@ pub(crate) mod tests {
 
     const ALL: Features = Features { strict_groups: true, recursive_read_only: true };
 
-    /// There are two lists since neither crate may use the other.
+    /// The lists are duplicated because neither crate may depend on the other.
     #[test]
     fn other_runtimes_hide_what_ours_does() {
         assert_eq!((MASKED, READ_ONLY), (corten_shim::MASKED, corten_shim::READ_ONLY));

@@ -1,4 +1,4 @@
-//! Containers at a runtime: to list, to ask about and to stop them.
+//! CRI calls to list, inspect and stop containers.
 
 use corten_agent::ports::PortError;
 use corten_grpc::cri::{
@@ -9,7 +9,7 @@ use corten_grpc::cri::{
 use crate::client::{Client, answer, found};
 use crate::labels::{OWNER, labels};
 
-/// The containers of an owner, or those in a sandbox.
+/// Lists an owner's containers, optionally only those in one sandbox.
 pub(crate) async fn list(client: &Client, owner: &str, sandbox: Option<&str>) -> Result<Vec<Container>, PortError> {
     let pod_sandbox_id = sandbox.unwrap_or_default().to_owned();
     let filter = ContainerFilter { pod_sandbox_id, label_selector: labels([(OWNER, owner)]), ..Default::default() };
@@ -17,8 +17,8 @@ pub(crate) async fn list(client: &Client, owner: &str, sandbox: Option<&str>) ->
     Ok(answer("RuntimeError", client.runtime().list_containers(request)).await?.containers)
 }
 
-/// What the runtime tells of a container, if it is there. One that it has lost sight of is killed, as a kubelet does:
-/// nobody could say when it ends.
+/// Returns a container's status, if it exists. As in the kubelet, a container in the unknown state is killed, because
+/// its exit could not be detected.
 pub(crate) async fn status(
     client: &Client,
     id: &str,
@@ -30,7 +30,7 @@ pub(crate) async fn status(
         return Ok(told);
     }
     if let Err(error) = stop(client, id, 0).await {
-        tracing::warn!(container = id, %error, "cannot kill a container that the runtime has lost sight of");
+        tracing::warn!(container = id, %error, "cannot kill a container in unknown state");
     }
     ask(client, id, verbose).await
 }
@@ -40,7 +40,7 @@ async fn ask(client: &Client, id: &str, verbose: bool) -> Result<Option<Containe
     found("ContainerNotFound", client.runtime().container_status(request)).await
 }
 
-/// Asks it to end, and kills it after `timeout` seconds.
+/// Stops a container gracefully, and kills it after `timeout` seconds.
 pub(crate) async fn stop(client: &Client, id: &str, timeout: i64) -> Result<(), PortError> {
     let request = StopContainerRequest { container_id: id.to_owned(), timeout };
     found("KillContainerError", client.runtime().stop_container(request)).await.map(drop)

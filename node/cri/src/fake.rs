@@ -1,4 +1,4 @@
-//! A runtime for tests: it keeps one sandbox and its containers in memory, and notes what it is asked to change.
+//! Fake CRI runtime for tests. Keeps one sandbox and its containers in memory, and records mutating calls.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,18 +18,18 @@ pub(crate) struct Fake(Arc<Mutex<World>>);
 pub(crate) struct World {
     pub(crate) sandbox: Option<PodSandbox>,
     pub(crate) containers: Vec<ContainerStatus>,
-    /// What it was asked to change, in order.
+    /// Mutating calls, in order.
     pub(crate) asked: Vec<String>,
-    /// The next start fails and leaves the container so.
+    /// If set, the next start fails and leaves the container in this state.
     pub(crate) fails_as: Option<ContainerState>,
-    /// How many containers it has made.
+    /// Number of containers created.
     made: usize,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Fake {
-    /// One that answers on a socket in this folder.
+    /// Starts a fake runtime on a socket in the given directory.
     pub(crate) fn serve(folder: &Path) -> (Self, PathBuf) {
         let (own, socket) = (Self::default(), folder.join("cri.sock"));
         let incoming = UnixListenerStream::new(UnixListener::bind(&socket).expect("a socket"));
@@ -42,7 +42,7 @@ impl Fake {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what it is asked to do with a container, and does it.
+    /// Records a call and applies its change to a container.
     fn change(&self, id: &str, what: &str, change: impl FnOnce(&mut ContainerStatus)) -> Result<(), Status> {
         let mut world = self.world();
         world.asked.push(format!("{what} {id}"));
@@ -51,7 +51,7 @@ impl Fake {
     }
 }
 
-/// The service: calls that are refused, by name, request and answer; then those that are answered.
+/// Implements the service: first the unimplemented calls (name, request and response type), then the implemented ones.
 macro_rules! service {
     ({ $($refused:ident: $request:ident, $response:ident;)* } $($answered:tt)*) => {
         #[async_trait]

@@ -1,4 +1,4 @@
-//! Whether the runtime is well enough to run pods.
+//! Health check of the CRI runtime.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -10,15 +10,16 @@ use tokio::time::{Instant, timeout};
 use crate::client::{Client, failed};
 use crate::info::unready;
 
-/// A runtime that is well answers at once.
+/// Timeout of a status call; a healthy runtime responds immediately.
 const SOON: Duration = Duration::from_secs(2);
-/// One that does not answer is down only after this, as upstream: it may be restarted, and its pods go on meanwhile.
+/// How long a runtime may be unresponsive before it counts as down, as upstream. Its pods keep running while it
+/// restarts.
 const RESTART: Duration = Duration::from_secs(30);
 
-/// Asks the runtime how it is.
+/// Runtime health checker.
 pub(crate) struct Health {
     client: Client,
-    /// When it answered last.
+    /// Time of the last response.
     heard: Mutex<Instant>,
 }
 
@@ -27,7 +28,7 @@ impl Health {
         Self { client, heard: Mutex::new(Instant::now()) }
     }
 
-    /// What is wrong with it, in the words of a kubelet.
+    /// Checks the runtime. Errors use the kubelet's wording.
     pub(crate) async fn check(&self) -> Result<(), PortError> {
         let told = timeout(SOON, self.client.runtime().status(StatusRequest { verbose: false })).await;
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +39,7 @@ impl Health {
             }
             _ if heard.elapsed() < RESTART => None,
             Ok(Err(status)) => Some(format!("container runtime is down: {}", failed("", &status).message)),
-            Err(_) => Some("container runtime is down: it does not answer".to_owned()),
+            Err(_) => Some("container runtime is down: status request timed out".to_owned()),
         };
         why.map_or(Ok(()), |message| Err(PortError { reason: "RuntimeError", message }))
     }

@@ -1,4 +1,4 @@
-//! Images that a runtime keeps.
+//! The agent's image port, backed by the CRI image service.
 
 use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PortError};
@@ -12,12 +12,12 @@ use crate::client::{Client, answer, failed, found};
 use crate::info::{ImageConfig, image_config};
 use crate::labels::{OWNER, text};
 
-/// The agent's port.
+/// Image port backed by a CRI runtime.
 pub(crate) struct Images {
     pub(crate) client: Client,
-    /// Whose containers are ours.
+    /// Owner label value of this node's containers.
     pub(crate) owner: String,
-    /// The image of what holds pods' namespaces, which no container names and none can do without.
+    /// The sandbox (pause) image, which every pod needs but no container references.
     pub(crate) needed: Option<String>,
 }
 
@@ -40,9 +40,9 @@ impl ports::Images for Images {
             return Ok(None);
         };
         let Some(own) = answer.image else { return Ok(None) };
-        // Without it nobody would know what to run.
+        // The image config is needed to determine the container's command.
         let config = image_config(&answer.info).ok_or_else(|| {
-            let message = format!("the container runtime does not tell how image {reference:?} is run");
+            let message = format!("the container runtime did not return the config of image {reference:?}");
             PortError { reason: "ImageInspectError", message }
         })?;
         Ok(Some(image(own, config)))
@@ -50,7 +50,7 @@ impl ports::Images for Images {
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
         let request = PullImageRequest { image: spec(reference), auth: credential.map(auth), sandbox_config: None };
-        // It takes as long as it takes.
+        // Pulls have no timeout.
         let pulled = self.client.images().pull_image(request).await.map_err(|status| {
             let is_name = status.code() == Code::InvalidArgument;
             failed(if is_name { "InvalidImageName" } else { "ErrImagePull" }, &status)
@@ -60,7 +60,7 @@ impl ports::Images for Images {
         self.find(&id).await?.ok_or_else(gone)
     }
 
-    /// Without those that must not be removed.
+    /// Omits images that must not be garbage-collected.
     async fn list(&self) -> Result<Vec<Image>, PortError> {
         let all = answer("ImageInspectError", self.client.images().list_images(ListImagesRequest::default())).await?;
         let request = ListContainersRequest::default();
@@ -75,8 +75,8 @@ impl ports::Images for Images {
     }
 }
 
-/// Whether it is for this node to say if an image is still needed. One that our own containers run is always told of: who
-/// clears away images must know what they are.
+/// Returns whether this node manages an image's garbage collection. Images used by this node's containers are always
+/// included, because the garbage collector must know them.
 fn is_ours(image: &CriImage, containers: &[Container], owner: &str, needed: Option<&str>) -> bool {
     let is = |name: &str| image.repo_tags.iter().chain(&image.repo_digests).chain([&image.id]).any(|own| own == name);
     let runs_it = |own: &&Container| {
@@ -109,10 +109,10 @@ mod tests {
             container("shared", "me"),
             container("shared", "you"),
             container("yours", "you"),
-            Container { image_ref: "nobody's".to_owned(), ..Container::default() },
+            Container { image_ref: "unowned".to_owned(), ..Container::default() },
         ];
         let ours = |id: &str, pinned| is_ours(&image(id, pinned), &containers, "me", Some("pause"));
         assert!(ours("mine", false) && ours("mine", true) && ours("shared", false) && ours("unused", false));
-        assert!(!ours("yours", false) && !ours("nobody's", false) && !ours("pause", false) && !ours("unused", true));
+        assert!(!ours("yours", false) && !ours("unowned", false) && !ours("pause", false) && !ours("unused", true));
     }
 }

@@ -1,5 +1,4 @@
-//! What runtimes tell of themselves. For what they tell when asked to be verbose there is no standard: it is read as
-//! containerd writes it.
+//! Parsing of runtime status and verbose info. The verbose info has no standard format; this follows containerd's.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -8,23 +7,23 @@ use corten_grpc::cri::{RuntimeStatus, StatusResponse};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What a runtime says beside its answer, as JSON by topic.
+/// Verbose info of a response: JSON values by key.
 pub(crate) type Info = HashMap<String, String>;
 
-/// The topic that is about the thing itself.
+/// Key of the info about the requested object.
 const INFO: &str = "info";
 
 fn topic(info: &Info, name: &str) -> Value {
     info.get(name).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
-/// The first process of a container or a sandbox.
+/// Returns the PID of a container's or sandbox's main process.
 pub(crate) fn pid(info: &Info) -> Option<i32> {
     topic(info, INFO)["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 0)
 }
 
-/// The network namespace of a sandbox: its first process's, or where the runtime has mounted it if there is none to be
-/// seen, as with virtual machines.
+/// Returns a sandbox's network namespace: that of its main process or, if there is none, as with VM-based runtimes, the
+/// path in its runtime spec.
 pub(crate) fn network(info: &Info) -> Option<PathBuf> {
     if let Some(pid) = pid(info) {
         return Some(format!("/proc/{pid}/ns/net").into());
@@ -35,7 +34,7 @@ pub(crate) fn network(info: &Info) -> Option<PathBuf> {
     network["path"].as_str().filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Why a runtime can run no pods, in the words of a kubelet.
+/// Returns why the runtime is not ready, in the kubelet's wording.
 pub(crate) fn unready(status: &RuntimeStatus) -> Option<String> {
     let needed = [("RuntimeReady", "container runtime"), ("NetworkReady", "container runtime network")];
     needed.into_iter().find_map(|(name, what)| {
@@ -43,12 +42,12 @@ pub(crate) fn unready(status: &RuntimeStatus) -> Option<String> {
         match condition {
             Some(own) if own.status => None,
             Some(own) => Some(format!("{what} not ready: {name}=false reason:{} message:{}", own.reason, own.message)),
-            None => Some(format!("{what} not ready: it does not tell {name}")),
+            None => Some(format!("{what} not ready: condition {name} is missing")),
         }
     })
 }
 
-/// How an image is run, in the words of the OCI image specification.
+/// Execution parameters of an image, as in the OCI image specification.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct ImageConfig {
@@ -60,17 +59,17 @@ pub(crate) struct ImageConfig {
     pub(crate) stop_signal: String,
 }
 
-/// `None` if the runtime does not tell.
+/// Returns the image config; `None` if the runtime does not report it.
 pub(crate) fn image_config(info: &Info) -> Option<ImageConfig> {
     let mut config = topic(info, INFO)["imageSpec"]["config"].take();
-    // Lists without entries come as null.
+    // Empty lists are encoded as null.
     if let Some(fields) = config.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
     serde_json::from_value(config).ok()
 }
 
-/// What a runtime can do that not all can.
+/// Optional features that a runtime supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Features {
     pub(crate) strict_groups: bool,
@@ -88,7 +87,7 @@ impl Features {
     }
 }
 
-/// Where a runtime looks for the plugins of its network, and for their settings.
+/// A runtime's CNI binary and configuration directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CniFolders {
     pub(crate) programs: PathBuf,
@@ -96,10 +95,10 @@ pub(crate) struct CniFolders {
 }
 
 impl CniFolders {
-    /// As the runtime says; else where they are by custom.
+    /// Reads the directories from the runtime's config, or returns the conventional defaults.
     pub(crate) fn of(info: &Info) -> Self {
         let cni = topic(info, "config")["cni"].take();
-        // The newer name is that of a list.
+        // Newer versions have the list `binDirs` instead of `binDir`.
         let programs = cni["binDirs"][0].as_str().or(cni["binDir"].as_str()).filter(|path| !path.is_empty());
         let settings = cni["confDir"].as_str().filter(|path| !path.is_empty());
         Self {
@@ -109,12 +108,13 @@ impl CniFolders {
     }
 }
 
-/// The image of the process that holds a pod's namespaces, if the runtime has one and tells.
+/// Returns the sandbox (pause) image, if the runtime reports one.
 pub(crate) fn sandbox_image(info: &Info) -> Option<String> {
     topic(info, "config")["sandboxImage"].as_str().map(str::to_owned)
 }
 
-/// Whether systemd makes the cgroups of containers, for runtimes that do not know the question for it: containerd before 2.0.
+/// Returns whether the runtime uses the systemd cgroup driver. Fallback for runtimes without the `RuntimeConfig` call:
+/// containerd before 2.0.
 pub(crate) fn has_systemd_cgroups(info: &Info) -> bool {
     let containerd = topic(info, "config")["containerd"].take();
     let runtime = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");

@@ -1,15 +1,15 @@
-//! What pods and containers are found by again at a runtime that others may use, too.
+//! Labels and annotations that identify this node's pods and containers in a shared runtime.
 
 use std::collections::HashMap;
 
-/// Names that all kubelets use, and tools go by.
+/// Standard kubelet labels, which tools rely on.
 pub(crate) const POD_NAME: &str = "io.kubernetes.pod.name";
 pub(crate) const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub(crate) const POD_UID: &str = "io.kubernetes.pod.uid";
 pub(crate) const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// Whose it is: what has another owner, or none, is never touched.
+/// Owner label. Objects with another owner, or none, are never touched.
 pub(crate) const OWNER: &str = "dev.corten.owner";
-/// Annotations of a container: its image's id, and whether it has `stdin` and a `tty`.
+/// Container annotations: the image ID, and whether it has `stdin` and a `tty`.
 pub(crate) const IMAGE: &str = "dev.corten.image";
 pub(crate) const STREAMS: &str = "dev.corten.streams";
 

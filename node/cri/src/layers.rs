@@ -1,9 +1,9 @@
-//! Where a container keeps what it writes: pure.
+//! Locates a container's writable layer. Performs no I/O.
 
 use std::path::Path;
 
-/// The upper folder of the overlay that is mounted at a place with the container's id in it, as containerd has it; `None`
-/// with other snapshots. `mounts` is `/proc/self/mountinfo`.
+/// Returns the `upperdir` of the overlay whose mount point contains the container ID, as with containerd; `None` for
+/// other snapshotters. `mounts` is the content of `/proc/self/mountinfo`.
 pub(crate) fn writable_layer<'a>(mounts: &'a str, id: &str) -> Option<&'a Path> {
     if id.is_empty() {
         return None;

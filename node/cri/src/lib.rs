@@ -1,12 +1,12 @@
-//! The Container Runtime Interface (`runtime.v1`), from both sides: containers by a runtime that somebody else runs, such as
-//! containerd, and answers to `crictl` about the containers of this node.
+//! Both sides of the Container Runtime Interface (`runtime.v1`): a client for external runtimes such as containerd, and
+//! a server that exposes this node's containers to `crictl`.
 //!
-//! [`open`] gives the node agent its ports to containers and images. What the runtime is told of a pod and of a container
-//! is decided in pure functions (`sandbox`, `container`); `watch` notices their ends; `cni` connects the pods to the node's
-//! own network. [`Server`] answers from what the agent and its ports know, and makes pods beside the agent's ([`Made`]).
+//! [`open`] returns the node agent's runtime and image ports. Pure functions (`sandbox`, `container`) build the CRI
+//! configs, `watch` detects exits, and `cni` connects pods to the node's network. [`Server`] serves CRI from the
+//! agent's state and ports, and can run sandboxes alongside the agent's pods ([`CriSandboxes`]).
 //!
-//! Architecture invariant: nothing here makes a container, a cgroup or a link. What of that is not the runtime's is asked
-//! of [`Machine`] and of the agent's port to the network.
+//! Architecture invariant: this crate creates no containers, cgroups or network links itself. What the runtime does not
+//! do is delegated to [`Machine`] and to the agent's network port.
 
 mod client;
 pub mod cni;
@@ -55,51 +55,52 @@ use images::Images;
 use info::{CniFolders, Features, Info};
 use runtime::Runtime;
 
-/// How long the runtime may take to start, after us or before.
+/// How long to wait for the runtime to start; it may start before or after corten.
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// And until it is in use. One that takes connections and never answers is no better than none.
+/// Overall timeout of [`open`], which also covers a runtime that accepts connections but never responds.
 const MOST: Duration = Duration::from_secs(60);
 
-/// Where a runtime is, and what it is to do.
+/// Configuration of the CRI client.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Socket of its runtime service.
+    /// Socket of the runtime service.
     pub runtime: PathBuf,
-    /// Socket of its image service, mostly the same.
+    /// Socket of the image service, usually the same.
     pub images: PathBuf,
-    /// Says whose its pods are. Those of others are not seen.
+    /// Value of the owner label. Pods with another owner are ignored.
     pub owner: String,
-    /// Folder below which all logs are.
+    /// Root directory of container logs.
     pub log_root: PathBuf,
-    /// Where [`cni::serve`] listens.
+    /// Socket on which [`cni::serve`] listens.
     pub cni_socket: PathBuf,
-    /// This program, which is the runtime's plugin for pods' network, too.
+    /// Path of this executable, which is also the CNI plugin.
     pub program: PathBuf,
-    /// Bytes after which a container's log is put aside, and how many files of it are kept.
+    /// Log rotation: maximum file size in bytes, and maximum number of files per container.
     pub log_limits: (u64, u64),
-    /// Time of day.
+    /// Clock.
     pub clock: Clock,
 }
 
-/// A runtime in use.
+/// A connected runtime.
 pub struct Opened {
-    /// The agent's port to its containers.
+    /// The agent's runtime port.
     pub runtime: Arc<dyn ports::Runtime>,
-    /// The agent's port to its images.
+    /// The agent's image port.
     pub images: Arc<dyn ports::Images>,
-    /// What it is, such as `containerd://1.7.24`.
+    /// Runtime name and version, such as `containerd://1.7.24`.
     pub version: String,
-    /// On the file system that fills with images and what containers write.
+    /// A path on the file system that holds images and writable layers.
     pub image_folder: PathBuf,
 }
 
-/// Connects to a runtime and makes the node's network known to it.
+/// Connects to a runtime and installs the CNI plugin for it.
 ///
 /// # Errors
-/// If it does not answer within a minute, or puts containers where the node cannot limit them or reach their network.
+/// If the runtime does not respond within a minute, uses the systemd cgroup driver, or runs in another network
+/// namespace.
 pub async fn open(config: Config, machine: Arc<dyn Machine>) -> Result<Opened, PortError> {
-    let late = format!("the container runtime at {} does not answer", config.runtime.display());
+    let late = format!("the container runtime at {} is not responding", config.runtime.display());
     let opened = tokio::time::timeout(MOST, open_patiently(config, machine)).await;
     opened.unwrap_or_else(|_| Err(PortError { reason: "RuntimeError", message: late }))
 }
@@ -113,7 +114,7 @@ async fn open_patiently(config: Config, machine: Arc<dyn Machine>) -> Result<Ope
     let folders = CniFolders::of(&status.info);
     cni::install(&folders, &config.program, &config.cni_socket).map_err(|error| PortError {
         reason: "RuntimeError",
-        message: format!("cannot make the node's network known to the container runtime: {error}"),
+        message: format!("cannot install the CNI plugin for the container runtime: {error}"),
     })?;
     let (features, needed) = (Features::of(&status), info::sandbox_image(&status.info));
     let disk = image_folder(&client).await.unwrap_or_else(|| config.log_root.clone());
@@ -127,8 +128,8 @@ async fn open_patiently(config: Config, machine: Arc<dyn Machine>) -> Result<Ope
     })
 }
 
-/// Takes the node's network from a runtime again; one that does not answer has it where it is by custom. `cni_socket` is
-/// that of [`Config`]: another cluster's network stays.
+/// Uninstalls the CNI plugin, from the default directories if the runtime does not respond. `cni_socket` is the one in
+/// [`Config`]; another cluster's plugin is left in place.
 ///
 /// # Errors
 /// If the files cannot be removed.
@@ -139,7 +140,7 @@ pub async fn close(runtime: &Path, cni_socket: &Path) -> std::io::Result<()> {
     cni::uninstall(&CniFolders::of(&info), cni_socket)
 }
 
-/// Where a runtime keeps its images, if it tells.
+/// Returns the mount point of the runtime's image file system, if it reports one.
 async fn image_folder(client: &Client) -> Option<PathBuf> {
     let told = client.images().image_fs_info(ImageFsInfoRequest {}).await.ok()?.into_inner();
     let place = told.image_filesystems.into_iter().find_map(|own| own.fs_id)?;
@@ -150,7 +151,7 @@ async fn status(client: &Client) -> Result<StatusResponse, PortError> {
     answer("RuntimeError", client.runtime().status(StatusRequest { verbose: true })).await
 }
 
-/// Asks until there is an answer.
+/// Calls `Version`, retrying until the runtime responds or the startup timeout expires.
 async fn version(client: &Client, socket: &Path) -> Result<VersionResponse, PortError> {
     let start = tokio::time::Instant::now();
     loop {
@@ -165,15 +166,15 @@ async fn version(client: &Client, socket: &Path) -> Result<VersionResponse, Port
     }
 }
 
-/// Pods are connected to the network in which corten is: those of a runtime elsewhere would have two, or none.
+/// Checks that the runtime is in corten's network namespace. Otherwise its pods would have two networks or none.
 async fn check_network(socket: &Path) -> Result<(), PortError> {
     let peer = UnixStream::connect(socket).await.and_then(|stream| stream.peer_cred());
     let Some(pid) = peer.ok().and_then(|peer| peer.pid()) else { return Ok(()) };
     let namespace = |process: PathBuf| fs::metadata(process.join("ns/net")).map(|own| own.ino()).ok();
-    // Single threads are in those of pods now and then.
+    // Check all threads: individual threads enter pod namespaces from time to time.
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let theirs: Vec<u64> = threads.filter_map(|thread| namespace(thread.path())).collect();
-    // Of a process that cannot be seen from here nothing is known.
+    // Skip the check if the process is not visible from this PID namespace.
     if theirs.is_empty() || namespace("/proc/self".into()).is_none_or(|own| theirs.contains(&own)) {
         return Ok(());
     }
@@ -184,14 +185,14 @@ async fn check_network(socket: &Path) -> Result<(), PortError> {
     Err(PortError { reason: "RuntimeError", message })
 }
 
-/// The node makes the cgroups of pods itself, where systemd leaves them alone. A runtime whose cgroups systemd makes wants a
-/// slice as their parent, and would refuse every pod.
+/// Checks that the runtime uses the cgroupfs driver. The node creates pod cgroups outside systemd's control, whereas
+/// the systemd driver requires a slice as the parent and would reject every pod.
 async fn check_cgroups(client: &Client, info: &Info) -> Result<(), PortError> {
     let told = client.runtime().runtime_config(RuntimeConfigRequest {}).await;
     let linux = told.ok().and_then(|told| told.into_inner().linux);
     let by_systemd = linux.map(|linux| linux.cgroup_driver() == CgroupDriver::Systemd);
     if by_systemd.unwrap_or_else(|| info::has_systemd_cgroups(info)) {
-        let message = "the container runtime has systemd make its cgroups, but pods have theirs from corten: set its cgroup \
+        let message = "the container runtime uses the systemd cgroup driver, but corten manages pod cgroups: set its cgroup \
                        driver to cgroupfs (containerd: SystemdCgroup = false; CRI-O: cgroup_manager = \"cgroupfs\" and \
                        conmon_cgroup = \"pod\")";
         return Err(PortError { reason: "RuntimeError", message: message.to_owned() });

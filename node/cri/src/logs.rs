@@ -1,6 +1,6 @@
-//! Keeps the logs of containers short: a runtime writes them, and leaves it to others to put full ones aside.
+//! Container log rotation. A CRI runtime writes the logs but leaves rotation to its client.
 //!
-//! Files are named as by our own runtime (`node/shim/src/log.rs`), so that whoever reads logs need not know the difference.
+//! Files are named as by the built-in runtime (`node/shim/src/log.rs`), so log readers work with both.
 
 use std::collections::HashMap;
 use std::fs;
@@ -15,18 +15,18 @@ use corten_grpc::cri::ReopenContainerLogRequest;
 use crate::client::{Client, answer};
 use crate::watch::Watcher;
 
-/// Between two looks, as upstream.
+/// Interval between checks, as upstream.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The logs of the containers that run. Clones share them.
+/// Rotates the logs of running containers. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Logs {
     client: Client,
-    /// Bytes after which a file is full.
+    /// Size in bytes at which a file is rotated.
     size: u64,
-    /// Files of one log, the one that is written to included.
+    /// Maximum number of files per log, including the current one.
     files: u64,
-    /// By the ids of their containers.
+    /// Log paths by container ID.
     known: Arc<Mutex<HashMap<String, PathBuf>>>,
 }
 
@@ -39,14 +39,14 @@ impl Logs {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on the log of this container is looked at as long as it is followed.
+    /// Tracks a container's log for as long as the container is watched.
     pub(crate) fn add(&self, id: &str, log: &str) {
         if !log.is_empty() {
             self.known().insert(id.to_owned(), log.into());
         }
     }
 
-    /// Looks at them again and again.
+    /// Checks the logs periodically.
     pub(crate) async fn run(self, watcher: Watcher) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -60,12 +60,12 @@ impl Logs {
         for (id, log) in all {
             let rotated = match fs::metadata(&log) {
                 Ok(own) if own.len() >= self.size => self.rotate(&id, &log).await,
-                // This process died after it had put the file aside.
+                // The agent crashed between renaming the file and reopening it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => reopen(&self.client, &id).await,
                 _ => Ok(()),
             };
             if let Err(error) = rotated {
-                tracing::warn!(container = id, %error, "cannot put a full log aside");
+                tracing::warn!(container = id, %error, "cannot rotate container log");
             }
         }
     }
@@ -75,20 +75,20 @@ impl Logs {
         let aside = put_aside(log, self.files).map_err(failed)?;
         let reopened = reopen(&self.client, id).await;
         if reopened.is_err() && !log.exists() {
-            // The runtime goes on with the old file, which is to be found under its name.
+            // The runtime still writes to the old file, so restore its name.
             fs::rename(aside, log).map_err(failed)?;
         }
         reopened
     }
 }
 
-/// Has the runtime begin a new file under the same name.
+/// Makes the runtime reopen a container's log file.
 pub(crate) async fn reopen(client: &Client, id: &str) -> Result<(), PortError> {
     let request = ReopenContainerLogRequest { container_id: id.to_owned() };
     answer("LogError", client.runtime().reopen_container_log(request)).await.map(drop)
 }
 
-/// Gives a full file the next number and removes the oldest ones; its new name.
+/// Renames a log to the next number and removes the oldest files. Returns the new path.
 fn put_aside(log: &Path, files: u64) -> io::Result<PathBuf> {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -115,7 +115,7 @@ mod tests {
         let log = folder.path().join("0.log");
         for number in 1..=5 {
             fs::write(&log, number.to_string()).expect("written");
-            assert_eq!(put_aside(&log, 3).expect("put aside"), folder.path().join(format!("0.log.{number}")));
+            assert_eq!(put_aside(&log, 3).expect("rotated"), folder.path().join(format!("0.log.{number}")));
         }
         let entries = fs::read_dir(folder.path()).expect("read").flatten();
         let mut left: Vec<_> = entries.map(|entry| entry.file_name()).collect();

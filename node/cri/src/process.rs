@@ -1,4 +1,4 @@
-//! The first process of a container, held so that nothing else can be taken for it.
+//! pidfd of a container's main process, which is safe against PID reuse.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -6,15 +6,15 @@ use std::os::fd::OwnedFd;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::unix::AsyncFd;
 
-/// A process of this machine.
+/// Handle to a process on this machine.
 pub(crate) struct Process(OwnedFd);
 
 impl Process {
-    /// The process with this id, if it is in the cgroup of this container. One of a virtual machine is not: its runtime
-    /// names a process that stands for it.
+    /// Opens the process with this PID if it is in the container's cgroup. That is not the case with VM-based runtimes,
+    /// which report a proxy process.
     pub(crate) fn find(pid: i32, container: &str) -> Option<Self> {
         let held = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::NONBLOCK).ok()?;
-        // Read after it is held: if the id has passed on to another process, then before this.
+        // Check the cgroup after opening the pidfd, so that PID reuse before the open is detected.
         let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         (!container.is_empty() && cgroups.contains(container)).then_some(Self(held))
     }
@@ -24,7 +24,7 @@ impl Process {
         Ok(pidfd_send_signal(&self.0, signal)?)
     }
 
-    /// Returns when it has ended.
+    /// Waits until the process exits.
     #[expect(
         deprecated,
         reason = "its unsafe successor guards against descriptors that change under it; an OwnedFd does not"

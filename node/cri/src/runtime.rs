@@ -1,7 +1,7 @@
-//! The agent's port to containers, over a runtime that somebody else runs.
+//! The agent's runtime port, backed by an external CRI runtime.
 //!
-//! The runtime is the only record: what an earlier agent started is found there by its labels. What others started there
-//! is nobody's business.
+//! The runtime is the only source of truth: after a restart the agent finds its pods there by label. Pods of other
+//! owners are ignored.
 
 use std::collections::HashMap;
 use std::fs;
@@ -35,28 +35,28 @@ use crate::sandboxes::{remove, sandboxes};
 use crate::watch::{Kind, Watcher};
 use crate::{Config, containers, streams};
 
-/// Longer than any pod may take to end: whoever asked kills when the time is over.
+/// Stop timeout longer than any grace period; the caller kills the container when its own deadline passes.
 const NO_HURRY: i64 = 1 << 30;
 
-/// A pod that this process has made or found.
+/// Cached state of a pod that this process created or adopted.
 #[derive(Clone)]
 struct Known {
-    /// Id of its sandbox.
+    /// Sandbox ID.
     sandbox: String,
     config: PodSandboxConfig,
     netns: Option<PathBuf>,
 }
 
-/// The port.
+/// Runtime port backed by a CRI runtime.
 pub(crate) struct Runtime {
     client: Client,
     features: Features,
     machine: Arc<dyn Machine>,
-    /// Whose pods these are.
+    /// Owner label value of this node's pods.
     owner: String,
-    /// Holds all logs.
+    /// Root directory of container logs.
     log_root: PathBuf,
-    /// On the file system that fills with images and what containers write.
+    /// A path on the file system that holds images and writable layers.
     disk: PathBuf,
     pods: Mutex<HashMap<String, Known>>,
     health: Health,
@@ -98,7 +98,7 @@ impl Runtime {
         known.ok_or_else(|| PortError { reason: "PodNotFound", message: format!("there is no pod {uid}") })
     }
 
-    /// What the runtime tells of a sandbox, and of what is in it; `None` if it has gone. Its end is followed from now on.
+    /// Returns the state of a sandbox and its containers, and watches them for exits; `None` if the sandbox is gone.
     async fn pod(&self, sandbox: &PodSandbox, inside: &[Container]) -> Result<Option<PodState>, PortError> {
         let request = PodSandboxStatusRequest { pod_sandbox_id: sandbox.id.clone(), verbose: true };
         let Some(told) = found("PodLost", self.client.runtime().pod_sandbox_status(request)).await? else {
@@ -111,7 +111,7 @@ impl Runtime {
         let netns = info::network(&told.info).filter(|_| network != NamespaceMode::Node);
         if !broken {
             if netns.is_none() && network != NamespaceMode::Node {
-                let message = format!("the container runtime does not tell the network of pod sandbox {}", sandbox.id);
+                let message = format!("the container runtime did not report the network namespace of pod sandbox {}", sandbox.id);
                 return Err(PortError { reason: "CreatePodSandboxError", message });
             }
             self.watcher.follow(Kind::Sandbox, &uid, &sandbox.id, info::pid(&told.info));
@@ -124,7 +124,7 @@ impl Runtime {
         Ok(Some(PodState { uid, namespace: metadata.namespace, name: metadata.name, netns, containers, broken }))
     }
 
-    /// What the runtime tells of a container, if it is there and was started. Its end is followed from now on.
+    /// Returns the state of a container that exists and was started, and watches it for exit.
     async fn container(&self, uid: &str, id: &str) -> Result<Option<ContainerState>, PortError> {
         let told = containers::status(&self.client, id, true).await?.unwrap_or_default();
         let (Some(status), pid) = (told.status, info::pid(&told.info)) else { return Ok(None) };
@@ -139,13 +139,14 @@ impl Runtime {
         Ok(Some(state(status, pid)))
     }
 
-    /// The same for a caller who knows that it is there.
+    /// Returns a container's verbose status; fails if the container does not exist.
     async fn told(&self, id: &str) -> Result<ContainerStatusResponse, PortError> {
         let gone = || PortError { reason: "ContainerNotFound", message: format!("there is no container {id}") };
         containers::status(&self.client, id, true).await?.ok_or_else(gone)
     }
 
-    /// Removes containers that were made and never started: this process, or the one before, was interrupted.
+    /// Removes containers that were created but never started, because this or a previous agent was interrupted.
+    /// Returns the others.
     async fn remove_unstarted(&self, inside: Vec<Container>) -> Result<Vec<Container>, PortError> {
         let (unstarted, others): (Vec<_>, Vec<_>) =
             inside.into_iter().partition(|own| own.state() == Phase::ContainerCreated);
@@ -161,7 +162,7 @@ impl Runtime {
         found("RemoveContainerError", self.client.runtime().remove_container(request)).await.map(drop)
     }
 
-    /// Removes a sandbox with all that is in it.
+    /// Removes a sandbox and its containers.
     async fn remove_sandbox(&self, id: &str) -> Result<(), PortError> {
         self.watcher.forget(id);
         for inside in containers::list(&self.client, &self.owner, Some(id)).await? {
@@ -190,7 +191,7 @@ impl ports::Runtime for Runtime {
             }
             None => {
                 let config = config(attempt.unwrap_or(0))?;
-                // Corten's own name for the usual one means nothing there.
+                // The external runtime does not know corten's name for the default handler.
                 let runtime_handler = if spec.handler == "corten" { String::new() } else { spec.handler.clone() };
                 let request = RunPodSandboxRequest { config: Some(config.clone()), runtime_handler };
                 let mut client = self.client.runtime();
@@ -228,11 +229,12 @@ impl ports::Runtime for Runtime {
         if spec.privileged
             && let Some(security) = pod.linux.as_mut().and_then(|linux| linux.security_context.as_mut())
         {
-            // A debugger may be so in a pod that was not: runtimes let it in only if the pod is told to be, too.
+            // A privileged ephemeral container may join an unprivileged pod, but runtimes accept it only if the sandbox
+            // config is privileged too.
             security.privileged = true;
         }
         for own in containers::list(&self.client, &self.owner, Some(&sandbox)).await? {
-            // Left by an attempt whose answer was lost: it would keep the name, or run beside this one.
+            // Left by an attempt whose response was lost: it would hold the name or run alongside the new container.
             if is_in_the_way(&own, &spec.name, spec.attempt) {
                 self.remove_by_id(&own.id).await?;
             }
@@ -245,19 +247,19 @@ impl ports::Runtime for Runtime {
         let request = StartContainerRequest { container_id: id.clone() };
         let started = answer("RunContainerError", self.client.runtime().start_container(request)).await;
         let error = match (started, self.container(&spec.pod_uid, &id).await) {
-            // Its end is told when it is noticed, even if that is now.
+            // The watcher reports the exit, even if it has already happened.
             (Ok(_), Ok(Some(state))) => {
                 if state.exit.is_some() {
                     self.watcher.follow(Kind::Container, &spec.pod_uid, &id, None);
                 }
                 return Ok(ContainerState { exit: None, ..state });
             }
-            // Its program cannot be executed. After any other failure it may go well next time.
+            // The command cannot be executed. Any other failure may succeed on retry.
             (Err(error), Ok(Some(ContainerState { exit: Some(_), .. }))) => PortError { reason: "StartError", ..error },
             (Err(error), _) | (Ok(_), Err(error)) => error,
             (Ok(_), Ok(None)) => PortError { reason: "RunContainerError", message: format!("container {id} vanished") },
         };
-        // Its name would be taken for the next attempt.
+        // Free the name for the next attempt.
         let _ = self.remove_by_id(&id).await;
         Err(error)
     }
@@ -266,7 +268,7 @@ impl ports::Runtime for Runtime {
         let Some(id) = id else { return self.machine.update_group(pod_uid, limits).await };
         let used = self.usage(pod_uid).await?.containers.get(id).map_or(0, |usage| usage.working_set);
         if let Some(limit) = limits.memory_limit.filter(|limit| u64::try_from(*limit).is_ok_and(|own| own < used)) {
-            // The kernel would make room by killing.
+            // The kernel would OOM-kill the container.
             let message = format!("attempting to set the memory limit ({limit}) below current usage ({used})");
             return Err(PortError { reason: "ResizeError", message });
         }
@@ -280,7 +282,7 @@ impl ports::Runtime for Runtime {
         if process.is_some_and(|process| process.signal(signal).is_ok()) {
             return Ok(());
         }
-        // The runtime knows one signal only, that of the image, and waits for the end.
+        // CRI can send only the image's stop signal, and the call blocks until the container exits.
         let (client, id) = (self.client.clone(), id.to_owned());
         tokio::spawn(async move { containers::stop(&client, &id, NO_HURRY).await });
         Ok(())
@@ -297,13 +299,13 @@ impl ports::Runtime for Runtime {
     async fn list(&self) -> Result<Vec<PodState>, PortError> {
         let mut all = sandboxes(&self.client, &self.owner, None).await?;
         let inside = containers::list(&self.client, &self.owner, None).await?;
-        // Of several sandboxes of a pod the last one counts; the others go when it is made again, or removed.
+        // Only a pod's latest sandbox counts; older ones are removed when the pod is recreated or removed.
         all.sort_by_key(|own| own.metadata.as_ref().map_or(0, |own| own.attempt));
         let newest: HashMap<String, PodSandbox> =
             all.into_iter().map(|own| (text(&own.labels, POD_UID).to_owned(), own)).collect();
         let mut pods = Vec::with_capacity(newest.len());
         for own in newest.values() {
-            // What is left out would be made a second time.
+            // Propagate errors: an omitted pod would be created a second time.
             pods.extend(self.pod(own, &inside).await?);
         }
         Ok(pods)
@@ -320,7 +322,7 @@ impl ports::Runtime for Runtime {
         if !live && !tty && !stdin {
             let (client, request) = (self.client.clone(), ExecSyncRequest { container_id, cmd, timeout: 0 });
             let command = async move {
-                // Only this way does it end with whoever waits for it.
+                // Only with ExecSync does the command stop when the caller is cancelled.
                 let ended = client.runtime().exec_sync(request).await;
                 let ended = ended.map_err(|status| crate::client::failed("StartError", &status))?.into_inner();
                 Ok((ended.stdout, ended.stderr, ended.exit_code))
@@ -360,7 +362,7 @@ impl ports::Runtime for Runtime {
     }
 
     fn has_handler(&self, _: &str) -> bool {
-        // It knows itself.
+        // The runtime validates handlers itself.
         true
     }
 
@@ -374,14 +376,14 @@ impl ports::Runtime for Runtime {
     }
 }
 
-/// What tells how hot each processor is, and so how hard others work.
+/// Returns the per-CPU `thermal_throttle` directories, which are masked because they leak the load of other workloads.
 fn heat() -> Vec<String> {
     let processors = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let places = processors.map(|processor| processor.path().join("thermal_throttle")).filter(|place| place.is_dir());
     places.map(|place| place.to_string_lossy().into_owned()).collect()
 }
 
-/// Whether a container keeps another one of its pod from starting, as this attempt of this name.
+/// Returns whether an existing container blocks the start of the given name and attempt.
 fn is_in_the_way(own: &Container, name: &str, attempt: u32) -> bool {
     let metadata = own.metadata.as_ref().filter(|own| own.name == name);
     metadata.is_some_and(|taken| taken.attempt >= attempt || own.state() != Phase::ContainerExited)

@@ -1,4 +1,4 @@
-//! From a pod to what a runtime is told: pure.
+//! Conversion of pod specs to CRI sandbox configs. Performs no I/O.
 
 use std::path::Path;
 
@@ -11,12 +11,12 @@ use corten_grpc::cri::{
 
 use crate::labels::{OWNER, POD_NAME, POD_NAMESPACE, POD_UID, labels};
 
-/// CPU quota is given per this many microseconds.
+/// CFS period in microseconds.
 pub(crate) const PERIOD: i64 = 100_000;
 
-/// The sandbox of a pod. `group` is its cgroup, `log_root` the folder below which all logs are.
+/// Builds a pod's sandbox config. `group` is its cgroup and `log_root` the root directory of container logs.
 ///
-/// Its network, DNS and host ports are the node's own, so that nothing is said of them.
+/// DNS and port mappings are omitted, because the node handles networking itself.
 pub(crate) fn sandbox(
     spec: &PodSpec,
     owner: &str,
@@ -25,7 +25,7 @@ pub(crate) fn sandbox(
     attempt: u32,
 ) -> Result<PodSandboxConfig, PortError> {
     if spec.own_users {
-        // The runtime may know no ids that are nobody's, and one that does not know of them would go on without.
+        // The runtime may not support user namespaces, and would then silently run the pod without one.
         let message = "hostUsers: false is not supported with --container-runtime-endpoint yet".to_owned();
         return Err(PortError { reason: "CreatePodSandboxError", message });
     }
@@ -62,7 +62,7 @@ pub(crate) fn sandbox(
             namespace: namespace.clone(),
             attempt,
         }),
-        // In the node's network it has the node's name.
+        // Host-network pods use the node's host name.
         hostname: if spec.host_network { String::new() } else { spec.hostname.clone() },
         log_directory: log_root.to_string_lossy().into_owned(),
         labels: labels([(POD_NAME, name), (POD_NAMESPACE, namespace), (POD_UID, uid), (OWNER, owner)]),
@@ -71,8 +71,7 @@ pub(crate) fn sandbox(
     })
 }
 
-/// The name of a setting of the kernel, by its path below `/proc/sys`, and the path by its name: a dot in the one is a slash in
-/// the other.
+/// Converts between a sysctl name and its path below `/proc/sys` by swapping dots and slashes.
 pub(crate) fn sysctl_name(path: &str) -> String {
     let swapped = |letter| match letter {
         '/' => '.',
@@ -82,7 +81,7 @@ pub(crate) fn sysctl_name(path: &str) -> String {
     path.chars().map(swapped).collect()
 }
 
-/// Limits; 0 sets none. The number of processes is limited by the pod's cgroup alone.
+/// Converts resource limits; 0 means unlimited. The PID limit is set only on the pod's cgroup.
 pub(crate) fn resources(limits: Resources) -> LinuxContainerResources {
     let Resources { cpu_shares, cpu_quota, memory_limit, memory_high, memory_min, memory_low, .. } = limits;
     let treatment = [("memory.high", memory_high), ("memory.min", memory_min), ("memory.low", memory_low)];

@@ -1,4 +1,4 @@
-//! All that a runtime has of one owner: to list it, and to remove it.
+//! Lists and removes the sandboxes of one owner.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,12 +13,13 @@ use crate::client::{Client, answer, found};
 use crate::containers;
 use crate::labels::{OWNER, POD_UID, labels};
 
-/// Whoever takes the node down waits for the slowest container: so it gets less time than one that is deleted.
+/// Grace period in seconds during a purge. Shorter than for pod deletion, because node teardown waits for the slowest
+/// container.
 const MOST_GRACE: u32 = 10;
-/// A runtime that does not answer so soon is gone.
+/// A runtime that does not respond within this time counts as unavailable.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The sandboxes of an owner, or of one pod.
+/// Lists an owner's sandboxes, optionally only those of one pod.
 pub(crate) async fn sandboxes(
     client: &Client,
     owner: &str,
@@ -31,7 +32,7 @@ pub(crate) async fn sandboxes(
     Ok(listed.items)
 }
 
-/// Kills what is in a sandbox and removes it. Idempotent.
+/// Stops and removes a sandbox with its containers. Idempotent.
 pub(crate) async fn remove(client: &Client, sandbox: &str) -> Result<(), PortError> {
     let pod_sandbox_id = sandbox.to_owned();
     let request = StopPodSandboxRequest { pod_sandbox_id: pod_sandbox_id.clone() };
@@ -41,13 +42,13 @@ pub(crate) async fn remove(client: &Client, sandbox: &str) -> Result<(), PortErr
 }
 
 fn silent() -> PortError {
-    PortError { reason: "RuntimeError", message: "the container runtime does not answer".to_owned() }
+    PortError { reason: "RuntimeError", message: "the container runtime is not responding".to_owned() }
 }
 
-/// How many pods of an owner have containers that run.
+/// Returns the number of an owner's pods that have running containers.
 ///
 /// # Errors
-/// If the runtime is out of reach: its containers may run all the same.
+/// If the runtime is unreachable. Its containers may still be running.
 pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError> {
     let client = Client::new(socket, socket);
     let listed = tokio::time::timeout(PATIENCE, containers::list(&client, owner, None)).await;
@@ -59,10 +60,10 @@ pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError
     Ok(pods.len())
 }
 
-/// Ends and removes all pods of an owner. Containers are asked to end first, all at once.
+/// Stops and removes all pods of an owner. Containers are first stopped gracefully, in parallel.
 ///
 /// # Errors
-/// If the runtime is out of reach, or cannot remove one.
+/// If the runtime is unreachable or cannot remove a sandbox.
 pub async fn purge(socket: &Path, owner: &str) -> Result<(), PortError> {
     let client = Client::new(socket, socket);
     let listed = tokio::time::timeout(PATIENCE, containers::list(&client, owner, None)).await;
@@ -70,7 +71,7 @@ pub async fn purge(socket: &Path, owner: &str) -> Result<(), PortError> {
     for own in listed.map_err(|_| silent())?? {
         let client = client.clone();
         stopping.spawn(async move {
-            // One that cannot be stopped must not hold up the others; it goes with its sandbox.
+            // A container that cannot be stopped must not block the others; it is removed with its sandbox.
             let most = Duration::from_secs(MOST_GRACE.into()) + PATIENCE;
             let _ = tokio::time::timeout(most, containers::stop(&client, &own.id, MOST_GRACE.into())).await;
         });

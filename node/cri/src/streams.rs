@@ -1,6 +1,6 @@
-//! Commands in containers, and containers' own streams.
+//! Exec and attach sessions through a CRI runtime.
 //!
-//! A runtime gives the address of an HTTP server of its own on this machine, which speaks SPDY to whoever has it.
+//! For streaming, the runtime returns the URL of its local HTTP server, which serves SPDY to any client with that URL.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,27 +18,27 @@ use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Sender;
 use tokio::sync::{mpsc, oneshot};
 
-/// How long the runtime's server may take to let us in.
+/// Timeout for connecting to the streaming server and upgrading.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Most bytes of what it says if it does not.
+/// Maximum size of an error response body, in bytes.
 const REFUSAL_LIMIT: usize = 4096;
 
-/// The session behind an address that the runtime gave.
+/// Opens a session at a streaming URL returned by the runtime.
 pub(crate) async fn open(url: &str, stdin: bool, tty: bool) -> Result<Session, PortError> {
     let failed = |why: String| PortError { reason: "StartError", message: format!("{url}: {why}") };
     let connected = tokio::time::timeout(PATIENCE, upgrade(url)).await;
-    let connection = connected.map_err(|_| failed("it does not answer".to_owned()))?.map_err(failed)?;
+    let connection = connected.map_err(|_| failed("timed out waiting for the streaming server".to_owned()))?.map_err(failed)?;
     corten_agent::remote_session(connection, stdin, tty).map_err(|error| failed(error.to_string()))
 }
 
 async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, String> {
-    let uri: Uri = url.parse().map_err(|error| format!("it is no address: {error}"))?;
+    let uri: Uri = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
     if uri.scheme_str() != Some("http") {
         return Err("only streaming servers without TLS are supported".to_owned());
     }
-    let authority = uri.authority().ok_or("it names no server")?.clone();
+    let authority = uri.authority().ok_or("the URL has no host")?.clone();
     let stream = TcpStream::connect(authority.as_str()).await.map_err(|error| error.to_string())?;
-    // Each key is to be seen at once.
+    // Send keystrokes without delay.
     let _ = stream.set_nodelay(true);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
@@ -60,7 +60,7 @@ async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, String>
     hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| error.to_string())
 }
 
-/// The session of a command that tells all at its end. It is dropped, and so given up, when nobody waits for it any more.
+/// Wraps a command that returns all its output at exit in a session. Dropping the session cancels the command.
 pub(crate) fn at_its_end<F>(command: F) -> io::Result<Session>
 where
     F: Future<Output = Result<(Vec<u8>, Vec<u8>, i32), PortError>> + Send + 'static,
@@ -95,7 +95,7 @@ fn pipe() -> io::Result<(OwnedFd, Sender)> {
     Ok((reader, Sender::from_owned_fd(writer)?))
 }
 
-/// Who does not want to read it all need not.
+/// Writes output to a pipe, ignoring a reader that closes early.
 async fn write(mut to: Sender, bytes: Vec<u8>) {
     let _ = to.write_all(&bytes).await;
 }

@@ -1,4 +1,4 @@
-//! The port to containers over a runtime that loses answers, forgets and fails.
+//! Tests of the runtime port against a CRI runtime with lost responses, lost containers and failures.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ use crate::machine::Machine;
 use crate::runtime::Runtime;
 use crate::{Config, container, sandbox};
 
-/// How long news may take.
+/// Timeout for runtime events.
 const SOON: Duration = Duration::from_secs(10);
 
-/// A machine on which nothing is measured.
+/// Machine stub that reports no usage.
 struct Quiet;
 
 #[async_trait]
@@ -50,11 +50,11 @@ impl Machine for Quiet {
     }
 
     async fn connect(&self, _: Option<PathBuf>, port: u16) -> Result<TcpStream, PortError> {
-        Err(PortError { reason: "ConnectError", message: format!("nobody listens on port {port}") })
+        Err(PortError { reason: "ConnectError", message: format!("no listener on port {port}") })
     }
 }
 
-/// A runtime with a pod, and the port over it. The folder goes with the first of the three.
+/// Starts a fake runtime with one pod and returns the port over it. Dropping the `TempDir` removes the socket.
 async fn pod() -> (tempfile::TempDir, Fake, Runtime) {
     let folder = tempfile::tempdir().expect("a folder");
     let (fake, socket) = Fake::serve(folder.path());
@@ -71,11 +71,11 @@ async fn pod() -> (tempfile::TempDir, Fake, Runtime) {
     let client = Client::new(&socket, &socket);
     let runtime = Runtime::new(client, Features::default(), Arc::new(Quiet), &config, PathBuf::new());
     let made = runtime.create_pod(sandbox::tests::spec()).await.expect("a pod");
-    assert_eq!(made.netns.as_deref(), Some(Path::new("/run/netns/a")), "it has no process to go by");
+    assert_eq!(made.netns.as_deref(), Some(Path::new("/run/netns/a")), "taken from the runtime spec, as there is no process");
     (folder, fake, runtime)
 }
 
-/// What the runtime has beside what the port has made.
+/// Adds a container to the fake runtime, bypassing the port.
 fn add(fake: &Fake, id: &str, attempt: u32, state: Phase) {
     let ContainerSpec { name, .. } = container::tests::spec();
     let metadata = Some(ContainerMetadata { name, attempt });
@@ -139,7 +139,7 @@ async fn what_a_lost_answer_left_behind_makes_room() {
     add(&fake, "before", 1, Phase::ContainerExited);
     add(&fake, "beside", 2, Phase::ContainerRunning);
     add(&fake, "same", 3, Phase::ContainerExited);
-    runtime.start_container(container::tests::spec()).await.expect("there is room");
+    runtime.start_container(container::tests::spec()).await.expect("the conflicts were removed");
     assert_eq!(fake.world().asked, ["remove beside", "remove same", "start c1"]);
 }
 
@@ -147,7 +147,7 @@ async fn what_a_lost_answer_left_behind_makes_room() {
 async fn a_debugger_may_be_privileged_where_the_pod_is_not() {
     let (_folder, _fake, runtime) = pod().await;
     let spec = ContainerSpec { privileged: true, ..container::tests::spec() };
-    runtime.start_container(spec).await.expect("it is let in");
+    runtime.start_container(spec).await.expect("accepted");
 }
 
 #[tokio::test]
@@ -166,15 +166,15 @@ async fn full_logs_are_put_aside() {
     fake.world().containers.clear();
     fs::write(&log, "long enough").expect("written");
     runtime.logs.look().await;
-    assert!(log.exists(), "nobody has begun a new file");
+    assert!(log.exists(), "the file is restored if reopening fails");
 }
 
 #[tokio::test]
 async fn a_runtime_may_be_restarted_and_not_be_gone() {
     let (_folder, _fake, runtime) = pod().await;
-    runtime.check().await.expect("it may be on its way");
+    runtime.check().await.expect("within the grace period");
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(31)).await;
-    let why = runtime.check().await.expect_err("it has had its time").message;
+    let why = runtime.check().await.expect_err("the grace period has expired").message;
     assert!(why.starts_with("container runtime is down"), "{why}");
 }

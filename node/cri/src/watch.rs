@@ -1,8 +1,8 @@
-//! Notices when a container or a sandbox ends.
+//! Detects the exit of containers and sandboxes.
 //!
-//! Their first processes are watched by the kernel, which is what every runtime does itself: nothing is asked again and
-//! again, no runtime has to offer events, and none of them can be missed while it is down. What has no process that can be
-//! watched, as in a virtual machine, is looked at every second. What somebody else removes has ended, too.
+//! Main processes are watched through pidfds, as runtimes do themselves. This needs no polling and no runtime event
+//! support, and no exit is missed while the runtime is down. Without a process to watch, as with VM-based runtimes, the
+//! status is polled every second. External removal also counts as an exit.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,27 +18,27 @@ use crate::container::ended;
 use crate::containers;
 use crate::process::Process;
 
-/// A runtime learns of an end at about the same time.
+/// Initial and maximum poll interval. The runtime notices an exit at about the same time as the agent.
 const SOON: Duration = Duration::from_millis(2);
 const LATER: Duration = Duration::from_secs(1);
-/// Nobody knows how it ended: killed, most likely.
+/// Exit code reported when the real one is unknown: most likely SIGKILL.
 const KILLED: i32 = 137;
 
-/// Follows containers and sandboxes to their ends. Clones share what is followed.
+/// Watches containers and sandboxes until they exit. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Watcher {
     client: Client,
     clock: Clock,
     events: mpsc::UnboundedSender<RuntimeEvent>,
-    /// Ids of what is followed.
+    /// IDs being watched.
     followed: Arc<Mutex<HashSet<String>>>,
 }
 
-/// What is followed.
+/// Type of a watched object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Container,
-    /// What holds the namespaces of a pod.
+    /// The pod sandbox (pause container).
     Sandbox,
 }
 
@@ -51,17 +51,17 @@ impl Watcher {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether its end is still to come.
+    /// Returns whether an ID is still being watched.
     pub(crate) fn follows(&self, id: &str) -> bool {
         self.followed().contains(id)
     }
 
-    /// What becomes of it from now on is no news. To be called before it is removed.
+    /// Stops watching an ID without sending an event. Call before removing the object.
     pub(crate) fn forget(&self, id: &str) {
         self.followed().remove(id);
     }
 
-    /// Tells once when it has ended, also if it has by now. `pid` is its first process.
+    /// Sends one event when the object exits, or immediately if it already has. `pid` is its main process.
     pub(crate) fn follow(&self, kind: Kind, pod_uid: &str, id: &str, pid: Option<i32>) {
         if !self.followed().insert(id.to_owned()) {
             return;
@@ -87,7 +87,8 @@ impl Watcher {
         });
     }
 
-    /// Its end, if that has come. The runtime may be down while the container goes on: then nothing is known.
+    /// Returns the exit event if the object has exited. Returns `None` while the runtime is down, because the container
+    /// may still be running.
     async fn end(&self, kind: Kind, pod_uid: &str, id: &str) -> Option<RuntimeEvent> {
         let pod_uid = pod_uid.to_owned();
         match kind {

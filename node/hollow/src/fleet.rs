@@ -11,44 +11,44 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::machine::{Machine, Options};
 
-/// Nodes that register at the same time.
+/// Number of nodes that register concurrently.
 const AT_ONCE: usize = 32;
-/// Nodes that share a client. Each keeps a few watches open, and HTTP/2 allows some hundred requests a connection.
+/// Number of nodes per client. Each keeps a few watches open, and HTTP/2 allows a few hundred streams per connection.
 const A_CLIENT: u32 = 16;
-/// The address of the first node; an IPv4 range that is set aside for tests of networks (RFC 2544).
+/// Address of the first node, in the IPv4 range reserved for network benchmarks (RFC 2544).
 const ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
-/// The label of their nodes.
+/// Label of hollow nodes.
 pub const LABEL: &str = "corten.dev/hollow";
 
-/// What nodes to run.
+/// Configuration of a fleet.
 pub struct Plan {
-    /// How many.
+    /// Number of nodes.
     pub nodes: u32,
-    /// What their names begin with; their numbers follow, from 1.
+    /// Node name prefix, followed by the node's number, starting at 1.
     pub prefix: String,
-    /// Processors of each.
+    /// CPUs per node.
     pub cpus: i64,
-    /// Bytes of memory of each.
+    /// Memory per node, in bytes.
     pub memory: i64,
-    /// Most pods of each.
+    /// Maximum number of pods per node.
     pub pods: u32,
-    /// Holds a folder for each.
+    /// Parent of the per-node directories.
     pub folder: PathBuf,
 }
 
-/// Hollow nodes. They fall silent when this is dropped.
+/// A set of hollow nodes. Dropping it stops their agents.
 pub struct Fleet {
     _machines: Vec<Machine>,
     _services: DropGuard,
 }
 
 impl Fleet {
-    /// Starts nodes; returns when all are Ready. `connect` makes a client: several are made, and each opens a connection
-    /// of its own.
+    /// Starts the nodes and waits until all are Ready. `connect` is called several times; each client has its own
+    /// connection.
     pub async fn start(plan: Plan, mut connect: impl FnMut() -> anyhow::Result<Client>) -> anyhow::Result<Self> {
         let cancel = CancellationToken::new();
         let mut client = connect()?;
-        // One cache for all.
+        // All nodes share one Service informer.
         let services = Informers::new(client.clone(), cancel.clone()).of::<Service>();
         let (clock, random) = (Clock::system(), Random::system());
         let mut machines = Vec::new();

@@ -1,4 +1,4 @@
-//! Images: every reference is here, unless the test says otherwise.
+//! Fake image store. Every image is present unless a test removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use corten_base::{Clock, Timestamp};
 
 use crate::lock;
 
-/// A store of images and the registry behind it.
+/// Fake image store and registry.
 pub struct FakeImages {
     clock: Clock,
     state: Mutex<State>,
@@ -18,11 +18,11 @@ pub struct FakeImages {
 
 #[derive(Default)]
 struct State {
-    /// Not on the machine.
+    /// Images missing from the machine.
     absent: BTreeSet<String>,
-    /// Not in the registry either.
+    /// Images also missing from the registry.
     unknown: BTreeSet<String>,
-    /// Those that the registry gives to one user alone.
+    /// Private images, each with the only user who may pull it.
     private: BTreeMap<String, String>,
     delay: Duration,
     find_delay: Duration,
@@ -30,50 +30,50 @@ struct State {
 }
 
 impl FakeImages {
-    /// A store that has every image.
+    /// Creates a store that has every image.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
         Self { clock, state: Mutex::default() }
     }
 
-    /// The machine does not have the image; the registry does.
+    /// Removes the image from the machine, but not from the registry.
     pub fn evict(&self, reference: &str) {
         lock(&self.state).absent.insert(reference.to_owned());
     }
 
-    /// Nobody has the image.
+    /// Removes the image from the machine and the registry.
     pub fn withdraw(&self, reference: &str) {
         self.evict(reference);
         lock(&self.state).unknown.insert(reference.to_owned());
     }
 
-    /// The machine does not have the image, and the registry gives it to this user alone.
+    /// Removes the image from the machine and allows only `user` to pull it.
     pub fn reserve(&self, reference: &str, user: &str) {
         self.evict(reference);
         lock(&self.state).private.insert(reference.to_owned(), user.to_owned());
     }
 
-    /// The registry has the image from now on.
+    /// Adds the image to the registry.
     pub fn publish(&self, reference: &str) {
         lock(&self.state).unknown.remove(reference);
     }
 
-    /// The machine has the image from now on, though nobody pulled it.
+    /// Adds the image to the machine without a pull.
     pub fn import(&self, reference: &str) {
         lock(&self.state).absent.remove(reference);
     }
 
-    /// How long a pull takes from now on.
+    /// Sets the duration of subsequent pulls.
     pub fn set_delay(&self, delay: Duration) {
         lock(&self.state).delay = delay;
     }
 
-    /// How long a look for an image takes from now on.
+    /// Sets the duration of subsequent image lookups.
     pub fn set_find_delay(&self, delay: Duration) {
         lock(&self.state).find_delay = delay;
     }
 
-    /// When somebody began to pull the image.
+    /// Returns the start times of the image's pulls.
     #[must_use]
     pub fn pulls(&self, reference: &str) -> Vec<Timestamp> {
         lock(&self.state).pulls.get(reference).cloned().unwrap_or_default()

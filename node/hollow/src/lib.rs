@@ -1,7 +1,8 @@
-//! Hollow nodes: the real node agent on machines that do not exist.
+//! Hollow nodes: the real node agent on simulated machines.
 //!
-//! A [`Machine`]'s containers, images and links are entries in maps. They outlive its agent, so that a second one finds
-//! what a first one left. Tests use a few, with faults; [`Fleet`] runs thousands in one process.
+//! A [`Machine`]'s containers, images and network links are in-memory maps. They outlive the agent, so a restarted
+//! agent finds the previous state. Tests use a few machines with injected faults; [`Fleet`] runs thousands in one
+//! process.
 
 mod fleet;
 mod images;
@@ -19,7 +20,7 @@ pub use runtime::FakeRuntime;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What a test and an agent both look at; a panic of the one must not hide it from the other.
+/// Locks state shared by a test and an agent, ignoring poisoning so that a panic in one does not affect the other.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! A machine with the real node agent on it.
+//! A simulated machine that runs the real node agent.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,43 +18,43 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{FakeImages, FakeNetwork, FakeRuntime, lock};
 
-/// Most pods of a node, as upstream.
+/// Default maximum number of pods per node, as upstream.
 const MOST_PODS: u32 = 110;
 
-/// Seconds that pods have when the machine goes off, by their lowest priority.
+/// Graceful node shutdown periods: minimum pod priority and seconds.
 const SHUTDOWN: [(i32, u64); 2] = [(0, 20), (2_000_000_000, 10)];
 
-/// What a machine is made of.
+/// Configuration of a machine.
 #[derive(Clone)]
 pub struct Options {
-    /// Name of its node.
+    /// Node name.
     pub name: String,
-    /// Its way to the API server.
+    /// API server client.
     pub client: Client,
-    /// Its time of day.
+    /// Clock.
     pub clock: Clock,
-    /// Its randomness.
+    /// Random number source.
     pub random: Random,
-    /// Where its files are.
+    /// Directory for the machine's files.
     pub folder: PathBuf,
-    /// Its InternalIP.
+    /// InternalIP of the node.
     pub address: Ipv4Addr,
-    /// Processors.
+    /// Number of CPUs.
     pub cpus: i64,
-    /// Bytes of memory.
+    /// Memory in bytes.
     pub memory: i64,
-    /// Most pods at a time.
+    /// Maximum number of pods.
     pub pods: u32,
-    /// Labels of its node beyond the well-known ones.
+    /// Node labels in addition to the well-known ones.
     pub labels: BTreeMap<String, String>,
-    /// The services, if others of this process keep them already.
+    /// Service informer shared with other machines in this process, if any.
     pub services: Option<Informer<Service>>,
-    /// Its static pods.
+    /// Static pod manifests.
     pub manifests: Option<Manifests>,
 }
 
 impl Options {
-    /// A machine of 4 processors and 8 GiB.
+    /// Returns options for a machine with 4 CPUs and 8 GiB of memory.
     #[must_use]
     pub fn new(name: &str, client: Client, clock: Clock, random: Random, folder: PathBuf) -> Self {
         Self {
@@ -74,21 +74,21 @@ impl Options {
     }
 }
 
-/// A machine. Its containers, images and links stay when its agent stops; its files stay when it loses power.
+/// A simulated machine. Containers, images and links survive an agent restart; files survive a power loss.
 pub struct Machine {
     options: Options,
-    /// Its containers.
+    /// Container runtime.
     pub runtime: FakeRuntime,
-    /// Its images.
+    /// Image store.
     pub images: Arc<FakeImages>,
-    /// Its pods' links.
+    /// Pod network.
     pub network: Arc<FakeNetwork>,
     gives_processors: AtomicBool,
     agent: Mutex<Option<(DropGuard, JoinHandle<()>)>>,
 }
 
 impl Machine {
-    /// A machine that is switched on, without an agent yet.
+    /// Creates a powered-on machine without an agent.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self {
@@ -101,13 +101,13 @@ impl Machine {
         }
     }
 
-    /// Name of its node.
+    /// Returns the node name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.options.name
     }
 
-    /// Whether containers can have processors for themselves, all but the first, from the next agent on.
+    /// Enables or disables the static CPU policy, with CPU 0 reserved. Takes effect at the next agent start.
     pub fn give_processors(&self, gives: bool) {
         self.gives_processors.store(gives, Ordering::Relaxed);
     }
@@ -164,13 +164,13 @@ impl Machine {
         }
     }
 
-    /// Starts an agent, as after an upgrade or a crash; returns when the node is Ready.
+    /// Starts an agent, as after an upgrade or a crash, and waits until the node is Ready.
     pub async fn start_agent(&self) {
         let agent = self.start_agent_alone();
         agent.ready().await;
     }
 
-    /// Starts an agent and does not wait for the API server.
+    /// Starts an agent without waiting for the API server.
     pub fn start_agent_alone(&self) -> Arc<Agent> {
         let cancel = CancellationToken::new();
         let agent = Agent::new(self.config(&cancel));
@@ -180,7 +180,7 @@ impl Machine {
         agent
     }
 
-    /// The agent's process ends; containers go on.
+    /// Stops the agent; containers keep running.
     pub async fn stop_agent(&self) {
         let agent = lock(&self.agent).take();
         if let Some((cancel, task)) = agent {
@@ -189,32 +189,32 @@ impl Machine {
         }
     }
 
-    /// Whether an agent runs.
+    /// Returns whether an agent is running.
     #[must_use]
     pub fn has_agent(&self) -> bool {
         lock(&self.agent).is_some()
     }
 
-    /// Power is lost: no agent, no container and no link is left.
+    /// Simulates a power loss: stops the agent and removes all containers and links.
     pub async fn lose_power(&self) {
         self.stop_agent().await;
         self.runtime.lose_power();
         self.network.lose_power();
     }
 
-    /// Power is lost and comes back. Starts an agent.
+    /// Simulates a power loss, then starts an agent.
     pub async fn reboot(&self) {
         self.lose_power().await;
         self.start_agent().await;
     }
 
-    /// What a container's attempt leaves in its termination log.
+    /// Writes the termination message of a container attempt.
     pub fn say_last_words(&self, uid: &str, container: &str, attempt: u32, words: &str) -> Result<()> {
         let dir = self.options.folder.join("data").join("pods").join(uid).join("containers").join(container);
-        std::fs::write(dir.join(format!("{attempt}.termination-log")), words).context("cannot leave last words")
+        std::fs::write(dir.join(format!("{attempt}.termination-log")), words).context("cannot write the termination message")
     }
 
-    /// Whether anything is left of a pod's volumes on this machine.
+    /// Returns whether the pod's directory still exists on this machine.
     #[must_use]
     pub fn has_files_of(&self, uid: &str) -> bool {
         self.options.folder.join("data").join("pods").join(uid).exists()

@@ -1,4 +1,4 @@
-//! Links of pods: an address of the node's range each.
+//! Fake pod network that assigns each pod an address from the node's pod CIDR.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,10 +12,10 @@ use tokio::sync::watch;
 
 use crate::lock;
 
-/// As the real network.
+/// How long to wait for a pod CIDR, as in the real network.
 const RANGE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A network whose links are entries in a map.
+/// In-memory pod network.
 #[derive(Default)]
 pub struct FakeNetwork {
     range: watch::Sender<Option<Ipv4Addr>>,
@@ -30,18 +30,18 @@ struct State {
 }
 
 impl FakeNetwork {
-    /// From now on no pod can be connected for this reason, or every pod can again.
+    /// Makes subsequent attaches fail with the given message; `None` clears the fault.
     pub fn refuse(&self, why: Option<&str>) {
         lock(&self.state).refusal = why.map(str::to_owned);
     }
 
-    /// UIDs of the pods that have a link.
+    /// Returns the UIDs of the attached pods.
     #[must_use]
     pub fn links(&self) -> Vec<String> {
         lock(&self.state).links.keys().cloned().collect()
     }
 
-    /// Ports of the machine that lead to pods, as `TCP 8080 -> 80`.
+    /// Returns the host port mappings, formatted as `TCP 8080 -> 80`.
     #[must_use]
     pub fn host_ports(&self) -> Vec<String> {
         let state = lock(&self.state);
@@ -49,7 +49,7 @@ impl FakeNetwork {
         ports.map(|port| format!("{} {} -> {}", port.protocol, port.port, port.target)).collect()
     }
 
-    /// The machine has lost power.
+    /// Simulates a power loss.
     pub(crate) fn lose_power(&self) {
         lock(&self.state).links.clear();
         self.range.send_replace(None);

@@ -1,12 +1,12 @@
-//! Containers that a test can end, and that do as their command says.
+//! Fake container runtime. A container's command determines its behaviour, and tests can make it exit.
 //!
-//! | command | what it does |
+//! | command | behaviour |
 //! |---|---|
-//! | `exit CODE` | ends at once |
-//! | `exit CODE after SECONDS` | ends later |
-//! | `stubborn` | does not listen to signals |
-//! | `slow SECONDS` | ends that long after it was asked to |
-//! | anything else | runs until it is asked to end, then does so with code 0 |
+//! | `exit CODE` | exits immediately |
+//! | `exit CODE after SECONDS` | exits after a delay |
+//! | `stubborn` | ignores all signals except SIGKILL |
+//! | `slow SECONDS` | exits that long after a stop signal |
+//! | anything else | runs until a stop signal, then exits with code 0 |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -24,11 +24,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::lock;
 
-/// Lines of the journal that are kept.
+/// Maximum number of journal entries.
 const REMEMBERED: usize = 1000;
 const SIGKILL: i32 = 9;
 
-/// A runtime whose containers are entries in a map. Clones share it.
+/// In-memory container runtime. Clones share its state.
 #[derive(Clone)]
 pub struct FakeRuntime {
     clock: Clock,
@@ -39,28 +39,28 @@ pub struct FakeRuntime {
 struct State {
     pods: BTreeMap<String, Pod>,
     events: Option<mpsc::UnboundedSender<RuntimeEvent>>,
-    /// Exit codes of commands; 0 for those not in here.
+    /// Exit codes of exec commands; 0 by default.
     answers: BTreeMap<String, i32>,
-    /// Containers that do not start, by name.
+    /// Injected start errors by container name.
     refusals: BTreeMap<String, String>,
-    /// Containers whose image is gone at their next start.
+    /// Containers whose next start fails with a missing image.
     imageless: BTreeSet<String>,
-    /// Containers whose next start is too much for whoever asks.
+    /// Containers whose next start panics.
     bombs: BTreeSet<String>,
-    /// Commands that were run: `web/c` and its words.
+    /// Executed commands, as `web/c` followed by the arguments.
     commands: Vec<String>,
-    /// Why limits cannot be changed, if they cannot.
+    /// Injected error for resource updates.
     rigid: Option<String>,
-    /// Why pods cannot be removed, if they cannot.
+    /// Injected error for pod removal.
     clinging: Option<String>,
     journal: VecDeque<(Timestamp, String)>,
     last_pid: i32,
     machine: MachineUsage,
-    /// Bytes that each container of a pod uses, by the pod's name.
+    /// Memory usage of each container in bytes, by pod name.
     memory: BTreeMap<String, u64>,
 }
 
-/// A machine of which little is in use.
+/// Returns the usage of a mostly idle machine.
 fn roomy() -> MachineUsage {
     let disk = FileSystem { size: 100 << 30, available: 50 << 30, inodes: 1_000_000, free_inodes: 500_000 };
     MachineUsage { processors: 4, memory: 8 << 30, processes: 30_000, disk, ..MachineUsage::default() }
@@ -79,33 +79,33 @@ struct Running {
 }
 
 impl FakeRuntime {
-    /// A runtime that has no pods yet.
+    /// Creates a runtime without pods.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
         let state = State { machine: roomy(), ..State::default() };
         Self { clock, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// What was asked of the runtime lately, each with its time: `start web/c 0`, `signal web/c 15`, `kill web/c`,
-    /// `create web`, `remove web`, `resize web/c 512` (shares of the CPU).
+    /// Returns recent runtime calls with their times: `start web/c 0`, `signal web/c 15`, `kill web/c`, `create web`,
+    /// `remove web`, `resize web/c 512` (CPU shares).
     #[must_use]
     pub fn journal(&self) -> Vec<(Timestamp, String)> {
         lock(&self.state).journal.iter().cloned().collect()
     }
 
-    /// When a line of the journal was written, each time.
+    /// Returns the times of all journal entries equal to `line`.
     #[must_use]
     pub fn times(&self, line: &str) -> Vec<Timestamp> {
         self.journal().into_iter().filter(|(_, own)| own == line).map(|(at, _)| at).collect()
     }
 
-    /// All pods here, running or not.
+    /// Returns all pods, running or not.
     #[must_use]
     pub fn pods(&self) -> Vec<PodState> {
         lock(&self.state).pods.values().map(shown).collect()
     }
 
-    /// The newest attempt of a container.
+    /// Returns the latest attempt of a container.
     pub fn container(&self, pod: &str, name: &str) -> Result<ContainerState> {
         let state = lock(&self.state);
         let pod = state.pods.values().find(|own| own.spec.name == pod).context("there is no such pod")?;
@@ -113,7 +113,7 @@ impl FakeRuntime {
         Ok(newest.context("there is no such container")?.state.clone())
     }
 
-    /// What a pod may use, or the newest attempt of one of its containers.
+    /// Returns the resource limits of a pod, or of the latest attempt of one of its containers.
     pub fn limits(&self, pod: &str, container: Option<&str>) -> Result<Resources> {
         let state = lock(&self.state);
         let pod = state.pods.values().find(|own| own.spec.name == pod).context("there is no such pod")?;
@@ -122,33 +122,33 @@ impl FakeRuntime {
         Ok(newest.context("there is no such container")?.limits.clone())
     }
 
-    /// Ends a running container's process from within.
+    /// Makes a running container exit on its own with the given code.
     pub fn end(&self, pod: &str, name: &str, code: i32) -> Result<()> {
         let container = self.container(pod, name)?;
         if container.exit.is_some() {
-            bail!("{pod}/{name} has ended already");
+            bail!("{pod}/{name} has already exited");
         }
         self.ended(&container.id, code, 0);
         Ok(())
     }
 
-    /// What a command (its words joined by blanks) ends with when it is run in any container.
+    /// Sets the exit code of an exec command, given as its arguments joined by spaces, in all containers.
     pub fn answer(&self, command: &str, code: i32) {
         lock(&self.state).answers.insert(command.to_owned(), code);
     }
 
-    /// Commands that were run in containers so far, such as `web/c ready`.
+    /// Returns the commands executed in containers so far, such as `web/c ready`.
     #[must_use]
     pub fn commands(&self) -> Vec<String> {
         lock(&self.state).commands.clone()
     }
 
-    /// Limits of containers and pods cannot be changed for this reason, or can again.
+    /// Makes resource updates fail with the given message; `None` clears the fault.
     pub fn stiffen(&self, why: Option<&str>) {
         lock(&self.state).rigid = why.map(str::to_owned);
     }
 
-    /// Containers of this name do not start for this reason, or do again.
+    /// Makes containers with this name fail to start with the given message; `None` clears the fault.
     pub fn refuse(&self, container: &str, why: Option<&str>) {
         let mut state = lock(&self.state);
         match why {
@@ -157,44 +157,44 @@ impl FakeRuntime {
         }
     }
 
-    /// The next container of this name does not start: its image is gone.
+    /// Makes the next start of a container with this name fail with a missing image.
     pub fn lose_image(&self, container: &str) {
         lock(&self.state).imageless.insert(container.to_owned());
     }
 
-    /// Whoever next starts a container of this name panics.
+    /// Makes the next start of a container with this name panic.
     pub fn plant_bomb(&self, container: &str) {
         lock(&self.state).bombs.insert(container.to_owned());
     }
 
-    /// Pods cannot be removed for this reason, or can again.
+    /// Makes pod removal fail with the given message; `None` clears the fault.
     pub fn cling(&self, why: Option<&str>) {
         lock(&self.state).clinging = why.map(str::to_owned);
     }
 
-    /// A pod's supervisor dies, and all containers with it.
+    /// Simulates a crash of a pod's shim, which takes all its containers with it.
     pub fn lose(&self, pod: &str) -> Result<()> {
         let mut state = lock(&self.state);
         let (uid, pod) = state.pods.iter_mut().find(|(_, own)| own.spec.name == pod).context("there is no such pod")?;
         let pod_uid = uid.clone();
         pod.broken = true;
-        // Nobody is left who could say how they ended.
+        // The exit status of the running containers is lost.
         pod.containers.retain(|own| own.state.exit.is_some());
         state.tell(RuntimeEvent::PodLost { pod_uid });
         Ok(())
     }
 
-    /// Each container of a pod uses so many bytes of the machine's 8 GiB from now on.
+    /// Sets the memory usage of each container of a pod, in bytes. The machine has 8 GiB.
     pub fn set_memory(&self, pod: &str, bytes: u64) {
         lock(&self.state).memory.insert(pod.to_owned(), bytes);
     }
 
-    /// So many bytes of the machine's 100 GiB of disk are free from now on.
+    /// Sets the free disk space, in bytes. The disk has 100 GiB.
     pub fn set_free_disk(&self, bytes: u64) {
         lock(&self.state).machine.disk.available = bytes;
     }
 
-    /// The machine has lost power: nothing is left, and nobody was told.
+    /// Simulates a power loss: removes all pods without sending events.
     pub(crate) fn lose_power(&self) {
         let mut state = lock(&self.state);
         state.pods.clear();
@@ -318,7 +318,7 @@ impl Runtime for FakeRuntime {
         let state = {
             let mut state = lock(&self.state);
             let bomb = state.bombs.remove(&spec.name);
-            assert!(!bomb, "a bomb that the test planted");
+            assert!(!bomb, "panic injected by the test");
             if let Some(why) = state.refusals.get(&spec.name) {
                 return Err(failed("CreateContainerError", why));
             }
@@ -343,7 +343,7 @@ impl Runtime for FakeRuntime {
                 started_at: now,
                 exit: None,
             };
-            // The program is the image's or the command's first word.
+            // Strip the image's entrypoint; the remaining arguments select the behaviour.
             let command = spec.args.iter().filter(|word| *word != "/program").cloned().collect();
             pod.containers.push(Running { state: container.clone(), command, limits: spec.resources });
             let beside = |own: &&Running| Some(&own.state.id) == spec.target.as_ref();

@@ -1,14 +1,14 @@
-//! What one run of a probe says.
+//! Result of a single probe run.
 
-/// One result.
+/// Result of a single probe run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// As it should be.
+    /// Success.
     Healthy,
-    /// As it should be, but people should know something.
+    /// Success, with a warning to record as an event.
     Warning(String),
-    /// Not as it should be, and why.
+    /// Failure, with the reason.
     Unhealthy(String),
-    /// The probe could not be made: this says nothing of the container.
+    /// The probe could not be run; the container's health is unknown.
     Unknown(String),
 }

@@ -1,4 +1,4 @@
-//! How probes came out, for `/metrics/probes`.
+//! Probe result counters for `/metrics/probes`.
 //!
 //! Names and labels: pkg/kubelet/prober/prober_manager.go of Kubernetes v1.36.
 
@@ -11,10 +11,10 @@ use super::ProbeKind;
 use super::answer::Answer;
 use crate::stats::Exposition;
 
-/// A probe: pod UID, container, kind; and the pod's namespace and name.
+/// Series key: pod UID, container, probe type, namespace and pod name.
 type Series = (String, String, &'static str, String, String);
 
-/// Results of all probes: successes, failures, and runs that said nothing.
+/// Counts of successful, failed and unknown results per probe.
 #[derive(Default)]
 pub(crate) struct Counts(Mutex<BTreeMap<Series, [u64; 3]>>);
 
@@ -33,7 +33,7 @@ impl Counts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(series).or_default()[result] += 1;
     }
 
-    /// The counters; those of pods that are gone are forgotten.
+    /// Renders the counters in Prometheus text format, after dropping those of removed pods.
     pub(crate) fn exposition(&self, is_here: impl Fn(&str) -> bool) -> String {
         const NAME: &str = "prober_probe_total";
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Probes that run a command in the container.
+//! Exec probes.
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,9 +10,9 @@ use super::answer::Answer;
 use crate::ports::{ExecSpec, Runtime};
 use crate::serve::fds::AsyncFile;
 
-/// Most of a command's output that is kept.
+/// Maximum command output retained, in bytes.
 const OUTPUT_MAX: usize = 10 * 1024;
-/// How long to wait for the rest of the output when the command has ended: what it left behind may keep it open.
+/// Time to wait for remaining output after the command exits. Its child processes may hold the pipes open.
 const REST: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(
@@ -42,7 +42,7 @@ pub(super) async fn run(
         match code {
             Ok(0) => Answer::Healthy,
             Ok(_) => Answer::Unhealthy(text(&output)),
-            // A runtime that tells all at the end says there why it could not run it.
+            // A runtime that returns all output at exit puts the exec error there.
             Err(_) => Answer::Unknown(match text(&output) {
                 said if said.is_empty() => "the command's exit code was lost".to_owned(),
                 said => said,
@@ -63,7 +63,7 @@ fn text(output: &Mutex<Vec<u8>>) -> String {
     String::from_utf8_lossy(&output.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
 }
 
-/// Reads a stream to its end; what is too much is read and forgotten, so that the command does not block.
+/// Reads a stream to EOF. Output beyond the limit is discarded so that the command does not block.
 async fn read(stream: OwnedFd, output: &Mutex<Vec<u8>>) {
     let Ok(mut stream) = AsyncFile::new(stream) else { return };
     let mut buffer = vec![0; 4096];

@@ -1,7 +1,7 @@
-//! Probes that ask a gRPC server by the health checking protocol.
+//! gRPC probes, using the health checking protocol.
 //!
 //! Spec: <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>
-//! The two messages have one field each, so they are written and read by hand.
+//! Both messages have a single field, so they are encoded and decoded by hand.
 
 use std::time::Duration;
 
@@ -59,11 +59,11 @@ async fn ask(host: &str, port: u16, service: &str) -> Result<(), String> {
             let name = usize::try_from(other).ok().and_then(|other| names.get(other)).copied().unwrap_or("UNKNOWN");
             Err(format!("service unhealthy (responded with {name:?})"))
         }
-        None => Err("error: health rpc probe failed: the answer cannot be read".to_owned()),
+        None => Err("error: health rpc probe failed: cannot decode the response".to_owned()),
     }
 }
 
-/// A server that has nothing to say puts the status into the headers.
+/// Checks `grpc-status`. A trailers-only response carries it in the headers.
 fn check_status(trailers: &HeaderMap, headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| {
         let value = trailers.get(name).or_else(|| headers.get(name));
@@ -99,7 +99,7 @@ fn push_varint(message: &mut Vec<u8>, mut number: u64) {
     message.push(u8::try_from(number).unwrap_or(0));
 }
 
-/// `HealthCheckResponse { status = 1 }`, framed. A field that is not there is zero.
+/// Decodes a framed `HealthCheckResponse { status = 1 }`. An absent field is zero.
 fn serving_status(framed: &[u8]) -> Option<u64> {
     let message = framed.get(5..)?;
     match message {

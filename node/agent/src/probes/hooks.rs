@@ -1,4 +1,4 @@
-//! Lifecycle hooks: what a container is told right after its start and before its end.
+//! Container lifecycle hooks: `postStart` and `preStop`.
 //!
 //! Behaviour: pkg/kubelet/lifecycle/handlers.go of Kubernetes v1.36.
 
@@ -12,9 +12,9 @@ use super::answer::Answer;
 use super::{exec, http, prober};
 use crate::ports::Runtime;
 
-/// How hooks introduce themselves.
+/// User-Agent of HTTP hooks.
 const AGENT: &str = "kube-lifecycle/1.36";
-/// A command has no time limit of its own: whoever runs a hook drops it when its time is over.
+/// Exec hooks have no timeout: the caller drops the future when its deadline passes.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// A hook of a running container.
@@ -22,14 +22,14 @@ pub(crate) struct Hook {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) pod: Arc<Pod>,
     pub(crate) container: Container,
-    /// Id of the container at the runtime.
+    /// Runtime container ID.
     pub(crate) id: String,
     pub(crate) pod_ip: Option<IpAddr>,
     pub(crate) handler: LifecycleHandler,
 }
 
 impl Hook {
-    /// Runs it to its end. An error says what failed and why.
+    /// Runs the hook to completion. The error message names the hook and the cause.
     pub(crate) async fn run(self) -> Result<(), String> {
         let name = &self.container.name;
         if let Some(action) = &self.handler.exec {
@@ -59,7 +59,7 @@ impl Hook {
             tokio::time::sleep(Duration::from_secs(u64::try_from(action.seconds).unwrap_or(0))).await;
             return Ok(());
         }
-        // As upstream: tcpSocket is in the API, but was never carried out.
+        // As upstream: the API accepts tcpSocket, but it is not implemented.
         Err(format!("Cannot run handler of Container {name:?}: it is neither exec nor httpGet nor sleep"))
     }
 }

@@ -1,6 +1,6 @@
-//! Probes that ask an HTTP server.
+//! HTTP probes.
 //!
-//! Source: pkg/probe/http of Kubernetes v1.36. The words of failures are those of Go's client, which people search for.
+//! Source: pkg/probe/http of Kubernetes v1.36. Error messages match Go's HTTP client, because users search for them.
 
 use std::error::Error;
 use std::io;
@@ -21,18 +21,18 @@ use super::answer::Answer;
 use super::tcp;
 use super::trust::NoVerification;
 
-/// How probes introduce themselves.
+/// User-Agent of probes.
 pub(super) const AGENT: &str = "kube-probe/1.36";
 const BODY_MAX: usize = 10 * 1024;
 const REDIRECTS_MAX: usize = 10;
 
-/// What to ask.
+/// Request target and headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) https: bool,
     pub(super) host: String,
     pub(super) port: u16,
-    /// With a query, if there is one; begins with a slash.
+    /// Starts with a slash and includes the query, if any.
     pub(super) path: String,
     pub(super) headers: Vec<(String, String)>,
 }
@@ -43,7 +43,7 @@ impl Target {
         format!("{scheme}://{}{}", tcp::address(&self.host, self.port), self.path)
     }
 
-    /// Where a redirect leads; `None` if it leads nowhere.
+    /// Resolves a redirect; `None` if `location` is not a valid URI.
     fn redirected(&self, location: &str) -> Option<Self> {
         let uri: Uri = location.parse().ok()?;
         let mut target = self.clone();
@@ -87,7 +87,7 @@ pub(super) async fn run(target: &Target, timeout: Duration) -> Answer {
     }
 }
 
-/// How far a request has come.
+/// Progress of a request, which determines the timeout message.
 #[derive(Clone, Copy)]
 enum Stage {
     Dial,
@@ -99,10 +99,10 @@ fn failed(target: &Target, why: impl std::fmt::Display) -> String {
     format!("Get {:?}: {why}", target.url())
 }
 
-/// Where a request came to its end.
+/// Last response in a chain of redirects.
 struct Reached {
     status: StatusCode,
-    /// A redirect leads to another host.
+    /// Whether it redirects to another host.
     elsewhere: bool,
     body: String,
 }
@@ -110,7 +110,7 @@ struct Reached {
 impl Reached {
     fn answer(self) -> Answer {
         if self.elsewhere {
-            // A probe never leaves its pod, but somebody answers there.
+            // Redirects to other hosts are not followed, but the container did respond.
             return Answer::Warning(format!("Probe terminated redirects, Response body: {}", self.body));
         }
         if (200..400).contains(&self.status.as_u16()) {
@@ -120,8 +120,8 @@ impl Reached {
     }
 }
 
-/// Asks once, for a hook: whatever the answer is, it was heard. A server that does not speak TLS is asked without it, as
-/// upstream does.
+/// Sends one request for a hook; any response counts as success. Falls back to plain HTTP if the server does not
+/// support TLS, as upstream does.
 pub(super) async fn notify(target: &Target) -> Result<(), String> {
     match follow(target, &mut Stage::Dial).await {
         Err(error) if target.https && error.contains("invalidcontenttype") => {
@@ -161,7 +161,7 @@ fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-/// At most the first 10 KiB.
+/// Reads up to 10 KiB of the body.
 async fn body(response: Response<Incoming>) -> Result<String, String> {
     let mut body = response.into_body();
     let mut read = Vec::new();
@@ -221,7 +221,8 @@ fn request(target: &Target) -> Result<Request<Empty<Bytes>>, String> {
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    // The first of a name takes the place of ours, an empty one takes it away; more of a name are added.
+    // A header's first value replaces the default, and further values are appended. An empty User-Agent or Accept
+    // removes the default.
     let mut own = Vec::new();
     for (name, value) in &target.headers {
         let invalid = |_| format!("invalid header {name:?}");
@@ -239,7 +240,7 @@ fn request(target: &Target) -> Result<Request<Empty<Bytes>>, String> {
     Ok(request)
 }
 
-/// An error of the connection in the words of Go's client.
+/// Formats a connection error as Go's client does.
 fn words(error: &hyper::Error) -> String {
     let mut cause = error.source();
     while let Some(inner) = cause {

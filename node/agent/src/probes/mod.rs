@@ -1,15 +1,16 @@
-//! Probes: asking containers how they are.
+//! Startup, liveness and readiness probes.
 //!
-//! One task a probe of a running container sleeps until the next run is due. It tells the pod's worker of verdicts,
-//! that is, when the results have reached a threshold and amount to something new.
-//! - Liveness and readiness wait for the startup probe.
-//! - A liveness or startup probe that has failed says so once and ends: its container is about to be killed.
-//! - A container in its first second is asked again after 10, 20, 40… ms, so that its pod is Ready the moment it is.
+//! Each probe of a running container has one task, which sleeps until the next run is due. It sends the pod worker an
+//! update when the results reach a threshold and the probe's state changes.
+//! - Liveness and readiness probes wait for the startup probe.
+//! - A failed liveness or startup probe reports once and stops: its container is about to be killed.
+//! - During a container's first second, probes are retried after 10, 20, 40… ms, so that the pod becomes Ready
+//!   promptly.
 //!
-//! After a restart of the agent no verdict is known of a container that has long been running; its first run comes
-//! after a random part of its period. Until then the worker keeps what the pod's status said.
+//! After an agent restart, the probe state of a long-running container is unknown, and its first probe is delayed by a
+//! random fraction of the period. Until then the worker keeps the state recorded in the pod status.
 //!
-//! Lifecycle hooks (`hooks`) ask containers in the same ways, once.
+//! Lifecycle hooks (`hooks`) use the same handlers, but run once.
 
 mod answer;
 mod counts;
@@ -40,14 +41,14 @@ use crate::ports::Runtime;
 pub(crate) use counts::Counts;
 use prober::Prober;
 
-/// Which of a container's probes.
+/// Probe type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProbeKind {
-    /// Has it started?
+    /// Checks whether the container has started.
     Startup,
-    /// Must it be restarted?
+    /// Checks whether the container must be restarted.
     Liveness,
-    /// Can it serve?
+    /// Checks whether the container can serve requests.
     Readiness,
 }
 
@@ -62,7 +63,7 @@ impl ProbeKind {
         }
     }
 
-    /// As it begins a sentence.
+    /// Returns the capitalized name used in events and metrics.
     fn name(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -72,73 +73,72 @@ impl ProbeKind {
     }
 }
 
-/// What the results of a probe amount to. Sent when it is first known and when it changes.
+/// State of a probe after applying its thresholds. Sent when first known and on every change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// Name of the container.
     pub(crate) container: String,
-    /// Id of the container at the runtime.
+    /// Runtime container ID.
     pub(crate) id: String,
-    /// Which probe.
+    /// Probe type.
     pub(crate) kind: ProbeKind,
-    /// Whether all is well.
+    /// Whether the probe is passing.
     pub(crate) healthy: bool,
 }
 
-/// A container that runs.
+/// A running container to probe.
 #[derive(Clone, Debug)]
 pub(crate) struct RunningContainer {
-    /// Name in the pod.
+    /// Container name in the pod spec.
     pub(crate) name: String,
-    /// Id at the runtime.
+    /// Runtime container ID.
     pub(crate) id: String,
-    /// When it was started.
+    /// Start time.
     pub(crate) started_at: Timestamp,
-    /// Its startup probe is known to have succeeded, such as by an earlier agent.
+    /// Whether the startup probe is known to have succeeded, for example before an agent restart.
     pub(crate) started: bool,
-    /// It has been asked to end.
+    /// Whether the container is terminating.
     pub(crate) ending: bool,
-    /// Where it listens; the node's address for pods in the node's network.
+    /// Pod IP; the node's address for host-network pods.
     pub(crate) pod_ip: Option<IpAddr>,
 }
 
-/// What probing needs of the agent. Cheap to clone.
+/// Dependencies shared by all probers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Tools {
     /// Runs commands in containers.
     pub(crate) runtime: Arc<dyn Runtime>,
-    /// Tells people.
+    /// Event recorder.
     pub(crate) recorder: Arc<Recorder>,
-    /// Age of containers.
+    /// Measures container age.
     pub(crate) clock: Clock,
-    /// Spreads first runs.
+    /// Source of jitter for first runs.
     pub(crate) random: Random,
-    /// Counts results.
+    /// Probe result counters.
     pub(crate) counts: Arc<Counts>,
 }
 
-/// The probes of one pod's containers.
+/// Probe manager of one pod.
 pub(crate) struct Probes {
     tools: Tools,
     verdicts: mpsc::UnboundedSender<Verdict>,
-    /// By the containers' ids.
+    /// Keyed by container ID.
     running: HashMap<String, Running>,
 }
 
-/// The probes of one container.
+/// Probe tasks of one container.
 struct Running {
     started: watch::Sender<bool>,
     tasks: HashMap<ProbeKind, AbortOnDropHandle<()>>,
 }
 
 impl Probes {
-    /// Nothing is probed yet.
+    /// Creates a manager with no running probes.
     pub(crate) fn new(tools: Tools, verdicts: mpsc::UnboundedSender<Verdict>) -> Self {
         Self { tools, verdicts, running: HashMap::new() }
     }
 
-    /// Probes exactly these containers: starts what is missing, stops what is over. What is about to end is only asked
-    /// whether it can serve.
+    /// Starts and stops probe tasks to match `running`. Terminating containers keep only their readiness probe.
     pub(crate) fn sync(&mut self, pod: &Arc<Pod>, running: &[RunningContainer]) {
         self.running.retain(|id, _| running.iter().any(|container| container.id == *id));
         for container in running {
@@ -177,7 +177,7 @@ impl Probes {
     }
 }
 
-/// Containers and sidecars; nothing else is probed.
+/// Finds a regular container or sidecar by name. Other containers are not probed.
 fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     let spec = pod.spec.as_ref()?;
     let sidecars = spec.init_containers.iter().flatten().filter(|container| crate::resources::is_sidecar(container));

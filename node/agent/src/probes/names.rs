@@ -1,7 +1,7 @@
-//! Hosts that probes and hooks name. They are looked up as any program of the node does it: this is no question of the pod's.
+//! Host name resolution for probes and hooks. Uses the node's resolver, not the pod's DNS configuration.
 //!
-//! That takes a thread for as long as name servers are silent, whoever has given up by then, and files are read by the same
-//! threads. So each name is asked for once at a time, and few at once.
+//! A lookup occupies a blocking thread until the name servers respond, even after the caller times out, and file I/O
+//! shares that thread pool. Lookups are therefore deduplicated by name and their concurrency is limited.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,12 +13,12 @@ use futures::future::{BoxFuture, Shared};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-/// Names that are looked up at the same time.
+/// Maximum number of concurrent lookups.
 const MOST: usize = 32;
 
 type Lookup = Shared<BoxFuture<'static, Option<Vec<SocketAddr>>>>;
 
-/// Where a host listens; `None` if nobody knows it.
+/// Resolves a host to socket addresses; `None` if the lookup fails.
 pub(super) async fn find(host: &str, port: u16) -> Option<Vec<SocketAddr>> {
     static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
     if let Ok(ip) = host.parse() {
@@ -56,7 +56,7 @@ impl Names {
                 spawn_blocking(work).await.ok()?
             };
             let lookup = lookup.boxed().shared();
-            // Its place would be lost if nobody waited for it any more.
+            // Drive the lookup even if all callers drop it, or its permit would leak.
             tokio::spawn(lookup.clone());
             lookup
         };
@@ -96,6 +96,6 @@ mod tests {
         for lookup in all {
             assert_eq!(lookup.await, Some(Vec::new()));
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 2 * MOST, "each name is asked for once");
+        assert_eq!(asked.load(Ordering::Relaxed), 2 * MOST, "each name is looked up once");
     }
 }

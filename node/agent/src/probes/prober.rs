@@ -1,4 +1,4 @@
-//! One probe of one container, from its first run to its last.
+//! Probe worker: runs one probe of one container periodically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use super::thresholds::{INFANCY, Thresholds};
 use super::{ProbeKind, RunningContainer, Tools, Verdict, exec, grpc, http, tcp};
 use crate::env::expand;
 
-/// How finely the wait before a first run is drawn.
+/// Resolution of the jitter before the first run.
 const PARTS: u32 = 1000;
-/// Tries of a run that could not be made, as upstream.
+/// Maximum attempts for a probe that cannot be run, as upstream.
 const TRIES: u32 = 3;
 
 pub(super) struct Prober {
@@ -26,7 +26,7 @@ pub(super) struct Prober {
     pub(super) running: RunningContainer,
     pub(super) kind: ProbeKind,
     pub(super) probe: Probe,
-    /// Whether the container has started, which the startup probe says.
+    /// Whether the container has started. Set by the startup probe.
     pub(super) started: watch::Sender<bool>,
 }
 
@@ -39,11 +39,11 @@ impl Prober {
         let part = u32::try_from(self.tools.random.below(PARTS as usize)).unwrap_or(0);
         let waited_for_start = self.spec.startup_probe.is_some() && !self.running.started;
         let first = thresholds.first_wait(self.age(), part, PARTS);
-        // What has just started is not spread: it is not many at once.
+        // No jitter after a startup probe: such containers do not all start probing at once.
         tokio::time::sleep(if waited_for_start && self.kind != ProbeKind::Startup { Duration::ZERO } else { first })
             .await;
         loop {
-            // As old as it was when it was asked: a question that nobody answered has taken its time.
+            // Take the age before probing, because a probe that times out adds to it.
             let age = self.age();
             let answer = self.ask(thresholds.timeout).await;
             self.tools.counts.note(&self.pod, &self.spec.name, self.kind, &answer);
@@ -124,7 +124,7 @@ impl Prober {
         }
     }
 
-    /// The command with variables replaced, as far as the spec itself says what they are.
+    /// Expands variable references in the command, using only literal `env` values from the spec.
     fn command(&self, command: &[String]) -> Vec<String> {
         let variables = self.spec.env.as_deref().unwrap_or_default();
         let value = |name: &str| {
@@ -134,7 +134,7 @@ impl Prober {
         command.iter().map(|text| expand(text, value)).collect()
     }
 
-    /// Tells people of anything but health.
+    /// Records a warning event for any result other than success.
     fn tell(&self, answer: &Answer) {
         let kind = self.kind.name();
         let (reason, message) = match answer {
@@ -152,7 +152,7 @@ impl Prober {
     }
 }
 
-/// What an action asks, at this address.
+/// Builds the request target of an `httpGet` action for `host`.
 pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String) -> Result<http::Target, String> {
     let path = action.path.as_deref().unwrap_or_default();
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
@@ -166,7 +166,7 @@ pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String
     })
 }
 
-/// A port, by number or by the name that the container gives it.
+/// Resolves a port number or a named container port.
 fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,

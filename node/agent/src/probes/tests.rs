@@ -20,7 +20,7 @@ use crate::testing::{self, FakeApi};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Answers every request with the same bytes; tells the port and the requests' first bytes.
+/// Starts a server with a fixed response. Returns its port and a channel with the first bytes of each request.
 async fn server(answer: String) -> (u16, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
     let port = listener.local_addr().expect("an address").port();
@@ -44,7 +44,7 @@ fn target(port: u16) -> http::Target {
     http::Target { https: false, host: "127.0.0.1".to_owned(), port, path: "/healthz".to_owned(), headers: Vec::new() }
 }
 
-/// A port where nobody listens.
+/// Returns a port with no listener.
 async fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").await.expect("a listener").local_addr().expect("an address").port()
 }
@@ -102,7 +102,7 @@ async fn http_failures_read_like_gos() {
     let refused =
         format!("Get \"http://127.0.0.1:{port}/healthz\": dial tcp 127.0.0.1:{port}: connect: connection refused");
     assert_eq!(http::run(&target(port), SECOND).await, Answer::Unhealthy(refused));
-    // The kernel accepts, nobody answers.
+    // The kernel accepts the connection, but the server never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
     let port = silent.local_addr().expect("an address").port();
     let slow = format!(
@@ -154,7 +154,7 @@ async fn tcp_connects() {
     assert_eq!(tcp::run("127.0.0.1", port, SECOND).await, Answer::Unhealthy(refused));
 }
 
-/// A health service over hyper's HTTP/2 server; `status` is what it says.
+/// Starts a gRPC health service that reports `status`, on hyper's HTTP/2 server.
 async fn health_service(status: u8, grpc_status: &'static str) -> u16 {
     use ::http::{HeaderMap, Response};
     use http_body::Frame;
@@ -191,7 +191,7 @@ async fn grpc_health() {
     );
 }
 
-/// Runs commands that a test decides on.
+/// Runtime whose exec results are set by the test.
 #[derive(Default)]
 struct FakeRuntime {
     /// Exit code of the next commands; 1000 for a command that never ends, 1001 for one that cannot be run, 1002
@@ -285,7 +285,7 @@ async fn commands() {
     fake.code.store(1001, Ordering::Relaxed);
     assert_eq!(run(SECOND).await, Answer::Unknown("not in this test".to_owned()));
     fake.code.store(1002, Ordering::Relaxed);
-    assert_eq!(run(SECOND).await, Answer::Unknown("ran check it".to_owned()), "it may say why");
+    assert_eq!(run(SECOND).await, Answer::Unknown("ran check it".to_owned()), "the output may contain the cause");
     fake.code.store(1000, Ordering::Relaxed);
     let slow = "command timed out: \"check it\" timed out after 0s".to_owned();
     assert_eq!(run(Duration::from_millis(20)).await, Answer::Unhealthy(slow));
@@ -379,13 +379,13 @@ async fn a_container_that_comes_up_is_ready_at_once() {
     assert_eq!(bench.next().await, (ProbeKind::Readiness, true));
     assert!(bench.clock.since(start) < Duration::from_millis(80), "{:?}", bench.clock.since(start));
     assert!(bench.events().await.is_empty());
-    // It fails twice, and people are told each time.
+    // The probe fails twice, with an event each time.
     bench.fake.code.store(1, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Readiness, false));
     assert_eq!(bench.clock.since(start).as_secs(), 20);
     let told = "Unhealthy spec.containers{main} Readiness probe failed: ran check me";
     assert_eq!(bench.events().await, [told, told]);
-    // A container that is gone is left alone.
+    // A removed container is no longer probed.
     bench.probes.sync(&pod, &[]);
     let runs = bench.fake.runs.load(Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(100)).await;
@@ -410,7 +410,7 @@ async fn the_others_wait_for_the_startup_probe() {
     both.sort_by_key(|(kind, _)| kind.name());
     assert_eq!(both, [(ProbeKind::Liveness, true), (ProbeKind::Readiness, true)]);
     assert!(bench.clock.since(container.started_at) < Duration::from_secs(32));
-    // Liveness fails once and for all; readiness goes on.
+    // The liveness probe stops after failing; the readiness probe continues.
     bench.fake.code.store(1, Ordering::Relaxed);
     let mut both = [bench.next().await, bench.next().await];
     both.sort_by_key(|(kind, _)| kind.name());
@@ -477,7 +477,7 @@ async fn hooks_are_heard_whatever_the_answer() {
     assert_eq!(hook(json!({"httpGet": {"port": port, "path": "bye"}})).run().await, Ok(()));
     let request = requests.recv().await.expect("a request");
     assert!(request.starts_with("GET /bye HTTP/1.1") && request.contains("kube-lifecycle/"), "{request}");
-    // A server without TLS is asked without it.
+    // Falls back to plain HTTP if the server does not support TLS.
     let plain = json!({"httpGet": {"port": port, "path": "/x", "scheme": "HTTPS"}});
     assert_eq!(hook(plain).run().await, Ok(()));
     let nobody = hook(json!({"httpGet": {"port": free_port().await}})).run().await;

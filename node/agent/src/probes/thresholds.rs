@@ -1,14 +1,14 @@
-//! From single results to verdicts. Pure.
+//! Success and failure thresholds and probe timing. Performs no I/O.
 
 use std::time::Duration;
 
 use corten_api::api::core::v1::Probe;
 
-/// A container that is younger than this may still be on its way: it is asked again soon, and a failure does not count.
+/// A container younger than this may still be starting: failures are retried quickly and do not count.
 pub(super) const INFANCY: Duration = Duration::from_secs(1);
 const FIRST_RETRY: Duration = Duration::from_millis(10);
 
-/// How often a probe runs and what its results amount to.
+/// Timing and threshold state of one probe.
 #[derive(Clone, Debug)]
 pub(super) struct Thresholds {
     pub(super) period: Duration,
@@ -16,18 +16,18 @@ pub(super) struct Thresholds {
     initial_delay: Duration,
     success: u32,
     failure: u32,
-    /// The last result, and how often it came in a row.
+    /// The last result and its number of consecutive occurrences.
     run: Option<(bool, u32)>,
     verdict: Option<bool>,
     retry: Duration,
 }
 
-/// What a result leads to.
+/// Effect of one probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Outcome {
-    /// The verdict, if it is new.
+    /// The new probe state, if it changed.
     pub(super) verdict: Option<bool>,
-    /// Whether a failure is worth telling.
+    /// Whether a failure should be recorded as an event.
     pub(super) told: bool,
     /// Time until the next run.
     pub(super) next: Duration,
@@ -52,8 +52,8 @@ impl Thresholds {
         }
     }
 
-    /// How long to wait before the first run. `part` of `whole` is a random share of the period, for containers that
-    /// have run for a while: an agent that starts again must not ask all of them at once.
+    /// Returns the delay before the first run. Containers that have run for a while are delayed by the fraction `part /
+    /// whole` of the period, so that a restarted agent does not probe them all at once.
     pub(super) fn first_wait(&self, age: Duration, part: u32, whole: u32) -> Duration {
         let delay = self.initial_delay.saturating_sub(age);
         if age < INFANCY || !delay.is_zero() {
@@ -62,7 +62,7 @@ impl Thresholds {
         self.period * part / whole.max(1)
     }
 
-    /// How long to wait after a run that could not be made: it counts as nothing.
+    /// Returns the delay after an unknown result, which does not count towards either threshold.
     pub(super) fn after_unknown(&mut self, age: Duration) -> Duration {
         if age < INFANCY { self.soon() } else { self.period }
     }
@@ -73,7 +73,7 @@ impl Thresholds {
         next
     }
 
-    /// Takes a result of a container of this age.
+    /// Records a result for a container of the given age.
     pub(super) fn take(&mut self, healthy: bool, age: Duration) -> Outcome {
         let infant = age < INFANCY && self.initial_delay.is_zero() && self.verdict.is_none();
         if !healthy && infant {
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(waits, [10, 20, 40, 80, 160, 320, 640]);
         let outcome = own.take(false, age);
         assert_eq!(outcome, Outcome { verdict: Some(false), told: true, next: Duration::from_secs(10) });
-        // Who asked for a delay has allowed for the start already.
+        // An initial delay already allows for startup, so there is no warm-up.
         let mut own = thresholds(json!({"failureThreshold": 1, "initialDelaySeconds": 1}));
         assert_eq!(own.take(false, Duration::from_millis(10)).verdict, Some(false));
         // A first success counts at once.

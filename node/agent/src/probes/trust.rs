@@ -1,4 +1,4 @@
-//! TLS that trusts anybody: a probe asks whether a pod answers, not who it is.
+//! TLS verifier that accepts any certificate: probes check a pod's health, not its identity.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Who may ask a node for what: the API server decides, and its answers hold for a while.
+//! Webhook authentication and authorization for the kubelet API, with cached TokenReview and SubjectAccessReview
+//! results.
 //!
-//! A client shows a certificate or a bearer token; nobody is anonymous. What it asks for counts as a subresource of the
-//! node. Behaviour: pkg/kubelet/server/auth.go and the kubelet's webhook defaults of Kubernetes v1.36.
+//! Clients present a certificate or a bearer token; anonymous requests are rejected. Each path maps to a subresource of
+//! the node. Behaviour: pkg/kubelet/server/auth.go and the kubelet's webhook defaults of Kubernetes v1.36.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -21,14 +22,14 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::serve::{Answer, text};
 
-/// How long answers hold: who a token is of, that somebody may do something, that he may not.
+/// Cache TTLs for authentication results, allowed requests and denied requests.
 const KNOWN: Duration = Duration::from_secs(120);
 const ALLOWED: Duration = Duration::from_secs(300);
 const REFUSED: Duration = Duration::from_secs(30);
-/// Answers that are remembered at most.
+/// Maximum number of entries per cache.
 const MOST: usize = 1000;
 
-/// Who asks.
+/// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct User {
     name: String,
@@ -38,7 +39,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// The user whom a verified certificate names: common name, and organizations as groups.
+    /// Extracts the user from a verified client certificate: the common name, with the organizations as groups.
     pub(crate) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(certificates?.first()?).ok()?;
         let subject = certificate.subject();
@@ -50,7 +51,7 @@ impl User {
     }
 }
 
-/// Lets requests in, or not.
+/// Authenticates and authorizes requests through the API server.
 pub(crate) struct Gate {
     client: Client,
     node: String,
@@ -64,7 +65,8 @@ impl Gate {
         Self { client, node, clock, users: Memory::default(), verdicts: Memory::default() }
     }
 
-    /// Nothing if the request may pass; else the refusal. `certified` is the user of the connection's certificate.
+    /// Authenticates and authorizes a request; the error is the response to send. `certificate_user` comes from the
+    /// connection's client certificate.
     pub(crate) async fn check<B>(&self, certified: Option<&User>, request: &Request<B>) -> Result<(), Box<Answer>> {
         let refuse = |code, why: String| Box::new(text(code, why));
         let user = match certified {
@@ -72,8 +74,8 @@ impl Gate {
             None => match token(request) {
                 None => None,
                 Some(token) => self.user_of(token).await.map_err(|error| {
-                    tracing::warn!(error = chain(&error), "cannot have a token reviewed");
-                    refuse(StatusCode::INTERNAL_SERVER_ERROR, "cannot have the token reviewed".to_owned())
+                    tracing::warn!(error = chain(&error), "TokenReview failed");
+                    refuse(StatusCode::INTERNAL_SERVER_ERROR, "token review failed".to_owned())
                 })?,
             },
         };
@@ -85,7 +87,7 @@ impl Gate {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(error = chain(&error), "cannot have an access reviewed");
+                    tracing::warn!(error = chain(&error), "SubjectAccessReview failed");
                     let why = format!("Authorization error (user={}, verb={verb}, resource=nodes)", user.name);
                     return Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, why));
                 }
@@ -163,7 +165,7 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// What a path is of the node. Any one of them is enough.
+/// Returns the node subresources that a path maps to. Permission for any one of them is sufficient.
 fn subresources(path: &str) -> &'static [&'static str] {
     match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
         "stats" => &["stats"],
@@ -176,7 +178,7 @@ fn subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Answers that hold for a while.
+/// Bounded cache whose entries expire.
 struct Memory<K, V>(Mutex<HashMap<K, (V, Timestamp)>>);
 
 impl<K, V> Default for Memory<K, V> {
@@ -216,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    /// An API server that knows the token `good`, of somebody who may read `stats`.
+    /// Mocks an API server on which the token `good` belongs to a user who may read `stats`.
     fn gate() -> (Gate, Arc<AtomicUsize>) {
         let asked = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&asked);
@@ -256,7 +258,7 @@ mod tests {
         }
         let before = asked.load(Ordering::Relaxed);
         assert_eq!(code(&gate, "/stats/summary", "Bearer good").await, 200);
-        assert_eq!(asked.load(Ordering::Relaxed), before, "it is remembered");
+        assert_eq!(asked.load(Ordering::Relaxed), before, "the result is cached");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the node tells of itself and its pods: answers that are whole at once.
+//! Non-streaming kubelet endpoints: health, configuration, pods, stats and metrics.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::ports::PortError;
 use crate::serve::{Answer, Node, Query, text};
 use crate::stats::{self, Exposition, PodSpace};
 
-/// Prometheus' text form.
+/// Content type of the Prometheus text format.
 const METRICS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The answer to a path, if there is one.
+/// Handles a request; `None` if the path is unknown.
 pub(crate) async fn answer(node: &Node, path: &[&str], query: &Query) -> Option<Answer> {
     let answer = match path {
         ["healthz"] => Ok(text(StatusCode::OK, "ok")),
@@ -62,7 +62,7 @@ fn pods(lookup: &Lookup) -> Value {
     list(lookup.pods().iter().map(|view| view.pod.to_value().unwrap_or_default()).collect())
 }
 
-/// What runs, whatever the API server knows of it.
+/// Lists pods with running containers, independently of the API server's view.
 fn running_pods(lookup: &Lookup) -> Value {
     let pod = |view: &Arc<PodView>| {
         let running = view.containers.iter().filter(|container| container.running);
@@ -75,13 +75,13 @@ fn running_pods(lookup: &Lookup) -> Value {
 
 async fn summary(node: &Node, query: &Query) -> Result<Answer, PortError> {
     let only_cpu_and_memory = query.flag("only_cpu_and_memory");
-    // Both may have to wait for a second reading.
+    // Both may have to wait for a second sample.
     let (machine, pods) = tokio::join!(node.stats.machine(), node.stats.pods(|_| true));
     let mut all = Vec::with_capacity(pods.len());
     if only_cpu_and_memory {
         all.extend(pods.into_iter().map(|pod| (pod, None)));
     } else {
-        // At once, for each may have to wait for a silent server.
+        // Concurrently, because each may block on an unresponsive storage server.
         let brought = join_all(pods.iter().map(|pod| node.stats.brought(&pod.view))).await;
         for (pod, brought) in pods.into_iter().zip(brought) {
             let space = node.stats.space(&pod.view, stats::SPACE_HOLDS).await;
@@ -91,7 +91,7 @@ async fn summary(node: &Node, query: &Query) -> Result<Answer, PortError> {
     Ok(document(&stats::summary(&node.config.node_name, &machine?, &all)))
 }
 
-/// For `metrics.k8s.io`: all pods, those of a `namespace`, or one `pod` of it.
+/// Returns usage for `metrics.k8s.io`: all pods, those in a `namespace`, or a single `pod`.
 async fn usage_of_pods(node: &Node, query: &Query) -> Answer {
     let (namespace, name) = (query.first("namespace"), query.first("pod"));
     let wanted = |view: &PodView| {
@@ -120,7 +120,7 @@ async fn cadvisor(node: &Node) -> Result<Answer, PortError> {
     Ok(metrics(&stats::cadvisor(&machine, &pods)))
 }
 
-/// The agent's own numbers.
+/// Renders the agent's metrics for `/metrics`.
 fn own_metrics(node: &Node) -> String {
     let pods = node.lookup.pods();
     let containers = || pods.iter().flat_map(|view| &view.containers);
@@ -132,17 +132,17 @@ fn own_metrics(node: &Node) -> String {
         }
     };
     let running = pods.iter().filter(|view| view.containers.iter().any(|own| own.running)).count();
-    count("kubelet_running_pods", "Pods of which a container runs", &[(&[], running)]);
+    count("kubelet_running_pods", "Number of pods with a running container", &[(&[], running)]);
     let (run, ended) = (
         containers().filter(|own| own.running).count(),
         containers().filter(|own| !own.running && own.id.is_some()).count(),
     );
     let states: [(&[(&str, &str)], usize); 2] =
         [(&[("container_state", "running")], run), (&[("container_state", "exited")], ended)];
-    count("kubelet_running_containers", "Containers by their state", &states);
+    count("kubelet_running_containers", "Number of containers by state", &states);
     count("kubelet_node_name", "Name of the node", &[(&[("node", &node.config.node_name)], 1)]);
     let version = node.config.versions.kubelet.as_str();
-    count("kubernetes_build_info", "The version that is served", &[(&[("git_version", version)], 1)]);
+    count("kubernetes_build_info", "Kubernetes version of the node", &[(&[("git_version", version)], 1)]);
     out.raw(corten_base::process_metrics);
     out.finish()
 }

@@ -1,4 +1,4 @@
-//! exec and attach.
+//! Handlers for exec and attach.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{Answer, Node, Query, spdy, text, websocket};
 
 const SPDY: [&str; 1] = ["v4.channel.k8s.io"];
-/// How long nothing is sent over a new WebSocket, while the command starts. kubectl up to 1.32 reads before it has made
-/// its streams, and drops what comes for one that it does not have yet ("Unknown stream id"): we are too quick for it.
+/// Delay before the first output on a new WebSocket; the command starts meanwhile. kubectl up to 1.32 starts reading
+/// before it has created its streams, and drops data for a stream that does not exist yet ("Unknown stream id").
 const HEAD_START: Duration = Duration::from_millis(10);
 
 /// Runs a command in a container.
@@ -31,7 +31,7 @@ pub(crate) fn exec(node: &Node, pod: &Arc<PodView>, container: &ContainerView, r
     connect(container, (wanted, Ending::ExitCode), request, async move |id| runtime.exec(&uid, &id, spec).await)
 }
 
-/// Connects to a container's own streams.
+/// Attaches to the streams of a container's main process.
 pub(crate) fn attach(node: &Node, pod: &Arc<PodView>, container: &ContainerView, request: Request<Incoming>) -> Answer {
     let mut wanted = wanted(&Query::of(&request));
     wanted.tty = container.tty;
@@ -46,7 +46,7 @@ pub(crate) fn attach(node: &Node, pod: &Arc<PodView>, container: &ContainerView,
     })
 }
 
-/// The kubelet's names for the streams, and the API server's.
+/// Parses the stream options. Accepts both the kubelet's and the API server's parameter names.
 fn wanted(query: &Query) -> Wanted {
     let flag = |kubelet: &str, api: &str| query.flag(kubelet) || query.flag(api);
     let tty = query.flag("tty");
@@ -58,7 +58,7 @@ fn wanted(query: &Query) -> Wanted {
     }
 }
 
-/// Grants the upgrade, then starts the session and connects it.
+/// Accepts the upgrade, then starts the session and connects it to the client.
 fn connect<F>(
     container: &ContainerView,
     (wanted, ending): (Wanted, Ending),
@@ -93,7 +93,7 @@ where
         if let Some((remote, protocol)) = remote {
             let (session, ()) = tokio::join!(start(id), tokio::time::sleep(head_start));
             streams::run(session, remote, ending).await;
-            // The protocol task sends what is queued and says goodbye.
+            // The protocol task flushes queued output and closes the connection.
             let _ = protocol.await;
         }
     });

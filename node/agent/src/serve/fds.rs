@@ -20,7 +20,7 @@ impl AsyncFile {
     }
 }
 
-/// Lets the runtime watch a descriptor.
+/// Registers a file descriptor with the tokio reactor.
 #[expect(
     deprecated,
     reason = "its unsafe successor guards against descriptors that change under it; an OwnedFd does not"
@@ -39,7 +39,7 @@ impl AsyncRead for AsyncFile {
                     buffer.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                // A terminal whose other side is closed.
+                // EIO: the other side of the terminal is closed.
                 Err(Errno::IO) => return Poll::Ready(Ok(())),
                 Err(Errno::AGAIN) => guard.clear_ready(),
                 Err(Errno::INTR) => {}

@@ -1,4 +1,4 @@
-//! Container logs over WebSocket, as browsers ask for them: what comes is sent on in messages, or their base64.
+//! Container logs over WebSocket, as browsers request them: chunks are sent as binary or base64 messages.
 //!
 //! Source of the protocol: k8s.io/apimachinery/pkg/util/httpstream/wsstream.
 
@@ -17,11 +17,12 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{Answer, Body, messages, text};
 
-/// The last is for clients that name none.
+/// Supported subprotocols. The empty one is for clients that offer none.
 const WEBSOCKET: [&str; 3] = ["binary.k8s.io", BASE64, ""];
 const BASE64: &str = "base64.binary.k8s.io";
 
-/// The answer as it is, or its body in messages if the request asks for a WebSocket.
+/// Streams the response body as WebSocket messages if the request asks for an upgrade; otherwise returns the response
+/// unchanged.
 pub(crate) fn carried(answer: Answer, mut request: Request<Incoming>) -> Answer {
     let asked = request.headers().get(header::UPGRADE);
     let is_websocket = asked.is_some_and(|asked| asked.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -47,11 +48,12 @@ where
 {
     let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
     let (mut sink, mut stream) = socket.split();
-    // The client has nothing to say but goodbye.
+    // Client messages are ignored; read only to detect the close.
     let reading = async { while messages::next(&mut stream).await.is_some() {} };
     let message = |bytes: Bytes| if as_text { Message::text(STANDARD.encode(bytes)) } else { Message::Binary(bytes) };
     let writing = async {
-        // An empty one comes first, so that a client knows it is heard before there is anything to tell.
+        // Send an empty message first, so that the client knows the stream is established before there is any log
+        // output.
         if sink.send(message(Bytes::new())).await.is_err() {
             return;
         }

@@ -1,7 +1,7 @@
-//! Container logs: reads files in the CRI format, one after the other, and follows them by inotify.
+//! Container logs: reads CRI-format log files in rotation order and follows them with inotify.
 //!
-//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`; `P` marks a part of a longer line.
-//! Source: CRI's logging format (k8s.io/design-proposals-archive/node/kubelet-cri-logging.md).
+//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`; `P` marks a partial line. Source: CRI's logging format
+//! (k8s.io/design-proposals-archive/node/kubelet-cri-logging.md).
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -24,14 +24,14 @@ use crate::lookup::{ContainerView, PodView};
 use crate::serve::{Answer, Node, Query, fds, text};
 
 const CHUNK: usize = 256 * 1024;
-/// Bytes at the end of a file that are looked at first. Longer than any entry.
+/// Initial number of bytes read from the end of a file to find its tail. Larger than any entry.
 const WINDOW: u64 = 64 * 1024;
-/// Between the moment at which a file is put aside and that at which the next one is there.
+/// Poll interval during rotation, between the rename of the old file and the creation of the new one.
 const MOMENT: Duration = Duration::from_millis(1);
-/// Between two looks at a file that cannot be watched.
+/// Poll interval for a file that cannot be watched.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a client asked for.
+/// Log options from the request's query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Options {
     follow: bool,
@@ -49,11 +49,11 @@ impl Options {
             Some(text) => text
                 .parse::<usize>()
                 .map(Some)
-                .map_err(|_| format!("invalid {name}: {text:?} is no number of 0 or more")),
+                .map_err(|_| format!("invalid {name}: {text:?} is not a non-negative integer")),
         };
         let since = match (query.first("sinceTime"), number("sinceSeconds")?) {
             (Some(text), _) if !text.is_empty() => {
-                Some(text.parse().map_err(|_| format!("invalid sinceTime: {text:?} is no RFC 3339 time"))?)
+                Some(text.parse().map_err(|_| format!("invalid sinceTime: {text:?} is not an RFC 3339 timestamp"))?)
             }
             (_, Some(seconds)) => {
                 i64::try_from(seconds).ok().and_then(|s| now.checked_sub(jiff::SignedDuration::from_secs(s)).ok())
@@ -95,7 +95,7 @@ pub(crate) async fn answer(node: &Node, pod: &PodView, container: &ContainerView
     answer
 }
 
-/// The file to read, or why there is none yet.
+/// Returns the log file to read, or the reason that there is none.
 fn path(container: &ContainerView, pod: &str, previous: bool) -> Result<PathBuf, String> {
     let name = &container.name;
     if previous {
@@ -121,7 +121,7 @@ struct Source {
 
 impl Source {
     async fn stream(self, body: &mpsc::Sender<io::Result<Frame<Bytes>>>) -> io::Result<()> {
-        // A container that has said nothing may have no file yet.
+        // A container that has produced no output may have no log file yet.
         let Some(mut file) = start(&self.path, self.options.tail)? else { return Ok(()) };
         let mut watch = None;
         let mut changes = self.node.lookup.changes();
@@ -131,14 +131,14 @@ impl Source {
         let mut read_again = false;
         let mut pause = MOMENT;
         loop {
-            // Asked before reading: what the container wrote before it ended is then read in this round.
+            // Check before reading, so that this iteration reads everything the container wrote before it exited.
             let goes_on = self.options.follow && self.is_running();
             if goes_on && watch.is_none() {
                 (watch, pause) = match Watch::new(&self.path) {
                     Ok(new) => (Some(new), MOMENT),
-                    // The next file is about to be there.
+                    // Rotation is in progress; the new file will appear shortly.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => (None, MOMENT),
-                    // The machine has no more watches to give.
+                    // The inotify limit is reached; fall back to polling.
                     Err(_) => (None, LOOK_AGAIN),
                 };
             }
@@ -162,11 +162,11 @@ impl Source {
                 Next::Same => {}
                 Next::Other(next) if std::mem::take(&mut read_again) => {
                     file = next;
-                    // The old one tells nothing more.
+                    // The watch on the rotated file yields no more events.
                     watch = None;
                     continue;
                 }
-                // What was written just before the file was put aside is in it.
+                // Read the old file once more for entries written just before rotation.
                 Next::Other(_) => {
                     read_again = true;
                     continue;
@@ -184,7 +184,7 @@ impl Source {
         }
     }
 
-    /// Whether this very attempt still runs.
+    /// Returns whether the same container instance is still running.
     fn is_running(&self) -> bool {
         let metadata = &self.pod.pod.metadata;
         let (namespace, name) =
@@ -195,7 +195,7 @@ impl Source {
     }
 }
 
-/// Turns whole log entries into what the client sees.
+/// Converts complete log entries to client output, applying the log options.
 struct Filter<'a> {
     options: &'a Options,
     left: Option<usize>,
@@ -227,7 +227,7 @@ impl<'a> Filter<'a> {
                 out.extend_from_slice(time);
                 out.push(b' ');
             }
-            // The end of the line belongs to the message, unless more of the line follows.
+            // Keep the newline unless the entry is a partial line.
             out.extend_from_slice(if part { message.strip_suffix(b"\n").unwrap_or(message) } else { message });
             self.line_start = !part;
         }
@@ -239,14 +239,14 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// (time, whether it is a part of a line, message with its newline)
+/// Splits an entry into its timestamp, partial flag and message (with newline).
 fn split(entry: &[u8]) -> Option<(&[u8], bool, &[u8])> {
     let mut fields = entry.splitn(4, |&byte| byte == b' ');
     let (time, _stream, tag, message) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
     Some((time, tag.starts_with(b"P"), message))
 }
 
-/// The file to begin with, at the place to begin at: the start of the log, or of its last `tail` lines.
+/// Opens the first file to read, positioned at the start of the log or of its last `tail` lines.
 fn start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
     let mut files = Vec::new();
     for path in log_files::all(log) {
@@ -271,7 +271,7 @@ fn start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
     Ok(oldest)
 }
 
-/// Whether the next file of the log begins with the rest of a line.
+/// Returns whether the file ends with a partial line, which the next file continues.
 fn ends_within_a_line(file: &mut File) -> io::Result<bool> {
     let start = file.metadata()?.len().saturating_sub(WINDOW);
     file.seek(SeekFrom::Start(start))?;
@@ -281,8 +281,8 @@ fn ends_within_a_line(file: &mut File) -> io::Result<bool> {
     Ok(last.and_then(split).is_some_and(|(_, part, _)| part))
 }
 
-/// Where the last `lines` lines begin, and how many there are if there are not so many. `is_within`: the file begins with the
-/// rest of a line.
+/// Returns the offset of the last `lines` lines and the number of lines found, which may be fewer. `starts_mid_line`
+/// means that the file starts with the rest of a partial line.
 fn tail_offset(file: &mut File, lines: usize, is_within: bool) -> io::Result<(u64, usize)> {
     let size = file.metadata()?.len();
     if lines == 0 {
@@ -301,7 +301,8 @@ fn tail_offset(file: &mut File, lines: usize, is_within: bool) -> io::Result<(u6
             if complete {
                 starts.push(start + offset as u64);
             }
-            // The next entry begins a line if this one ends it. The window's first may be cut, and then tells nothing.
+            // The next entry starts a line if this one is not partial. The window's first entry may be truncated, so it
+            // is ignored.
             complete = (start == 0 || offset > 0) && split(entry).is_some_and(|(_, part, _)| !part);
             offset += entry.len();
         }
@@ -315,7 +316,7 @@ fn tail_offset(file: &mut File, lines: usize, is_within: bool) -> io::Result<(u6
     }
 }
 
-/// Returns when there may be more to read.
+/// Waits until there may be more to read.
 async fn changed(watch: &mut Option<Watch>, pause: Duration) -> io::Result<()> {
     match watch {
         Some(watch) => watch.changed().await,
@@ -326,7 +327,7 @@ async fn changed(watch: &mut Option<Watch>, pause: Duration) -> io::Result<()> {
     }
 }
 
-/// Tells when a file grows or is put aside.
+/// inotify watch that fires when a file is written to or renamed.
 struct Watch(AsyncFd<std::os::fd::OwnedFd>);
 
 impl Watch {
@@ -340,7 +341,7 @@ impl Watch {
         let mut guard = self.0.readable().await?;
         let mut space = [MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(guard.get_inner(), &mut space);
-        // One wake-up stands for all that is queued.
+        // Drain the queue: one wake-up covers all pending events.
         while events.next().is_ok() {}
         guard.clear_ready();
         Ok(())

@@ -1,4 +1,5 @@
-//! Messages of a WebSocket whose first byte names a channel: what remote commands and port-forward have in common.
+//! Channel-multiplexed WebSocket messages, shared by remote commands and port-forward. The first byte is the channel
+//! number.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
-/// How long a client may take to answer a goodbye.
+/// Time to wait for the client's response to a close frame.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The next message of a client: its channel, and what is in it. None once the client has gone.
+/// Returns the channel and payload of the client's next message, or `None` once it has disconnected.
 pub(super) async fn next<S>(stream: &mut SplitStream<WebSocketStream<S>>) -> Option<(u8, Bytes)>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -32,7 +33,7 @@ where
     None
 }
 
-/// A message to the client.
+/// Builds a message for the given channel.
 pub(super) fn message(channel: u8, payload: &[u8]) -> Message {
     let mut bytes = BytesMut::with_capacity(payload.len() + 1);
     bytes.put_u8(channel);
@@ -40,19 +41,19 @@ pub(super) fn message(channel: u8, payload: &[u8]) -> Message {
     Message::Binary(bytes.freeze())
 }
 
-/// Says goodbye with 1000: all went as it should, whatever it came to.
+/// Closes the WebSocket with code 1000 (normal closure), whatever the command's result.
 pub(super) async fn goodbye<S>(sink: &mut SplitSink<WebSocketStream<S>, Message>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
-    // A client that has gone already hears nothing.
+    // Ignore errors: the client may have disconnected already.
     let _ = sink.send(Message::Close(Some(frame))).await;
     let _ = sink.close().await;
 }
 
-/// Serves until `reading` ends, or until `writing` has said goodbye and the client has answered: closing before that
-/// could cut off what it has not read yet.
+/// Runs until `reading` ends, or until `writing` has sent a close frame and the client has responded. Closing earlier
+/// could discard data that the client has not read.
 pub(super) async fn serve(reading: impl Future<Output = ()>, writing: impl Future<Output = ()>) {
     tokio::pin!(reading);
     tokio::select! {

@@ -1,18 +1,8 @@
-//! The node's HTTPS server: what the API server asks a node for.
+//! The kubelet API: the node's HTTPS server, called by the API server.
 //!
-//! ```text
-//! GET      /healthz /configz /pods /runningpods
-//! GET      /stats/summary?only_cpu_and_memory
-//! GET      /stats/usage/node  /stats/usage/pods?namespace&pod                       for metrics.k8s.io
-//! GET      /metrics /metrics/resource /metrics/cadvisor /metrics/probes
-//! GET      /containerLogs/<namespace>/<pod>/<container>?follow&tailLines&sinceSeconds&sinceTime&timestamps&previous&limitBytes
-//! GET|POST /exec/<namespace>/<pod>/<container>?command&input&output&error&tty
-//! GET|POST /attach/<namespace>/<pod>/<container>?input&output&error&tty
-//! GET|POST /portForward/<namespace>/<pod>
-//! ```
-//! Paths and parameters follow the kubelet (pkg/kubelet/server/server.go). Streams speak WebSocket
-//! (`v5.channel.k8s.io`, `v4.channel.k8s.io`, `channel.k8s.io`, SPDY tunnelled) and SPDY/3.1. Logs can come over WebSocket
-//! (`binary.k8s.io`), too.
+//! Paths and parameters follow the kubelet (pkg/kubelet/server/server.go). Streaming endpoints support WebSocket
+//! (`v5.channel.k8s.io`, `v4.channel.k8s.io`, `channel.k8s.io`, tunnelled SPDY) and SPDY/3.1. Logs are also available
+//! over WebSocket (`binary.k8s.io`).
 
 mod auth;
 mod documents;
@@ -55,7 +45,7 @@ type Answer = Response<Body>;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the handlers need.
+/// State shared by the request handlers.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) lookup: Lookup,
@@ -73,7 +63,7 @@ impl Node {
     }
 }
 
-/// Serves the node until `cancel` fires.
+/// Serves the kubelet API until `cancel` fires.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
@@ -106,10 +96,10 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// What a path of [`serve_redeemed`] stands for, if anything: some pods, and a path of [`serve`] that leads to one of them.
+/// Resolves a single-use request path of [`serve_redeemed`] to a pod lookup and the equivalent path of [`serve`].
 pub type Redeem = Arc<dyn Fn(&str) -> Option<(Lookup, String)> + Send + Sync>;
 
-/// Serves streams without TLS and without asking who it is, to whoever has a path that `redeem` knows.
+/// Serves streaming requests without TLS or authentication. Only paths that `redeem` resolves are accepted.
 pub(crate) async fn serve_redeemed(listener: TcpListener, redeem: Redeem, node: Node, cancel: CancellationToken) {
     corten_base::accept(&listener, "the node's streams", &cancel, |stream| {
         let (redeem, node, cancel) = (Arc::clone(&redeem), node.clone(), cancel.clone());
@@ -186,7 +176,7 @@ fn no_pod(namespace: &str, pod: &str) -> Answer {
     text(StatusCode::NOT_FOUND, format!("pod {pod}_{namespace} does not exist on this node"))
 }
 
-/// A short answer in plain text.
+/// Builds a plain-text response.
 pub(crate) fn text(code: StatusCode, message: impl Into<Bytes>) -> Answer {
     let mut answer = Response::new(Full::new(message.into()).map_err(|never: Infallible| match never {}).boxed());
     *answer.status_mut() = code;
@@ -214,7 +204,7 @@ impl Query {
         self.all(name).first().map(String::as_str)
     }
 
-    /// Go's reading of a boolean; a parameter without value counts as set.
+    /// Parses a boolean as Go does; a parameter without a value is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
         self.first(name).is_some_and(|value| matches!(value, "" | "1" | "t" | "T" | "true" | "TRUE" | "True"))
     }

@@ -1,8 +1,8 @@
-//! Port-forward over the channels of a WebSocket, as Python's client asks for it: `v4.channel.k8s.io`.
+//! Port-forward over WebSocket channels (`v4.channel.k8s.io`), as used by the Python client.
 //!
-//! The request names the ports. The port that it names n-th has the channels 2n for its bytes and 2n + 1 for what goes
-//! wrong, and the first message of each is the port's number, little-endian. A port is connected to once.
-//! Source: `pkg/kubelet/server/portforward/websocket.go` of Kubernetes (protocol only).
+//! The request lists the ports. The n-th port uses channel 2n for data and 2n + 1 for errors; the first message on each
+//! is the port number, little-endian. Each port gets a single connection. Source:
+//! `pkg/kubelet/server/portforward/websocket.go` of Kubernetes (protocol only).
 
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
@@ -17,12 +17,12 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 use crate::serve::Query;
 use crate::serve::messages::{self, message};
 
-/// The dialect's name.
+/// WebSocket subprotocol name.
 pub(crate) const DIALECT: &str = "v4.channel.k8s.io";
-/// A channel's number is a byte, and each port has two.
+/// Channel numbers are one byte, and each port needs two channels.
 const MOST_PORTS: usize = 128;
 
-/// The ports that a request names: `ports` as the API server has it, `port` as kubelets have it; each may be a list.
+/// Parses the requested ports from `ports` (API server) and `port` (kubelet). Each may be a comma-separated list.
 pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
     let mut ports = Vec::new();
     let lists = query.all("ports").iter().chain(query.all("port"));
@@ -39,7 +39,7 @@ pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
     }
 }
 
-/// Serves one client until it hangs up or every port's connection has ended.
+/// Serves one client until it disconnects or all port connections have closed.
 pub(crate) async fn serve<S, C, F>(connection: S, ports: &[u16], connect: C)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -49,7 +49,7 @@ where
     let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
     let (sink, stream) = socket.split();
     let (output, queue) = mpsc::channel(16);
-    // Dropped at the end, and the connections with it.
+    // Dropping the set on return closes the connections.
     let mut forwards = JoinSet::new();
     let mut inputs = Vec::new();
     for ((&port, data), error) in ports.iter().zip((0..=u8::MAX).step_by(2)).zip((1..=u8::MAX).step_by(2)) {
@@ -62,7 +62,7 @@ where
     messages::serve(read(stream, inputs), write(sink, queue)).await;
 }
 
-/// The client's end of a port: the numbers of its channels, and where their messages go.
+/// Channel numbers of one port, and the queue of messages to the client.
 struct End {
     data: u8,
     error: u8,
@@ -87,7 +87,7 @@ impl End {
         }
     }
 
-    /// Copies both ways until the pod's end of the connection is closed.
+    /// Copies in both directions until the pod closes the connection.
     async fn copy(&self, connection: TcpStream, mut received: mpsc::Receiver<Bytes>) {
         let (mut reader, mut writer) = connection.into_split();
         let inwards = async {
@@ -114,13 +114,13 @@ impl End {
     }
 }
 
-/// Hands the client's messages to their ports; returns when the client has gone.
+/// Dispatches client messages to their ports until the client disconnects.
 async fn read<S>(mut stream: SplitStream<WebSocketStream<S>>, mut inputs: Vec<Option<mpsc::Sender<Bytes>>>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     while let Some((channel, payload)) = messages::next(&mut stream).await {
-        // Nothing comes in where errors go out.
+        // Error channels are output-only.
         let Some(place) = inputs.get_mut(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else { continue };
         if let Some(input) = place
             && !payload.is_empty()
@@ -131,7 +131,7 @@ where
     }
 }
 
-/// Sends what the ports say; says goodbye when the last of them is done.
+/// Sends output from the ports, and closes the WebSocket after the last one finishes.
 async fn write<S>(mut sink: SplitSink<WebSocketStream<S>, Message>, mut queue: mpsc::Receiver<Message>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -184,7 +184,7 @@ mod tests {
                 if port == 0x1234 {
                     TcpStream::connect(address).await.map_err(|error| error.to_string())
                 } else {
-                    Err("nobody listens".to_owned())
+                    Err("connection refused".to_owned())
                 }
             };
             serve(near, &[0x1234, 7], connect).await;
@@ -202,8 +202,8 @@ mod tests {
         assert_eq!(channels[0], b"\x34\x12pong");
         assert_eq!(channels[1], b"\x34\x12");
         assert_eq!(channels[2], b"\x07\x00");
-        assert_eq!(channels[3], b"\x07\x00nobody listens");
-        // The goodbye is answered by the next look at the socket.
+        assert_eq!(channels[3], b"\x07\x00connection refused");
+        // The next read responds to the close frame.
         let _ = client.next().await;
         serving.await.expect("ends");
     }

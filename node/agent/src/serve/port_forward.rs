@@ -1,8 +1,8 @@
-//! Port-forward: connections to ports of a pod, each a pair of SPDY streams.
+//! Port-forward handler. Each connection to a pod port is a pair of SPDY streams.
 //!
 //! Protocol `portforward.k8s.io`: for each connection the client opens an `error` stream and a `data` stream with the
-//! same `requestid` and the wanted `port` (client-go tools/portforward). Newer clients carry SPDY in a WebSocket
-//! (KEP-4006); others have channels in it, which `port_channels` serves.
+//! same `requestid` and the target `port` (client-go tools/portforward). Newer clients tunnel SPDY through a WebSocket
+//! (KEP-4006); others use WebSocket channels, which `port_channels` serves.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ struct Pair {
     data: Option<Stream>,
 }
 
-/// Grants the upgrade and serves connections until the client hangs up.
+/// Accepts the upgrade and serves connections until the client disconnects.
 pub(crate) fn answer(node: &Node, pod: &Arc<PodView>, mut request: Request<Incoming>) -> Answer {
     let protocol = match upgrade::choose(request.headers(), &WEBSOCKET, &SPDY) {
         Ok(protocol) => protocol,
@@ -100,7 +100,7 @@ impl Target {
         let port = data.headers.get("port").cloned().unwrap_or_default();
         let connected = match port.parse::<u16>() {
             Ok(number @ 1..) => self.clone().connect(number).await,
-            _ => Err(format!("error forwarding port {port} to pod {}: {port:?} is no port", self.uid)),
+            _ => Err(format!("error forwarding port {port} to pod {}: {port:?} is not a valid port", self.uid)),
         };
         match connected {
             Ok(connection) => copy(connection, data).await,
@@ -113,7 +113,7 @@ impl Target {
     }
 }
 
-/// Copies both ways; each half ends on its own.
+/// Copies in both directions; each direction closes independently.
 async fn copy(connection: TcpStream, data: Stream) {
     let Stream { mut input, output, .. } = data;
     let (mut reader, mut writer) = connection.into_split();
@@ -134,7 +134,7 @@ async fn copy(connection: TcpStream, data: Stream) {
         }
         output.finish().await;
     };
-    // The pod's end of the connection decides: a client may keep its half open for ever.
+    // Finish when the pod closes its side: a client may keep its half open indefinitely.
     tokio::select! {
         () = outwards => {}
         () = async { inwards.await; std::future::pending::<()>().await } => {}

@@ -1,6 +1,6 @@
-//! One model of remote command streams for both protocols: channels in, channels out, an exit status.
+//! Protocol-independent remote command streams: input channels, output channels and an exit status.
 //!
-//! A protocol (WebSocket or SPDY) turns its frames into a [`Remote`]; [`run`] connects a runtime [`Session`] to it.
+//! Each protocol (WebSocket or SPDY) converts its frames to a [`Remote`]; [`run`] connects a runtime [`Session`] to it.
 //! Channel numbers and the status format: k8s.io/apimachinery/pkg/util/remotecommand.
 
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::serve::fds::AsyncFile;
 
 /// Bytes read at a time from a container.
 const CHUNK: usize = 32 * 1024;
-/// Once a command has ended, its output is over when nothing has come for so long, though somebody may still hold it open.
+/// After a command exits, its output is considered complete once idle for this long, even if another process holds the
+/// pipe open.
 const SILENCE: Duration = Duration::from_millis(500);
 
 /// The streams of a remote command. The numbers are WebSocket's channel bytes.
@@ -35,7 +36,7 @@ impl Channel {
     }
 }
 
-/// Which streams the client wants.
+/// Streams requested by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) stdin: bool,
@@ -46,37 +47,38 @@ pub(crate) struct Wanted {
 
 /// The client's side of the streams.
 pub(crate) struct Remote {
-    /// What the client types; ends when the client closes the stream.
+    /// Input from the client; ends when the client closes the stream.
     pub(crate) stdin: mpsc::Receiver<Bytes>,
     /// Terminal sizes: JSON `{"Width":80,"Height":24}`.
     pub(crate) resize: mpsc::Receiver<Bytes>,
-    /// What the client gets to see. The protocol ends when this is dropped.
+    /// Output to the client. Dropping it closes the connection.
     pub(crate) output: mpsc::Sender<(Channel, Bytes)>,
 }
 
-/// What the client is told at the end of a session.
+/// Status reported to the client at the end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// How the command ended.
+    /// Report the command's exit code.
     ExitCode,
-    /// That all went well: how an attached container ended is in its pod's status.
+    /// Always report success: an attached container's exit code is in the pod status.
     Success,
 }
 
-/// Connects a started command, or the failure to start it, to the client, until the command ends.
+/// Connects a session to the client until the command exits, then sends its status. A failure to start is sent as the
+/// status.
 pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote, ending: Ending) {
     let status = match session {
         Ok(session) => match pump(session, &mut remote).await {
             Some(code) if code == 0 || ending == Ending::Success => json!({"metadata": {}, "status": "Success"}),
             Some(code) => nonzero(code),
-            None => failure("the command's exit code is lost: its supervising process has gone"),
+            None => failure("exit code unavailable: the command's supervising process exited"),
         },
         Err(error) => failure(&error.message),
     };
     let _ = remote.output.send((Channel::Error, Bytes::from(status.to_string()))).await;
 }
 
-/// Copies until the process has ended and its output is drained; its exit code.
+/// Copies streams until the process has exited and its output is drained. Returns the exit code.
 async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
     let Session { stdin, stdout, stderr, resize, exit } = session;
     let ended = CancellationToken::new();
@@ -103,7 +105,7 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
                     break;
                 }
             }
-            // Dropping the pipe is how the process sees the end of its input.
+            // Dropping the pipe sends EOF to the process.
         }
         std::future::pending::<()>().await;
     };
@@ -118,13 +120,14 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
     let gone = remote.output.closed();
     tokio::pin!(drain);
     let work = async {
-        // Reading goes on meanwhile: a process that fills its pipe would never end.
+        // Keep reading while waiting: a process blocked on a full pipe would never exit.
         let mut exit = exit;
         let code = tokio::select! {
             code = &mut exit => code.ok(),
             () = &mut drain => return exit.await.ok(),
         };
-        // A client may take its time to read what the process wrote; a background child may keep the pipe open for ever.
+        // Drain with an idle timeout: the client may read slowly, and a background child may hold the pipe open
+        // indefinitely.
         ended.cancel();
         drain.as_mut().await;
         code
@@ -137,7 +140,7 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
     }
 }
 
-/// Reads what a command writes: how much, or `None` if nothing more is to come.
+/// Reads command output. Returns the byte count, or `None` at EOF or on the idle timeout after exit.
 async fn read(file: &mut AsyncFile, buffer: &mut [u8], ended: &CancellationToken) -> Option<usize> {
     let silence = async {
         ended.cancelled().await;
@@ -231,7 +234,7 @@ mod tests {
         }
         assert_eq!(read, WRITTEN);
         running.await.expect("ended");
-        // As a child in the background would, it has kept the pipe open all the time.
+        // The pipe stayed open throughout, as it would with a background child.
         drop(writer);
     }
 

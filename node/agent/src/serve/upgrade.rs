@@ -1,4 +1,4 @@
-//! Protocol upgrades: which protocol a request asks for, and the 101 that grants it.
+//! HTTP upgrades: subprotocol negotiation and the 101 response.
 
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
@@ -13,15 +13,15 @@ const WEBSOCKET_PROTOCOL: HeaderName = HeaderName::from_static("sec-websocket-pr
 const WEBSOCKET_KEY: HeaderName = HeaderName::from_static("sec-websocket-key");
 const WEBSOCKET_ACCEPT: HeaderName = HeaderName::from_static("sec-websocket-accept");
 
-/// A protocol the client speaks, and the dialect that was chosen.
+/// Upgrade protocol and its negotiated subprotocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     WebSocket(&'static str),
     Spdy(&'static str),
 }
 
-/// The best of our dialects that the request offers; that without a name is for clients that name none. `Err` says why there
-/// is none.
+/// Selects the most preferred subprotocol that the request offers. The empty subprotocol matches clients that offer
+/// none. `Err` explains why negotiation failed.
 pub(crate) fn choose(
     headers: &HeaderMap,
     websocket: &[&'static str],
@@ -52,7 +52,8 @@ pub(crate) fn choose(
     }
 }
 
-/// The 101 for the chosen protocol, and the connection that will be ours once it is sent.
+/// Returns the 101 response for the negotiated protocol, and a future that yields the upgraded connection once it is
+/// sent.
 pub(crate) fn accept<B>(request: &mut Request<B>, protocol: Protocol) -> (Answer, OnUpgrade) {
     let mut answer = Response::new(Empty::new().map_err(|never| match never {}).boxed());
     *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

@@ -1,9 +1,8 @@
-//! Remote command streams over WebSocket: `channel.k8s.io` and its versions 4 and 5, and plain bytes for tunnels.
+//! Remote command streams over WebSocket (`channel.k8s.io` and its versions 4 and 5), and byte stream tunnels.
 //!
-//! The first byte of a message names its channel; in v5 a message `[255, channel]` closes one. Before v4 there is no status at
-//! the end: a client is told why something failed, and nothing if all went well. For clients that know text alone, the channel
-//! is a digit, and what follows is in base64.
-//! Source of the protocol: KEP-4006.
+//! The first byte of a message is its channel; in v5 the message `[255, channel]` closes a channel. Before v4 there is
+//! no final status: the client gets an error message on failure and nothing on success. In the text-only subprotocols
+//! the channel is an ASCII digit and the payload is base64. Source of the protocol: KEP-4006.
 
 use std::io;
 
@@ -23,7 +22,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role};
 use crate::serve::messages::{self, message};
 use crate::serve::streams::{Channel, Remote, Wanted};
 
-/// The best first. A client that names none speaks as all did before there were versions.
+/// Supported subprotocols in order of preference. A client that offers none gets the original, unversioned protocol.
 pub(crate) const DIALECTS: [&str; 6] = [
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -32,10 +31,10 @@ pub(crate) const DIALECTS: [&str; 6] = [
     "base64.channel.k8s.io",
     "",
 ];
-/// In v5: the message's second byte is a channel that the client closes.
+/// v5 close signal: the message's second byte is the channel that the client closes.
 const CLOSE: u8 = 255;
 
-/// Serves one client's streams; the task ends when the returned `output` is dropped or the client goes.
+/// Serves one client's streams. The task ends when the returned `output` is dropped or the client disconnects.
 pub(crate) async fn remote<S>(connection: S, dialect: &'static str, wanted: Wanted) -> (Remote, JoinHandle<()>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -68,17 +67,17 @@ fn is_text(dialect: &str) -> bool {
     dialect.contains("base64")
 }
 
-/// A client's message out of its text.
+/// Decodes a base64 client message.
 fn from_text((digit, payload): (u8, Bytes)) -> Option<(u8, Bytes)> {
     Some((digit.checked_sub(b'0')?, STANDARD.decode(payload).ok()?.into()))
 }
 
-/// A message to the client as text.
+/// Encodes a message to the client as base64.
 fn text(channel: u8, payload: &[u8]) -> Message {
     Message::text(format!("{channel}{}", STANDARD.encode(payload)))
 }
 
-/// Hands the client's messages to their channels; returns when the client has gone.
+/// Dispatches client messages to their channels until the client disconnects.
 async fn read<S>(mut stream: SplitStream<WebSocketStream<S>>, mut inputs: Inputs)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -106,7 +105,7 @@ where
     }
 }
 
-/// Sends what the session writes; says goodbye with 1000 when it is done.
+/// Sends session output, then closes the WebSocket with code 1000.
 async fn write<S>(
     mut sink: SplitSink<WebSocketStream<S>, Message>,
     mut queue: mpsc::Receiver<(Channel, Bytes)>,
@@ -115,7 +114,7 @@ async fn write<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let message: fn(u8, &[u8]) -> Message = if is_text(dialect) { text } else { message };
-    // Clients wait for one message before they take the connection for established.
+    // Clients wait for a first message before they consider the connection established.
     let first = if wanted.stdout { Channel::Stdout } else { Channel::Error };
     if sink.send(message(first.number(), &[])).await.is_err() {
         return;
@@ -132,7 +131,7 @@ async fn write<S>(
     messages::goodbye(&mut sink).await;
 }
 
-/// What a status says of a failure.
+/// Extracts the error message from a status.
 fn trouble(status: &[u8]) -> Option<Bytes> {
     let status: Value = serde_json::from_slice(status).ok()?;
     status["message"].as_str().map(|why| Bytes::copy_from_slice(why.as_bytes()))

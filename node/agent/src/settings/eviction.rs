@@ -1,4 +1,4 @@
-//! How much of something must be left, and what happens when it is not.
+//! Eviction signals and thresholds, and image garbage collection thresholds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,21 +9,21 @@ use corten_api::quantity::Quantity;
 
 use super::duration;
 
-/// What can run out, the most urgent first.
+/// Resources that can come under pressure, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
     /// Bytes of memory.
     Memory,
     /// Bytes of the file system that holds images, containers and volumes.
     Disk,
-    /// Its inodes.
+    /// Inodes of that file system.
     Inodes,
     /// Processes and threads.
     Processes,
 }
 
 impl Resource {
-    /// As messages call it.
+    /// Returns the resource name used in messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -34,7 +34,8 @@ impl Resource {
     }
 }
 
-/// What a threshold is for, by upstream's name. Two may be the same: most nodes have one file system for everything.
+/// Eviction signal, with its upstream name. Two signals may refer to the same resource: most nodes have a single file
+/// system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Signal {
     pub(crate) of: Resource,
@@ -57,7 +58,7 @@ impl Signal {
 }
 
 impl Signal {
-    /// Whether it means the file system of images, which may be another one than that of volumes.
+    /// Returns whether the signal refers to the image file system, which may differ from the node file system.
     pub(crate) fn is_of_images(self) -> bool {
         self.name.starts_with("imagefs")
     }
@@ -69,21 +70,21 @@ impl FromStr for Signal {
     fn from_str(text: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|own| own.name == text.trim()).ok_or_else(|| {
             let names = Self::ALL.map(|own| own.name);
-            format!("{text:?} is nothing that is watched, but these are: {}", names.join(", "))
+            format!("unknown eviction signal {text:?}; supported signals: {}", names.join(", "))
         })
     }
 }
 
-/// An amount, or a share of the whole.
+/// An absolute quantity or a percentage of capacity.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Amount {
     /// Bytes, inodes or processes.
     Fixed(u64),
-    /// A share of a large disk is more than anybody needs: `most` is enough of any.
+    /// A percentage capped at `max`, because a percentage of a large disk is more than is needed.
     Share {
-        /// Of the whole.
+        /// Percentage of capacity.
         percent: f64,
-        /// At most.
+        /// Upper bound on the resulting quantity.
         most: u64,
     },
 }
@@ -93,7 +94,7 @@ impl Amount {
         Self::Share { percent, most: u64::MAX }
     }
 
-    /// Of a whole of this size.
+    /// Returns the absolute quantity for the given capacity.
     pub(crate) fn of(self, size: u64) -> u64 {
         match self {
             Self::Fixed(amount) => amount,
@@ -109,10 +110,10 @@ impl FromStr for Amount {
         let text = text.trim();
         if let Some(percent) = text.strip_suffix('%') {
             let percent = percent.parse::<f64>().ok().filter(|percent| (0.0..=100.0).contains(percent));
-            return percent.map(Self::percent).ok_or_else(|| format!("{text:?} is no share, such as 10%"));
+            return percent.map(Self::percent).ok_or_else(|| format!("invalid percentage {text:?}: expected a value such as 10%"));
         }
         let amount = Quantity::from_str(text).map_err(|error| format!("{text:?}: {error}"))?;
-        u64::try_from(amount.units()).map(Self::Fixed).map_err(|_| format!("{text:?} is less than nothing"))
+        u64::try_from(amount.units()).map(Self::Fixed).map_err(|_| format!("{text:?} must not be negative"))
     }
 }
 
@@ -125,44 +126,44 @@ impl fmt::Display for Amount {
     }
 }
 
-/// There must be so much left, such as `memory.available<100Mi`.
+/// Eviction threshold, such as `memory.available<100Mi`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
-    /// Of what.
+    /// Signal to monitor.
     pub signal: Signal,
-    /// How much.
+    /// Minimum amount that must be available.
     pub least: Amount,
 }
 
-/// Reads a threshold, if there is one: as upstream, nothing, 0% and 100% mean none.
+/// Parses a threshold. As upstream, an empty string, 0% and 100% disable it.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the syntax, signal or amount is invalid.
 pub fn threshold(text: &str) -> Result<Option<Threshold>, String> {
     if text.trim().is_empty() {
         return Ok(None);
     }
-    let parts = text.split_once('<').ok_or("it must be a signal and an amount, such as memory.available<100Mi")?;
+    let parts = text.split_once('<').ok_or("expected SIGNAL<AMOUNT, such as memory.available<100Mi")?;
     let threshold = Threshold { signal: parts.0.parse()?, least: parts.1.parse()? };
     match threshold.least {
-        Amount::Fixed(0) => Err(format!("{text:?}: it must be more than nothing")),
+        Amount::Fixed(0) => Err(format!("{text:?}: the amount must be positive")),
         Amount::Share { percent, .. } if percent <= 0.0 || percent >= 100.0 => Ok(None),
         _ => Ok(Some(threshold)),
     }
 }
 
-/// When pods have to go.
+/// Node-pressure eviction settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Eviction {
-    /// At once.
+    /// Hard thresholds, which evict immediately.
     pub hard: Vec<Threshold>,
-    /// When it has been so for a while: for how long.
+    /// Soft thresholds with their grace periods.
     pub soft: Vec<(Threshold, Duration)>,
-    /// Most time that pods have to end when it is not urgent; `None` for what each says itself.
+    /// Maximum termination grace period for soft evictions; `None` uses each pod's own.
     pub max_pod_grace: Option<Duration>,
-    /// So much more than the threshold is to be free afterwards.
+    /// Amount to reclaim beyond the threshold.
     pub minimum_reclaim: BTreeMap<Signal, Amount>,
-    /// A condition of the node holds for so long after it was last true: else pods would come back at once.
+    /// Time before a pressure condition is cleared. Prevents pods from being scheduled back immediately.
     pub transition: Duration,
 }
 
@@ -184,53 +185,53 @@ impl Default for Eviction {
     }
 }
 
-/// Soft thresholds with the time that each is given.
+/// Pairs each soft threshold with its grace period.
 ///
 /// # Errors
-/// If one has none, which must be said.
+/// If a threshold has no grace period.
 pub fn soft(
     thresholds: &[Threshold],
     graces: &BTreeMap<Signal, Duration>,
 ) -> Result<Vec<(Threshold, Duration)>, String> {
     let with_grace = |own: &Threshold| {
         let (name, grace) = (own.signal.name, graces.get(&own.signal).copied());
-        let missing = || format!("--eviction-soft names {name}: say by --eviction-soft-grace-period for how long");
+        let missing = || format!("--eviction-soft threshold {name} requires a grace period: set --eviction-soft-grace-period");
         Ok((*own, grace.ok_or_else(missing)?))
     };
     thresholds.iter().map(with_grace).collect()
 }
 
 fn pair(text: &str) -> Result<(Signal, &str), String> {
-    let (signal, value) = text.split_once('=').ok_or("it must be a signal and a value, such as memory.available=…")?;
+    let (signal, value) = text.split_once('=').ok_or("expected SIGNAL=VALUE, such as memory.available=…")?;
     Ok((signal.parse()?, value))
 }
 
-/// How long a soft threshold may be crossed, such as `memory.available=1m30s`.
+/// Parses the grace period of a soft threshold, such as `memory.available=1m30s`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the syntax, signal or duration is invalid.
 pub fn grace(text: &str) -> Result<(Signal, Duration), String> {
     let (signal, value) = pair(text)?;
     Ok((signal, duration(value)?))
 }
 
-/// How much is to be freed beyond a threshold, such as `nodefs.available=500Mi`.
+/// Parses a minimum reclaim, such as `nodefs.available=500Mi`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the syntax, signal or amount is invalid.
 pub fn reclaim(text: &str) -> Result<(Signal, Amount), String> {
     let (signal, value) = pair(text)?;
     Ok((signal, value.parse()?))
 }
 
-/// When unused images have to go.
+/// Image garbage collection policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImageCollection {
-    /// So much of the disk must be free, else images go.
+    /// Unused images are removed when free disk space falls below this.
     pub least: Amount,
-    /// Until so much is free.
+    /// Free space at which garbage collection stops.
     pub aim: Amount,
-    /// An image that has just come is about to be used.
+    /// Minimum age of an image before removal: a freshly pulled image is about to be used.
     pub least_age: Duration,
 }
 
@@ -245,8 +246,8 @@ impl Default for ImageCollection {
 }
 
 impl ImageCollection {
-    /// By upstream's two thresholds, which say in percent how full the disk may be. Who names one means all of a large disk,
-    /// too.
+    /// Applies upstream's high and low thresholds, in percent of disk usage. Setting either removes the default caps
+    /// for large disks.
     #[must_use]
     pub fn with_thresholds(self, high: Option<u8>, low: Option<u8>) -> Self {
         if high.or(low).is_none() {
@@ -256,7 +257,7 @@ impl ImageCollection {
         Self { least: free(high.unwrap_or(85)), aim: free(low.unwrap_or(80)), ..self }
     }
 
-    /// The same two, in percent.
+    /// Returns the high and low thresholds, in percent of disk usage.
     pub(crate) fn thresholds(&self) -> (f64, f64) {
         let used = |free: Amount| match free {
             Amount::Share { percent, .. } => 100.0 - percent,
@@ -290,11 +291,11 @@ mod tests {
         for (text, wanted) in [
             ("memory.available", "such as"),
             ("memory.available=1Gi", "such as"),
-            ("memory<1Gi", "nothing that is watched"),
-            ("memory.available<0", "more than nothing"),
-            ("memory.available<-1Gi", "less than nothing"),
-            ("memory.available<101%", "no share"),
-            ("memory.available<NaN%", "no share"),
+            ("memory<1Gi", "unknown eviction signal"),
+            ("memory.available<0", "must be positive"),
+            ("memory.available<-1Gi", "must not be negative"),
+            ("memory.available<101%", "invalid percentage"),
+            ("memory.available<NaN%", "invalid percentage"),
             ("memory.available<much", "\"much\""),
         ] {
             let said = threshold(text).expect_err("it is wrong");
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_soft_threshold_has_its_time() {
-        // The last two are the same file system, which is no reason to mix them up.
+        // The last two signals share a file system but must keep separate grace periods.
         let thresholds = ["memory.available<1Gi", "nodefs.available<20%", "imagefs.available<30%"]
             .map(|text| threshold(text).expect("it is right").expect("a threshold"));
         let times = |texts: &[&str]| texts.iter().map(|text| grace(text).expect("a time")).collect();
@@ -312,7 +313,7 @@ mod tests {
             times(&["memory.available=1m30s", "imagefs.available=3s", "nodefs.available=2s", "pid.available=0"]);
         let all = soft(&thresholds, &graces).expect("each has its time");
         assert_eq!(all.iter().map(|(_, grace)| grace.as_secs()).collect::<Vec<_>>(), [90, 2, 3]);
-        assert!(soft(&thresholds, &times(&["nodefs.available=1s"])).is_err_and(|why| why.contains("for how long")));
+        assert!(soft(&thresholds, &times(&["nodefs.available=1s"])).is_err_and(|why| why.contains("requires a grace period")));
         assert!(grace("memory.available").is_err() && grace("memory.available=1").is_err());
         assert_eq!(reclaim("nodefs.available=5%"), Ok((Signal::DISK, Amount::percent(5.0))));
         assert_eq!(reclaim("nodefs.available=0"), Ok((Signal::DISK, Amount::Fixed(0))));
@@ -324,7 +325,7 @@ mod tests {
         assert_eq!((of(None, None), of(Some(90), None), of(Some(90), Some(50))), (Ok(()), Ok(()), Ok(())));
         let said = "--image-gc-low-threshold 80 must be less than --image-gc-high-threshold 70";
         assert_eq!(of(Some(70), None), Err(said.to_owned()));
-        // Of a disk on which 5 GiB would be enough otherwise.
+        // Explicit thresholds are not capped, even on a disk where the default 5 GiB cap would apply.
         for (high, low) in [(Some(85), None), (None, Some(80))] {
             let images = ImageCollection::default().with_thresholds(high, low);
             assert_eq!((images.least.of(1 << 40), images.aim.of(1 << 40)), ((1 << 40) * 15 / 100, (1 << 40) / 5));

@@ -1,6 +1,6 @@
-//! What pods may have of a machine, and what happens when it runs out: as whoever starts the node says.
+//! Node resource settings: reservations, limits, CPU policy, eviction and image garbage collection.
 //!
-//! Names and syntax are those of a kubelet's options, as of Kubernetes v1.36; what differs is in docs/node-resources.md.
+//! Names and syntax follow the kubelet's flags as of Kubernetes v1.36; docs/node-resources.md lists the differences.
 
 mod eviction;
 
@@ -19,36 +19,36 @@ use crate::resources::shares;
 pub(crate) use eviction::Resource;
 pub use eviction::{Amount, Eviction, ImageCollection, Signal, Threshold, grace, reclaim, soft, threshold};
 
-/// All of it.
+/// Resource settings of a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
-    /// Most pods at a time.
+    /// Maximum number of pods.
     pub max_pods: u32,
-    /// Most processes and threads of each pod.
+    /// Maximum number of processes and threads per pod.
     pub pod_max_pids: Option<i64>,
-    /// What is kept for Kubernetes' own processes.
+    /// Resources reserved for Kubernetes components.
     pub kube_reserved: Reserved,
-    /// What is kept for the rest of the machine.
+    /// Resources reserved for other system processes.
     pub system_reserved: Reserved,
-    /// Processors that no container has for itself. They count instead of other reserved ones.
+    /// CPUs that are never assigned exclusively to a container. Overrides other CPU reservations.
     pub reserved_cpus: CpuSet,
-    /// Whether containers can have processors for themselves.
+    /// CPU manager policy.
     pub cpu_policy: CpuPolicy,
-    /// What the kernel does about memory before limits are reached.
+    /// Memory QoS: kernel memory controls that apply below the limit.
     pub memory_qos: MemoryQos,
-    /// When pods have to go.
+    /// Node-pressure eviction settings.
     pub eviction: Eviction,
-    /// When images have to go.
+    /// Image garbage collection settings.
     pub images: ImageCollection,
 }
 
-/// What to do with whole processors that a container of a Guaranteed pod asks for.
+/// CPU manager policy, which applies to containers of Guaranteed pods with integer CPU requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CpuPolicy {
-    /// All containers run on all processors.
+    /// All containers share all CPUs.
     #[default]
     None,
-    /// They are its own.
+    /// Such containers get exclusive CPUs.
     Static,
 }
 
@@ -68,14 +68,14 @@ impl Default for NodeSettings {
     }
 }
 
-/// Amounts by resource.
+/// Reserved quantities by resource name.
 pub type Reserved = BTreeMap<String, Quantity>;
 
-/// What can be reserved.
+/// Resources that can be reserved.
 const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
 impl NodeSettings {
-    /// What is kept from pods of a resource.
+    /// Returns the total reserved quantity of a resource.
     pub(crate) fn reserved(&self, name: &str) -> Quantity {
         if name == "cpu" && !self.reserved_cpus.0.is_empty() {
             return Quantity::from_units(i64::try_from(self.reserved_cpus.0.len()).unwrap_or(i64::MAX));
@@ -83,7 +83,7 @@ impl NodeSettings {
         [&self.kube_reserved, &self.system_reserved].into_iter().filter_map(|own| own.get(name)).copied().sum()
     }
 
-    /// What is left for pods. What would have pods evicted is nobody's to ask for.
+    /// Computes node allocatable: capacity minus reservations and hard eviction thresholds.
     pub(crate) fn allocatable(&self, machine: &Machine) -> Allocatable {
         let kept = |resource, size: i64| {
             let size = u64::try_from(size).unwrap_or(0);
@@ -91,7 +91,7 @@ impl NodeSettings {
             i64::try_from(hard.max().unwrap_or(0)).unwrap_or(i64::MAX)
         };
         let left = |size: i64, name, kept: i64| (size - self.reserved(name).units()).saturating_sub(kept).max(0);
-        // Who asks for memory cannot have it in huge pages.
+        // Memory preallocated as huge pages cannot satisfy memory requests.
         let memory = machine.memory - machine.huge_pages.values().sum::<i64>();
         Allocatable {
             pods: self.max_pods.into(),
@@ -102,7 +102,8 @@ impl NodeSettings {
         }
     }
 
-    /// What all pods may have together, so that what is reserved stays free; no limit where nothing is reserved.
+    /// Returns the cgroup limits for all pods together, which enforce the reservations. Resources without a reservation
+    /// are unlimited.
     pub fn limits(&self, machine: &Machine) -> Resources {
         let left = |name: &str, size: i64| {
             let reserved = self.reserved(name);
@@ -117,14 +118,14 @@ impl NodeSettings {
         }
     }
 
-    /// Whether this machine has what is reserved, and more.
+    /// Checks that the reservations are smaller than the machine's capacity.
     ///
     /// # Errors
-    /// A sentence that names what it has not.
+    /// A message that names the resource or CPU that the machine lacks.
     pub fn check_room(&self, machine: &Machine) -> Result<(), String> {
         let missing = self.reserved_cpus.0.iter().find(|id| !machine.processors.iter().any(|own| own.id == **id));
         if let Some(id) = missing.filter(|_| !machine.processors.is_empty()) {
-            return Err(format!("--reserved-cpus {}: this machine has no processor {id}", self.reserved_cpus));
+            return Err(format!("--reserved-cpus {}: this machine has no CPU {id}", self.reserved_cpus));
         }
         let has = [
             ("cpu", machine.cpus),
@@ -137,17 +138,17 @@ impl NodeSettings {
             if size > 0 && reserved >= Quantity::from_units(size) {
                 let size = if size < 1 << 30 { size.to_string() } else { format!("{:.1}Gi", size as f64 / GIB) };
                 return Err(format!(
-                    "--system-reserved and --kube-reserved keep {name}={reserved}, but this machine has {size}: nothing is left for pods"
+                    "--system-reserved and --kube-reserved reserve {name}={reserved}, but this machine has {size}: nothing is left for pods"
                 ));
             }
         }
         Ok(())
     }
 
-    /// What is wrong with settings that are right one by one.
+    /// Checks that the settings are consistent with each other.
     ///
     /// # Errors
-    /// A sentence that names the options.
+    /// A message that names the conflicting flags.
     pub fn check(&self) -> Result<(), String> {
         crate::cpus::check(self)?;
         self.images.check()
@@ -156,40 +157,40 @@ impl NodeSettings {
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
-/// An amount to reserve, such as `memory=500Mi`.
+/// Parses a reservation such as `memory=500Mi`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the syntax, resource name or quantity is invalid.
 pub fn reserved(text: &str) -> Result<(String, Quantity), String> {
-    let (name, amount) = text.split_once('=').ok_or("it must be a resource and an amount, such as memory=500Mi")?;
+    let (name, amount) = text.split_once('=').ok_or("expected RESOURCE=QUANTITY, such as memory=500Mi")?;
     let name = name.trim();
     if !RESERVABLE.contains(&name) {
-        return Err(format!("{name:?} cannot be reserved, but {} can", RESERVABLE.join(", ")));
+        return Err(format!("{name:?} cannot be reserved; supported resources: {}", RESERVABLE.join(", ")));
     }
     let amount = Quantity::from_str(amount.trim()).map_err(|error| error.to_string())?;
     if amount.is_negative() {
-        return Err(format!("{amount} is less than nothing"));
+        return Err(format!("{amount} must not be negative"));
     }
     Ok((name.to_owned(), amount))
 }
 
-/// Reads a part of a list, of which there may be none: as upstream, `""` is an empty list.
+/// Wraps a parser for the items of a list flag. As upstream, `""` is an empty list.
 pub fn part<T: 'static>(
     parse: fn(&str) -> Result<T, String>,
 ) -> impl Fn(&str) -> Result<Option<T>, String> + Clone + Send + Sync {
     move |text: &str| if text.trim().is_empty() { Ok(None) } else { parse(text).map(Some) }
 }
 
-/// A duration as Go writes it, such as `1m30s`.
+/// Parses a Go duration such as `1m30s`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the text is not a non-negative duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
     if text.trim() == "0" {
         return Ok(Duration::ZERO);
     }
     let parsed = text.trim().parse::<jiff::SignedDuration>().ok().and_then(|own| Duration::try_from(own).ok());
-    parsed.ok_or_else(|| format!("{text:?} is no duration, such as 1m30s"))
+    parsed.ok_or_else(|| format!("invalid duration {text:?}: expected a value such as 1m30s"))
 }
 
 #[cfg(test)]
@@ -205,7 +206,7 @@ mod tests {
             ("memory", "such as"),
             ("gpu=1", "cannot be reserved"),
             ("memory=much", "quantities"),
-            ("memory=-1", "less than nothing"),
+            ("memory=-1", "must not be negative"),
         ] {
             let said = reserved(text).expect_err("it is wrong");
             assert!(said.contains(wanted), "{text:?}: {said}");
@@ -235,7 +236,7 @@ mod tests {
         let less = settings.allocatable(&machine);
         assert_eq!((less.cpu_millis, less.memory_bytes), (3800, (6 << 30) - (100 << 20)));
         settings.reserved_cpus = "0-1".parse().expect("a set");
-        assert_eq!(settings.allocatable(&machine).cpu_millis, 2000, "those that are named count");
+        assert_eq!(settings.allocatable(&machine).cpu_millis, 2000, "reserved CPUs override the quantities");
         let huge_pages = [("2Mi".to_owned(), 1 << 30)].into();
         let other = settings.allocatable(&Machine { huge_pages, ..machine });
         assert_eq!((other.memory_bytes, other.huge_pages["2Mi"]), ((5 << 30) - (100 << 20), 1 << 30));

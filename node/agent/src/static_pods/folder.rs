@@ -1,16 +1,16 @@
-//! The files of a folder.
+//! Reads the static pod manifest directory.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-/// Longest manifest, as upstream.
+/// Maximum manifest size, as upstream.
 const MOST_BYTES: u64 = 10 << 20;
 
-/// A file: its path, and its text or why it cannot be read.
+/// A file's path, and its content or read error.
 pub(super) type Text = (PathBuf, Result<Vec<u8>, String>);
 
-/// The texts of all files in a folder, by name, but for hidden ones; none if there is no such folder.
+/// Reads all non-hidden files in a directory, sorted by name. A missing directory counts as empty.
 pub(super) fn files(folder: &Path) -> io::Result<Vec<Text>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -19,7 +19,7 @@ pub(super) fn files(folder: &Path) -> io::Result<Vec<Text>> {
     let mut paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")));
     paths.sort();
-    // Links are followed.
+    // Symlinks are followed.
     Ok(paths.into_iter().filter(|path| path.is_file()).map(read).collect())
 }
 
@@ -27,8 +27,8 @@ fn read(path: PathBuf) -> Text {
     let mut text = Vec::new();
     let read = File::open(&path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut text));
     let text = match read {
-        Err(error) => Err(format!("it cannot be read: {error}")),
-        Ok(length) if length as u64 > MOST_BYTES => Err(format!("it has more than {MOST_BYTES} bytes")),
+        Err(error) => Err(format!("cannot read the file: {error}")),
+        Ok(length) if length as u64 > MOST_BYTES => Err(format!("the file is larger than {MOST_BYTES} bytes")),
         Ok(_) => Ok(text),
     };
     (path, text)

@@ -1,6 +1,6 @@
-//! Mirror pods: the images of this node's static pods at the API server, where people and controllers see them.
+//! Mirror pods: API objects that represent this node's static pods to users and controllers.
 //!
-//! Whoever deletes one gets a new one; what runs does not notice. Their statuses are told by the pods' workers.
+//! A deleted mirror pod is recreated without affecting the static pod. The pod workers update the mirror pods' status.
 //!
 //! Behaviour: pkg/kubelet/pod/mirror_client.go of Kubernetes v1.36.
 
@@ -19,30 +19,30 @@ use super::StaticPods;
 use crate::lookup::Lookup;
 use crate::pods::is_over;
 
-/// Holds the UID of the pod that is shown.
+/// Annotation with the UID of the mirrored static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Between the end of a mirror and the next one. `kubectl delete` looks for a while whether there is a pod of that name:
-/// if it saw the next one, it would wait for its end.
+/// Delay before recreating a deleted mirror pod. `kubectl delete` polls for the pod by name, and would wait for the
+/// replacement to be deleted if it saw it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The UID of the static pod that a pod at the API server shows, if it shows one.
+/// Returns the UID of the static pod that `pod` mirrors, if it is a mirror pod.
 pub(crate) fn shown_by(pod: &Pod) -> Option<&str> {
     pod.metadata.annotations.as_ref()?.get(MIRROR).map(String::as_str)
 }
 
-/// Keeps the mirror pods of one node.
+/// Reconciles the mirror pods of one node.
 pub(crate) struct Mirrors {
     pub(crate) client: Client,
     pub(crate) statics: Arc<StaticPods>,
-    /// The pods of this node at the API server.
+    /// Informer of the pods bound to this node.
     pub(crate) pods: Informer<Pod>,
-    /// This node.
+    /// Informer of this node.
     pub(crate) nodes: Informer<Node>,
     pub(crate) lookup: Lookup,
 }
 
-/// What is to be done at the API server.
+/// API write needed to reconcile a mirror pod.
 #[derive(Debug, PartialEq)]
 enum Step {
     Delete(Arc<Pod>),
@@ -50,7 +50,7 @@ enum Step {
 }
 
 impl Mirrors {
-    /// Runs until it is dropped.
+    /// Reconciles until the future is dropped.
     pub(crate) async fn run(self) {
         if self.statics.has_no_folder() {
             return std::future::pending().await;
@@ -81,7 +81,7 @@ impl Mirrors {
                         Step::Create(pod) => ("create", pod),
                         Step::Delete(pod) => ("delete", pod),
                     };
-                    tracing::warn!(pod = %Key::of(&**pod), error, "cannot {what} a mirror pod; trying again");
+                    tracing::warn!(pod = %Key::of(&**pod), error, "cannot {what} a mirror pod; retrying");
                 }
             }
             let again = async {
@@ -117,7 +117,7 @@ impl Mirrors {
                 let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
                 let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
                 match api.delete(&pod.name_any(), &options.grace_period(0)).await {
-                    // Gone, or another one by now.
+                    // Already deleted or replaced.
                     Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
                     result => result.map(drop).map_err(|error| chain(&error)),
                 }
@@ -126,11 +126,11 @@ impl Mirrors {
     }
 }
 
-/// Decides. `runs` says whether anything runs of the static pod with this UID.
+/// Computes the required actions. `is_running` returns whether the static pod with a given UID has running containers.
 fn plan(own: &[Arc<Pod>], mirrors: &[Arc<Pod>], runs: impl Fn(&str) -> bool) -> Vec<Step> {
     let is_stale = |mirror: &Pod, uid: &str| {
         let shown = own.iter().any(|pod| pod.uid().as_deref() == Some(uid) && Key::of(&**pod) == Key::of(mirror));
-        // One that has come to an end cannot be told to run again, as after a shutdown.
+        // A terminal mirror pod cannot return to Running, for example after a node shutdown.
         !shown || mirror.metadata.deletion_timestamp.is_some() || (is_over(mirror) && runs(uid))
     };
     let stale = mirrors.iter().filter(|pod| shown_by(pod).is_some_and(|uid| is_stale(pod, uid)));
@@ -138,7 +138,7 @@ fn plan(own: &[Arc<Pod>], mirrors: &[Arc<Pod>], runs: impl Fn(&str) -> bool) -> 
     stale.map(|pod| Step::Delete(Arc::clone(pod))).chain(missing.map(|pod| Step::Create(Arc::clone(pod)))).collect()
 }
 
-/// The mirror of a pod: it belongs to the node, and goes with it.
+/// Builds the mirror of a static pod. The node owns it, so it is garbage-collected with the node.
 fn mirror(pod: &Pod, node: &Node) -> Pod {
     let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
     annotations.insert(MIRROR.to_owned(), pod.uid().unwrap_or_default());
@@ -181,11 +181,11 @@ mod tests {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (what, uid, known, runs, step) in [
             ("none yet", Some("1"), None, true, "create"),
-            ("all is well", Some("1"), Some(mirror("1", None, "Running")), true, ""),
+            ("up to date", Some("1"), Some(mirror("1", None, "Running")), true, ""),
             ("of another version", Some("2"), Some(mirror("1", None, "Running")), true, "delete"),
-            ("of none", None, Some(mirror("1", None, "Running")), false, "delete"),
-            ("on its way out", Some("1"), Some(mirror("1", deleted, "Running")), true, "delete"),
-            ("of an earlier life", Some("1"), Some(mirror("1", None, "Failed")), true, "delete"),
+            ("orphaned", None, Some(mirror("1", None, "Running")), false, "delete"),
+            ("terminating", Some("1"), Some(mirror("1", deleted, "Running")), true, "delete"),
+            ("terminal while the pod runs", Some("1"), Some(mirror("1", None, "Failed")), true, "delete"),
             ("both have ended", Some("1"), Some(mirror("1", None, "Failed")), false, ""),
         ] {
             let own: Vec<_> = uid.map(|uid| own("a", uid)).into_iter().collect();

@@ -1,4 +1,4 @@
-//! What folders take on their file system. Walking them is dear: what was found holds for a while.
+//! Directory disk usage. Results are cached because walking a tree is expensive.
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use corten_base::Timestamp;
 
-/// What was found is forgotten after this time.
+/// Age at which cache entries are evicted.
 const FORGOTTEN: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
 
-/// Space that files take.
+/// Disk space and inodes in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
-    /// Bytes of blocks, not of content.
+    /// Allocated bytes, not apparent size.
     pub(crate) bytes: u64,
-    /// Files, folders and what else has an inode.
+    /// Number of inodes.
     pub(crate) inodes: u64,
 }
 
@@ -29,12 +29,12 @@ impl std::ops::Add for Space {
     }
 }
 
-/// What was found, and when.
+/// Cached disk usage by directory, with the time of measurement.
 #[derive(Default)]
 pub(super) struct Disks(Mutex<HashMap<PathBuf, (Timestamp, Space)>>);
 
 impl Disks {
-    /// What a folder takes, or took at most so long ago.
+    /// Returns a directory's disk usage, using a cached value up to `max_age` old.
     pub(super) async fn space(&self, folder: PathBuf, now: Timestamp, at_most: Duration) -> Space {
         let fresh = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default() <= at_most;
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&folder).copied();
@@ -44,18 +44,18 @@ impl Disks {
         let place = folder.clone();
         let space = tokio::task::spawn_blocking(move || space_of(&place)).await.unwrap_or_default();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // What nobody has asked for again is of pods that are gone.
+        // Entries that are no longer requested belong to removed pods.
         known.retain(|_, (at, _)| now.duration_since(*at) < FORGOTTEN);
         known.insert(folder, (now, space));
         space
     }
 }
 
-/// What a folder and all below it take, without other file systems. What goes away meanwhile does not count.
+/// Measures a directory tree without crossing file systems. Entries removed during the walk are skipped.
 fn space_of(folder: &Path) -> Space {
     let Ok(top) = fs::symlink_metadata(folder) else { return Space::default() };
     let mut space = Space { bytes: top.blocks() * 512, inodes: 1 };
-    // A file with several names is there once.
+    // Count hard-linked files once.
     let (mut seen, mut folders) = (HashSet::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {

@@ -1,7 +1,8 @@
-//! Numbers in Prometheus' text form, version 0.0.4: pure.
+//! Rendering of metrics in the Prometheus text format, version 0.0.4. Performs no I/O.
 //!
-//! Names and labels as upstream's, which dashboards read: those of `/metrics/resource` from
-//! pkg/kubelet/metrics/collectors/resource_metrics.go, those of `/metrics/cadvisor` from cAdvisor's metrics/prometheus.go.
+//! Names and labels match upstream, because dashboards depend on them: `/metrics/resource` follows
+//! pkg/kubelet/metrics/collectors/resource_metrics.go, and `/metrics/cadvisor` follows cAdvisor's
+//! metrics/prometheus.go.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,19 +13,19 @@ use super::{ContainerStats, MachineStats, PodSpace, PodStats};
 use crate::ports::{FileSystem, Interface, Resources, Usage};
 use crate::resources;
 
-/// A document in the making.
+/// Builder of a Prometheus text response.
 #[derive(Default)]
 pub(crate) struct Exposition(String);
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
 impl Exposition {
-    /// Begins the samples of a name.
+    /// Writes the HELP and TYPE lines of a metric family.
     pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// A sample, of now if no time is given.
+    /// Writes a sample, with an optional timestamp.
     pub(crate) fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64, at: Option<Timestamp>) {
         self.0.push_str(name);
         for (index, (label, value)) in labels.iter().enumerate() {
@@ -41,7 +42,7 @@ impl Exposition {
         self.0.push('\n');
     }
 
-    /// Appends text that is in this form already.
+    /// Appends text that is already in the exposition format.
     pub(crate) fn raw(&mut self, write: impl FnOnce(&mut String)) {
         write(&mut self.0);
     }
@@ -60,7 +61,7 @@ fn seconds(nanos: u64) -> f64 {
     float(nanos) / 1e9
 }
 
-/// What a family shows of a usage.
+/// Extracts a metric's value from a usage sample.
 type Value = fn(&Usage) -> f64;
 
 const RESOURCE: [(&str, &str, &str, Value); 3] = [
@@ -69,7 +70,7 @@ const RESOURCE: [(&str, &str, &str, Value); 3] = [
     ("swap_usage_bytes", "gauge", "Swap space used, in bytes", |own| float(own.swap)),
 ];
 
-/// `/metrics/resource`.
+/// Renders `/metrics/resource`.
 pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
     let mut out = Exposition::default();
     for (name, kind, help, value) in RESOURCE {
@@ -87,9 +88,9 @@ pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
         }
     }
     let name = "container_start_time_seconds";
-    out.family(name, "gauge", "Start of the container, in seconds since 1970");
+    out.family(name, "gauge", "Start time of the container, in seconds since the Unix epoch");
     each_container(pods, |_, own, labels| out.sample(name, labels, moment(own.started_at), None));
-    out.family("resource_scrape_error", "gauge", "1 if something could not be measured, else 0");
+    out.family("resource_scrape_error", "gauge", "1 if there was an error while collecting metrics, 0 otherwise");
     out.sample("resource_scrape_error", &[], 0.0, None);
     out.finish()
 }
@@ -117,15 +118,15 @@ fn moment(at: Timestamp) -> f64 {
 type Room = (&'static str, &'static str, fn(&FileSystem) -> u64);
 
 const CLAIMS: [Room; 6] = [
-    ("capacity_bytes", "Size of the volume", |own| own.size),
-    ("available_bytes", "Bytes that are free in it", |own| own.available),
-    ("used_bytes", "Bytes that are in use in it", |own| own.size.saturating_sub(own.available)),
-    ("inodes", "Inodes of the volume", |own| own.inodes),
-    ("inodes_free", "Inodes that are free in it", |own| own.free_inodes),
-    ("inodes_used", "Inodes that are in use in it", |own| own.inodes.saturating_sub(own.free_inodes)),
+    ("capacity_bytes", "Capacity of the volume, in bytes", |own| own.size),
+    ("available_bytes", "Available bytes in the volume", |own| own.available),
+    ("used_bytes", "Used bytes in the volume", |own| own.size.saturating_sub(own.available)),
+    ("inodes", "Total inodes in the volume", |own| own.inodes),
+    ("inodes_free", "Free inodes in the volume", |own| own.free_inodes),
+    ("inodes_used", "Used inodes in the volume", |own| own.inodes.saturating_sub(own.free_inodes)),
 ];
 
-/// What claims have left, by namespace and name: a part of `/metrics`.
+/// Renders the `kubelet_volume_stats_*` part of `/metrics` for claims keyed by namespace and name.
 pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String {
     let mut out = Exposition::default();
     for (name, help, value) in CLAIMS {
@@ -139,24 +140,24 @@ pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String 
     out.finish()
 }
 
-/// Name without `container_`, kind, help, a label of its own, value.
+/// Name without `container_`, type, help, extra labels, value.
 type Family = (&'static str, &'static str, &'static str, Labels<'static>, Value);
 
 const CADVISOR: [Family; 16] = [
     ("cpu_usage_seconds_total", "counter", "CPU time", &[("cpu", "total")], |own| seconds(own.cpu_nanos)),
-    ("cpu_user_seconds_total", "counter", "CPU time in programs", &[], |own| seconds(own.user_nanos)),
-    ("cpu_system_seconds_total", "counter", "CPU time in the kernel", &[], |own| seconds(own.system_nanos)),
-    ("cpu_cfs_periods_total", "counter", "Periods of the CPU limit", &[], |own| float(own.periods)),
+    ("cpu_user_seconds_total", "counter", "User CPU time", &[], |own| seconds(own.user_nanos)),
+    ("cpu_system_seconds_total", "counter", "System CPU time", &[], |own| seconds(own.system_nanos)),
+    ("cpu_cfs_periods_total", "counter", "Elapsed CFS periods", &[], |own| float(own.periods)),
     ("cpu_cfs_throttled_periods_total", "counter", "Throttled periods", &[], |own| float(own.throttled_periods)),
     ("cpu_cfs_throttled_seconds_total", "counter", "Throttled time", &[], |own| seconds(own.throttled_nanos)),
-    ("memory_usage_bytes", "gauge", "Memory with all caches", &[], |own| float(own.memory)),
+    ("memory_usage_bytes", "gauge", "Memory usage including cache", &[], |own| float(own.memory)),
     ("memory_working_set_bytes", "gauge", "Working set", &[], |own| float(own.working_set)),
-    ("memory_rss", "gauge", "Memory that belongs to no file", &[], |own| float(own.rss)),
-    ("memory_cache", "gauge", "Memory that holds files", &[], |own| float(own.cache)),
+    ("memory_rss", "gauge", "Anonymous memory (RSS)", &[], |own| float(own.rss)),
+    ("memory_cache", "gauge", "Page cache", &[], |own| float(own.cache)),
     ("memory_mapped_file", "gauge", "Memory of mapped files", &[], |own| float(own.mapped)),
     ("memory_swap", "gauge", "Swap space", &[], |own| float(own.swap)),
     ("processes", "gauge", "Processes and threads", &[], |own| float(own.processes)),
-    ("oom_events_total", "counter", "Processes killed for want of memory", &[], |own| float(own.oom_kills)),
+    ("oom_events_total", "counter", "OOM kills", &[], |own| float(own.oom_kills)),
     (
         "memory_failures_total",
         "counter",
@@ -183,29 +184,29 @@ const NETWORK: [Traffic; 8] = [
     ("transmit_packets_dropped_total", "Packets dropped while sending", |own| own.sent[3]),
 ];
 
-/// Name without `container_spec_`, help, value. As upstream, what has no limit has 0 of memory, and no quota at all.
+/// Name without `container_spec_`, help, value. As upstream, without a limit memory is 0 and the CPU quota is omitted.
 type Limit = (&'static str, &'static str, fn(&Resources) -> Option<i64>);
 
 const LIMITS: [Limit; 4] = [
-    ("cpu_shares", "Weight among others that want CPU time", |own| own.cpu_shares.map(u64::cast_signed)),
-    ("cpu_quota", "CPU time of each period, in microseconds", |own| own.cpu_quota),
-    ("cpu_period", "Length of a period, in microseconds", |_| Some(100_000)),
+    ("cpu_shares", "CPU shares", |own| own.cpu_shares.map(u64::cast_signed)),
+    ("cpu_quota", "CFS quota, in microseconds", |own| own.cpu_quota),
+    ("cpu_period", "CFS period, in microseconds", |_| Some(100_000)),
     ("memory_limit_bytes", "Memory limit", |own| own.memory_limit.or(Some(0))),
 ];
 
-/// A cgroup as cAdvisor labels it.
+/// One cgroup with its cAdvisor labels.
 struct Row<'a> {
     labels: [(&'static str, String); 6],
     usage: &'a Usage,
     started_at: Option<Timestamp>,
     network: &'a [Interface],
-    /// What it takes on disk.
+    /// Disk usage in bytes.
     written: Option<u64>,
-    /// Of the machine there are none.
+    /// `None` for the machine.
     limits: Option<Resources>,
 }
 
-/// `/metrics/cadvisor`.
+/// Renders `/metrics/cadvisor`.
 pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodSpace)]) -> String {
     let labels = |container: &str, id: String, image: &str, name: &str, (namespace, pod): (&str, &str)| {
         [
@@ -255,9 +256,9 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodSpace)]) ->
     }
     let mut out = Exposition::default();
     write_rows(&mut out, &rows, machine);
-    out.family("machine_cpu_cores", "gauge", "Processors of the machine");
+    out.family("machine_cpu_cores", "gauge", "Number of logical CPUs");
     out.sample("machine_cpu_cores", &[], float(whole.processors), None);
-    out.family("machine_memory_bytes", "gauge", "Memory of the machine");
+    out.family("machine_memory_bytes", "gauge", "Installed memory, in bytes");
     out.sample("machine_memory_bytes", &[], float(whole.memory), None);
     out.finish()
 }
@@ -282,11 +283,11 @@ fn write_rows(out: &mut Exposition, rows: &[Row<'_>], machine: &MachineStats) {
             line(out, &name, row, &[], float(limit.unsigned_abs()));
         }
     }
-    out.family("container_start_time_seconds", "gauge", "Start, in seconds since 1970");
+    out.family("container_start_time_seconds", "gauge", "Start time, in seconds since the Unix epoch");
     for (row, at) in rows.iter().filter_map(|row| Some((row, row.started_at?))) {
         line(out, "container_start_time_seconds", row, &[], moment(at));
     }
-    out.family("container_last_seen", "gauge", "When this was measured, in seconds since 1970");
+    out.family("container_last_seen", "gauge", "Time of the last sample, in seconds since the Unix epoch");
     rows.iter().for_each(|row| line(out, "container_last_seen", row, &[], moment(machine.at)));
     out.family("container_fs_usage_bytes", "gauge", "Bytes written outside volumes");
     for (row, bytes) in rows.iter().filter_map(|row| Some((row, row.written?))) {

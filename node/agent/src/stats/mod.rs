@@ -1,7 +1,7 @@
-//! What the node and its pods use.
+//! Resource usage of the node and its pods.
 //!
-//! Nothing is measured that nobody asks for. CPU use needs two readings: what has started lately had used nothing then,
-//! the readings of a minute are remembered, and who asks first waits a second.
+//! Usage is measured on demand. A CPU rate needs two samples: a recently started container has an implicit zero sample
+//! at its start time, samples are cached for a minute, and otherwise the first request waits one second.
 
 mod disk;
 mod exposition;
@@ -35,12 +35,12 @@ pub(crate) use rates::Rate;
 pub(crate) use summary::summary;
 pub(crate) use usage::{of_machine, of_pod};
 
-/// For who only reports, space on disk is measured again after this time, as upstream.
+/// How long cached disk usage is valid for reporting, as upstream.
 pub(crate) const SPACE_HOLDS: Duration = Duration::from_secs(60);
-/// The machine, among containers' ids.
+/// Key of the machine's CPU samples; all other keys are container IDs.
 const MACHINE: &str = "/";
 
-/// Measures.
+/// Stats provider of the node.
 pub(crate) struct Stats {
     config: Arc<Config>,
     lookup: Lookup,
@@ -49,7 +49,7 @@ pub(crate) struct Stats {
     disks: Disks,
 }
 
-/// What the machine uses.
+/// Resource usage of the machine.
 #[derive(Clone, Debug)]
 pub(crate) struct MachineStats {
     pub(crate) at: Timestamp,
@@ -57,17 +57,17 @@ pub(crate) struct MachineStats {
     pub(crate) rate: Option<Rate>,
 }
 
-/// What a pod uses.
+/// Resource usage of a pod.
 #[derive(Clone, Debug)]
 pub(crate) struct PodStats {
     pub(crate) view: Arc<PodView>,
     pub(crate) at: Timestamp,
     pub(crate) usage: PodUsage,
-    /// Those that run, in the spec's order.
+    /// Running containers, in spec order.
     pub(crate) containers: Vec<ContainerStats>,
 }
 
-/// What a container uses.
+/// Resource usage of a container.
 #[derive(Clone, Debug)]
 pub(crate) struct ContainerStats {
     pub(crate) name: String,
@@ -78,7 +78,7 @@ pub(crate) struct ContainerStats {
 }
 
 impl PodStats {
-    /// Use of the processors by all its containers; `None` if one is not known yet.
+    /// Returns the total CPU rate of the pod's containers; `None` if any is still unknown.
     pub(crate) fn rate(&self) -> Option<Rate> {
         let rates: Option<Vec<Rate>> = self.containers.iter().map(|own| own.rate).collect();
         let rates = rates.filter(|rates| !rates.is_empty())?;
@@ -87,20 +87,20 @@ impl PodStats {
     }
 }
 
-/// What a pod's files take, by where they are.
+/// Disk usage of a pod.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodSpace {
-    /// What containers wrote outside their volumes, and their logs; by name.
+    /// Name, writable layer usage and log usage of each container.
     pub(crate) containers: Vec<(String, Space, Space)>,
-    /// By name.
+    /// Usage of local volumes by name.
     pub(crate) volumes: Vec<(String, Space)>,
-    /// Those volumes that are in memory.
+    /// Names of the memory-backed volumes.
     pub(crate) in_memory: BTreeSet<String>,
-    /// Volumes that others bring: they take nothing of the node's disk.
+    /// Persistent, CSI and NFS volumes, which do not count as ephemeral storage.
     pub(crate) brought: Vec<Brought>,
 }
 
-/// A volume that others bring, such as that of a claim.
+/// File system stats of a persistent, CSI or NFS volume.
 #[derive(Clone, Debug)]
 pub(crate) struct Brought {
     pub(crate) name: String,
@@ -109,7 +109,7 @@ pub(crate) struct Brought {
 }
 
 impl PodSpace {
-    /// All that is on disk.
+    /// Returns total ephemeral storage usage, excluding memory-backed volumes.
     pub(crate) fn whole(&self) -> Space {
         let containers = self.containers.iter().map(|(_, layer, logs)| *layer + *logs);
         let volumes = self.volumes.iter().filter(|(name, _)| !self.in_memory.contains(name));
@@ -123,7 +123,7 @@ impl Stats {
         Self { config, lookup, clock, rates: Mutex::default(), disks: Disks::default() }
     }
 
-    /// What the machine uses.
+    /// Returns machine usage, waiting for a second CPU sample if necessary.
     pub(crate) async fn machine(&self) -> Result<MachineStats, PortError> {
         let stats = self.machine_now().await?;
         if stats.rate.is_some() {
@@ -133,7 +133,7 @@ impl Stats {
         self.machine_now().await
     }
 
-    /// What the machine uses; of the processors only if it was measured lately.
+    /// Returns machine usage without waiting. The CPU rate is set only if there is a recent sample.
     pub(crate) async fn machine_now(&self) -> Result<MachineStats, PortError> {
         let usage = self.config.runtime.machine().await?;
         let at = self.clock.now();
@@ -141,7 +141,7 @@ impl Stats {
         Ok(MachineStats { at, usage, rate })
     }
 
-    /// What those of this node's pods use that are `wanted` and run, by namespace and name.
+    /// Returns usage of the running pods that match `filter`, sorted by namespace and name.
     pub(crate) async fn pods(&self, wanted: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
         let mut all = self.pods_now(wanted).await;
         if all.iter().any(|pod| pod.rate().is_none()) {
@@ -155,7 +155,7 @@ impl Stats {
         all
     }
 
-    /// The same; of the processors only where it was measured lately.
+    /// Like `pods`, but without waiting. CPU rates are set only where there is a recent sample.
     pub(crate) async fn pods_now(&self, wanted: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
         let runs = |view: &Arc<PodView>| view.containers.iter().any(|container| container.running);
         let mut views: Vec<Arc<PodView>> =
@@ -169,12 +169,12 @@ impl Stats {
         all
     }
 
-    /// One pod; `None` if it has gone.
+    /// Measures one pod; `None` if the runtime cannot report its usage.
     async fn pod(&self, view: &Arc<PodView>) -> Option<PodStats> {
         let usage = match self.config.runtime.usage(&view.uid).await {
             Ok(usage) => usage,
             Err(error) => {
-                tracing::debug!(pod = view.uid, %error, "cannot measure a pod");
+                tracing::debug!(pod = view.uid, %error, "cannot get pod usage");
                 return None;
             }
         };
@@ -191,7 +191,7 @@ impl Stats {
         Some(PodStats { view: Arc::clone(view), at, usage, containers })
     }
 
-    /// What a pod's files take, or took at most so long ago.
+    /// Returns a pod's disk usage, using cached values up to `max_age` old.
     pub(crate) async fn space(&self, view: &PodView, at_most: Duration) -> PodSpace {
         let volumes = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let medium = |own: &Volume| own.empty_dir.as_ref().and_then(|dir| dir.medium.clone()).unwrap_or_default();
@@ -212,7 +212,7 @@ impl Stats {
         space
     }
 
-    /// What is left in the volumes that others bring to a pod, as far as they answer.
+    /// Returns file system stats of a pod's persistent, CSI and NFS volumes, or none if their storage does not respond.
     pub(crate) async fn brought(&self, view: &PodView) -> Vec<Brought> {
         let Some(volumes) = self.lookup.volumes(&view.uid) else { return Vec::new() };
         let brought = |(name, disk): (String, FileSystem)| {
@@ -223,7 +223,7 @@ impl Stats {
         volumes.room().await.into_iter().map(brought).collect()
     }
 
-    /// The same of all claims that pods of this node use, by namespace and name.
+    /// Returns file system stats of all claims used by pods on this node, by namespace and name.
     pub(crate) async fn claims(&self) -> BTreeMap<(String, String), FileSystem> {
         let views = self.lookup.pods();
         let brought = join_all(views.iter().map(|view| self.brought(view))).await;
@@ -235,7 +235,7 @@ impl Stats {
         views.iter().zip(brought).flat_map(of_pod).collect()
     }
 
-    /// The folders of a pod's volumes that were made for it, by name.
+    /// Returns the names and directories of a pod's local volumes, sorted by name.
     fn volumes(&self, view: &PodView) -> Vec<(String, PathBuf)> {
         let folders = |place: PathBuf| std::fs::read_dir(place).into_iter().flatten().flatten();
         let plugins = folders(self.config.pod_dir(&view.uid).join("volumes"));

@@ -1,25 +1,25 @@
-//! How much of the processors is in use, from counters that only grow: pure.
+//! CPU usage rates computed from cumulative counters. Performs no I/O.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use corten_base::Timestamp;
 
-/// Two readings must be so far apart to tell a rate.
+/// Minimum interval between two samples for computing a rate.
 pub(super) const LEAST: Duration = Duration::from_secs(1);
-/// A rate is taken over so much time if there is a reading that is old enough.
+/// Preferred window, used if a sample is old enough.
 const WINDOW: Duration = Duration::from_secs(10);
-/// What was read longer ago says nothing of now.
+/// Older samples are discarded.
 const MOST: Duration = Duration::from_secs(60);
-/// Readings that are kept are so far apart at least.
+/// Minimum interval between stored samples.
 const SPACING: Duration = Duration::from_secs(5);
 
-/// Use of the processors over some time until now.
+/// Average CPU usage over a window that ends now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
-    /// Billionths of one processor.
+    /// Billionths of a CPU.
     pub(crate) nanocores: u64,
-    /// Over which time.
+    /// Length of the window.
     pub(crate) window: Duration,
 }
 
@@ -29,17 +29,18 @@ struct Reading {
     nanos: u64,
 }
 
-/// Readings of the last minute, by what they are of.
+/// Samples of the last minute, by container ID or machine key.
 #[derive(Default)]
 pub(super) struct Rates(HashMap<String, VecDeque<Reading>>);
 
 impl Rates {
-    /// Takes a reading; the rate, if an earlier one tells it. What has `started` lately had used nothing then.
+    /// Records a sample, and returns the rate if a suitable earlier sample exists. `started` counts as a sample of zero
+    /// usage.
     pub(super) fn take(&mut self, key: &str, started: Option<Timestamp>, now: Timestamp, nanos: u64) -> Option<Rate> {
         let first = || started.map(|at| Reading { at, nanos: 0 }).into_iter().collect();
         let known = self.0.entry(key.to_owned()).or_insert_with(first);
         let age = |reading: &Reading| age(reading, now);
-        // A counter that is behind its own past has begun anew.
+        // A counter below an earlier sample has been reset.
         known.retain(|reading| age(reading) <= MOST && reading.nanos <= nanos);
         let whole = known.iter().rev().find(|reading| age(reading) >= WINDOW);
         let reference = whole.or_else(|| known.front().filter(|reading| age(reading) >= LEAST)).copied();
@@ -52,7 +53,7 @@ impl Rates {
         Some(Rate { nanocores: u64::try_from(rate).unwrap_or(u64::MAX), window })
     }
 
-    /// Forgets what has not been read lately.
+    /// Removes keys without a recent sample.
     pub(super) fn tidy(&mut self, now: Timestamp) {
         self.0.retain(|_, known| known.back().is_some_and(|last| age(last, now) <= MOST));
     }
@@ -66,7 +67,7 @@ fn age(reading: &Reading, now: Timestamp) -> Duration {
 mod tests {
     use super::*;
 
-    /// The second of a reading, the CPU seconds used by then, and what it tells: thousandths of a processor, and window.
+    /// Sample time in seconds, cumulative CPU seconds, and the expected rate in millicores with its window.
     type Told = (i64, u64, Option<(u64, u64)>);
 
     fn check(started: Option<i64>, readings: &[Told]) {

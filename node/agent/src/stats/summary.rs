@@ -1,4 +1,4 @@
-//! `/stats/summary`: pure.
+//! Rendering of `/stats/summary`. Performs no I/O.
 //!
 //! Fields and units: staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1/types.go of Kubernetes v1.36.
 
@@ -10,7 +10,7 @@ use super::usage::second;
 use super::{MachineStats, PodSpace, PodStats, Rate, Space};
 use crate::ports::{FileSystem, Interface, Usage};
 
-/// The document. Pods come without their space if only processors and memory are asked for.
+/// Builds the summary. Pods have no disk usage if only CPU and memory were requested.
 pub(crate) fn summary(node_name: &str, machine: &MachineStats, pods: &[(PodStats, Option<PodSpace>)]) -> Value {
     let (at, usage, disk) = (machine.at, &machine.usage, &machine.usage.disk);
     let mut node = json!({
@@ -124,7 +124,7 @@ fn file_system(at: Timestamp, disk: &FileSystem, used: Space) -> Value {
     })
 }
 
-/// The first interface is the default one, whose numbers stand for all.
+/// Renders network stats. The first interface is the default one and also fills the top-level fields.
 fn network(at: Timestamp, interfaces: &[Interface]) -> Value {
     let all: Vec<Value> = interfaces
         .iter()

@@ -1,4 +1,4 @@
-//! A machine with one pod, as the documents tell of it.
+//! Tests of the stats and metrics output for a machine with one pod.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -90,7 +90,7 @@ fn metrics_are_told_in_the_units_of_metrics_server() {
     let pod = of_pod(&one_pod(Some(RATE))).expect("known");
     assert_eq!((&pod["uid"], &pod["window"]), (&json!("u"), &json!("10s")));
     assert_eq!(pod["containers"], json!([{"name": "c", "usage": {"cpu": "700000000n", "memory": "1Ki"}}]));
-    assert_eq!(of_pod(&one_pod(None)), None, "nothing is known of its processor time yet");
+    assert_eq!(of_pod(&one_pod(None)), None, "the CPU rate is not known yet");
 }
 
 #[test]
@@ -129,9 +129,9 @@ fn dashboards_find_their_series() {
     ] {
         assert!(text.lines().any(|own| own == line), "{line} is missing in\n{text}");
     }
-    assert!(!text.contains("container_spec_cpu_quota{"), "nobody divides by a quota that there is not\n{text}");
+    assert!(!text.contains("container_spec_cpu_quota{"), "the quota is omitted without a CPU limit\n{text}");
     let heads: Vec<&str> = text.lines().filter(|line| line.starts_with("# TYPE")).collect();
-    assert_eq!(heads.len(), heads.iter().collect::<std::collections::BTreeSet<_>>().len(), "a family is told once");
+    assert_eq!(heads.len(), heads.iter().collect::<std::collections::BTreeSet<_>>().len(), "each family is declared once");
     let text = resource(&machine(), &[one_pod(None)]);
     for line in [
         "node_cpu_usage_seconds_total 70 100000",

@@ -1,6 +1,6 @@
-//! What `metrics.k8s.io` is made of: the API server asks for it and adds the metadata.
+//! Usage data for `metrics.k8s.io`. The API server fetches it and adds the object metadata.
 //!
-//! Behaviour: metrics-server; units as it writes them.
+//! Behaviour and units follow metrics-server.
 
 use corten_api::duration;
 use corten_base::Timestamp;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{MachineStats, PodStats, Rate};
 use crate::ports::Usage;
 
-/// The machine's part of a NodeMetrics.
+/// Returns the usage fields of a NodeMetrics object.
 pub(crate) fn of_machine(stats: &MachineStats) -> Option<Value> {
     let rate = stats.rate?;
     let mut part = measured(stats.at, rate);
@@ -18,7 +18,7 @@ pub(crate) fn of_machine(stats: &MachineStats) -> Option<Value> {
     Some(part)
 }
 
-/// A pod's part of a PodMetrics, with its UID. A pod of which one container is not known is not known itself.
+/// Returns the usage fields of a PodMetrics object and the pod's UID; `None` if any container's CPU rate is unknown.
 pub(crate) fn of_pod(stats: &PodStats) -> Option<Value> {
     let containers: Option<Vec<Value>> = stats
         .containers
@@ -40,7 +40,7 @@ fn usage(rate: Rate, usage: &Usage) -> Value {
     json!({"cpu": format!("{}n", rate.nanocores), "memory": format!("{}Ki", usage.working_set / 1024)})
 }
 
-/// API times have no fractions.
+/// Formats a timestamp in whole seconds, as the API does.
 pub(super) fn second(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }

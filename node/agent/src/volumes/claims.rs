@@ -1,6 +1,6 @@
-//! Claims: from a pod's volume to the storage of this node that its claim is bound to.
+//! Resolves a pod's PersistentVolumeClaim to the storage of its bound PersistentVolume.
 //!
-//! Behaviour: what the kubelet's volume manager checks before it mounts, in Kubernetes v1.36.
+//! Behaviour: the pre-mount checks of the kubelet's volume manager in Kubernetes v1.36.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,13 +16,13 @@ use super::{VolumeError, Volumes};
 use crate::plugins;
 use crate::sources::PodSources;
 
-/// Who says that it made a volume.
+/// Annotation that names the provisioner of a volume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The built-in provisioner.
 pub(super) const LOCAL_PATH: &str = "corten.dev/local-path";
 
 impl Volumes {
-    /// What a volume that is a claim is to be, once the claim is bound.
+    /// Plans a claim-backed volume. The claim must be bound.
     pub(super) async fn claimed(
         &self,
         pod: &Pod,
@@ -55,7 +55,7 @@ impl Volumes {
         self.storage(pod, &found, read_only).map_err(set_up)
     }
 
-    /// Where the storage of a volume is.
+    /// Plans a PersistentVolume according to its source.
     pub(super) fn storage(&self, pod: &Pod, volume: &PersistentVolume, read_only: bool) -> Result<Plan, String> {
         let spec = volume.spec.clone().unwrap_or_default();
         let is_disk = spec.volume_mode.as_deref() == Some("Block");
@@ -73,7 +73,7 @@ impl Volumes {
         }
         if is_disk {
             return Err(
-                "of volumes with volumeMode Block, only those of the kinds local and csi can be used".to_owned()
+                "volumeMode Block is supported only for local and csi volumes".to_owned()
             );
         }
         if let Some(source) = spec.host_path {
@@ -87,11 +87,11 @@ impl Volumes {
             let options = spec.mount_options.unwrap_or_default();
             return Ok(Plan::Nfs { source: nfs::Source::new(&source.server, &source.path, options), dir, read_only });
         }
-        Err("only volumes of the kinds csi, hostPath, local and nfs can be mounted".to_owned())
+        Err("only csi, hostPath, local and nfs volumes are supported".to_owned())
     }
 }
 
-/// The volume that a claim is bound to.
+/// Returns the name of the volume that a claim is bound to, if the pod may use the claim.
 fn bound<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, String> {
     let owners = claim.metadata.owner_references.as_deref().unwrap_or_default();
     let made_for_it =
@@ -99,7 +99,7 @@ fn bound<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Re
     if volume.ephemeral.is_some() && !made_for_it {
         return Err(format!("PVC {} was not created for pod {} (pod is not owner)", claim.name_any(), pod.name_any()));
     }
-    // A pod that runs keeps its claim until it ends; one that is new must not begin with it.
+    // A started pod keeps using a terminating claim; a new pod must not start with one.
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     let began = statuses.into_iter().flatten().any(|status| status.container_id.is_some());
     if claim.metadata.deletion_timestamp.is_some() && !began {
@@ -110,7 +110,7 @@ fn bound<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Re
     name.filter(|_| phase == Some("Bound")).ok_or_else(|| "PVC is not bound".to_owned())
 }
 
-/// Nobody else's data is ever shown.
+/// Checks that the volume is bound to this claim, so that a pod never sees another claim's data.
 fn belongs(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let name = volume.name_any();
     let Some(reference) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
@@ -132,7 +132,7 @@ fn reachable(volume: &PersistentVolume, node: &str, labels: &BTreeMap<String, St
     }
 }
 
-/// Whether the pod's containers take a disk for a disk, and a file system for one.
+/// Checks that the volume mode matches its use: Block in `volumeDevices`, Filesystem in `volumeMounts`.
 fn is_used_as_it_is(volume: &PersistentVolume, used_as_disk: bool) -> Result<(), String> {
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
     match (mode == Some("Block"), used_as_disk) {

@@ -1,4 +1,4 @@
-//! Disks that a pod's containers get as they are: `volumeDevices`.
+//! Raw block volumes: `volumeDevices`.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::env::config_error;
 use crate::ports::{Device, PortError};
 
 impl PodVolumes {
-    /// The disks of a container.
+    /// Returns the block devices of a container.
     pub(crate) fn devices(&self, container: &Container) -> Result<Vec<Device>, PortError> {
         let mut devices = Vec::new();
         for wanted in container.volume_devices.iter().flatten() {

@@ -1,54 +1,54 @@
-//! What can go wrong with a pod's volumes.
+//! Volume errors.
 
 use std::io;
 use std::path::PathBuf;
 
-/// A volume that could not be made; the reason of the event is `FailedMount`.
+/// Failure to set up or tear down a pod's volumes. The event reason is `FailedMount`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
-    /// A volume that is known and could not be made.
+    /// Setup of a supported volume failed.
     #[error("MountVolume.SetUp failed for volume {volume:?} : {message}")]
     SetUp {
-        /// Name in the pod.
+        /// Volume name.
         volume: String,
-        /// Why.
+        /// Cause.
         message: String,
     },
-    /// A claim that cannot be used, or not yet.
+    /// The claim cannot be used, possibly only for now.
     #[error("Unable to attach or mount volumes: unmounted volumes=[{volume}]: error processing PVC {claim}: {message}")]
     Claim {
-        /// Name in the pod.
+        /// Volume name in the pod spec.
         volume: String,
-        /// Namespace and name.
+        /// Namespace and name of the claim.
         claim: String,
-        /// Why.
+        /// Cause.
         message: String,
     },
-    /// A volume of a kind that is not known.
+    /// The volume type is not supported.
     #[error("volume {volume:?}: {kind} volumes are not supported yet")]
     Unsupported {
-        /// Name in the pod.
+        /// Volume name in the pod spec.
         volume: String,
-        /// Such as `persistentVolumeClaim`.
+        /// Volume type, such as `persistentVolumeClaim`.
         kind: String,
     },
-    /// Something that is not about one volume.
+    /// An error that is not specific to one volume.
     #[error("{0}")]
     Pod(String),
-    /// A file or folder.
+    /// A file system operation failed.
     #[error("cannot {doing} {}", path.display())]
     Io {
-        /// What was to be done.
+        /// Operation, as a verb phrase.
         doing: &'static str,
-        /// With what.
+        /// Path operated on.
         path: PathBuf,
-        /// Why it could not.
+        /// Cause.
         source: io::Error,
     },
 }
 
 impl VolumeError {
-    /// Reason of the event that tells of it.
+    /// Event reason for these errors.
     pub(crate) const REASON: &'static str = "FailedMount";
 
     pub(super) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {

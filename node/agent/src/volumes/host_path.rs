@@ -1,17 +1,17 @@
-//! Paths of the node, and what they must be.
+//! hostPath volumes: type checks.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Makes sure that a path is what the pod says it is.
+/// Checks a path against its hostPath type, creating it if the type allows that.
 pub(crate) fn check(path: &Path, kind: &str) -> Result<(), String> {
     let failed = |what: &str| format!("hostPath type check failed: {} is not {what}", path.display());
     let found = fs::metadata(path).ok().map(|metadata| metadata.file_type());
     let is = |right: fn(&fs::FileType) -> bool| found.as_ref().is_some_and(right);
     match kind {
-        // The container runtimes under upstream make a folder of what is missing, too.
+        // Upstream's container runtimes also create a missing path as a directory.
         "" if found.is_none() => made(make_folder(path), path),
         "" => Ok(()),
         "DirectoryOrCreate" if found.is_none() => made(make_folder(path), path),
@@ -31,7 +31,7 @@ pub(crate) fn check(path: &Path, kind: &str) -> Result<(), String> {
 }
 
 fn made(result: io::Result<()>, path: &Path) -> Result<(), String> {
-    result.map_err(|error| format!("cannot make {}: {error}", path.display()))
+    result.map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 
 fn make_folder(path: &Path) -> io::Result<()> {

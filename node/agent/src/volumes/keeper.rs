@@ -1,4 +1,4 @@
-//! Keeps the files of one pod's volumes what their objects say.
+//! Keeps a pod's ConfigMap, Secret, downward API and projected volumes up to date.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::{VolumeError, blocking, render, writer};
 use crate::facts::NodeFacts;
 use crate::sources::{Changes, PodSources};
 
-/// Renders the files of a pod's volumes, once or whenever something changes.
+/// Renders the files of a pod's volumes, initially and on every change.
 pub(super) struct Keeper {
     pub(super) pod: watch::Receiver<Arc<Pod>>,
     pub(super) node: Arc<NodeFacts>,
@@ -25,12 +25,12 @@ pub(super) struct Keeper {
     pub(super) clock: Clock,
     pub(super) random: Random,
     pub(super) tokens: Tokens,
-    /// Those that hold files, and where.
+    /// Volumes whose files the agent writes, with their directories.
     pub(super) volumes: Vec<(Volume, PathBuf)>,
 }
 
 impl Keeper {
-    /// The files of all volumes as they should be now; the first volume that has none is an error.
+    /// Renders the current files of all volumes. Fails on the first volume that cannot be rendered.
     pub(super) async fn render(&mut self) -> Result<Vec<(PathBuf, Payload)>, VolumeError> {
         let mut files = Vec::new();
         let rendered = self.render_each().await?;
@@ -52,12 +52,12 @@ impl Keeper {
         Ok(files)
     }
 
-    /// A name for a folder of files that no other has.
+    /// Returns a unique name for a timestamped data directory.
     pub(super) fn stamp(&self) -> String {
         format!("{}.{}", self.clock.now().strftime("%Y_%m_%d_%H_%M_%S"), self.random.suffix(10))
     }
 
-    /// Follows changes for ever.
+    /// Applies changes until the task is aborted.
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(Duration::from_secs(1), 2, Duration::from_secs(60));
         let mut failed = false;
@@ -65,7 +65,7 @@ impl Keeper {
             let now = self.clock.now();
             let until_renewal =
                 self.tokens.next_renewal().map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
-            // After a failure a token is due already: the back-off says when to try again.
+            // After a failure a token is already due, so the backoff determines the next attempt.
             let wait = if failed { Some(backoff.next_delay()) } else { until_renewal };
             tokio::select! {
                 () = self.changes.next() => {}
@@ -83,12 +83,13 @@ impl Keeper {
         }
     }
 
-    /// Writes what has changed. A volume that cannot be rendered keeps its files; answers whether there is one.
+    /// Writes changed files and returns whether anything failed. A volume that cannot be rendered keeps its current
+    /// files.
     async fn update(&mut self) -> bool {
         let rendered = match self.render_each().await {
             Ok(rendered) => rendered,
             Err(error) => {
-                tracing::warn!(error = chain(&error), "the volumes of a pod are not current");
+                tracing::warn!(error = chain(&error), "cannot update pod volumes");
                 return true;
             }
         };
@@ -99,7 +100,7 @@ impl Keeper {
             match payload {
                 Ok(payload) => jobs.push((dir, payload)),
                 Err(error) => {
-                    tracing::debug!(error = chain(&error), "a volume keeps its files");
+                    tracing::debug!(error = chain(&error), "cannot render volume; keeping its current files");
                     failed = true;
                 }
             }
@@ -111,7 +112,7 @@ impl Keeper {
             Ok(())
         });
         if let Err(error) = written.await {
-            tracing::warn!(error = chain(&error), "the volumes of a pod are not current");
+            tracing::warn!(error = chain(&error), "cannot update pod volumes");
             failed = true;
         }
         failed

@@ -1,11 +1,11 @@
-//! The folders that this node keeps for claims: the node's half of the built-in local-path provisioner.
+//! Node side of the built-in local-path provisioner: creates and deletes volume directories.
 //!
-//! The controllers make a volume that names a folder of this node; the folder itself is made here when a pod first
-//! mounts it. When the volume goes, its finalizer waits for this node, which may be away: whenever it is back, it
-//! removes the folder and lets the volume go.
+//! The controller creates a PersistentVolume that names a directory on this node; the directory is created when a pod
+//! first mounts it. A finalizer holds a deleted volume until this node, which may be offline for a while, has removed
+//! the directory.
 //!
-//! Invariant: a folder is removed only on a volume's own word, that it is being deleted and that its data goes with it;
-//! never because a volume is not to be found.
+//! Invariant: a directory is removed only if its volume is being deleted and has the Delete reclaim policy, never
+//! because the volume cannot be found.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,64 +25,64 @@ use tokio_util::sync::CancellationToken;
 
 use super::{VolumeError, blocking, ownership, tree};
 
-/// Holds a volume while it is bound to a claim.
+/// Finalizer that protects a volume while it is bound to a claim.
 const PROTECTION: &str = "kubernetes.io/pv-protection";
-/// Label of a volume: the node that keeps its folder.
+/// Volume label that names the node with its directory.
 const NODE: &str = "corten.dev/node";
-/// Keeps a volume until its node has removed its folder.
+/// Finalizer that holds a volume until its node has removed the directory.
 const FINALIZER: &str = "corten.dev/local-path";
 
-/// Pods that share a claim may come at the same moment: a folder is made by one of them.
+/// Serializes directory creation: pods that share a claim may start concurrently.
 static MAKING: Mutex<()> = Mutex::new(());
 
-/// Where a node keeps the folders.
+/// Returns the parent directory of local-path volumes.
 pub(crate) fn folder(data_dir: &Path) -> PathBuf {
     data_dir.join("volumes")
 }
 
-/// Makes sure that the storage of a volume is there, and belongs to the pod's group.
+/// Ensures that a local volume's path exists, creating it if `provisioned`, and applies the pod's `fsGroup`.
 pub(super) fn prepare(path: &Path, own: bool, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
     let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
     let making = MAKING.lock().unwrap_or_else(PoisonError::into_inner);
     if own && !path.exists() {
         if let Some(parent) = path.parent() {
-            // Who gets into a container's volume is decided here: inside it anybody may do anything.
+            // The parent restricts host access, because the volume itself is world-writable.
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
-            made.map_err(|error| failed("make the folder of", error))?;
+            made.map_err(|error| failed("create the parent directory of", error))?;
         }
-        // It has its name only once it is whole: the machine may stop at any time.
+        // Prepare it under a temporary name in case of a crash.
         let half = path.with_added_extension("new");
-        fs::DirBuilder::new().recursive(true).mode(0o777).create(&half).map_err(|error| failed("make", error))?;
-        // The process's mask may have taken bits away.
+        fs::DirBuilder::new().recursive(true).mode(0o777).create(&half).map_err(|error| failed("create", error))?;
+        // The umask may have cleared some bits.
         ownership::give(&half, 0o777, false, None).map_err(|error| failed("set the permissions of", error))?;
-        fs::rename(&half, path).map_err(|error| failed("make", error))?;
+        fs::rename(&half, path).map_err(|error| failed("create", error))?;
     }
     drop(making);
     let metadata = fs::metadata(path).map_err(|_| format!("path {:?} does not exist", path.display().to_string()))?;
     match group {
         Some(group) if metadata.is_dir() => {
-            ownership::give_all(path, group, on_mismatch).map_err(|error| failed("give the pod's group", error))
+            ownership::give_all(path, group, on_mismatch).map_err(|error| failed("apply fsGroup to", error))
         }
         _ => Ok(()),
     }
 }
 
-/// Removes the folders of volumes that are being deleted.
+/// Removes the directories of deleted local-path volumes.
 pub(crate) struct Janitor {
     client: Client,
     node: String,
     folder: PathBuf,
-    /// The volumes of this node that wait for it.
+    /// Deleted volumes on this node that await cleanup.
     waiting: Mutex<BTreeMap<String, PersistentVolume>>,
 }
 
 impl Janitor {
-    /// One for the folders of a node, which are in `folder`.
+    /// Creates a cleaner for the volume directories of `node`, which are under `dir`.
     pub(crate) fn new(client: Client, node: &str, folder: PathBuf) -> Arc<Self> {
         Arc::new(Self { client, node: node.to_owned(), folder, waiting: Mutex::default() })
     }
 
-    /// Works until it is dropped.
+    /// Runs until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let queue = Queue::default();
         let work = {
@@ -108,7 +108,7 @@ impl Janitor {
                 }
                 Ok(Event::Delete(volume)) => drop(self.waiting().remove(&volume.name_any())),
                 Ok(_) => {}
-                Err(error) => tracing::debug!(error = chain(&error), "the watch of this node's volumes broke"),
+                Err(error) => tracing::debug!(error = chain(&error), "watch of local-path volumes failed"),
             }
         }
     }
@@ -128,7 +128,7 @@ impl Janitor {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         match volumes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            // It changed meanwhile: the watch brings it again.
+            // Conflict: the watch delivers the new version.
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(Next::Wait),
             result => drop(result.map_err(|error| chain(&error))?),
         }
@@ -137,14 +137,15 @@ impl Janitor {
     }
 }
 
-/// Whether a volume is being deleted, and waits for its node alone: while a claim holds it, its data stays.
+/// Returns whether a volume is being deleted and waits only for this node. Data is kept while a claim is bound to it.
 fn waits(volume: &PersistentVolume) -> bool {
     let has = |name: &str| volume.finalizers().iter().any(|own| own == name);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     volume.metadata.deletion_timestamp.is_some() && has(FINALIZER) && !has(PROTECTION) && phase != Some("Bound")
 }
 
-/// The folder that goes with a volume. Data that is to be retained stays, and so does whatever is not in our folder.
+/// Returns the directory to delete with a volume; `None` if its data is retained or its path is not the provisioned
+/// one.
 fn goes(volume: &PersistentVolume, folder: &Path) -> Option<PathBuf> {
     let spec = volume.spec.as_ref()?;
     let path = folder.join(volume.name_any());
@@ -195,7 +196,7 @@ mod tests {
     fn a_folder_is_made_for_us_only() {
         let dir = tempfile::tempdir().expect("a folder");
         let (own, other) = (dir.path().join("volumes/pv"), dir.path().join("disk"));
-        // Left by a machine that stopped halfway.
+        // Left over from a crash during creation.
         let half = dir.path().join("volumes/pv.new");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&half).expect("made");
         prepare(&own, true, None, false).expect("made");

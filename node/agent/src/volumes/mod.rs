@@ -1,16 +1,16 @@
-//! The volumes of pods.
+//! Volume manager: sets up, updates and tears down pod volumes.
 //!
-//! All that a pod needs is below `<data-dir>/pods/<uid>/`, but for the storage of its claims:
+//! Everything a pod needs, except the storage of its claims, is under `<data-dir>/pods/<uid>/`:
 //! ```text
-//! volumes/kubernetes.io~<plugin>/<name>/   one folder a volume; those of CSI drivers: csi/mod.rs
-//! volume-subpaths/<volume>/<container>/<n> what `subPath` leads to, bound here
-//! containers/<name>/<n>.termination-log    last words
+//! volumes/kubernetes.io~<plugin>/<name>/   one directory per volume; for CSI volumes see csi/mod.rs
+//! volume-subpaths/<volume>/<container>/<n> bind mounts of `subPath` targets
+//! containers/<name>/<n>.termination-log    termination messages
 //! etc-hosts  hostname  resolv.conf
 //! ```
-//! Making them again, after a restart of the agent, changes only what is not as it should be. Files that show objects
-//! are kept current by one task a pod, which sleeps until an object, the pod or a token changes.
+//! Setup is idempotent: after an agent restart it changes only what differs. One task per pod updates the files
+//! projected from API objects; it sleeps until an object, the pod or a token changes.
 //!
-//! Invariant: what a container can write to is never followed by name, and nothing is deleted through a mount.
+//! Invariant: paths that a container can write to are never resolved by name, and deletion never crosses a mount point.
 
 mod claims;
 mod csi;
@@ -73,13 +73,13 @@ use render::{Memory, Plan};
 use tokens::Tokens;
 use underway::{Step, Underway};
 
-/// Makes the volumes of all pods of a node.
+/// Volume manager for all pods of a node.
 pub(crate) struct Volumes {
-    /// All below is in it.
+    /// Parent of the directories below.
     data_dir: PathBuf,
-    /// Holds a folder per pod, named by its UID.
+    /// Contains one directory per pod, named by its UID.
     pods_dir: PathBuf,
-    /// Holds a folder per volume that was made for a claim on this node.
+    /// Contains one directory per local-path volume provisioned on this node.
     local_dir: PathBuf,
     node: Arc<NodeFacts>,
     sources: Arc<Sources>,
@@ -91,26 +91,26 @@ pub(crate) struct Volumes {
     random: Random,
 }
 
-/// The volumes of one pod, which are current until this is closed or dropped.
+/// Volumes of one pod. They are kept up to date until this is closed or dropped.
 pub(crate) struct PodVolumes {
     dir: PathBuf,
     ips: Vec<IpAddr>,
     node: Arc<NodeFacts>,
     sources: Arc<Sources>,
-    /// By the volumes' names.
+    /// Keyed by volume name.
     plans: BTreeMap<String, Plan>,
     pod: watch::Sender<Arc<Pod>>,
     keeper: Option<AbortOnDropHandle<()>>,
     upkeep: Option<AbortOnDropHandle<()>>,
-    /// Whoever may have to wait for the server of a volume holds it: one is enough.
+    /// Serializes operations that may block on a storage server, so that at most one thread is stuck.
     turn: Arc<Mutex<()>>,
-    /// The same for who only measures: no container waits for him.
+    /// Separate lock for stats collection, so that it never delays a container.
     measuring: Arc<Mutex<()>>,
     is_over: AtomicBool,
 }
 
 impl Volumes {
-    /// Volumes below `<data_dir>/pods`.
+    /// Creates a manager for volumes under `<data_dir>/pods`.
     pub(crate) fn new(
         data_dir: &Path,
         node: Arc<NodeFacts>,
@@ -125,12 +125,12 @@ impl Volumes {
         Self { data_dir, pods_dir, local_dir, node, sources, csi, underway, removals, recorder, clock, random }
     }
 
-    /// Those of CSI drivers.
+    /// Returns the CSI volume manager.
     pub(crate) fn csi(&self) -> &Arc<Csi> {
         &self.csi
     }
 
-    /// Makes all volumes of a pod and its generated files. Idempotent.
+    /// Sets up all volumes and generated files of a pod. Idempotent.
     pub(crate) async fn mount(&self, pod: &Arc<Pod>, ips: &[IpAddr]) -> Result<PodVolumes, VolumeError> {
         let dir = self.pods_dir.join(pod.metadata.uid.as_deref().unwrap_or_default());
         let volumes: Vec<Volume> = pod.spec.as_ref().and_then(|spec| spec.volumes.clone()).unwrap_or_default();
@@ -143,7 +143,7 @@ impl Volumes {
             };
             plans.insert(volume.name.clone(), plan);
         }
-        // All at once, and each to its end: one that fails must not stop the others.
+        // Run all mounts concurrently and to completion: one failure must not cancel the others.
         let fetched = join_all(plans.values().map(|plan| self.fetch(pod, plan))).await;
         fetched.into_iter().collect::<Result<(), _>>()?;
         let upkeep = self.upkeep(pod, &volumes, &plans, &used);
@@ -198,7 +198,7 @@ impl Volumes {
         })
     }
 
-    /// What a volume that is no claim is to be.
+    /// Plans a volume that is not backed by a claim.
     fn own(&self, pod: &Pod, volume: &Volume, dir: &Path) -> Result<Plan, VolumeError> {
         if let Some(source) = &volume.csi {
             return Ok(self.driven(pod, Wanted::inline(&volume.name, source.clone(), pod)));
@@ -211,13 +211,13 @@ impl Volumes {
         })
     }
 
-    /// What a volume of a driver is to be.
+    /// Plans a CSI volume.
     fn driven(&self, pod: &Pod, wanted: Wanted) -> Plan {
         let path = self.csi.target(pod.metadata.uid.as_deref().unwrap_or_default(), &wanted);
         Plan::Csi { wanted: Arc::new(wanted), path }
     }
 
-    /// Brings what others have.
+    /// Mounts a CSI or NFS volume. Does nothing for other types.
     async fn fetch(&self, pod: &Arc<Pod>, plan: &Plan) -> Result<(), VolumeError> {
         let (volume, path, step, work) = match plan {
             Plan::Csi { wanted, path } => {
@@ -237,7 +237,7 @@ impl Volumes {
         brought.map_err(|message| VolumeError::SetUp { volume, message })
     }
 
-    /// What looks after the volumes of drivers, if the pod has any.
+    /// Spawns the maintenance task for the pod's CSI volumes, if it has any.
     fn upkeep(
         &self,
         pod: &Arc<Pod>,
@@ -254,34 +254,35 @@ impl Volumes {
         (!driven.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(keep())))
     }
 
-    /// Removes everything of a pod; paths of the node that it used stay. Idempotent. Its [`PodVolumes`] must be closed
-    /// before. What a driver has not taken back stays, and is an error.
+    /// Tears down a pod's volumes and removes its directory; host paths are left alone. Idempotent. The pod's
+    /// [`PodVolumes`] must be closed first. A volume that its CSI driver fails to unpublish stays in place and causes
+    /// an error.
     pub(crate) async fn unmount(&self, uid: &str) -> Result<(), VolumeError> {
-        // The folder of all pods must never be taken for that of one.
+        // Guard against removing the directory of all pods.
         if uid.is_empty() || uid.contains('/') || uid.starts_with('.') {
-            return Err(VolumeError::Pod(format!("{uid:?} is no UID of a pod")));
+            return Err(VolumeError::Pod(format!("invalid pod UID {uid:?}")));
         }
         self.underway.stop(uid).await;
         let dir = self.pods_dir.join(uid);
-        // They are mounts of volumes, which are in use until these are gone.
+        // Remove subPath bind mounts first: they keep their volumes busy.
         self.remove(uid, sub_path::folder(&dir)).await?;
         self.csi.unmount(uid).await.map_err(VolumeError::Pod)?;
         self.remove(uid, dir).await
     }
 
-    /// Removes a folder of a pod with all that is mounted in it. If that is served by somebody who is silent, the kernel may wait
-    /// for him: once is enough, however often this is called.
+    /// Removes a pod directory and the mounts inside it. The kernel may block on an unresponsive storage server, so
+    /// repeated calls share one operation.
     async fn remove(&self, uid: &str, dir: PathBuf) -> Result<(), VolumeError> {
         let path = dir.clone();
         let work = async move {
             let removed = blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
             removed.map_err(|error| corten_base::chain(&error))
         };
-        let step = Step::new("the kernel to let go of the pod's volumes");
+        let step = Step::new("the kernel to unmount the pod's volumes");
         self.removals.wait((uid.to_owned(), dir), step, work.boxed(), || {}).await.map_err(VolumeError::Pod)
     }
 
-    /// UIDs of the pods that have a folder, whether they exist or not.
+    /// Returns the UIDs of all pods that have a directory, including deleted pods.
     pub(crate) async fn known(&self) -> Result<Vec<String>, VolumeError> {
         let dir = self.pods_dir.clone();
         blocking(move || match fs::read_dir(&dir) {
@@ -294,8 +295,8 @@ impl Volumes {
 }
 
 impl PodVolumes {
-    /// Does what may have to wait for the server of a volume. That it takes longer than `patience` is an error: it goes on, and
-    /// until it has ended nothing else is begun.
+    /// Runs blocking work that may hang on a storage server. After `timeout` this returns an error, but the work
+    /// continues and later calls queue behind it.
     pub(crate) async fn patiently<T: Send + 'static>(
         self: &Arc<Self>,
         patience: Duration,
@@ -316,45 +317,45 @@ impl PodVolumes {
         };
         match tokio::time::timeout(patience, done).await {
             Ok(Ok(result)) => result,
-            Ok(Err(error)) => Err(config_error(format!("the work on the volumes broke off: {error}"))),
-            Err(_) => Err(config_error("the server of a volume does not answer")),
+            Ok(Err(error)) => Err(config_error(format!("volume task failed: {error}"))),
+            Err(_) => Err(config_error("a volume's storage server is not responding")),
         }
     }
 
-    /// The pod is about to be removed: nothing is kept current any more.
+    /// Stops updating the volumes. Call before removing the pod.
     pub(crate) fn close(&self) {
         self.is_over.store(true, Ordering::SeqCst);
         [&self.keeper, &self.upkeep].into_iter().flatten().for_each(AbortOnDropHandle::abort);
     }
 
-    /// Removes what was made for a container while the pod was removed.
+    /// Removes container files that were created while the pod was being removed.
     fn clear(&self) {
         for folder in [sub_path::folder(&self.dir), self.dir.join("containers")] {
             if let Err(error) = tree::remove(&folder) {
-                tracing::warn!(folder = %folder.display(), %error, "cannot remove what is left of a pod");
+                tracing::warn!(folder = %folder.display(), %error, "cannot remove leftover pod files");
             }
         }
-        // Unless the rest is yet to go.
+        // Fails if other content has yet to be removed.
         let _ = fs::remove_dir(&self.dir);
     }
 
-    /// The pod's addresses.
+    /// Returns the pod IPs.
     pub(crate) fn ips(&self) -> &[IpAddr] {
         &self.ips
     }
 
-    /// The pod's node.
+    /// Returns the pod's node.
     pub(crate) fn node(&self) -> &NodeFacts {
         &self.node
     }
 
-    /// All services. A static pod takes what is known of them: it does not wait for the API server.
+    /// Returns all services. A static pod uses the current cache and does not wait for the API server.
     pub(crate) async fn services(&self) -> Vec<Arc<Service>> {
         let waits = !is_own(&self.pod.borrow());
         self.sources.services(waits).await
     }
 
-    /// Shows a change of the pod's labels, annotations or resources in its volumes.
+    /// Propagates changes to the pod's labels, annotations or resources to its downward API volumes.
     pub(crate) fn pod_changed(&self, pod: &Arc<Pod>) {
         self.pod.send_if_modified(|known| {
             let resources = |pod: &Pod| -> Vec<_> {
@@ -370,13 +371,13 @@ impl PodVolumes {
     }
 }
 
-/// Whether a volume is made here, and not brought by others.
+/// Returns whether the agent creates the volume locally, as opposed to a claim, CSI or NFS volume.
 fn is_local(volume: &Volume) -> bool {
     let is_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
     !is_claim && volume.csi.is_none() && volume.nfs.is_none()
 }
 
-/// Whether a container of a pod has a volume. As upstream, others are not brought.
+/// Returns whether any container uses the volume. As upstream, unused claim, CSI and NFS volumes are not mounted.
 fn is_used(pod: &Pod, volume: &str) -> bool {
     let Some(spec) = &pod.spec else { return false };
     containers(spec).any(|(_, container)| {
@@ -385,22 +386,22 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
     })
 }
 
-/// Whether a folder in a pod's `volumes` holds those of a kind that is on no disk of this node.
+/// Returns whether a plugin directory under a pod's `volumes` holds volumes that are not on the node's disk.
 pub(crate) fn is_remote(plugin: &std::ffi::OsStr) -> bool {
     [csi::PLUGIN, nfs::PLUGIN].iter().any(|own| plugin == *own)
 }
 
-/// Runs what waits for the disk where it holds up nobody.
+/// Runs blocking disk I/O off the async runtime.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
     match corten_base::blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(VolumeError::Pod(format!("the work on the volumes broke off: {error}"))),
+        Err(error) => Err(VolumeError::Pod(format!("volume task failed: {error}"))),
     }
 }
 
-/// What is to be on disk before the pod's first container.
+/// Disk setup that must finish before the pod's first container starts.
 struct Job {
     dir: PathBuf,
     plans: BTreeMap<String, Plan>,
@@ -413,7 +414,7 @@ struct Job {
 }
 
 impl Job {
-    /// Returns what is to be said of the pod's DNS.
+    /// Runs the setup. Returns warnings about the pod's DNS configuration.
     fn run(self) -> Result<Vec<String>, VolumeError> {
         make_private(&self.dir)?;
         let warnings = PodFiles::write(&self.dir, &self.pod, &self.ips, &self.node).map_err(VolumeError::Pod)?;
@@ -441,30 +442,31 @@ impl Job {
     }
 }
 
-/// Whether the owner of what is in a volume is looked at only if that of the volume itself is not right.
+/// Returns whether `fsGroupChangePolicy` is `OnRootMismatch`: ownership is changed recursively only if the volume root
+/// does not match.
 fn on_root_mismatch(pod: &Pod) -> bool {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch")
 }
 
-/// A folder that users of the node who are not root do not get into.
+/// Creates a directory that unprivileged host users cannot enter.
 fn make_private(dir: &Path) -> Result<(), VolumeError> {
-    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir).map_err(VolumeError::io("make", dir))
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir).map_err(VolumeError::io("create", dir))
 }
 
-/// A folder for a volume. One that is there already belongs to the pod: it stays as the pod left it.
+/// Creates a volume directory. An existing one belongs to the pod and is left unchanged.
 fn make_volume(dir: &Path, read_only: bool, group: Option<u32>) -> Result<(), VolumeError> {
     if dir.exists() {
         return Ok(());
     }
     let parent = dir.parent().unwrap_or(dir);
     make_private(parent)?;
-    // Made complete under another name, in case we are stopped half-way. No volume's name contains a dot.
+    // Prepare it under a temporary name in case of a crash. Volume names never contain a dot.
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let fresh = parent.join(format!(".new.{name}"));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&fresh).map_err(VolumeError::io("make", &fresh))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&fresh).map_err(VolumeError::io("create", &fresh))?;
     ownership::give(&fresh, 0o777, read_only, group).map_err(VolumeError::io("set the permissions of", &fresh))?;
-    fs::rename(&fresh, dir).map_err(VolumeError::io("make", dir))
+    fs::rename(&fresh, dir).map_err(VolumeError::io("create", dir))
 }
 
 fn make_memory(dir: &Path, memory: &Memory, group: Option<u32>) -> Result<(), VolumeError> {
@@ -485,7 +487,7 @@ fn make_memory(dir: &Path, memory: &Memory, group: Option<u32>) -> Result<(), Vo
     let kind = if memory.pages.is_some() { "hugetlbfs" } else { "tmpfs" };
     let options = std::ffi::CString::new(options).unwrap_or_default();
     mount(kind, dir, kind, MountFlags::NOSUID | MountFlags::NODEV, &*options)
-        .map_err(|error| VolumeError::io("mount memory on", dir)(error.into()))?;
-    // A hugetlbfs takes no such bits as an option.
+        .map_err(|error| VolumeError::io("mount a memory-backed volume on", dir)(error.into()))?;
+    // hugetlbfs ignores these mode bits in mount options.
     ownership::give(dir, 0o777, false, group).map_err(VolumeError::io("set the permissions of", dir))
 }

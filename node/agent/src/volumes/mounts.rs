@@ -1,4 +1,4 @@
-//! Where a container sees the volumes of its pod.
+//! Container mounts for a pod's volumes and generated files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::ports::{ImageFiles, Mount, PortError, Propagation};
 const DEFAULT_TERMINATION_LOG: &str = "/dev/termination-log";
 
 impl PodVolumes {
-    /// The mounts of a container, outer ones first. `environment` is what `subPathExpr` may refer to, `images` has the ids of
-    /// images by the names of their volumes. Waits for the disk.
+    /// Returns a container's mounts, parents first. `environment` expands `subPathExpr`; `images` maps image volume
+    /// names to image IDs. Performs blocking I/O.
     pub(crate) fn mounts(
         &self,
         container: &Container,
@@ -32,15 +32,15 @@ impl PodVolumes {
         let termination = container.termination_message_path.as_deref().filter(|path| !path.is_empty());
         let last_words = files::termination_log(&self.dir, &container.name, attempt);
         files::make_termination_log(&last_words)
-            .map_err(|error| config_error(format!("cannot make {}: {error}", last_words.display())))?;
+            .map_err(|error| config_error(format!("cannot create {}: {error}", last_words.display())))?;
         for (source, target, read_only) in [
             (self.dir.join(PodFiles::HOSTS), Path::new("/etc/hosts"), false),
             (self.dir.join(PodFiles::HOSTNAME), Path::new("/etc/hostname"), read_only_root),
             (self.dir.join(PodFiles::RESOLV_CONF), Path::new("/etc/resolv.conf"), read_only_root),
             (last_words, Path::new(termination.unwrap_or(DEFAULT_TERMINATION_LOG)), false),
         ] {
-            // What the spec mounts there itself goes first. What is mounted below a mount that the machine shares would lie
-            // over the machine's own file as well, and stay there.
+            // Mounts in the spec take precedence. Also skip targets below a Bidirectional mount: the mount would
+            // propagate over the host's own file and stay there.
             let is_shared = |mount: &Mount| mount.propagation == Propagation::Bidirectional;
             let goes_first =
                 |mount: &Mount| mount.target == target || is_shared(mount) && target.starts_with(&mount.target);
@@ -52,7 +52,7 @@ impl PodVolumes {
         Ok(mounts)
     }
 
-    /// The files that variables of a container refer to. Waits for the disk.
+    /// Reads the files that the container's `fileKeyRef` variables refer to. Performs blocking I/O.
     pub(crate) fn files(&self, container: &Container) -> Result<Files, PortError> {
         let sources = container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref());
         let mut files = Files::new();
@@ -80,7 +80,7 @@ impl PodVolumes {
         let sub_path = sub_path_of(wanted, environment).map_err(config_error)?;
         let (root, written) = match plan {
             Plan::Image => {
-                let missing = || config_error(format!("the image of volume {:?} is not here", wanted.name));
+                let missing = || config_error(format!("the image of volume {:?} has not been pulled", wanted.name));
                 let id = images.get(&wanted.name).ok_or_else(missing)?.clone();
                 let image = Some(ImageFiles { id, path: sub_path.unwrap_or_default().into() });
                 return Ok(Mount { target, read_only: true, image, ..Mount::default() });
@@ -104,13 +104,14 @@ impl PodVolumes {
         };
         let source = match sub_path {
             None => {
-                // Whoever serves it may be silent. Then this waits, and not the shim, which all of the pod needs.
+                // Touch the path so that an unresponsive storage server blocks here and not in the shim, which the
+                // whole pod depends on.
                 let _ = root.metadata();
                 root.clone()
             }
             Some(path) => self.sub_path(container, index, wanted, root, &path, written)?,
         };
-        // What the agent writes is never the container's to change.
+        // Volumes that the agent writes are always read-only for the container.
         let read_only = written || only_read || wanted.read_only == Some(true);
         let propagation = match wanted.mount_propagation.as_deref() {
             Some("HostToContainer") => Propagation::HostToContainer,
@@ -141,7 +142,7 @@ impl PodVolumes {
         };
         let file = sub_path::open(root, path).map_err(failed)?;
         if written {
-            // Nobody but the agent can change what leads there.
+            // Only the agent can modify this path, so no bind mount is needed.
             return sub_path::place_of(&file).map_err(failed);
         }
         let place = sub_path::folder(&self.dir).join(&wanted.name).join(&container.name).join(index.to_string());
@@ -151,17 +152,17 @@ impl PodVolumes {
 }
 
 fn not_a_folder(wanted: &VolumeMount, container: &Container) -> PortError {
-    config_error(format!("volume {:?} is a disk: container {:?} gets it by volumeDevices", wanted.name, container.name))
+    config_error(format!("volume {:?} is a block device: container {:?} must use volumeDevices", wanted.name, container.name))
 }
 
-/// Whether a mount is read-only with all that is mounted below it. Every machine that runs this can do that, so that
-/// `IfPossible` means it, too.
+/// Returns whether a mount is recursively read-only. Every supported kernel can do this, so `IfPossible` counts as
+/// enabled.
 pub(crate) fn is_recursive(wanted: &VolumeMount) -> bool {
     let asked = matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
     asked && wanted.read_only == Some(true)
 }
 
-/// The path inside the volume; `None` for all of it.
+/// Returns the validated subPath; `None` for the whole volume.
 fn sub_path_of(wanted: &VolumeMount, environment: &[(String, String)]) -> Result<Option<String>, String> {
     let path = match (wanted.sub_path.as_deref(), wanted.sub_path_expr.as_deref()) {
         (Some(path), _) if !path.is_empty() => path.to_owned(),

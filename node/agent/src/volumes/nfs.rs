@@ -1,5 +1,5 @@
-//! Folders of other machines, mounted by the machine's own `mount` program as upstream does: it knows the protocol's options
-//! and helpers.
+//! NFS volumes. As upstream, they are mounted with the host's `mount` program, which handles NFS options and mount
+//! helpers.
 
 use std::io;
 use std::path::Path;
@@ -9,12 +9,12 @@ use tokio::process::Command;
 
 use super::{blocking, make_private, tree};
 
-/// The folder of a pod's volumes of this kind.
+/// Plugin directory of NFS volumes within a pod's `volumes`.
 pub(super) const PLUGIN: &str = "kubernetes.io~nfs";
-/// How long a server may take for an answer.
+/// Timeout of the `mount` command.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What is mounted.
+/// An NFS export and its mount options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Source {
     server: String,
@@ -27,13 +27,13 @@ impl Source {
         Self { server: server.to_owned(), path: path.to_owned(), options }
     }
 
-    /// The words for `mount`. None of them may be taken for an option that the pod has no say in.
+    /// Returns the arguments for `mount`. Values from the pod must never be interpreted as command-line options.
     fn arguments(&self) -> Result<Vec<String>, String> {
         let Self { server, path, options } = self;
         if server.is_empty() || server.starts_with('-') || !path.starts_with('/') {
-            return Err(format!("{server:?} and {path:?} are no server and folder"));
+            return Err(format!("invalid NFS server {server:?} or path {path:?}"));
         }
-        // An address with colons needs brackets.
+        // IPv6 addresses need brackets.
         let server =
             if server.contains(':') && !server.starts_with('[') { format!("[{server}]") } else { server.clone() };
         let mut words = vec!["-t".to_owned(), "nfs".to_owned()];
@@ -44,11 +44,11 @@ impl Source {
         Ok(words)
     }
 
-    /// Mounts it on a folder, which is made if it is not there. Idempotent.
+    /// Mounts the export on `dir`, creating the directory if needed. Idempotent.
     pub(super) async fn mount(&self, dir: &Path) -> Result<(), String> {
         let words = self.arguments()?;
         let place = dir.to_owned();
-        // One that is mounted is not looked at: its server may be gone.
+        // Do not access an existing mount: its server may be unreachable.
         let mounted =
             blocking(move || if tree::is_mount(&place) { Ok(true) } else { make_private(&place).map(|()| false) })
                 .await;
@@ -64,7 +64,7 @@ impl Source {
                 "this machine has no `mount` program".to_owned()
             }
             Ok(Err(error)) => format!("cannot run `mount`: {error}"),
-            Err(_) => format!("the server has not answered for {PATIENCE:?}"),
+            Err(_) => format!("no response from the server after {PATIENCE:?}"),
         };
         let Self { server, path, .. } = self;
         let hint = if has_helper() { "" } else { " (this machine lacks mount.nfs: install nfs-common or nfs-utils)" };

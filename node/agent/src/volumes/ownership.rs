@@ -1,4 +1,4 @@
-//! Which bits a pod's `fsGroup` adds, as upstream has them.
+//! Applies a pod's `fsGroup` to volumes, with upstream's permission masks.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -7,19 +7,19 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, chmod, chownat, fstat, openat};
 
-/// Files that are only read.
+/// Mode bits added to read-only files.
 pub(super) const READ: u32 = 0o440;
-/// Folders of files that are only read; new files in a folder get its group.
+/// Mode bits added to read-only directories. With setgid, new files inherit the group.
 pub(super) const READ_FOLDER: u32 = 0o2550;
-/// Files that are written to.
+/// Mode bits added to writable files.
 const WRITE: u32 = 0o660;
-/// Folders that are written to.
+/// Mode bits added to writable directories.
 const WRITE_FOLDER: u32 = 0o2770;
 
-/// Each level costs open files and stack, and whoever writes to the volume decides how many there are.
+/// Maximum recursion depth. Each level uses file descriptors and stack, and the pod controls the nesting.
 const MOST_DEPTH: u32 = 256;
 
-/// Gives a folder that was just made to the group.
+/// Sets the mode and group of a newly created directory.
 pub(super) fn give(folder: &Path, mode: u32, read_only: bool, group: Option<u32>) -> io::Result<()> {
     let Some(group) = group else {
         return std::fs::set_permissions(folder, std::fs::Permissions::from_mode(mode));
@@ -29,9 +29,8 @@ pub(super) fn give(folder: &Path, mode: u32, read_only: bool, group: Option<u32>
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(mode | bits))
 }
 
-/// Gives a folder that may hold anything to the group, with all that is in it; nothing if the folder has it already and
-/// `on_mismatch` says that this is enough. Others may write to the folder meanwhile: no link is followed, and what is
-/// changed is what was looked at.
+/// Applies the group to a directory tree. With `on_mismatch`, does nothing if the root already matches. Safe against
+/// concurrent modification: symlinks are not followed, and changes go through the descriptor that was inspected.
 pub(super) fn give_all(folder: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
     let root = openat(CWD, folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let own = fstat(&root)?;
@@ -39,13 +38,13 @@ pub(super) fn give_all(folder: &Path, group: u32, on_mismatch: bool) -> io::Resu
         return Ok(());
     }
     give_below(&root, group, 0)?;
-    // Last, so that a walk that was broken off is taken up again.
+    // Change the root last, so that an interrupted walk is repeated.
     give_one(&root, group)
 }
 
 fn give_below(folder: &OwnedFd, group: u32, depth: u32) -> io::Result<()> {
     if depth > MOST_DEPTH {
-        return Err(io::Error::other(format!("its folders are nested more than {MOST_DEPTH} deep")));
+        return Err(io::Error::other(format!("directories are nested more than {MOST_DEPTH} levels deep")));
     }
     let readable = openat(folder, c".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     for entry in Dir::read_from(&readable)? {
@@ -55,7 +54,7 @@ fn give_below(folder: &OwnedFd, group: u32, depth: u32) -> io::Result<()> {
         }
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match openat(folder, entry.file_name(), flags, Mode::empty()) {
-            // It was removed meanwhile.
+            // Removed concurrently.
             Err(rustix::io::Errno::NOENT) => continue,
             file => file?,
         };
@@ -79,7 +78,7 @@ fn give_one(file: &OwnedFd, group: u32) -> io::Result<()> {
         chownat(file, c"", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
     }
     if mode & bits != bits || own.st_gid != group {
-        // A descriptor that is only a path is changed through its name in /proc.
+        // fchmod does not accept O_PATH descriptors, so go through /proc.
         chmod(format!("/proc/self/fd/{}", file.as_raw_fd()), Mode::from_raw_mode(mode | bits))?;
     }
     Ok(())
@@ -115,7 +114,7 @@ mod tests {
         assert_eq!(shown(&volume.join("deep/er")), (4242, 0o2775));
         assert_eq!(shown(&volume.join("deep/file")), (4242, 0o660));
         assert_eq!(shown(&outside), before);
-        // What is new is given only by the policy that always looks.
+        // Only the Always policy changes new files.
         fs::write(volume.join("new"), "x").expect("written");
         std::os::unix::fs::chown(volume.join("new"), None, Some(0)).expect("changed");
         give_all(&volume, 4242, true).expect("given");

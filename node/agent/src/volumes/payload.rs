@@ -1,4 +1,4 @@
-//! The files of the volumes that show objects. Pure.
+//! Computes the files of ConfigMap, Secret, downward API and token volumes. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,37 +8,37 @@ use crate::env::fields;
 use crate::facts::Allocatable;
 use crate::sources::Objects;
 
-/// Mode of files for which nothing is said.
+/// Default file mode.
 pub(crate) const DEFAULT_MODE: i32 = 0o644;
 
 /// A file to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct File {
-    /// Its bytes.
+    /// Content.
     pub(crate) data: Vec<u8>,
-    /// Its permission bits.
+    /// Permission bits.
     pub(crate) mode: u32,
-    /// Its owner, if not root.
+    /// Owner UID; `None` for root.
     pub(crate) owner: Option<u32>,
 }
 
 /// Files by path relative to the volume.
 pub(crate) type Payload = BTreeMap<String, File>;
 
-/// Which keys of an object go where.
+/// Selection of an object's keys and their file paths.
 #[derive(Clone, Copy)]
 pub(crate) struct Selection<'a> {
     /// Name of the object.
     pub(crate) name: &'a str,
-    /// All keys if there are none.
+    /// Keys to project; all keys if absent or empty.
     pub(crate) items: Option<&'a [KeyToPath]>,
-    /// Mode of files that have none of their own.
+    /// Mode of files that do not specify one.
     pub(crate) mode: i32,
-    /// What is missing is left out.
+    /// Whether a missing object or key is skipped.
     pub(crate) optional: bool,
 }
 
-/// The files of a ConfigMap.
+/// Returns the files of a ConfigMap.
 pub(crate) fn config_map(selection: Selection<'_>, objects: &Objects) -> Result<Payload, String> {
     let all = |map: &ConfigMap| {
         let text = map.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone().into_bytes()));
@@ -48,7 +48,7 @@ pub(crate) fn config_map(selection: Selection<'_>, objects: &Objects) -> Result<
     selected(selection, objects.config_map(selection.name).map(all), "configmap references non-existent config key")
 }
 
-/// The files of a Secret.
+/// Returns the files of a Secret.
 pub(crate) fn secret(selection: Selection<'_>, objects: &Objects) -> Result<Payload, String> {
     let all =
         |secret: &Secret| secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone())).collect();
@@ -82,7 +82,7 @@ fn selected(
     Ok(payload)
 }
 
-/// The files of the downward API.
+/// Returns the files of a downward API volume.
 pub(crate) fn downward(
     items: &[DownwardAPIVolumeFile],
     mode: i32,
@@ -97,7 +97,7 @@ pub(crate) fn downward(
         } else if let Some(selector) = &item.resource_field_ref {
             fields::resource(selector, pod, None, allocatable)?
         } else {
-            return Err(format!("{} shows neither a field nor a resource", item.path));
+            return Err(format!("{} has neither fieldRef nor resourceFieldRef", item.path));
         };
         let file = File { data: text.into_bytes(), mode: bits(item.mode.unwrap_or(mode)), owner: None };
         payload.insert(clean(&item.path), file);
@@ -105,7 +105,7 @@ pub(crate) fn downward(
     Ok(payload)
 }
 
-/// The file of a token. Only its owner reads it, if it is known who that is.
+/// Returns the file of a service account token. Its mode is 0600 if the pod's user or `fsGroup` is known.
 pub(crate) fn token(path: &str, token: &str, mode: i32, owner: Owner) -> Result<Payload, String> {
     check_path(path)?;
     let known = owner.user.is_some() || owner.group.is_some();
@@ -114,10 +114,10 @@ pub(crate) fn token(path: &str, token: &str, mode: i32, owner: Owner) -> Result<
     Ok(Payload::from([(clean(path), file)]))
 }
 
-/// Who reads the files of a pod's volumes.
+/// User and group that read a pod's volume files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Owner {
-    /// The user as whom all containers run, if there is one.
+    /// UID shared by all containers, if there is one.
     pub(crate) user: Option<u32>,
     /// The pod's `fsGroup`.
     pub(crate) group: Option<u32>,

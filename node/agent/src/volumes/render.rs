@@ -1,4 +1,4 @@
-//! From the volumes of a spec to what must be on disk.
+//! Maps the volumes of a pod spec to setup plans and file contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,77 +18,77 @@ use crate::facts::NodeFacts;
 use crate::resources::{self, HUGE_PAGES};
 use crate::sources::Objects;
 
-/// Memory that holds files.
+/// Options of a memory-backed emptyDir.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Memory {
-    /// At most so many bytes.
+    /// Size limit in bytes.
     pub(super) size: Option<i64>,
-    /// In huge pages of this size, such as `2Mi`.
+    /// Huge page size, such as `2Mi`.
     pub(super) pages: Option<String>,
 }
 
-/// What a volume is.
+/// How a volume is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// An empty folder of the pod's own.
+    /// An emptyDir volume.
     Scratch {
-        /// Where.
+        /// Volume directory.
         dir: PathBuf,
-        /// In memory, not on disk.
+        /// Set if the volume is memory-backed.
         memory: Option<Memory>,
     },
-    /// A path of the node.
+    /// A hostPath volume.
     Host {
-        /// Which.
+        /// Path on the host.
         path: PathBuf,
-        /// What it must be.
+        /// hostPath type.
         kind: String,
-        /// No container of the pod may write to it.
+        /// Read-only for all containers.
         read_only: bool,
     },
-    /// A folder or disk of the node that a claim is bound to.
+    /// A local PersistentVolume in Filesystem mode.
     Local {
-        /// Which.
+        /// Path on the host.
         path: PathBuf,
-        /// It is one of the folders that the agent itself keeps for claims, and makes when it is first used.
+        /// Whether the built-in local-path provisioner manages the directory, which is then created on first use.
         own: bool,
-        /// No container of the pod may write to it.
+        /// Read-only for all containers.
         read_only: bool,
     },
-    /// A disk of the node as it is, for a container that knows what to do with it.
+    /// A local PersistentVolume in Block mode.
     Disk {
-        /// Its device node.
+        /// Device node.
         path: PathBuf,
-        /// No container of the pod may write to it.
+        /// Read-only for all containers.
         read_only: bool,
     },
-    /// What a CSI driver brings: a file system or a disk.
+    /// A CSI volume, in Filesystem or Block mode.
     Csi {
-        /// What the driver is asked for.
+        /// Parameters for the driver.
         wanted: Arc<Wanted>,
-        /// Where the driver puts it.
+        /// Target path at which the driver publishes the volume.
         path: PathBuf,
     },
-    /// A folder of another machine.
+    /// An NFS volume.
     Nfs {
-        /// What is mounted.
+        /// Export to mount.
         source: nfs::Source,
-        /// Where.
+        /// Mount point.
         dir: PathBuf,
-        /// No container of the pod may write to it.
+        /// Read-only for all containers.
         read_only: bool,
     },
-    /// The files of an image, which each container that mounts it fetches with its own.
+    /// An image volume. Each container that mounts it pulls it along with its own image.
     Image,
-    /// Files that the agent writes and keeps current.
+    /// A ConfigMap, Secret, downward API or projected volume, whose files the agent writes and updates.
     Written {
-        /// Where.
+        /// Volume directory.
         dir: PathBuf,
     },
 }
 
 impl Plan {
-    /// What a volume of a pod is to be.
+    /// Plans a volume from its source in the pod spec.
     pub(super) fn of(volume: &Volume, pod: &Pod, pod_dir: &Path) -> Result<Self, VolumeError> {
         let place = |plugin: &str| pod_dir.join("volumes").join(format!("kubernetes.io~{plugin}")).join(&volume.name);
         let unsupported = |kind: &str| VolumeError::Unsupported { volume: volume.name.clone(), kind: kind.to_owned() };
@@ -98,7 +98,7 @@ impl Plan {
             let memory = match source.medium.as_deref().unwrap_or_default() {
                 "" => None,
                 "Memory" => {
-                    // More than the pod may use would only get it killed.
+                    // Cap at the pod's memory limit: using more would get the pod OOM-killed.
                     let pod_limit = resources::pod(pod).memory_limit;
                     Some(Memory { size: limit.into_iter().chain(pod_limit).min(), pages: None })
                 }
@@ -137,7 +137,8 @@ impl Plan {
     }
 }
 
-/// The size of the huge pages of a medium such as `HugePages` or `HugePages-2Mi`: one that a container of the pod asks for.
+/// Returns the page size for a medium such as `HugePages` or `HugePages-2Mi`. A container of the pod must request that
+/// size.
 fn page_size(medium: &str, pod: &Pod) -> Result<String, String> {
     let wanted = medium.strip_prefix("HugePages-");
     let containers =
@@ -148,19 +149,19 @@ fn page_size(medium: &str, pod: &Pod) -> Result<String, String> {
     let mut sizes = sizes.into_iter();
     match (sizes.next(), sizes.next()) {
         (Some(size), None) => Ok(size.to_owned()),
-        (Some(_), _) => Err(format!("medium {medium} says no size, but the pod requests huge pages of several")),
-        (None, _) => Err(format!("medium {medium}: no container of the pod requests such pages")),
+        (Some(_), _) => Err(format!("medium {medium} specifies no size, but the pod requests several huge page sizes")),
+        (None, _) => Err(format!("medium {medium}: no container of the pod requests matching huge pages")),
     }
 }
 
-/// The name of the one field that is set beside `name`.
+/// Returns the volume type: the name of the field that is set besides `name`.
 fn kind_of(volume: &Volume) -> String {
     let value = volume.to_value().unwrap_or_default();
     let mut fields = value.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     fields.find(|name| *name != "name").unwrap_or("unknown").to_owned()
 }
 
-/// What files are rendered from.
+/// Inputs for rendering volume files.
 pub(super) struct Given<'a> {
     pub(super) client: &'a Client,
     pub(super) pod: &'a Pod,
@@ -169,7 +170,7 @@ pub(super) struct Given<'a> {
     pub(super) now: Timestamp,
 }
 
-/// The files of a volume.
+/// Renders the files of a volume.
 pub(super) async fn files(volume: &Volume, given: &Given<'_>, tokens: &mut Tokens) -> Result<Payload, VolumeError> {
     let rendered = if let Some(source) = &volume.config_map {
         let selection = Selection {
@@ -225,7 +226,7 @@ async fn projected(
         } else if part.cluster_trust_bundle.is_some() {
             return Err("clusterTrustBundle sources are not supported yet".to_owned());
         } else {
-            return Err(format!("source {index} is of a kind that is not supported yet"));
+            return Err(format!("source {index} has an unsupported type"));
         };
         all.extend(files);
     }

@@ -1,4 +1,4 @@
-//! What is left in the volumes that others bring, such as those of claims.
+//! File system stats of persistent, CSI and NFS volumes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use super::PodVolumes;
 use super::render::Plan;
 use crate::ports::FileSystem;
 
-/// Whoever asks for figures waits for no server longer than this.
+/// Maximum time that a stats request waits for a storage server.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl PodVolumes {
-    /// The file systems of these volumes, by the volumes' names; none while a server is silent. As upstream, disks have no
-    /// such figures, nor have paths of the node.
+    /// Returns file system stats by volume name, or none while a storage server is unresponsive. As upstream, block and
+    /// hostPath volumes have no stats.
     pub(crate) async fn room(&self) -> Vec<(String, FileSystem)> {
         let places = self.plans.iter().filter_map(|(name, plan)| Some((name.clone(), place(plan)?)));
         let places: Vec<(String, PathBuf)> = places.collect();
@@ -48,7 +48,7 @@ fn file_system(place: &Path) -> Option<FileSystem> {
     let found = rustix::fs::statvfs(place).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     Some(FileSystem {
-        // What is kept for root is no room for anybody.
+        // Blocks reserved for root do not count as capacity.
         size: bytes(found.f_blocks.saturating_sub(found.f_bfree).saturating_add(found.f_bavail)),
         available: bytes(found.f_bavail),
         inodes: found.f_files,

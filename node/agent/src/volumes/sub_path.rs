@@ -1,7 +1,7 @@
-//! A path inside a volume, found without ever leaving the volume.
+//! Safe `subPath` resolution that cannot escape the volume.
 //!
-//! A container may put links into its volume at any time. So the path is opened by the kernel under the promise to stay
-//! beneath the volume, and what was opened is bound to a place of the agent's own: nobody can change it any more.
+//! A container can create symlinks in its volume at any time. The path is therefore opened with `RESOLVE_BENEATH`, and
+//! the descriptor is bind-mounted to an agent-owned location that the container cannot change.
 
 use std::fs;
 use std::io::{self, Read};
@@ -14,12 +14,12 @@ use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
 use super::tree;
 
-/// Where a pod's parts of volumes are bound.
+/// Returns the directory of a pod's subPath bind mounts.
 pub(super) fn folder(pod_dir: &Path) -> PathBuf {
     pod_dir.join("volume-subpaths")
 }
 
-/// Opens `path` in `volume`; folders that are missing are made, with the mode of the volume's own.
+/// Opens `path` in `volume`. Missing directories are created with the mode of the volume root.
 pub(crate) fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = openat(CWD, volume, flags | OFlags::DIRECTORY, Mode::empty())?;
@@ -42,10 +42,10 @@ pub(crate) fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
     Ok(folder)
 }
 
-/// Opens what is at a path below a folder, as a path descriptor. No link leads out of the folder.
+/// Opens a path below `root` as an `O_PATH` descriptor. Symlinks cannot escape `root`.
 pub(crate) fn beneath(root: &OwnedFd, path: impl AsRef<Path>) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    // The kernel asks for another try if the tree is being renamed just now.
+    // The kernel returns EAGAIN if a concurrent rename races with the lookup.
     for _ in 0..8 {
         match openat2(root.as_fd(), path.as_ref(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
             Err(Errno::AGAIN) => {}
@@ -55,8 +55,8 @@ pub(crate) fn beneath(root: &OwnedFd, path: impl AsRef<Path>) -> Result<OwnedFd,
     Err(Errno::AGAIN)
 }
 
-/// The text of a small file of a volume; `None` if it is not there. Waits for nobody who may have put something else in
-/// its place.
+/// Reads a small text file from a volume; `None` if it does not exist. Rejects anything but a regular file, so that a
+/// FIFO cannot block the read.
 pub(crate) fn read(volume: &Path, path: &str) -> io::Result<Option<String>> {
     const MOST: u64 = 64 << 10;
     let root = openat(CWD, volume, OFlags::PATH | OFlags::CLOEXEC | OFlags::DIRECTORY, Mode::empty())?;
@@ -65,14 +65,14 @@ pub(crate) fn read(volume: &Path, path: &str) -> io::Result<Option<String>> {
         found => found?,
     };
     if !FileType::from_raw_mode(fstat(&file)?.st_mode).is_file() {
-        return Err(io::Error::other("it is no ordinary file"));
+        return Err(io::Error::other("not a regular file"));
     }
     let mut text = String::new();
     let count = fs::File::open(descriptor(&file))?.take(MOST + 1).read_to_string(&mut text)?;
-    if count as u64 > MOST { Err(io::Error::other("it is larger than 64 KiB")) } else { Ok(Some(text)) }
+    if count as u64 > MOST { Err(io::Error::other("file is larger than 64 KiB")) } else { Ok(Some(text)) }
 }
 
-/// Where an open file is now.
+/// Returns the current path of an open file.
 pub(crate) fn place_of(file: &OwnedFd) -> io::Result<PathBuf> {
     fs::read_link(descriptor(file))
 }
@@ -81,7 +81,7 @@ fn descriptor(file: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Binds an open file or folder to `place`; what an earlier container had there is taken away.
+/// Bind-mounts an open file or directory on `mount_point`, replacing the mount of a previous container.
 pub(crate) fn bind(file: &OwnedFd, place: &Path) -> io::Result<()> {
     if let Some(parent) = place.parent() {
         fs::create_dir_all(parent)?;
@@ -144,7 +144,7 @@ mod tests {
         mkfifoat(CWD, volume.join("pipe"), Mode::from_raw_mode(0o600)).expect("made");
         assert_eq!(read(&volume, "in/file").expect("read").as_deref(), Some("x"));
         assert_eq!(read(&volume, "in/none").expect("read"), None);
-        assert!(!volume.join("in/none").exists(), "looking makes nothing");
+        assert!(!volume.join("in/none").exists(), "reading must not create the path");
         for path in ["in", "large", "link", "pipe"] {
             assert!(read(&volume, path).is_err(), "{path}");
         }
@@ -163,7 +163,7 @@ mod tests {
         let bound = |path: &str| open(&volume, path).and_then(|file| bind(&file, &places.join("0")));
         bound("a/file").expect("bound");
         assert_eq!(fs::read_to_string(places.join("0")).expect("a file"), "x");
-        // A later container of the same name, with a folder this time.
+        // A later container with the same name mounts a directory instead.
         bound("a").expect("bound");
         assert!(places.join("0/file").exists());
         assert_eq!(tree::mounts_below(&places).expect("mounts").len(), 1);

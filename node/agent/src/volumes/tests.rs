@@ -1,4 +1,4 @@
-//! Whole pods' volumes on temporary folders, over a fake API server.
+//! Tests of pod volume setup in temporary directories, against a fake API server.
 
 use std::fs;
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ struct Bench {
 
 impl Drop for Bench {
     fn drop(&mut self) {
-        // Also after a failed test nothing stays mounted.
+        // Unmount everything, even after a failed test.
         let _ = tree::remove(&self.dir.path().join("pods"));
     }
 }
@@ -57,7 +57,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path.as_ref()).unwrap_or_else(|error| format!("{}: {error}", path.as_ref().display()))
 }
 
-/// Waits until a file says something.
+/// Waits until a file has the given content.
 async fn says(path: &Path, text: &str) {
     let wait = async {
         while read(path) != text {
@@ -119,11 +119,11 @@ async fn files_follow_their_objects() {
     renamed.spec.as_mut().expect("a spec").containers = vec![serde_json::from_value(resized).expect("a container")];
     made.pod_changed(&Arc::new(renamed));
     says(&labels.with_file_name("memory"), "67108864").await;
-    // What is gone leaves its last files, as upstream.
+    // As upstream, a deleted object leaves its last files in place.
     bench.api.delete("configmaps", "demo", "cfg");
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "again"}}));
     says(&file, "again").await;
-    // A new agent on the same folder changes nothing that is right.
+    // A restarted agent leaves up-to-date files unchanged.
     let scratch = base.join("kubernetes.io~empty-dir/scratch");
     fs::write(scratch.join("kept"), "x").expect("written");
     let target = fs::read_link(file.with_file_name("..data")).expect("a link");
@@ -197,7 +197,7 @@ async fn what_cannot_be_made_is_named() {
         (json!({"name": "v", "rbd": {"image": "i"}}), r#"volume "v": rbd volumes are not supported yet"#),
         (
             json!({"name": "v", "nfs": {"server": "-o", "path": "/"}}),
-            r#"MountVolume.SetUp failed for volume "v" : "-o" and "/" are no server and folder"#,
+            r#"MountVolume.SetUp failed for volume "v" : invalid NFS server "-o" or path "/""#,
         ),
         (
             json!({"name": "v", "hostPath": {"path": "/dev/null", "type": "Directory"}}),
@@ -214,7 +214,7 @@ async fn what_cannot_be_made_is_named() {
     }
     let optional = json!([{"name": "v", "configMap": {"name": "none", "optional": true}}]);
     assert!(bench.volumes.mount(&pod(optional, json!([])), &ips()).await.is_ok());
-    // Nobody has to bring what no container has.
+    // A claim that no container uses is not mounted.
     let unused = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "none"}}]);
     assert!(bench.volumes.mount(&pod(unused, json!([])), &ips()).await.is_ok());
 }
@@ -235,7 +235,7 @@ async fn a_claim_is_mounted_once_it_is_bound() {
     assert!(failure.to_string().ends_with("error processing PVC demo/data: PVC is not bound"), "{failure}");
     let mut changes = used.changes();
     bench.api.put("persistentvolumeclaims", "demo", "data", claim("Bound"));
-    // The worker is told, so that it need not wait for its back-off.
+    // The worker is notified, so it need not wait for its backoff.
     changes.next().await;
     let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
     let shown = mounts(&made, &pod);
@@ -261,7 +261,7 @@ async fn storage_is_where_the_volume_says() {
     let host = |path: &Path| Ok(Plan::Host { path: path.to_owned(), kind: "Directory".to_owned(), read_only: true });
     assert_eq!(find(json!({"hostPath": {"path": "/x", "type": "Directory"}}), true), host(Path::new("/x")));
     let plugins = json!({"hostPath": {"path": "/var/lib/kubelet/plugins", "type": "Directory"}});
-    assert_eq!(find(plugins, true), host(&data.join("plugins")), "the node's own");
+    assert_eq!(find(plugins, true), host(&data.join("plugins")), "mapped to the agent's data directory");
     let (own, other) = (data.join("volumes/pv"), data.join("volumes/other"));
     assert_eq!(find(json!({"local": {"path": own}}), false), local(&own, true));
     assert_eq!(find(json!({"local": {"path": other}}), false), local(&other, false));
@@ -308,7 +308,7 @@ async fn memory_and_sub_paths_are_mounted_and_unmounted() {
     let memory = made.dir.join("volumes/kubernetes.io~empty-dir/memory");
     assert_eq!(rustix::fs::statfs(&memory).expect("a file system").f_blocks, 256);
     assert!(memory.join("deep/er").is_dir());
-    // A second start of the container, and of the agent.
+    // Restart the container, then the agent.
     mounts(&made, &pod);
     drop(made);
     let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
@@ -318,7 +318,7 @@ async fn memory_and_sub_paths_are_mounted_and_unmounted() {
     assert_eq!(read(precious.join("file")), "x");
 }
 
-/// A file system whose server never answers.
+/// A FUSE mount whose server never responds.
 struct Silent {
     server: Option<fs::File>,
     place: PathBuf,
@@ -336,7 +336,7 @@ impl Silent {
 
 impl Drop for Silent {
     fn drop(&mut self) {
-        // Whoever waits gets an error from now on.
+        // Closing the device fails all pending requests.
         self.server = None;
         let _ = rustix::mount::unmount(&self.place, rustix::mount::UnmountFlags::DETACH);
     }
@@ -362,14 +362,14 @@ async fn a_silent_server_holds_up_nobody_for_ever() {
     let (short, long) = (Duration::from_millis(50), Duration::from_secs(30));
     let silent = Silent::on(&place);
     for sub_path in [None, Some("a")] {
-        let late = ask(short, sub_path).await.expect_err("nobody answers");
-        assert!(late.message.contains("does not answer"), "{late}");
+        let late = ask(short, sub_path).await.expect_err("the server does not respond");
+        assert!(late.message.contains("is not responding"), "{late}");
     }
     drop(silent);
     ask(long, Some("a")).await.expect("the folder below is there again");
     assert!(sub_path::folder(&made.dir).exists());
 
-    // Who has waited until the pod was gone leaves nothing.
+    // Work that finishes after the pod is closed leaves nothing behind.
     made.close();
     let _ = ask(long, Some("a")).await;
     assert!(!sub_path::folder(&made.dir).exists());
@@ -393,7 +393,7 @@ async fn a_usual_pod_is_ready_soon() {
         drop(made);
         bench.volumes.unmount("u1").await.expect("removed");
     }
-    // The least of several, so that a busy machine does not fail this.
+    // Use the fastest of several runs, so that a busy machine does not fail the test.
     assert!(best < Duration::from_millis(20), "{best:?}");
     eprintln!("prepared in {best:?}");
 }
@@ -434,5 +434,5 @@ async fn mounts_say_who_may_write_and_who_sees_what_comes_later() {
             "/both (false, false, Bidirectional)",
         ]
     );
-    assert!(made.mounts(container, &[], &BTreeMap::new(), 0).is_err(), "an image that nobody fetched");
+    assert!(made.mounts(container, &[], &BTreeMap::new(), 0).is_err(), "the image was not pulled");
 }

@@ -1,4 +1,4 @@
-//! Tokens of service accounts, bound to a pod and renewed long before they expire.
+//! Pod-bound service account tokens, renewed well before they expire.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use corten_client::Api;
 use jiff::SignedDuration;
 use kube::Client;
 
-/// Longest time between two renewals.
+/// Maximum interval between renewals.
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// Which token of a pod: name of the volume, place in its list of sources; of those for drivers, audience and seconds.
+/// Identifies a token of a pod: volume name and source index, or audience and expiration seconds for CSI driver tokens.
 pub(super) type TokenKey = (String, usize);
 
-/// A token and when to ask for the next.
+/// A token with its renewal and expiry times.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     pub(super) text: String,
@@ -23,17 +23,17 @@ pub(super) struct Token {
     pub(super) expires: Timestamp,
 }
 
-/// The tokens of one pod.
+/// Token cache of one pod.
 #[derive(Default)]
 pub(super) struct Tokens(BTreeMap<TokenKey, Token>);
 
 impl Tokens {
-    /// When the next token is due; `None` if there are none.
+    /// Returns the time of the next renewal; `None` if there are no tokens.
     pub(super) fn next_renewal(&self) -> Option<Timestamp> {
         self.0.values().map(|token| token.renew_at).min()
     }
 
-    /// A token that is not due: the one that is there, or a new one.
+    /// Returns the cached token, or requests a new one if it is missing or due for renewal.
     pub(super) async fn refresh(
         &mut self,
         client: &Client,
@@ -50,7 +50,7 @@ impl Tokens {
     }
 }
 
-/// A new token for a pod.
+/// Requests a token bound to the pod.
 async fn request(
     client: &Client,
     pod: &Pod,
@@ -82,7 +82,7 @@ async fn request(
                 (Some(text), Some(expires)) => {
                     Ok(Token { renew_at: renew_at(now, expires.0), expires: expires.0, text })
                 }
-                _ => Err("the answer holds no token".to_owned()),
+                _ => Err("the response contains no token".to_owned()),
             }
         }
         Err(kube::Error::Api(status)) => Err(status.message.clone()),
@@ -90,7 +90,7 @@ async fn request(
     }
 }
 
-/// When four fifths of a token's life are over, and every day.
+/// Returns the renewal time: at 80% of the token's lifetime, but within 24 hours.
 fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life = expires.duration_since(now);
     now + (life * 4 / 5).min(DAY).max(SignedDuration::from_secs(1))

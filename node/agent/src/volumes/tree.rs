@@ -1,4 +1,4 @@
-//! Mounts below a folder, and the folder's removal without harm to what is mounted there.
+//! Lists the mounts under a directory, and removes directory trees without deleting through mounts.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::path::Arg;
 
-/// Everything that is mounted below a folder, or on it; the newest first.
+/// Returns the mount points at or below a directory, newest first.
 pub(crate) fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let folder = match as_mounted(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -25,8 +25,8 @@ pub(crate) fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(mounts)
 }
 
-/// A path as the kernel names it, whatever links lead to its folder. It is not looked at itself: whoever serves what is mounted
-/// there may be gone, and a look would fail or last for ever.
+/// Returns a path as it appears in mountinfo. Only the parent is canonicalized: accessing a mount whose server is gone
+/// could fail or hang.
 fn as_mounted(path: &Path) -> io::Result<PathBuf> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return fs::canonicalize(path) };
     Ok(fs::canonicalize(parent)?.join(name))
@@ -41,29 +41,29 @@ fn parse(mountinfo: &str, folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Whether something is mounted on a path.
+/// Returns whether a path is a mount point.
 pub(crate) fn is_mount(path: &Path) -> bool {
     mounts_below(path).is_ok_and(|mounts| as_mounted(path).is_ok_and(|path| mounts.contains(&path)))
 }
 
-/// Takes away everything that is mounted below a folder, then the folder. If a mount stays, so does the folder: nothing
-/// is ever deleted through a mount.
+/// Unmounts everything under a directory, then removes it. Fails if a mount remains: nothing is ever deleted through a
+/// mount.
 pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     for place in mounts_below(folder)? {
-        // Who still has it open keeps it until the end; nobody else finds it.
+        // Lazy unmount: open files stay usable, but the path no longer resolves to the mount.
         unmount(&place, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
     if let Some(place) = mounts_below(folder)?.first() {
         return Err(io::Error::other(format!("{} is still mounted", place.display())));
     }
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {
-        return Err(io::Error::other(format!("{} is no folder to remove", folder.display())));
+        return Err(io::Error::other(format!("{} is not a removable directory", folder.display())));
     };
     let parent = match openat(CWD, parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
         Err(Errno::NOENT) => return Ok(()),
         parent => parent?,
     };
-    // A write that was under way when its task was stopped may add a file meanwhile.
+    // An in-flight write from an aborted task may still add a file.
     let mut tries = 3;
     loop {
         let removed = open_folder(&parent, name).and_then(|folder| {
@@ -75,18 +75,19 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
             Err(Errno::AGAIN) => {}
             Err(Errno::NOTEMPTY) if tries > 0 => tries -= 1,
             Err(Errno::XDEV | Errno::BUSY) => {
-                return Err(io::Error::other(format!("something was mounted in {} just now", folder.display())));
+                return Err(io::Error::other(format!("a mount appeared in {} during removal", folder.display())));
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// Containers can nest folders without end, and each open one takes a descriptor: deeper ones are moved up first.
+/// Maximum recursion depth. Containers can nest directories without limit and each level needs a descriptor, so deeper
+/// ones are moved to the top first.
 const DEPTH: usize = 64;
 
-/// Removes what is in a folder, but nothing behind a mount, whenever that came, nor behind a link. False if deeper folders were
-/// moved to `top`, so that it has to be called for that again.
+/// Removes a directory's contents without crossing mounts, even concurrent ones, or following symlinks. Returns false
+/// if deep directories were moved to `top`, which must then be cleared again.
 fn clear(top: &OwnedFd, folder: &OwnedFd, depth: usize) -> Result<bool, Errno> {
     let mut is_done = true;
     for entry in Dir::read_from(folder)? {
@@ -102,7 +103,7 @@ fn clear(top: &OwnedFd, folder: &OwnedFd, depth: usize) -> Result<bool, Errno> {
         }
         let inner = open_folder(folder, name)?;
         if depth == DEPTH {
-            // Whatever has such a name already is as little to be trusted as the rest.
+            // The container may have created that name already, so try the next until one is free.
             let mut number = fstat(&inner)?.st_ino;
             while let Err(error) = renameat_with(folder, name, top, format!(".{number}"), RenameFlags::NOREPLACE) {
                 if error != Errno::EXIST {
@@ -157,7 +158,7 @@ mod tests {
         assert!(!inside.exists());
         assert!(outside.join("precious").exists());
         remove(&inside).expect("nothing to do");
-        // One that comes after the others were taken away.
+        // A mount that appears after the others were unmounted.
         fs::create_dir_all(inside.join("late")).expect("made");
         mount_bind(&outside, inside.join("late")).expect("mounted");
         let folder = open_folder(&openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("there"), "inside");

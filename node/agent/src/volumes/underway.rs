@@ -1,4 +1,4 @@
-//! Work on volumes that may take longer than anybody waits for it: a driver, a server, an attachment.
+//! Background volume operations that may outlast their caller: CSI calls, network mounts and attachments.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -9,10 +9,10 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a pod's worker waits before it says what for.
+/// How long a pod worker waits before reporting the step that is still pending.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What the work on a volume waits for just now, for people.
+/// Description of what an operation is currently waiting for, used in messages.
 #[derive(Clone)]
 pub(super) struct Step(Arc<Mutex<&'static str>>);
 
@@ -30,7 +30,7 @@ impl Step {
     }
 }
 
-/// UID of the pod, and where it finds the volume.
+/// Pod UID and the volume's path in the pod directory.
 pub(super) type Key = (String, PathBuf);
 
 struct Work {
@@ -39,7 +39,7 @@ struct Work {
     step: Step,
 }
 
-/// All that is under way.
+/// Volume operations in progress.
 #[derive(Default)]
 pub(super) struct Underway(Mutex<HashMap<Key, Work>>);
 
@@ -48,8 +48,9 @@ impl Underway {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the work on a volume, which begins now unless it is under way already. That it takes long is an error: it goes
-    /// on, a later call gets its result, and `late` is called when there is one.
+    /// Waits for the operation with this key, starting it unless it is already running. On timeout this returns an
+    /// error but the operation continues: a later call gets its result, and `on_late_result` is called when it
+    /// finishes.
     pub(super) async fn wait(
         &self,
         key: Key,
@@ -65,14 +66,14 @@ impl Underway {
         let waited = tokio::time::timeout(PATIENCE, done.wait_for(Option::is_some)).await;
         let result = match waited {
             Ok(Ok(result)) => result.clone().unwrap_or(Ok(())),
-            Ok(Err(_)) => Err("the work on it broke off".to_owned()),
+            Ok(Err(_)) => Err("the operation was aborted".to_owned()),
             Err(_) => return Err(format!("still waiting for {} after {PATIENCE:?}", step.get())),
         };
         self.all().remove(&key);
         result
     }
 
-    /// Ends all work for a pod. What others were asked to do, they go on with.
+    /// Aborts all operations of a pod. Requests already sent to drivers or servers continue there.
     pub(super) async fn stop(&self, uid: &str) {
         let works: Vec<Work> = self.all().extract_if(|(own, _), _| own == uid).map(|(_, work)| work).collect();
         for work in works {
@@ -86,7 +87,7 @@ fn start(step: Step, work: BoxFuture<'static, Result<(), String>>, late: impl Fn
     let (sender, done) = watch::channel(None);
     let task = tokio::spawn(async move {
         sender.send_replace(Some(work.await));
-        // The one of these lines is no one who waits.
+        // One receiver is stored in the map; if it is the only one, no caller is waiting.
         if sender.receiver_count() == 1 {
             late();
         }
@@ -119,17 +120,17 @@ mod tests {
             underway.wait((uid.to_owned(), PathBuf::from("v")), Step::new("the server"), work.boxed(), late)
         };
         assert_eq!(wait("quick", 1, Err("no".to_owned())).await, Err("no".to_owned()));
-        assert_eq!(wait("quick", 1, Ok(())).await, Ok(()), "it was begun again");
+        assert_eq!(wait("quick", 1, Ok(())).await, Ok(()), "the operation was restarted");
         assert_eq!(late.load(Ordering::Relaxed), 0);
         let slow = wait("slow", 15, Ok(())).await;
         assert_eq!(slow, Err("still waiting for the server after 10s".to_owned()));
         tokio::time::sleep(Duration::from_secs(6)).await;
-        assert_eq!(late.load(Ordering::Relaxed), 1, "whoever waited is told");
+        assert_eq!(late.load(Ordering::Relaxed), 1, "the late result is signalled");
         assert_eq!(wait("slow", 99, Err("not asked".to_owned())).await, Ok(()));
         assert_eq!(began.load(Ordering::Relaxed), 3);
         let _ = wait("gone", 15, Ok(())).await;
         underway.stop("gone").await;
         tokio::time::sleep(Duration::from_secs(6)).await;
-        assert_eq!(late.load(Ordering::Relaxed), 1, "nobody is told of what was stopped");
+        assert_eq!(late.load(Ordering::Relaxed), 1, "a stopped operation is not signalled");
     }
 }

@@ -1,8 +1,9 @@
-//! Files that change all at once.
+//! Atomic writer for projected volume files.
 //!
-//! The files are in a folder of their own, `..<time>`; the link `..data` leads to it, and links of the files' names lead
-//! to `..data/<name>`. A change makes a new folder and moves `..data` by one rename, so that a reader sees either all of
-//! the old files or all of the new ones. The layout is upstream's: programs watch for `..data` to move.
+//! The files are stored in a timestamped directory, `..<time>`. The symlink `..data` points to it, and each visible
+//! name is a symlink to `..data/<name>`. An update writes a new directory and swaps `..data` with a single rename, so
+//! readers see either all old or all new files. The layout matches upstream, because programs watch `..data` for
+//! changes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -16,8 +17,8 @@ use super::payload::{File, Payload};
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 
-/// Makes the files of a volume what `payload` says. `stamp` names the new folder, if one is needed; no other has its
-/// name. Answers whether anything changed.
+/// Updates a volume's files to match `payload`. `stamp` must be unique; it names the new directory, if one is needed.
+/// Returns whether anything changed.
 pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option<u32>) -> io::Result<bool> {
     let data = volume.join(DATA);
     let old = fs::read_link(&data).ok();
@@ -30,7 +31,7 @@ pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option
         symlink(&folder, &new_data)?;
         fs::rename(&new_data, &data)?;
     }
-    // What an earlier call left unfinished is finished here too.
+    // This also completes an interrupted earlier update.
     let names: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
     for name in &names {
         let (link, target) = (volume.join(name), Path::new(DATA).join(name));
@@ -61,12 +62,12 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Mode and group of a file after the pod's group got its share.
+/// Returns a file's mode with the `fsGroup` bits applied.
 fn mode_of(file: &File, group: Option<u32>) -> u32 {
     if group.is_some() { file.mode | ownership::READ } else { file.mode }
 }
 
-/// Whether a folder holds exactly these files.
+/// Returns whether a directory contains exactly these files.
 fn is_same(folder: &Path, payload: &Payload, group: Option<u32>) -> bool {
     let mut found = 0;
     let mut folders = vec![PathBuf::new()];
@@ -113,7 +114,7 @@ fn write_folder(folder: &Path, payload: &Payload, group: Option<u32>) -> io::Res
         if file.owner.is_some() || group.is_some() {
             std::os::unix::fs::fchown(&open, file.owner, group)?;
         }
-        // Apart from the opening, which heeds the umask.
+        // Set the mode explicitly: `open` applies the umask.
         open.set_permissions(fs::Permissions::from_mode(mode))?;
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! The node's network for pods that another runtime makes.
+//! CNI plugin that connects the pods of an external runtime to the node's network.
 //!
-//! A runtime makes a pod's network namespace itself and lets a plugin connect it, by the rules of the Container Network
-//! Interface. So this program is such a plugin, too: it asks the running corten to connect the pod, which does that as for
-//! its own. Hence services, DNS and host ports are the same with any runtime, and the runtime knows the pod's address.
-//! The namespace could also be connected after the runtime has made the pod; but without any plugin it makes none.
+//! A CRI runtime creates each pod's network namespace and calls a CNI plugin to connect it. The corten binary acts as
+//! that plugin: it asks the running daemon to attach the pod, exactly as for the built-in runtime. Services, DNS and
+//! host ports therefore work the same with any runtime, and the runtime learns the pod IP. Attaching after sandbox
+//! creation is not an option, because runtimes create no sandbox without a plugin.
 
 mod plugin;
 mod server;
@@ -22,16 +22,16 @@ use crate::info::CniFolders;
 pub use plugin::{is_plugin, plugin};
 pub use server::serve;
 
-/// The name by which the program is a plugin.
+/// Executable name under which the binary acts as the plugin.
 const PLUGIN: &str = "corten-cni";
-/// Runtimes take the first of all settings in alphabetical order.
+/// Configuration file name. Runtimes use the first file in alphabetical order.
 const SETTINGS: &str = "00-corten.conflist";
-/// What runtimes want beside ours, for a pod's `lo`.
+/// Plugin that runtimes additionally need for a pod's `lo`.
 const LOOPBACK: &str = "loopback";
-/// Spoken by containerd of all ages.
+/// CNI version supported by all containerd releases.
 const VERSION: &str = "0.4.0";
 
-/// What the plugin asks of the running corten.
+/// Request from the plugin to the daemon.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Request {
@@ -39,23 +39,23 @@ enum Request {
     Detach { pod: String },
 }
 
-/// And what it is told: addresses, or why there are none.
+/// The daemon's response: pod IPs or an error message.
 type Reply = Result<Vec<std::net::IpAddr>, String>;
 
-/// Where the corten listens that a runtime's pods are connected by, if it knows one.
+/// Returns the daemon socket in the installed CNI configuration, if there is one.
 fn installed(folders: &CniFolders) -> Option<PathBuf> {
     let settings = fs::read(folders.settings.join(SETTINGS)).ok()?;
     let settings: Value = serde_json::from_slice(&settings).ok()?;
     settings["plugins"][0]["socket"].as_str().map(PathBuf::from)
 }
 
-/// Makes the plugin known to a runtime. `socket` is where the running corten listens.
+/// Installs the plugin and its configuration. `socket` is where the daemon listens.
 pub(crate) fn install(folders: &CniFolders, program: &Path, socket: &Path) -> io::Result<()> {
     if let Some(other) = installed(folders).filter(|other| other != socket)
         && UnixStream::connect(&other).is_ok()
     {
-        // A runtime has one network for all pods.
-        let why = format!("another cluster, which listens at {}, has this runtime already", other.display());
+        // A runtime has a single network for all pods.
+        let why = format!("this runtime is already used by another cluster, which listens at {}", other.display());
         return Err(io::Error::new(ErrorKind::AddrInUse, why));
     }
     let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
@@ -63,7 +63,7 @@ pub(crate) fn install(folders: &CniFolders, program: &Path, socket: &Path) -> io
         fs::create_dir_all(folder).map_err(|error| named(folder, error))?;
     }
     let place = |path: PathBuf, make: &dyn Fn(&Path) -> io::Result<()>| {
-        // Under a name that runtimes pass over, so that they never see half of it.
+        // Use a temporary name that runtimes ignore, so that they never see a partial file.
         let temporary = path.with_extension("corten-tmp");
         let _ = fs::remove_file(&temporary);
         make(&temporary).and_then(|()| fs::rename(&temporary, &path)).map_err(|error| named(&path, error))
@@ -81,7 +81,7 @@ pub(crate) fn install(folders: &CniFolders, program: &Path, socket: &Path) -> io
     Ok(())
 }
 
-/// Removes what [`install`] made for this socket, if it is there.
+/// Removes the files that [`install`] created for this socket, if they exist.
 pub(crate) fn uninstall(folders: &CniFolders, socket: &Path) -> io::Result<()> {
     if installed(folders).is_some_and(|other| other != socket) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The plugin as a program: started by a runtime for every pod, with its orders in the environment.
+//! CNI plugin executable. The runtime runs it for every pod, with parameters in environment variables.
 //!
 //! Protocol: the CNI specification, version 0.4.0, <https://github.com/containernetworking/cni/blob/spec-v0.4.0/SPEC.md>.
 
@@ -15,21 +15,21 @@ use serde_json::{Value, json};
 
 use super::{PLUGIN, Reply, Request, VERSION};
 
-/// Longer than the node may take for the first address.
+/// Longer than the node may take to assign its first pod IP.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Where every pod's traffic goes first.
+/// Default gateway of every pod.
 const ROUTER: &str = "169.254.1.1";
-/// The specification's codes: of settings that cannot be used, and of what may go well next time.
+/// CNI error codes: invalid network configuration, and try again later.
 const INVALID: u32 = 7;
 const TRY_AGAIN: u32 = 11;
 
-/// Whether this process was started as the plugin; `name` is its own, as it was called.
+/// Returns whether this process was invoked as the plugin. `name` is `argv[0]`.
 #[must_use]
 pub fn is_plugin(name: Option<&OsStr>) -> bool {
     name.and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == PLUGIN)
 }
 
-/// What a runtime says in the environment.
+/// CNI parameters from the environment.
 #[derive(Debug, Default)]
 struct Orders {
     command: String,
@@ -59,9 +59,9 @@ impl Failure {
     }
 }
 
-/// Does what the environment says, and answers on standard output.
+/// Runs the CNI command given in the environment and prints the result to stdout.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "the environment is how plugins get their orders")]
+#[expect(clippy::disallowed_methods, reason = "CNI passes parameters in environment variables")]
 pub fn plugin() -> ExitCode {
     let given = |name: &str| std::env::var(name).unwrap_or_default();
     let orders = Orders {
@@ -94,33 +94,33 @@ fn run(
         return Ok(Some(json!({"cniVersion": VERSION, "supportedVersions": ["0.3.0", "0.3.1", VERSION]})));
     }
     let settings: Settings =
-        serde_json::from_str(settings).map_err(|error| Failure::invalid(format!("settings of {PLUGIN}: {error}")))?;
+        serde_json::from_str(settings).map_err(|error| Failure::invalid(format!("invalid {PLUGIN} configuration: {error}")))?;
     let pod = pod(orders)?;
     let attach = || -> Result<Vec<IpAddr>, Failure> {
         if orders.interface != "eth0" {
-            return Err(Failure::invalid(format!("a pod's link is eth0, not {:?}", orders.interface)));
+            return Err(Failure::invalid(format!("the pod interface must be eth0, not {:?}", orders.interface)));
         }
         let request = Request::Attach { pod: pod.clone(), netns: orders.netns.clone() };
-        let away = |error| format!("corten does not run, or does not answer at {}: {error}", settings.socket.display());
+        let away = |error| format!("corten is not running or not responding at {}: {error}", settings.socket.display());
         let reply = ask(&settings.socket, &request).unwrap_or_else(|error| Err(away(error)));
         reply.map_err(|message| Failure { code: TRY_AGAIN, message })
     };
     match orders.command.as_str() {
         "ADD" => attach().map(|addresses| Some(result(&settings.cni_version, &orders.netns, &addresses))),
-        // What has gone wrong is put right.
+        // CHECK attaches again, which repairs any drift.
         "CHECK" => attach().map(|_| None),
         "DEL" => {
-            // It must not fail for what is gone: without corten the link goes with its namespace.
+            // DEL must succeed when the daemon is down: the link is then removed with its namespace.
             match ask(&settings.socket, &Request::Detach { pod }) {
                 Ok(Err(message)) => Err(Failure { code: TRY_AGAIN, message }),
                 Ok(Ok(_)) | Err(_) => Ok(None),
             }
         }
-        other => Err(Failure::invalid(format!("{PLUGIN} does not know the command {other:?}"))),
+        other => Err(Failure::invalid(format!("{PLUGIN} does not support the command {other:?}"))),
     }
 }
 
-/// The pod's UID, which runtimes tell kubelets' plugins; else the sandbox's id.
+/// Returns the pod UID from `CNI_ARGS`, which Kubernetes runtimes set, or else the sandbox ID.
 fn pod(orders: &Orders) -> Result<String, Failure> {
     let uid = orders.arguments.split(';').find_map(|pair| pair.strip_prefix("K8S_POD_UID="));
     let pod = uid.filter(|uid| !uid.is_empty()).unwrap_or(&orders.container);
@@ -180,7 +180,7 @@ mod tests {
             assert_eq!((socket, request), (Path::new("/s"), &wanted));
             Ok(Ok(vec!["10.42.0.5".parse().expect("an address")]))
         };
-        let answer = run(&orders("ADD"), SETTINGS, &ask).ok().flatten().expect("an answer");
+        let answer = run(&orders("ADD"), SETTINGS, &ask).ok().flatten().expect("a result");
         assert_eq!(answer["ips"][0]["address"], "10.42.0.5/32");
         assert_eq!(answer["interfaces"][0]["sandbox"], "/run/netns/cni-1");
         let nameless = Orders { arguments: String::new(), ..orders("ADD") };
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn without_corten_pods_can_go_but_not_come() {
-        let error = run(&orders("ADD"), SETTINGS, &away).expect_err("nobody is there");
-        assert!(error.code == TRY_AGAIN && error.message.contains("corten does not run"), "{}", error.message);
+        let error = run(&orders("ADD"), SETTINGS, &away).expect_err("the daemon is down");
+        assert!(error.code == TRY_AGAIN && error.message.contains("corten is not running"), "{}", error.message);
         assert!(run(&orders("DEL"), SETTINGS, &away).is_ok_and(|answer| answer.is_none()));
     }
 

@@ -1,4 +1,4 @@
-//! The running corten's side of the plugin.
+//! Daemon side of the CNI plugin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Reply, Request};
 
-/// Most bytes of a request, and how long it may take to come.
+/// Maximum request size in bytes, and the timeout for reading a request.
 const LIMIT: u64 = 16 * 1024;
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Connects and disconnects pods as the plugin asks, until `cancel` fires. Whoever can open the socket can do so.
+/// Attaches and detaches pods for the plugin until `cancel` fires. Access to the socket is the only authorization.
 pub async fn serve(listener: UnixListener, network: Arc<dyn Network>, cancel: CancellationToken) {
     corten_base::accept(&listener, "the socket of the network plugin", &cancel, |stream| {
         let network = Arc::clone(&network);
         tokio::spawn(async move {
             if let Err(error) = answer(stream, &*network).await {
-                tracing::warn!(%error, "cannot answer the network plugin");
+                tracing::warn!(%error, "cannot handle CNI plugin request");
             }
         });
     })

@@ -1,4 +1,4 @@
-//! Images, as the agent has them.
+//! CRI image service, backed by the agent's image store.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ use super::view::{by_prefix, nanoseconds};
 use super::{Pod, Server, status};
 
 fn told(image: &Image) -> CriImage {
-    // Either a number or a name.
+    // The user is either a UID or a name.
     let user = image.user.split(':').next().unwrap_or_default();
     let uid = user.parse().ok().map(|value| Int64Value { value });
     CriImage {
@@ -38,7 +38,7 @@ pub(super) fn name(spec: Option<ImageSpec>) -> Result<String, Status> {
     name.ok_or_else(|| Status::invalid_argument("the request names no image"))
 }
 
-/// User name and password, if the request has any.
+/// Returns the user name and password of a request, if it has any.
 fn credential(own: AuthConfig) -> Result<Option<(String, String)>, Status> {
     let AuthConfig { username, password, auth, identity_token, registry_token, .. } = own;
     if !username.is_empty() {
@@ -57,9 +57,9 @@ fn credential(own: AuthConfig) -> Result<Option<(String, String)>, Status> {
 }
 
 impl Server {
-    /// An image by one of its names, or by its id, which may be cut short.
+    /// Finds an image by name, ID or ID prefix.
     pub(super) async fn image(&self, name: &str) -> Result<Option<Image>, Status> {
-        // A name may look like an id.
+        // Try the name first: it may look like an ID.
         let named = self.images.find(name).await;
         let short = name.strip_prefix("sha256:").unwrap_or(name);
         if matches!(named, Ok(Some(_))) || !short.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -73,14 +73,14 @@ impl Server {
     }
 }
 
-/// The images that containers run or have as volumes, after the ids of these containers.
+/// Returns (container ID, image ID) pairs for all images that containers run or mount as volumes.
 fn used(pods: Vec<Pod>) -> Vec<(String, String)> {
     let mut used = Vec::new();
     for pod in pods {
         for own in &pod.state.containers {
             used.extend(own.images().map(|image| (own.id.clone(), image.to_owned())));
         }
-        // What was made and has not started is known by what it was asked to be.
+        // Containers that were created but not started appear only in the CRI view.
         for own in pod.shown.containers {
             let mounted = own.mounts.into_iter().filter_map(|mount| mount.image).map(|image| image.image);
             used.extend(mounted.filter(|id| !id.is_empty()).map(|image| (own.id.clone(), image)));
@@ -90,8 +90,8 @@ fn used(pods: Vec<Pod>) -> Vec<(String, String)> {
     used
 }
 
-/// Why an image must stay: its layers are under one of these containers, which come with their own ids and those of their
-/// images. If one has an image that is not listed, nobody knows which layers it shares with others.
+/// Returns why an image cannot be removed, given (container ID, image ID) pairs. A container with an unlisted image
+/// also blocks removal, because that image may share layers with this one.
 #[must_use]
 pub fn in_use<'a>(
     id: &str,
@@ -126,7 +126,7 @@ impl ImageService for Server {
     ) -> Result<Response<ImageStatusResponse>, Status> {
         let ImageStatusRequest { image, verbose } = request.into_inner();
         let found = self.image(&name(image)?).await?;
-        // In the form of other runtimes.
+        // Same format as other runtimes.
         let config = |image: &Image| {
             let Image { entrypoint, cmd, env, working_dir, user, stop_signal, .. } = image;
             let config = json!({"User": user, "Env": env, "Entrypoint": entrypoint, "Cmd": cmd,

@@ -1,8 +1,8 @@
-//! Answers to `crictl` and its like about the containers of this node.
+//! CRI server that exposes this node's containers to `crictl` and similar clients.
 //!
-//! All that only looks is answered, whichever runtime has the containers; so are commands, streams and images. Who asks may
-//! also make pods of his own (`made`). Those of the node's agent are changed by the agent alone: it would at once make again
-//! what somebody else has ended.
+//! Read-only calls, exec, streaming and image calls work with any backing runtime. Clients can also create their own
+//! sandboxes (`sandboxes`). The agent's pods cannot be modified, because the agent would immediately recreate what a
+//! client stops.
 
 mod images;
 mod made;
@@ -29,30 +29,30 @@ pub use tickets::Tickets;
 
 use view::Shown;
 
-/// What the answers are made from. Clones share it.
+/// State of the CRI server. Clones share it.
 #[derive(Clone)]
 pub struct Server {
-    /// The pods of this node's agent, and the runtime that has them.
+    /// The agent's pods and their runtime.
     pub lookup: Lookup,
-    /// Those that are made here; `None` if none can be made.
+    /// Sandboxes created through this server; `None` if creating them is not supported.
     pub made: Option<Arc<Made>>,
-    /// Its images.
+    /// Image store.
     pub images: Arc<dyn Images>,
-    /// Such as `corten://0.1.0`.
+    /// Runtime name and version, such as `corten://0.1.0`.
     pub version: String,
-    /// For streams, which go another way.
+    /// Single-use tokens for streaming requests, which a separate server handles.
     pub tickets: Tickets<(Lookup, String)>,
-    /// Time of day.
+    /// Clock.
     pub clock: Clock,
-    /// Folder of the images.
+    /// Directory of the image store.
     pub image_folder: PathBuf,
 }
 
 impl Server {
-    /// Answers until `cancel` fires. Whoever can open the socket can run commands in every container.
+    /// Serves until `cancel` fires. Any client with access to the socket can run commands in every container.
     ///
     /// # Errors
-    /// If the socket cannot be used any more.
+    /// If the socket fails.
     pub async fn serve(self, listener: UnixListener, cancel: CancellationToken) -> Result<(), tonic::transport::Error> {
         tonic::transport::Server::builder()
             .add_service(RuntimeServiceServer::new(self.clone()))
@@ -62,13 +62,13 @@ impl Server {
     }
 }
 
-/// A pod of this node.
+/// A pod on this node.
 struct Pod {
-    /// In the words of the interface.
+    /// CRI representation.
     shown: Shown,
-    /// As its runtime has it.
+    /// State reported by the runtime.
     state: PodState,
-    /// It was made through this socket.
+    /// Whether it was created through this server.
     is_made: bool,
 }
 

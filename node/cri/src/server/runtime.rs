@@ -1,4 +1,4 @@
-//! Pods and containers, whoever made them.
+//! CRI runtime service for both the agent's pods and CRI sandboxes.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -19,13 +19,13 @@ use super::view::{Known, Shown, by_prefix, container_stats, has};
 use super::{Pod, Server, images, status};
 use crate::labels::Labels;
 
-/// Most bytes of each stream of a command that are told, by the interface's own words.
+/// Maximum bytes returned per ExecSync stream, as the CRI specifies.
 const OUTPUT_LIMIT: u64 = 16 << 20;
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Server {
-    /// All pods of this node: those of its agent, and those that were made here.
+    /// Lists all pods on this node: the agent's and the CRI sandboxes.
     pub(super) async fn pods(&self) -> Result<Vec<Pod>, Status> {
         let states = self.lookup.runtime().list().await.map_err(status)?;
         let pod = |state: PodState| {
@@ -39,7 +39,7 @@ impl Server {
         Ok(all)
     }
 
-    /// The pod whose id begins so, if there is one.
+    /// Finds a pod by ID or unique ID prefix.
     async fn find_pod(&self, id: &str) -> Result<Option<Pod>, Status> {
         let all = self.pods().await?;
         let alike = all.iter().filter(|pod| pod.state.uid.starts_with(id)).count();
@@ -52,7 +52,7 @@ impl Server {
         found.ok_or_else(|| Status::not_found(format!("there is no pod sandbox {id:?}")))
     }
 
-    /// The container whose id begins so, if there is one, and its pod.
+    /// Finds a container, with its pod, by ID or unique ID prefix.
     async fn find_container(&self, id: &str) -> Result<Option<(Pod, ContainerStatus)>, Status> {
         let all = self.pods().await?;
         let places =
@@ -71,7 +71,7 @@ impl Server {
         found.ok_or_else(|| Status::not_found(format!("there is no container {id:?}")))
     }
 
-    /// What has a pod.
+    /// Returns the runtime that runs a pod.
     fn runtime(&self, pod: &Pod) -> &Arc<dyn Runtime> {
         match &self.made {
             Some(made) if pod.is_made => made.runtime(),
@@ -79,28 +79,29 @@ impl Server {
         }
     }
 
-    /// Where pods are made.
+    /// Returns the CRI sandbox manager; fails if the node uses an external runtime.
     fn maker(&self) -> Result<&Arc<Made>, Status> {
         self.made.as_ref().ok_or_else(|| {
             Status::unimplemented(
-                "another container runtime has this node's containers: make pods there, or use kubectl",
+                "this node uses an external container runtime: create pods there, or use kubectl",
             )
         })
     }
 
-    /// The same for a pod that is to be changed.
+    /// Returns the CRI sandbox manager for modifying `pod`; fails if the agent manages the pod.
     fn maker_of(&self, pod: &Pod) -> Result<&Arc<Made>, Status> {
         if pod.is_made {
             return self.maker();
         }
         let PodState { namespace, name, .. } = &pod.state;
         Err(Status::permission_denied(format!(
-            "pod {namespace}/{name} belongs to this node's agent, which alone changes it: use kubectl, or its file in the \
-             node's folder of static pods"
+            "pod {namespace}/{name} is managed by this node's agent: use kubectl, or edit its manifest in the \
+             node's static pod directory"
         )))
     }
 
-    /// An address for a stream. `kind` and `rest` are parts of the node's own path for it, around the pod.
+    /// Returns a single-use streaming URL. `kind` and `rest` are the parts of the kubelet API path before and after the
+    /// pod.
     fn ticket(&self, kind: &str, pod: &Pod, rest: &str) -> Result<String, Status> {
         let PodState { uid, namespace, name, .. } = &pod.state;
         let meant = match &self.made {
@@ -108,10 +109,10 @@ impl Server {
             _ => (self.lookup.clone(), format!("/{kind}/{namespace}/{name}{rest}")),
         };
         let issued = self.tickets.issue(meant);
-        issued.ok_or_else(|| Status::resource_exhausted("too many streams were asked for and not used"))
+        issued.ok_or_else(|| Status::resource_exhausted("too many unused streaming URLs"))
     }
 
-    /// The same for a stream of a container.
+    /// Returns a single-use URL for exec or attach in a container.
     async fn stream(
         &self,
         kind: &str,
@@ -121,7 +122,7 @@ impl Server {
     ) -> Result<String, Status> {
         let (pod, own) = self.container(id).await?;
         if own.state() != ContainerState::ContainerRunning {
-            return Err(Status::failed_precondition(format!("container {id} does not run")));
+            return Err(Status::failed_precondition(format!("container {id} is not running")));
         }
         let name = if pod.is_made { own.id } else { own.metadata.unwrap_or_default().name };
         let encoded = |word: &String| format!("command={}", utf8_percent_encode(word, NON_ALPHANUMERIC));
@@ -133,7 +134,7 @@ impl Server {
     async fn stats(&self, wanted: impl Fn(&Shown) -> bool) -> Result<Vec<PodSandboxStats>, Status> {
         let mut all = Vec::new();
         for pod in self.pods().await?.iter().filter(|pod| wanted(&pod.shown)) {
-            // One that ends meanwhile uses nothing.
+            // Skip pods that have stopped in the meantime.
             if let Ok(usage) = self.runtime(pod).usage(&pod.state.uid).await {
                 all.push(pod.shown.stats(&usage, self.clock.now()));
             }
@@ -141,25 +142,25 @@ impl Server {
         Ok(all)
     }
 
-    /// An image that a container needs, which is here.
+    /// Resolves an image that must already be present.
     async fn needed(&self, spec: Option<ImageSpec>) -> Result<Image, Status> {
         let name = images::name(spec)?;
-        self.image(&name).await?.ok_or_else(|| Status::not_found(format!("image {name:?} is not here: pull it first")))
+        self.image(&name).await?.ok_or_else(|| Status::not_found(format!("image {name:?} is not present: pull it first")))
     }
 }
 
 fn ambiguous(what: &str, id: &str) -> Status {
-    Status::invalid_argument(format!("the id of more than one {what} begins with {id:?}"))
+    Status::invalid_argument(format!("more than one {what} matches the ID prefix {id:?}"))
 }
 
-/// Does what nobody could take up again in the middle: a call ends where it is when its client goes away.
+/// Runs work that is not cancel-safe in its own task, because a handler is dropped when its client disconnects.
 async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     tokio::spawn(work).await.unwrap_or_else(|error| Err(Status::unknown(error.to_string())))
 }
 
-/// Reads to the end, and forgets what is too much: nobody who has much to say is to be stopped by that.
+/// Reads to EOF and discards output beyond the limit, so that the command does not block.
 async fn read(from: Option<OwnedFd>) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(Ok(pipe)) = from.map(Receiver::from_owned_fd) {
@@ -257,7 +258,7 @@ impl RuntimeService for Server {
         let run = async {
             let session = self.runtime(&pod).exec(&pod.state.uid, &own.id, spec).await.map_err(status)?;
             let (stdout, stderr) = tokio::join!(read(session.stdout), read(session.stderr));
-            let exit_code = session.exit.await.map_err(|_| Status::unknown("the command's exit code is lost"))?;
+            let exit_code = session.exit.await.map_err(|_| Status::unknown("the command's exit code is unavailable"))?;
             Ok(Response::new(ExecSyncResponse { stdout, stderr, exit_code }))
         };
         match u64::try_from(timeout) {
@@ -346,11 +347,11 @@ impl RuntimeService for Server {
     }
 
     async fn create_container(&self, request: Request<CreateContainerRequest>) -> Answer<CreateContainerResponse> {
-        // The pod is as it was made, whatever is said of it now.
+        // The request's `sandbox_config` is ignored; the sandbox keeps its original config.
         let CreateContainerRequest { pod_sandbox_id, config, .. } = request.into_inner();
         let pod = self.pod(&pod_sandbox_id).await?;
         let made = self.maker_of(&pod)?;
-        let mut config = config.ok_or_else(|| Status::invalid_argument("the request has no container"))?;
+        let mut config = config.ok_or_else(|| Status::invalid_argument("the request has no container config"))?;
         let image = self.needed(config.image.clone()).await?;
         for mount in &mut config.mounts {
             if let Some(own) = mount.image.as_mut().filter(|own| !own.image.is_empty()) {
@@ -394,7 +395,7 @@ impl RuntimeService for Server {
         Ok(Response::new(UpdateContainerResourcesResponse {}))
     }
 
-    /// A kubelet tells the range of its pods' addresses. They have those of this node, whatever it says.
+    /// Ignores the pod CIDR that a kubelet sends: sandboxes get their addresses from this node's range.
     async fn update_runtime_config(
         &self,
         _: Request<UpdateRuntimeConfigRequest>,

@@ -1,4 +1,4 @@
-//! Addresses of streams, each good for one use.
+//! Single-use tokens for streaming URLs.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use corten_base::Random;
 use tokio::time::Instant;
 
-/// As upstream: how long an address is good, and how many there are at most.
+/// Token lifetime and maximum number of unused tokens, as upstream.
 const LIFE: Duration = Duration::from_secs(60);
 const MOST: usize = 1000;
 
-/// What was promised to those who asked over gRPC, and is fetched over HTTP. Clones share it.
+/// Streaming requests accepted over gRPC and waiting for their HTTP connection. Clones share them.
 #[derive(Clone)]
 pub struct Tickets<T> {
     server: SocketAddr,
@@ -21,7 +21,7 @@ pub struct Tickets<T> {
 }
 
 impl<T> Tickets<T> {
-    /// Tickets for the server at this address.
+    /// Creates a token store for the streaming server at this address.
     #[must_use]
     pub fn new(server: SocketAddr, random: Random) -> Self {
         Self { server, random, given: Arc::default() }
@@ -33,7 +33,7 @@ impl<T> Tickets<T> {
         given
     }
 
-    /// An address that stands for something; `None` if too many are waiting to be used.
+    /// Stores a request and returns its URL; `None` if too many tokens are unused.
     pub(super) fn issue(&self, meant: T) -> Option<String> {
         let mut given = self.given();
         if given.len() >= MOST {
@@ -46,7 +46,7 @@ impl<T> Tickets<T> {
         Some(url)
     }
 
-    /// What an address stands for, once.
+    /// Consumes the token in a URL path and returns its request.
     #[must_use]
     pub fn redeem(&self, own: &str) -> Option<T> {
         self.given().remove(own).map(|(_, meant)| meant)
@@ -61,7 +61,7 @@ mod tests {
     async fn an_address_is_good_once_and_for_a_minute() {
         let tickets = Tickets::new(([127, 0, 0, 1], 80).into(), Random::seeded(1));
         let issue = || {
-            let url = tickets.issue("/exec/a/b/c".to_owned()).expect("room");
+            let url = tickets.issue("/exec/a/b/c".to_owned()).expect("below the limit");
             url.strip_prefix("http://127.0.0.1:80").expect("an address").to_owned()
         };
         let path = issue();

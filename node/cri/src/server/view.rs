@@ -1,4 +1,4 @@
-//! The pods of this node in the words of the interface: pure.
+//! Conversion of this node's pods to CRI messages.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use corten_grpc::cri::{
 
 use crate::labels::{CONTAINER_NAME, Labels, POD_NAME, POD_NAMESPACE, POD_UID, labels};
 
-/// A pod, whoever made it. All answers are parts of this.
+/// CRI status of a pod and its containers, from which all responses are built.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shown {
     pub(super) status: PodSandboxStatus,
@@ -83,7 +83,7 @@ pub(super) fn container_stats(own: &ContainerStatus, usage: &Usage, now: Timesta
     ContainerStats { attributes: Some(attributes), cpu, memory, writable_layer: None }
 }
 
-/// A pod of the node's agent: as the runtime has it, and as the agent knows it, unless it has forgotten it.
+/// One of the agent's pods: its runtime state, and the agent's view if the agent still tracks it.
 pub(super) struct Known<'a> {
     pub(super) state: &'a PodState,
     pub(super) view: Option<Arc<PodView>>,
@@ -147,7 +147,7 @@ impl Known<'_> {
         self.pod().and_then(|pod| pod.metadata.annotations.clone()).unwrap_or_default().into_iter().collect()
     }
 
-    /// Never 0, which would mean nothing.
+    /// Returns the creation time in nanoseconds. Never 0, which means unset.
     fn created_at(&self) -> i64 {
         let started = self.pod().and_then(|pod| pod.status.as_ref()?.start_time.as_ref()).map(|time| time.0);
         let first = self.state.containers.iter().map(|own| own.started_at).min();
@@ -174,7 +174,7 @@ impl Known<'_> {
     }
 }
 
-/// What there is to tell of the process of a container that was started.
+/// Returns the process-related status fields of a started container.
 pub(super) fn process(own: &ContainerState) -> ContainerStatus {
     let user = own.user.clone().map(|user| cri::LinuxContainerUser {
         uid: user.uid.into(),
@@ -242,12 +242,12 @@ fn interface(own: &Interface) -> NetworkInterfaceUsage {
     }
 }
 
-/// Whether something has all labels that somebody asks for.
+/// Returns whether `labels` contains every pair in `selector`.
 pub(super) fn has(labels: &Labels, wanted: &Labels) -> bool {
     wanted.iter().all(|(name, value)| labels.get(name) == Some(value))
 }
 
-/// The one thing whose id begins so, as people type them; none if there are several.
+/// Returns the item with this ID or ID prefix; `None` if the prefix is ambiguous.
 pub(super) fn by_prefix<T>(all: impl IntoIterator<Item = T>, prefix: &str, id: impl Fn(&T) -> &str) -> Option<T> {
     let mut found = None;
     for own in all {
@@ -257,7 +257,7 @@ pub(super) fn by_prefix<T>(all: impl IntoIterator<Item = T>, prefix: &str, id: i
         if !prefix.is_empty() && id(&own).starts_with(prefix) {
             match found {
                 None => found = Some(own),
-                // Unless one has exactly this id, nobody knows which is meant.
+                // The prefix is ambiguous.
                 Some(_) => return None,
             }
         }

@@ -1,4 +1,4 @@
-//! The other end of exec and attach: a command that runs behind a SPDY connection, as a session of our own.
+//! SPDY client for exec and attach: presents a remote command as a local session.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,28 +18,28 @@ use crate::ports::Session;
 use crate::serve::fds::AsyncFile;
 use crate::serve::streams::Channel;
 
-/// Most bytes of the words at the end of a session.
+/// Maximum size of the final status, in bytes.
 const STATUS_LIMIT: usize = 64 * 1024;
-/// The exit code of a command that could not be run, as shells have it.
+/// Exit code for a command that could not be run, as in shells.
 const CANNOT_RUN: i32 = 126;
 
-/// The streams that the other side gets, by their numbers.
+/// Channels by stream ID.
 type Streams = HashMap<u32, Channel>;
 
-/// How a session ended.
+/// Result of a session.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
-    /// With this exit code.
+    /// The command exited with this code.
     Exit(i32),
-    /// The command was not run, or is out of reach; and why.
+    /// The command could not be run or the connection failed, with the reason.
     Failed(String),
 }
 
-/// Opens the streams of a remote command on a connection that speaks `SPDY/3.1` with `v4.channel.k8s.io`. Why a command
-/// could not be run comes on its standard error, since that is known only when streams are open.
+/// Opens the streams of a remote command on a `SPDY/3.1` connection that negotiated `v4.channel.k8s.io`. A failure to
+/// run the command is written to its stderr, because it is only known after the streams are open.
 ///
 /// # Errors
-/// If this process has no descriptors left.
+/// If the process has run out of file descriptors.
 pub fn remote_session<S>(connection: S, stdin: bool, tty: bool) -> io::Result<Session>
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
@@ -54,7 +54,7 @@ where
     opening.sort_by_key(|(number, _)| *number);
     for (stream, own) in opening {
         let headers = Headers::from([("streamtype".to_owned(), channel_name(own).to_owned())]);
-        // The queue has room for all.
+        // The queue has capacity for all of them.
         let _ = frames.try_send(Frame::SynStream { stream, headers, fin: false });
     }
 
@@ -88,7 +88,7 @@ where
     tokio::spawn(async move {
         let words = outputs.get(&Channel::Stderr).or(outputs.get(&Channel::Stdout)).cloned();
         let work = async {
-            // What is written and read goes on until the end, which only the other side knows.
+            // Keep reading and writing until the server ends the session.
             let end = tokio::select! {
                 end = read(reader, &streams, outputs, frames) => end,
                 Err(error) = write(writer, queue) => away(&error),
@@ -104,7 +104,7 @@ where
         };
         let (code, _) = tokio::select! {
             both = async { tokio::join!(work, join_all(writers)) } => both,
-            // Nobody wants to know any more.
+            // The caller dropped the session.
             () = ended.closed() => return,
         };
         let _ = ended.send(code);
@@ -113,10 +113,10 @@ where
 }
 
 fn away(error: &io::Error) -> End {
-    End::Failed(format!("the container runtime is out of reach: {error}"))
+    End::Failed(format!("lost connection to the container runtime: {error}"))
 }
 
-/// Writes what comes into a pipe, until nothing does or nobody reads it.
+/// Writes received chunks to a pipe until the channel or the pipe is closed.
 async fn fill(mut pipe: AsyncFile, mut bytes: mpsc::Receiver<Bytes>) {
     while let Some(bytes) = bytes.recv().await {
         if pipe.write_all(&bytes).await.is_err() {
@@ -145,7 +145,7 @@ async fn send_sizes(mut sizes: mpsc::Receiver<(u16, u16)>, stream: u32, frames: 
     }
 }
 
-/// Hands out what comes until the other side says how the command ended, which is the last that it says.
+/// Dispatches incoming frames until the server sends the final status.
 async fn read<S>(
     mut from: ReadHalf<S>,
     streams: &Streams,
@@ -159,7 +159,7 @@ where
     loop {
         let frame = match frame::read(&mut from, &mut inflate).await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return End::Failed("the container runtime has hung up".to_owned()),
+            Ok(None) => return End::Failed("the container runtime closed the connection".to_owned()),
             Err(error) => return away(&error),
         };
         match frame {
@@ -175,7 +175,7 @@ where
                 }
                 Some(channel) => {
                     if let Some(output) = outputs.get(channel) {
-                        // Of what nobody reads the rest is dropped.
+                        // Output is discarded if its reader is closed.
                         let _ = output.send(bytes).await;
                     }
                 }
@@ -187,7 +187,7 @@ where
     }
 }
 
-/// What a status says, if it is whole. Its form: `metav1.Status`, with the exit code as a cause.
+/// Parses the final `metav1.Status`, which carries the exit code as a cause. Returns `None` if it is incomplete.
 fn end(status: &[u8]) -> Option<End> {
     let status: Value = serde_json::from_slice(status).ok()?;
     if status["status"] == "Success" {
@@ -212,7 +212,7 @@ mod tests {
     use crate::serve::spdy::remote;
     use crate::serve::streams::{Ending, Wanted, run};
 
-    /// A session whose other end is our own server of sessions, over `command`.
+    /// Returns a client session connected to this crate's SPDY server, which serves `command`.
     async fn through_the_wire(command: Session, stdin: bool, tty: bool) -> Session {
         let (near, far) = tokio::io::duplex(4096);
         tokio::spawn(async move {
@@ -237,7 +237,7 @@ mod tests {
         let (stdout, output) = pipe_with(PipeFlags::CLOEXEC).expect("a pipe");
         let (ended, exit) = oneshot::channel();
         let resize = mpsc::channel(1).0;
-        // It copies its input to its output, and ends with 7.
+        // The command copies its input to its output and exits with 7.
         tokio::spawn(async move {
             let mut text = Vec::new();
             AsyncFile::new(input).expect("a pipe").read_to_end(&mut text).await.expect("read");

@@ -1,7 +1,7 @@
-//! SPDY/3.1 frames on the wire.
+//! SPDY/3.1 frame encoding and decoding.
 //!
-//! Source: the SPDY protocol draft 3.1, section 2. All numbers are big-endian. Flow control is not kept: no Kubernetes
-//! client does (their implementation ignores windows), TCP's own window holds back a fast sender.
+//! Source: the SPDY protocol draft 3.1, section 2. All numbers are big-endian. Flow control is not implemented:
+//! Kubernetes clients ignore SPDY windows, and TCP provides backpressure.
 
 use std::io;
 
@@ -19,27 +19,27 @@ const HEADERS: u16 = 8;
 const CONTROL: u32 = 0x8000_0000;
 const VERSION: u32 = 3;
 const FIN: u8 = 1;
-/// Most bytes of a control frame: header blocks of Kubernetes clients take a hundred.
+/// Maximum control frame size in bytes. Header blocks from Kubernetes clients are about a hundred bytes.
 const CONTROL_LIMIT: usize = 64 * 1024;
-/// Most bytes of data in a frame that is accepted; clients send 32 KiB.
+/// Maximum data frame size in bytes. Clients send 32 KiB.
 const DATA_LIMIT: usize = 4 * 1024 * 1024;
 
-/// What a peer says.
+/// A SPDY frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// Opens a stream.
     SynStream { stream: u32, headers: Headers, fin: bool },
     /// Accepts a stream.
     SynReply { stream: u32 },
-    /// Bytes of a stream; `fin` ends the sender's half.
+    /// Stream data; `fin` half-closes the stream.
     Data { stream: u32, bytes: Bytes, fin: bool },
-    /// Ends a stream at once.
+    /// Aborts a stream.
     Reset { stream: u32 },
-    /// To be sent back as it is.
+    /// Must be echoed unchanged.
     Ping { id: u32 },
     /// No further streams.
     GoAway,
-    /// Something this implementation need not act on.
+    /// A frame that this implementation ignores.
     Other,
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), inflate: &mut Deco
 
 fn parse_control(first: u32, flags: u8, mut payload: Bytes, inflate: &mut Decompressor) -> io::Result<Frame> {
     if (first & !CONTROL) >> 16 != VERSION {
-        return Err(io::Error::other(format!("SPDY version {} is not spoken here", (first & !CONTROL) >> 16)));
+        return Err(io::Error::other(format!("unsupported SPDY version {}", (first & !CONTROL) >> 16)));
     }
     let kind = u16::try_from(first & 0xffff).unwrap_or(0);
     let needed = match kind {
@@ -92,7 +92,7 @@ fn parse_control(first: u32, flags: u8, mut payload: Bytes, inflate: &mut Decomp
         }
         SYN_REPLY | HEADERS => {
             let stream = payload.get_u32() & !CONTROL;
-            // Every header block passes through the one zlib stream, wanted or not.
+            // Header blocks share one zlib stream, so unused ones must be decompressed too.
             inflate.block(&payload)?;
             if kind == SYN_REPLY { Frame::SynReply { stream } } else { Frame::Other }
         }
@@ -103,7 +103,7 @@ fn parse_control(first: u32, flags: u8, mut payload: Bytes, inflate: &mut Decomp
     })
 }
 
-/// The bytes of a frame.
+/// Encodes a frame.
 pub(crate) fn encode(frame: &Frame, deflate: &mut Compressor) -> io::Result<Bytes> {
     let mut out = BytesMut::new();
     match frame {

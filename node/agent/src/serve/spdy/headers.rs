@@ -1,4 +1,4 @@
-//! SPDY header blocks: name-value pairs, compressed by one zlib stream a direction with the protocol's dictionary.
+//! SPDY header blocks: name-value pairs, compressed with the protocol's dictionary in one zlib stream per direction.
 //!
 //! Source: the SPDY protocol draft 3.1, section 2.6.10.
 
@@ -9,13 +9,13 @@ use std::sync::LazyLock;
 use bytes::{Buf, BufMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
-/// Names in lower case, and their values.
+/// Header values by lowercase name.
 pub(crate) type Headers = BTreeMap<String, String>;
 
-/// Most bytes of a header block once it is unpacked.
+/// Maximum decompressed size of a header block, in bytes.
 const LIMIT: usize = 256 * 1024;
 
-/// Words of the dictionary that carry their length before them.
+/// Length-prefixed words of the dictionary.
 const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
 accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
 content-length content-location content-md5 content-range content-type date etag expect expires from host if-match \
@@ -23,7 +23,7 @@ if-modified-since if-none-match if-range if-unmodified-since last-modified locat
 proxy-authenticate proxy-authorization range referer retry-after server te trailer transfer-encoding upgrade \
 user-agent vary via warning www-authenticate method get status 200_OK version HTTP/1.1 url public set-cookie \
 keep-alive origin";
-/// Its end, without lengths.
+/// Remainder of the dictionary, without length prefixes.
 const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not \
 Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov \
@@ -42,7 +42,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     bytes
 });
 
-/// Packs header blocks, in the order in which they are sent.
+/// Compresses header blocks. Must be called in send order.
 pub(crate) struct Compressor(Compress);
 
 impl Compressor {
@@ -75,7 +75,7 @@ impl Compressor {
     }
 }
 
-/// Unpacks header blocks, in the order in which they came.
+/// Decompresses header blocks. Must be called in receive order.
 pub(crate) struct Decompressor(Decompress);
 
 impl Decompressor {

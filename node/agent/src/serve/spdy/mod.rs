@@ -1,6 +1,6 @@
-//! SPDY/3.1 connections as a server, for exec, attach and port-forward of clients older than WebSockets, and inside
-//! the WebSocket tunnel of newer ones' port-forward; as a client, for commands in containers of other runtimes. No
-//! maintained crate speaks it.
+//! Minimal SPDY/3.1 implementation; no maintained crate provides one. The server handles exec, attach and port-forward
+//! for clients that predate WebSocket support, and port-forward tunnelled through WebSocket. The client runs commands
+//! in containers of external CRI runtimes.
 
 pub(crate) mod client;
 mod frame;
@@ -19,22 +19,22 @@ use crate::serve::streams::{Channel, Remote, Wanted};
 use frame::Frame;
 use headers::{Compressor, Decompressor, Headers};
 
-/// How long a client may take to open the streams it announced.
+/// Time allowed for a client to open the streams it requested.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to hang up after the end.
+/// Time to wait for the client to disconnect after the session ends.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most streams that a client may hold open on one connection.
+/// Maximum number of open streams per connection.
 const STREAM_LIMIT: usize = 1024;
 
 /// A stream that the client opened, already accepted.
 pub(crate) struct Stream {
     pub(crate) headers: Headers,
-    /// What the client sends; ends when its half is closed.
+    /// Data from the client; ends when the client half-closes the stream.
     pub(crate) input: mpsc::Receiver<Bytes>,
     pub(crate) output: Output,
 }
 
-/// Our half of a stream.
+/// Sending half of a stream.
 #[derive(Clone)]
 pub(crate) struct Output {
     stream: u32,
@@ -46,12 +46,12 @@ impl Output {
         self.put(Frame::Data { stream: self.stream, bytes, fin: false }).await
     }
 
-    /// Closes our half.
+    /// Half-closes the stream.
     pub(crate) async fn finish(&self) {
         let _ = self.put(Frame::Data { stream: self.stream, bytes: Bytes::new(), fin: true }).await;
     }
 
-    /// Ends the stream in both directions.
+    /// Aborts the stream in both directions.
     pub(crate) async fn reset(&self) {
         let _ = self.put(Frame::Reset { stream: self.stream }).await;
     }
@@ -61,8 +61,8 @@ impl Output {
     }
 }
 
-/// Serves a connection: streams as the client opens them. The task ends when the client hangs up, or soon after a
-/// `GoAway` was sent.
+/// Serves a connection and yields streams as the client opens them. The task ends when the client disconnects, or
+/// shortly after `GoAway` is sent.
 pub(crate) fn accept<S>(connection: S) -> (mpsc::Receiver<Stream>, JoinHandle<()>)
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
@@ -83,7 +83,7 @@ where
     (streams, task)
 }
 
-/// Hands frames to their streams until the client hangs up.
+/// Dispatches frames to their streams until the client disconnects.
 async fn read<S>(mut from: ReadHalf<S>, opened: mpsc::Sender<Stream>, frames: mpsc::Sender<Frame>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite,
@@ -131,7 +131,7 @@ where
     Ok(())
 }
 
-/// Sends frames until `GoAway` has been sent or nobody is left to send any.
+/// Writes frames until `GoAway` is sent or all senders are dropped.
 async fn write<S>(mut to: WriteHalf<S>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite,
@@ -149,7 +149,7 @@ where
     to.shutdown().await
 }
 
-/// Serves the streams of a remote command. `None` if the client does not open what it announced.
+/// Serves the streams of a remote command. Returns `None` if the client does not open the streams it requested.
 pub(crate) async fn remote<S>(connection: S, wanted: Wanted) -> Option<(Remote, JoinHandle<()>)>
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
@@ -214,7 +214,7 @@ where
     Some((Remote { stdin, resize, output }, task))
 }
 
-/// Names of streams in their headers.
+/// Values of the `streamtype` header.
 const CHANNELS: [(&str, Channel); 5] = [
     ("stdin", Channel::Stdin),
     ("stdout", Channel::Stdout),
@@ -235,7 +235,7 @@ fn channel_name(channel: Channel) -> &'static str {
 mod tests {
     use super::*;
 
-    /// A client's end: writes frames, reads frames.
+    /// Test client that reads and writes raw frames.
     struct Client {
         connection: tokio::io::DuplexStream,
         deflate: Compressor,

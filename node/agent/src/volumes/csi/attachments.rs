@@ -1,7 +1,7 @@
-//! Volumes that are attached to this node before they are mounted here.
+//! Tracks volumes that must be attached to this node before they are mounted.
 //!
-//! The controllers write into the Node's status what is attached, the node writes into it what it uses; only what it does not
-//! use is taken away. So a volume is used once both stand there.
+//! The attach/detach controller writes `status.volumesAttached` and the node writes `status.volumesInUse`; only volumes
+//! that are not in use are detached. A volume is therefore mounted only once it appears in both.
 //!
 //! Behaviour: pkg/kubelet/volumemanager of Kubernetes v1.36.
 
@@ -23,18 +23,18 @@ use tokio::sync::watch;
 use super::record::Record;
 use crate::sources::Sources;
 
-/// How long an attachment may take before the pod is told of it again.
+/// How long to wait for an attachment before reporting an error for the pod.
 const PATIENCE: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Attachments {
     sources: Arc<Sources>,
-    /// Volumes that this node uses, each with the folder of its record.
+    /// IDs of the volumes in use, each with the directory of its record.
     used: watch::Sender<BTreeSet<(String, PathBuf)>>,
     said: watch::Sender<Said>,
 }
 
-/// What the Node's status says.
+/// Volume fields of the Node's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Said {
     there: bool,
@@ -58,7 +58,8 @@ impl Attachments {
         Self { sources, used: watch::Sender::default(), said: watch::Sender::default() }
     }
 
-    /// Keeps the Node's status right, until it is dropped. `known` is what an earlier agent used.
+    /// Keeps `status.volumesInUse` up to date until the future is dropped. `records` are the volumes in use before the
+    /// agent restarted.
     pub(super) async fn run(&self, known: Vec<(PathBuf, Record)>) {
         for (dir, volume) in known.into_iter().filter(|(_, volume)| volume.attachment.is_some()) {
             self.used.send_if_modified(|used| used.insert((volume.id(), dir)));
@@ -81,7 +82,7 @@ impl Attachments {
                 let nodes: Api<Node> = Api::all(self.sources.client().clone());
                 let name = self.sources.node_name();
                 if let Err(error) = nodes.patch_status(name, &PatchParams::default(), &patch).await {
-                    tracing::warn!(error = chain(&error), "cannot tell which volumes are in use");
+                    tracing::warn!(error = chain(&error), "cannot update the node's volumesInUse");
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }
@@ -94,8 +95,8 @@ impl Attachments {
         }
     }
 
-    /// Waits until a volume is attached, and keeps it so until [`Self::release`]: what its driver has to know of that.
-    /// Nothing for one that need not be attached.
+    /// Marks a volume as in use until [`Self::release`] and waits until it is attached. Returns the publish context,
+    /// which is empty for volumes that need no attachment.
     pub(super) async fn hold(&self, volume: &Record, dir: &Path) -> Result<BTreeMap<String, String>, String> {
         let Some(attachment) = &volume.attachment else { return Ok(BTreeMap::new()) };
         let id = format!("{VOLUME_PREFIX}{}", volume.id());
@@ -108,7 +109,7 @@ impl Attachments {
         let api: Api<VolumeAttachment> = Api::all(self.sources.client().clone());
         let found = api.get_opt(attachment).await.map_err(|error| chain(&error))?;
         let found = found.ok_or_else(|| format!("volumeattachment {attachment:?} not found"))?;
-        // The Node's status may not say so yet.
+        // The Node's status may lag behind the VolumeAttachment.
         if found.metadata.deletion_timestamp.is_some() {
             return Err(format!("volumeattachment {attachment:?} is being deleted"));
         }
@@ -117,7 +118,7 @@ impl Attachments {
         Ok(status.attachment_metadata.unwrap_or_default())
     }
 
-    /// A pod does not use a volume any more.
+    /// Releases a pod's use of a volume.
     pub(super) fn release(&self, volume: &Record, dir: &Path) {
         self.used.send_if_modified(|used| used.remove(&(volume.id(), dir.to_owned())));
     }

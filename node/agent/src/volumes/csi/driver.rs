@@ -1,4 +1,4 @@
-//! The drivers that have registered, and calls to them.
+//! Registered CSI drivers and their gRPC calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use super::Turn;
 use super::record::is_driver_name;
 use crate::plugins::Plugin;
 
-/// How long a driver may take for a call, as upstream.
+/// Timeout of a driver call, as upstream.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How long to wait for a driver that is not here: after a start of the node its registration takes a moment.
+/// How long to wait for an unregistered driver: registration takes a moment after node startup.
 const SOON: Duration = Duration::from_secs(3);
-/// Longest message of a driver that is passed on: events have room for little more.
+/// Maximum number of characters kept from a driver's error message, so that it fits in an event.
 const MOST_WORDS: usize = 700;
 
-/// What a driver can do on a node.
+/// Node service capabilities of a driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Capabilities {
     pub(super) stage: bool,
@@ -35,7 +35,7 @@ pub(super) struct Capabilities {
     pub(super) volume_mount_group: bool,
 }
 
-/// A driver that answers. Cheap to clone.
+/// Client of a registered driver. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Driver {
     plugin: Plugin,
@@ -43,15 +43,15 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Makes sure that a plugin is a driver that this node can use, and the one that it says it is.
+    /// Connects to a plugin, and validates its name, CSI version and reported identity.
     pub(super) async fn meet(plugin: &Plugin) -> Result<Self, String> {
         let name = &plugin.name;
         if !is_driver_name(name) {
-            return Err(format!("{name:?} cannot be the name of a CSI driver"));
+            return Err(format!("invalid CSI driver name {name:?}"));
         }
         if !plugin.versions.iter().any(|version| version.trim_start_matches('v').split('.').next() == Some("1")) {
             return Err(format!(
-                "none of the versions specified {:?} are supported: this node speaks CSI 1",
+                "none of the versions specified {:?} are supported: this node supports only CSI 1",
                 plugin.versions
             ));
         }
@@ -83,11 +83,11 @@ impl Driver {
                 let words: String = status.message().chars().take(MOST_WORDS).collect();
                 Err(format!("{call} failed: rpc error: code = {:?} desc = {words}", status.code()))
             }
-            Err(_) => Err(format!("{call} failed: driver {} has not answered for {PATIENCE:?}", self.plugin.name)),
+            Err(_) => Err(format!("{call} failed: driver {} did not respond within {PATIENCE:?}", self.plugin.name)),
         }
     }
 
-    /// How the driver calls this node, and what it can do for it.
+    /// Calls `NodeGetInfo` for the node's ID, topology and volume limit.
     pub(super) async fn node_info(&self) -> Result<NodeGetInfoResponse, String> {
         self.answer("NodeGetInfo", self.node().node_get_info(timed(NodeGetInfoRequest {}))).await
     }
@@ -109,8 +109,8 @@ impl Driver {
         Ok(can)
     }
 
-    /// A call about a volume. It keeps the volume's turn until the driver has done with it, whether or not anybody still waits
-    /// for that: the driver would not stop either.
+    /// Makes a call about a volume. The volume lock is held until the call finishes, even if the caller is cancelled,
+    /// because the driver would keep working.
     async fn ask<T: Send>(
         &self,
         turn: &Turn,
@@ -157,14 +157,14 @@ impl Driver {
     }
 }
 
-/// A request that tells the driver how long it has.
+/// Wraps a message in a request with a gRPC deadline.
 fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(PATIENCE);
     request
 }
 
-/// The drivers of this node, by name.
+/// Registered drivers by name.
 #[derive(Default)]
 pub(super) struct Drivers(watch::Sender<HashMap<String, Driver>>);
 
@@ -173,7 +173,7 @@ impl Drivers {
         self.0.send_modify(|known| drop(known.insert(driver.plugin.name.clone(), driver)));
     }
 
-    /// Forgets a driver, unless another has taken its place; whether it did.
+    /// Removes a driver unless a newer registration has replaced it. Returns whether it was removed.
     pub(super) fn remove(&self, plugin: &Plugin) -> bool {
         self.0.send_if_modified(|known| {
             let is_it = known.get(&plugin.name).is_some_and(|driver| driver.plugin.is(plugin));
@@ -181,12 +181,12 @@ impl Drivers {
         })
     }
 
-    /// All of them.
+    /// Returns all registered drivers.
     pub(super) fn all(&self) -> Vec<Driver> {
         self.0.borrow().values().cloned().collect()
     }
 
-    /// A driver; if it is not here, it may come soon.
+    /// Returns a driver, waiting briefly for it to register.
     pub(super) async fn get(&self, name: &str) -> Result<Driver, String> {
         let mut known = self.0.subscribe();
         let found = tokio::time::timeout(SOON, known.wait_for(|known| known.contains_key(name))).await;

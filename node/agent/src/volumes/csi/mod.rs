@@ -1,17 +1,18 @@
-//! Volumes of CSI drivers.
+//! CSI volume manager.
 //!
 //! ```text
-//! plugins/kubernetes.io/csi/<driver>/<hash>/globalmount         where a driver stages a volume, once for all pods
-//! pods/<uid>/volumes/kubernetes.io~csi/<name>/mount             where it publishes the volume to a pod
-//! pods/<uid>/volumes/kubernetes.io~csi/<name>/vol_data.json     what has to be known to give it back
-//! plugins/kubernetes.io/csi/volumeDevices/{staging/<name>,publish/<name>/<uid>}    both for disks
+//! plugins/kubernetes.io/csi/<driver>/<hash>/globalmount         staging path, shared by all pods
+//! pods/<uid>/volumes/kubernetes.io~csi/<name>/mount             target path of one pod
+//! pods/<uid>/volumes/kubernetes.io~csi/<name>/vol_data.json     volume record, needed for teardown
+//! plugins/kubernetes.io/csi/volumeDevices/{staging/<name>,publish/<name>/<uid>}    both paths for block volumes
 //! ```
-//! `set_up` brings a volume to a pod, `upkeep` grows it and publishes it again while the pod runs, `tear_down` gives it back.
-//! A driver may be slow, silent or gone at any time: nobody waits for one for long, and what is under way goes on.
+//! `set_up` stages and publishes a volume, `maintenance` expands and republishes it while the pod runs, and `tear_down`
+//! unpublishes and unstages it. A driver may be slow, unresponsive or gone at any time: callers time out, and in-flight
+//! calls continue.
 //!
-//! Behaviour: pkg/volume/csi of Kubernetes v1.36, the specification of CSI v1.
-//! Invariant: what is mounted for whom is known from the files above alone. They are there before the driver is asked for
-//! anything, and until it has taken all back.
+//! Behaviour: pkg/volume/csi of Kubernetes v1.36 and the CSI v1 specification.
+//! Invariant: the files above are the only record of which volumes are mounted for which pods. They are written before
+//! the driver is asked to stage or publish, and removed only after teardown succeeds.
 
 mod attachments;
 mod driver;
@@ -50,12 +51,12 @@ pub(super) use place::PLUGIN;
 pub(super) use request::Wanted;
 pub(super) use set_up::check;
 
-/// How long the API server may be out of reach before a driver is told that it is not registered.
+/// How long to retry API server writes before a driver's registration fails.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The volumes of CSI drivers on a node.
+/// CSI volume manager of a node.
 pub(crate) struct Csi {
-    /// Of the node's agent; drivers call it `/var/lib/kubelet`.
+    /// The agent's data directory, which drivers see as `/var/lib/kubelet`.
     data_dir: PathBuf,
     sources: Arc<Sources>,
     recorder: Arc<Recorder>,
@@ -64,7 +65,7 @@ pub(crate) struct Csi {
     info: NodeInfo,
     attachments: Attachments,
     turns: Turns,
-    /// Those that drivers want to see, by the UIDs of the pods.
+    /// Service account tokens requested by drivers, by pod UID.
     tokens: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Tokens>>>>,
 }
 
@@ -83,7 +84,7 @@ impl Csi {
         })
     }
 
-    /// Tells the API server what it has to know of this node's drivers and volumes, until it is dropped.
+    /// Keeps this node's driver info and volumes in use up to date in the API server, until the future is dropped.
     pub(crate) async fn run(&self) {
         let known = record::all(&self.data_dir).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read which volumes are in use");
@@ -93,7 +94,7 @@ impl Csi {
         tokio::join!(self.attachments.run(known.collect()), self.introduce_again());
     }
 
-    /// A Node that was deleted and made anew knows of no driver.
+    /// Reinstalls the drivers' node info whenever the Node is deleted and recreated.
     async fn introduce_again(&self) {
         let uid = watch::Sender::new(None);
         let (mut uids, own) = (uid.subscribe(), self.sources.node_name().to_owned());
@@ -105,13 +106,14 @@ impl Csi {
         while uids.changed().await.is_ok() {
             for driver in self.drivers.all() {
                 if let Err(why) = self.introduce(&driver).await {
-                    tracing::warn!(driver = driver.name(), why, "cannot tell the new Node of a CSI driver");
+                    tracing::warn!(driver = driver.name(), why, "cannot install CSI driver info on the recreated Node");
                 }
             }
         }
     }
 
-    /// Tells the API server of a driver. That may be out of reach for a moment, as when the node starts.
+    /// Publishes a driver's node info. Retries, because the API server may be briefly unreachable, for example at node
+    /// startup.
     async fn introduce(&self, driver: &Driver) -> Result<(), String> {
         let info = driver.node_info().await?;
         let mut backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(5));
@@ -124,12 +126,12 @@ impl Csi {
         }
     }
 
-    /// Where a pod finds a volume once it is mounted.
+    /// Returns the target path of a volume for a pod.
     pub(super) fn target(&self, uid: &str, wanted: &Wanted) -> PathBuf {
         Place::of(&self.data_dir, uid, wanted.record()).target
     }
 
-    /// What a driver wants of those who use it.
+    /// Fetches a driver's policy from its CSIDriver object.
     async fn policy(&self, driver: &str) -> Result<Policy, String> {
         let api: Api<CSIDriver> = Api::all(self.sources.client().clone());
         let found = api.get_opt(driver).await.map_err(|error| chain(&error))?;
@@ -147,7 +149,7 @@ impl Handler for Csi {
         let driver = Driver::meet(plugin).await?;
         self.introduce(&driver).await?;
         self.drivers.add(driver);
-        // Pods may wait for it.
+        // Wake the pods that may be waiting for this driver.
         self.sources.tell_of_volumes(None);
         Ok(())
     }
@@ -156,15 +158,15 @@ impl Handler for Csi {
         if self.drivers.remove(plugin)
             && let Err(why) = self.info.uninstall(&plugin.name).await
         {
-            tracing::warn!(driver = plugin.name, why, "cannot tell that a CSI driver has gone");
+            tracing::warn!(driver = plugin.name, why, "cannot remove CSI driver info from the node");
         }
     }
 }
 
-/// Held by all that is being done about a volume.
+/// Lock on one volume, shared by all steps of an operation.
 type Turn = Arc<OwnedMutexGuard<()>>;
 
-/// One call at a time about a volume, as drivers expect.
+/// Keyed mutex that allows one call per volume at a time, as drivers expect.
 #[derive(Default)]
 struct Turns(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
 

@@ -1,4 +1,4 @@
-//! What drivers say of this node, told to the API server: the CSINode object, labels of the Node.
+//! Publishes each driver's `NodeGetInfo` result to the CSINode object and the Node's labels and annotations.
 //!
 //! Behaviour: pkg/volume/csi/nodeinfomanager of Kubernetes v1.36.
 
@@ -18,12 +18,12 @@ use tokio::sync::Mutex;
 
 use crate::sources::Sources;
 
-/// Older drivers look here for what they call the node.
+/// Node annotation in which older drivers look up their node ID.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-/// Others write the same object rarely: a conflict more often than this is none.
+/// Maximum number of write attempts. Other writers are rare, so more conflicts than this indicate a fault.
 const TRIES: u32 = 10;
 
-/// Writes what drivers say of their node, one driver after the other.
+/// Writes driver node info, one driver at a time.
 pub(super) struct NodeInfo {
     sources: Arc<Sources>,
     writing: Mutex<()>,
@@ -34,11 +34,11 @@ impl NodeInfo {
         Self { sources, writing: Mutex::default() }
     }
 
-    /// Tells of a driver.
+    /// Adds or updates a driver's node info.
     pub(super) async fn install(&self, driver: &str, info: NodeGetInfoResponse) -> Result<(), String> {
         let NodeGetInfoResponse { node_id, max_volumes_per_node, accessible_topology } = info;
         if node_id.is_empty() {
-            return Err("the driver has no name for this node: its NodeGetInfo returned an empty node_id".to_owned());
+            return Err("the driver's NodeGetInfo returned an empty node_id".to_owned());
         }
         let topology: BTreeMap<String, String> =
             accessible_topology.into_iter().flat_map(|topology| topology.segments).collect();
@@ -55,7 +55,7 @@ impl NodeInfo {
         self.change(|known| with(known, &own)).await
     }
 
-    /// A driver has gone. Its labels stay, as upstream.
+    /// Removes a driver's node info. Its topology labels stay, as upstream.
     pub(super) async fn uninstall(&self, driver: &str) -> Result<(), String> {
         let _one = self.writing.lock().await;
         self.change(|known| known.iter().filter(|own| own.name != driver).cloned().collect()).await?;
@@ -78,7 +78,7 @@ impl NodeInfo {
         written.map(drop).map_err(|error| format!("cannot label the node: {}", chain(&error)))
     }
 
-    /// Changes the drivers of the CSINode until they stay as they are.
+    /// Applies `next` to the CSINode's drivers until they no longer change.
     async fn change(&self, next: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>) -> Result<(), String> {
         let api: Api<CSINode> = Api::all(self.sources.client().clone());
         let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", chain(error));
@@ -94,7 +94,7 @@ impl NodeInfo {
         for _ in 0..TRIES {
             let found = api.get_opt(name).await.map_err(|error| failed(&error))?;
             let drivers = next(found.as_ref().map_or(&[], |found| &found.spec.drivers));
-            // That of a Node that was deleted and has come back goes with the old one.
+            // The CSINode of a recreated Node still has the old owner, and would be garbage-collected.
             let owners = found.as_ref().and_then(|found| found.metadata.owner_references.as_ref());
             let is_owned = owners.into_iter().flatten().any(|own| own.uid == owner.uid);
             let written = match found {
@@ -119,11 +119,12 @@ impl NodeInfo {
                 Err(error) => return Err(failed(&error)),
             }
         }
-        Err(format!("cannot write the CSINode {name}: others write it all the time"))
+        Err(format!("cannot write the CSINode {name}: too many conflicts"))
     }
 }
 
-/// The drivers with this one. What a driver calls the node never changes: such a driver goes first, and comes then.
+/// Returns the driver list with `entry` added or updated. Node ID and topology keys are immutable, so an entry that
+/// changes them is removed first and added by the next call.
 fn with(known: &[CSINodeDriver], own: &CSINodeDriver) -> Vec<CSINodeDriver> {
     let mut drivers = known.to_vec();
     match drivers.iter().position(|other| other.name == own.name) {
@@ -136,7 +137,7 @@ fn with(known: &[CSINodeDriver], own: &CSINodeDriver) -> Vec<CSINodeDriver> {
     drivers
 }
 
-/// Where a node is, only one can say.
+/// Fails if the driver's topology conflicts with an existing node label.
 fn collision(labels: &BTreeMap<String, String>, topology: &BTreeMap<String, String>) -> Result<(), String> {
     for (key, value) in topology {
         if let Some(known) = labels.get(key).filter(|known| *known != value) {
@@ -148,7 +149,7 @@ fn collision(labels: &BTreeMap<String, String>, topology: &BTreeMap<String, Stri
     Ok(())
 }
 
-/// The annotation with what a driver calls the node, or without that driver; empty if no driver is left.
+/// Returns the node ID annotation with a driver's ID set or removed; empty if no driver remains.
 fn with_id(annotation: &str, driver: &str, id: Option<&str>) -> String {
     let mut ids: BTreeMap<String, String> = serde_json::from_str(annotation).unwrap_or_default();
     match id {

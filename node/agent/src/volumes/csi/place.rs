@@ -1,4 +1,4 @@
-//! Where a driver puts a volume.
+//! Staging and target paths of CSI volumes.
 
 use std::path::{Path, PathBuf};
 
@@ -7,17 +7,17 @@ use sha2::{Digest, Sha256};
 use super::record::Record;
 use crate::plugins::as_plugins_see;
 
-/// The folder of a pod's volumes of this kind.
+/// Plugin directory of CSI volumes within a pod's `volumes`.
 pub(in crate::volumes) const PLUGIN: &str = "kubernetes.io~csi";
 
-/// The paths of one volume of one pod.
+/// Paths of one volume of one pod.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place {
-    /// Holds its record.
+    /// Directory of the volume record.
     pub(super) dir: PathBuf,
-    /// Where the pod finds it.
+    /// Target path, where the volume is published for the pod.
     pub(super) target: PathBuf,
-    /// Where it is staged for all pods.
+    /// Staging path, shared by all pods.
     pub(super) staging: PathBuf,
 }
 
@@ -34,12 +34,12 @@ impl Place {
     }
 }
 
-/// Where the records of a pod's volumes are.
+/// Returns the directory with a pod's volume records.
 pub(super) fn folder(data_dir: &Path, uid: &str) -> PathBuf {
     data_dir.join("pods").join(uid).join("volumes").join(PLUGIN)
 }
 
-/// A path as drivers know it.
+/// Translates a host path to the path that drivers see.
 pub(super) fn seen(path: &Path, data_dir: &Path) -> String {
     as_plugins_see(path, data_dir).to_string_lossy().into_owned()
 }

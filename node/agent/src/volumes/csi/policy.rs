@@ -1,4 +1,4 @@
-//! What a driver wants of those who use it: its CSIDriver object, or what holds without one. Pure.
+//! Driver policy from the CSIDriver object, with defaults if there is none. Performs no I/O.
 
 use corten_api::api::core::v1::Pod;
 use corten_api::api::storage::v1::{CSIDriverSpec, TokenRequest};
@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use super::record::Record;
 use super::request::Wanted;
 
-/// The wishes of a driver.
+/// CSIDriver settings of one driver.
 #[derive(Debug)]
 pub(super) struct Policy {
     driver: String,
@@ -23,27 +23,27 @@ impl Policy {
         self.spec.as_ref().and_then(field)
     }
 
-    /// Whether a volume has to be attached to a node before it is mounted there.
+    /// Returns whether volumes must be attached to a node before they are mounted.
     pub(super) fn attaches(&self) -> bool {
         self.says(|spec| spec.attach_required) != Some(false)
     }
 
-    /// Whether it is to be asked again and again to publish what it has published.
+    /// Returns whether published volumes must be republished periodically.
     pub(super) fn wants_republish(&self) -> bool {
         self.says(|spec| spec.requires_republish) == Some(true)
     }
 
-    /// The tokens of the pod's account that it wants to see.
+    /// Returns the service account tokens that the driver requests.
     pub(super) fn tokens(&self) -> &[TokenRequest] {
         self.spec.as_ref().and_then(|spec| spec.token_requests.as_deref()).unwrap_or_default()
     }
 
-    /// Whether it looks for tokens among the secrets.
+    /// Returns whether tokens are passed in `secrets` instead of `volume_context`.
     pub(super) fn wants_tokens_secret(&self) -> bool {
         self.says(|spec| spec.service_account_token_in_secrets) == Some(true)
     }
 
-    /// Whether the driver can have a volume of this kind.
+    /// Checks that the driver supports the volume's lifecycle mode.
     pub(super) fn check(&self, volume: &Record) -> Result<(), String> {
         let mode = if volume.ephemeral { "Ephemeral" } else { "Persistent" };
         let modes = self.spec.as_ref().and_then(|spec| spec.volume_lifecycle_modes.clone());
@@ -58,7 +58,7 @@ impl Policy {
         Err(format!("volume mode {mode:?} not supported by driver {} ({why})", self.driver))
     }
 
-    /// What the driver is told of the pod, if it wants to know.
+    /// Returns the pod info for `volume_context`, if `podInfoOnMount` is set.
     pub(super) fn pod_info(&self, pod: &Pod, ephemeral: bool) -> Vec<(String, String)> {
         if self.says(|spec| spec.pod_info_on_mount) != Some(true) {
             return Vec::new();
@@ -74,13 +74,13 @@ impl Policy {
         fields.map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).into()
     }
 
-    /// The group that the node itself gives the volume's files to: the pod's, if the driver leaves that to the node.
+    /// Returns the `fsGroup` that the agent must apply to the volume, according to `fsGroupPolicy`.
     pub(super) fn group(&self, wanted: &Wanted, group: Option<u32>) -> Option<u32> {
         let group = group.filter(|_| !wanted.read_only && !wanted.record.disk)?;
         let gives = match self.spec.as_ref().and_then(|spec| spec.fs_group_policy.as_deref()) {
             Some("None") => false,
             Some("File") => true,
-            // Such a volume is nobody else's, and its files have owners.
+            // Default policy: only volumes with a file system type that are not shared between nodes.
             _ => !wanted.fs_type.is_empty() && (wanted.record.ephemeral || wanted.has_one_node()),
         };
         gives.then_some(group)

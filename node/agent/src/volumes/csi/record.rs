@@ -1,4 +1,5 @@
-//! What has to be known of a volume to give it back: kept beside it, as upstream does and some drivers expect.
+//! Volume record (`vol_data.json`) with the data needed for teardown. It is stored next to the mount, as upstream does
+//! and some drivers expect.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -10,51 +11,51 @@ use serde_json::{Map, Value};
 use super::place::folder;
 
 const FILE: &str = "vol_data.json";
-/// While it is being written.
+/// Temporary file name used during a write.
 const HALF: &str = ".new";
 
-/// What has been done for a pod to have its volume.
+/// Setup progress of a pod's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
-    /// Its driver knows of nothing.
+    /// The driver has not been asked to stage or publish it.
     #[default]
     Wanted,
-    /// Its driver has been asked, and may have something to take back.
+    /// The driver has been called, so teardown may be needed.
     Asked,
-    /// All: the pod can use it.
+    /// The volume is published and ready for use.
     Done,
 }
 
-/// A volume of a pod.
+/// Persistent record of a pod's CSI volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::volumes) struct Record {
-    /// The PersistentVolume's; of an inline volume, its name in the pod.
+    /// PersistentVolume name, or the volume name in the pod spec for an inline volume.
     pub(super) name: String,
     pub(super) driver: String,
-    /// The driver's name for it.
+    /// The driver's volume ID.
     pub(super) handle: String,
-    /// It is a disk for the pod, not a file system.
+    /// Whether the volume mode is Block.
     pub(super) disk: bool,
-    /// It lives as long as its pod.
+    /// Whether it is an inline ephemeral volume.
     pub(super) ephemeral: bool,
-    /// Name of the VolumeAttachment that brings it to this node, if it takes one.
+    /// Name of the VolumeAttachment, if the volume needs one.
     pub(super) attachment: Option<String>,
     pub(super) progress: Progress,
 }
 
 impl Record {
-    /// One of which only the name is known.
+    /// Creates a record with only the name set.
     #[cfg(test)]
     pub(super) fn of(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// The volume among all of this node, as the API names it.
+    /// Returns the unique volume name used in the Node's status, without its prefix.
     pub(super) fn id(&self) -> String {
         format!("{}^{}", self.driver, self.handle)
     }
 
-    /// Writes it to a folder, which is made if it is not there.
+    /// Writes the record to a directory, creating the directory if needed.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let mode = if self.ephemeral { "Ephemeral" } else { "Persistent" };
         let mut fields = vec![
@@ -72,7 +73,7 @@ impl Record {
         });
         let fields: Map<String, Value> = fields.into_iter().map(|(key, text)| (key.to_owned(), text.into())).collect();
         fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
-        // The machine may stop at any time: the file is whole or not there.
+        // Write atomically in case of a crash.
         let half = dir.join(HALF);
         let mut file = fs::File::create(&half)?;
         file.write_all(Value::Object(fields).to_string().as_bytes())?;
@@ -80,14 +81,14 @@ impl Record {
         fs::rename(half, dir.join(FILE))
     }
 
-    /// Removes the folder of one, which holds nothing else any more.
+    /// Removes a record and its directory, which must be otherwise empty.
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
         let _ = fs::remove_file(dir.join(HALF));
         fs::remove_file(dir.join(FILE))?;
         fs::remove_dir(dir)
     }
 
-    /// Reads it from a folder; `None` if nothing was ever asked of a driver there.
+    /// Reads the record in a directory; `None` if there is none.
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let text = match fs::read(dir.join(FILE)) {
             Err(error) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) => return Ok(None),
@@ -96,7 +97,7 @@ impl Record {
         let fields: Value = serde_json::from_slice(&text)?;
         let text = |key: &str| fields[key].as_str().unwrap_or_default().to_owned();
         let record = Self {
-            // Not what the file says: the folder is what is to be removed.
+            // Use the directory name, not the file's content: it determines what is removed.
             name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             driver: text("driverName"),
             handle: text("volumeHandle"),
@@ -112,20 +113,20 @@ impl Record {
         if is_driver_name(&record.driver) && !record.handle.is_empty() {
             return Ok(Some(record));
         }
-        Err(io::Error::new(ErrorKind::InvalidData, format!("{} names no volume", dir.join(FILE).display())))
+        Err(io::Error::new(ErrorKind::InvalidData, format!("{} has no valid driver name or volume handle", dir.join(FILE).display())))
     }
 }
 
-/// Whether a driver can be called so. Paths are made of it.
+/// Returns whether `name` is a valid driver name. Driver names are used in paths.
 pub(super) fn is_driver_name(name: &str) -> bool {
     let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     plain && name.len() <= 63 && name.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
-/// A record and its folder, or why the record cannot be read.
+/// A record's directory, and the record or its read error.
 type Found = (PathBuf, io::Result<Record>);
 
-/// The records of a pod.
+/// Lists the records of a pod.
 pub(super) fn of_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<Found>> {
     let entries = match fs::read_dir(folder(data_dir, uid)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -141,7 +142,7 @@ pub(super) fn of_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// The records of all pods.
+/// Lists the records of all pods.
 pub(super) fn all(data_dir: &Path) -> io::Result<Vec<Found>> {
     let mut all = Vec::new();
     let pods = match fs::read_dir(data_dir.join("pods")) {
@@ -174,20 +175,20 @@ mod tests {
         }
         let done = folder(data.path(), "done").join("pv");
         Record { driver: "x".to_owned(), handle: "h".to_owned(), ..Record::of("pv") }.write(&done).expect("written");
-        fs::write(done.join(HALF), "{").expect("the machine stopped here");
+        fs::write(done.join(HALF), "{").expect("partial file written");
         Record::remove(&done).expect("removed");
         assert!(!done.exists());
         assert_eq!(all(data.path()).expect("read").len(), 1);
         assert!(of_pod(data.path(), "other").expect("nothing").is_empty());
         let dir = folder(data.path(), "u").join("bad");
         fs::create_dir(&dir).expect("made");
-        assert_eq!(Record::read(&dir).expect("nothing was asked"), None);
+        assert_eq!(Record::read(&dir).expect("no record"), None);
         for text in ["", "{}", r#"{"driverName": "../../etc", "volumeHandle": "h"}"#] {
             fs::write(dir.join(FILE), text).expect("written");
             assert!(Record::read(&dir).is_err(), "{text}");
         }
         let whole = of_pod(data.path(), "u").expect("read").into_iter().filter(|(_, own)| own.is_ok()).count();
-        assert_eq!(whole, 1, "one that is damaged hides no other");
+        assert_eq!(whole, 1, "a corrupt record does not hide the others");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a pod wants of a driver, and how the driver is asked for it. Pure.
+//! CSI volume parameters and construction of Node service requests. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,16 +17,16 @@ use super::record::Record;
 /// Namespace and name of a Secret.
 pub(super) type SecretName = (String, String);
 
-/// A volume as a pod wants it.
+/// Parameters of a pod's CSI volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::volumes) struct Wanted {
     pub(super) record: Record,
     pub(super) fs_type: String,
     pub(super) mount_options: Vec<String>,
-    /// Those of the volume, as the API names them.
+    /// Kubernetes access modes of the volume.
     pub(super) access_modes: Vec<String>,
     pub(in crate::volumes) read_only: bool,
-    /// What the driver has told of it when it was made.
+    /// Volume attributes, which the driver returned at provisioning.
     pub(super) attributes: BTreeMap<String, String>,
     pub(super) stage_secret: Option<SecretName>,
     pub(super) publish_secret: Option<SecretName>,
@@ -34,7 +34,7 @@ pub(in crate::volumes) struct Wanted {
 }
 
 impl Wanted {
-    /// What a claim is bound to.
+    /// Creates the parameters of a claim's PersistentVolume.
     pub(in crate::volumes) fn claimed(
         volume: &PersistentVolume,
         source: CSIPersistentVolumeSource,
@@ -65,7 +65,7 @@ impl Wanted {
         }
     }
 
-    /// One that a pod brings itself, and that goes with it.
+    /// Creates the parameters of an inline ephemeral volume.
     pub(in crate::volumes) fn inline(name: &str, source: CSIVolumeSource, pod: &Pod) -> Self {
         let namespace = pod.namespace().unwrap_or_default();
         let handle = format!("csi-{}", digest(&format!("{}{name}", pod.uid().unwrap_or_default())));
@@ -89,22 +89,23 @@ impl Wanted {
         &self.record
     }
 
-    /// What messages call it.
+    /// Returns the name used in messages.
     pub(in crate::volumes) fn name(&self) -> String {
         self.record.name.clone()
     }
 
-    /// It is a disk for the pod, not a file system.
+    /// Returns whether the volume mode is Block.
     pub(in crate::volumes) fn is_disk(&self) -> bool {
         self.record.disk
     }
 
-    /// Whether the volume is for one node at a time.
+    /// Returns whether the volume has a single-node access mode.
     pub(super) fn has_one_node(&self) -> bool {
         self.access_modes.iter().any(|mode| ["ReadWriteOnce", "ReadWriteOncePod"].contains(&&**mode))
     }
 
-    /// The first access mode in the words of CSI. Some drivers tell one pod from several, others only nodes.
+    /// Maps the first access mode to CSI. Only drivers with `SINGLE_NODE_MULTI_WRITER` distinguish one pod from
+    /// several.
     fn mode(&self, can: Capabilities) -> Mode {
         match (self.access_modes.first().map(String::as_str), can.single_node_multi_writer) {
             (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
@@ -116,15 +117,15 @@ impl Wanted {
     }
 }
 
-/// What the requests about a volume have in common.
+/// Builds the Node service requests for a volume.
 pub(super) struct Order<'a> {
     pub(super) wanted: &'a Wanted,
     pub(super) can: Capabilities,
-    /// The pod's group.
+    /// The pod's `fsGroup`.
     pub(super) group: Option<u32>,
-    /// What its attachment has brought.
+    /// Attachment metadata from the VolumeAttachment.
     pub(super) publish_context: BTreeMap<String, String>,
-    /// As the driver knows the paths.
+    /// Paths as the driver sees them.
     pub(super) target: String,
     pub(super) staging: String,
 }
@@ -163,7 +164,7 @@ impl Order<'_> {
         }
     }
 
-    /// `told` is what the driver wants to know beyond the volume's own attributes.
+    /// Builds a publish request. `extra_context` is added to the volume attributes.
     pub(super) fn publish(&self, told: Vec<(String, String)>, secrets: Fields) -> NodePublishVolumeRequest {
         NodePublishVolumeRequest {
             volume_id: self.wanted.record.handle.clone(),
@@ -177,7 +178,7 @@ impl Order<'_> {
         }
     }
 
-    /// Asks for so many bytes.
+    /// Builds a request to expand the volume to `size` bytes.
     pub(super) fn expand(&self, size: i64, secrets: Fields) -> NodeExpandVolumeRequest {
         NodeExpandVolumeRequest {
             volume_id: self.wanted.record.handle.clone(),
@@ -229,7 +230,7 @@ mod tests {
         let context: BTreeMap<_, _> = asked.volume_context.into_iter().collect();
         assert_eq!(format!("{context:?}"), r#"{"pod": "p", "size": "big"}"#);
         assert_eq!(asked.publish_context["device"], "sda");
-        // A driver that does not stage is told no path for it, and one that knows no groups none.
+        // The staging path and mount group are sent only to drivers with those capabilities.
         let asked = order(&wanted, Capabilities::default()).publish(Vec::new(), HashMap::new());
         assert_eq!(asked.staging_target_path, "");
         assert!(format!("{:?}", asked.volume_capability).contains("volume_mount_group: \"\""));

@@ -1,4 +1,4 @@
-//! From a driver to a pod: attached, staged, published.
+//! CSI volume setup: wait for attachment, stage and publish.
 
 use std::collections::HashMap;
 use std::fs;
@@ -23,16 +23,17 @@ use crate::volumes::payload::Owner;
 use crate::volumes::underway::Step;
 use crate::volumes::{VolumeError, blocking, on_root_mismatch, ownership, tree};
 
-/// What the tokens for a driver are called.
+/// Key under which service account tokens are passed to a driver.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 impl Csi {
-    /// Makes a volume ready for a pod. Idempotent, and may be dropped at any time.
+    /// Sets up a volume for a pod. Idempotent and cancel-safe.
     pub(in crate::volumes) async fn set_up(&self, pod: &Pod, wanted: &Wanted, step: &Step) -> Result<(), String> {
         let uid = pod.uid().unwrap_or_default();
         let place = Place::of(&self.data_dir, &uid, &wanted.record);
         let unreadable = |error: std::io::Error| format!("cannot use {}: {error}", place.dir.display());
-        // What an earlier agent has left needs no driver, which may be gone. A record that cannot be read is written again.
+        // A volume published before an agent restart does not need its driver, which may be gone. An unreadable record
+        // is rewritten.
         let before = match Record::read(&place.dir) {
             Ok(known) => known.map_or(Progress::Wanted, |known| known.progress),
             Err(_) => Progress::Asked,
@@ -72,7 +73,7 @@ impl Csi {
         record.write(&place.dir).map_err(unreadable)
     }
 
-    /// Has a driver show a volume to a pod at `target`, or bring what it shows up to date.
+    /// Publishes or republishes a volume at `target`, and applies `fsGroup`.
     pub(super) async fn publish(
         &self,
         pod: &Pod,
@@ -93,14 +94,14 @@ impl Csi {
             let (target, on_mismatch) = (target.to_owned(), on_root_mismatch(pod));
             let given = blocking(move || {
                 ownership::give_all(&target, group, on_mismatch)
-                    .map_err(VolumeError::io("give the pod's group", target))
+                    .map_err(VolumeError::io("apply fsGroup to", target))
             });
             given.await.map_err(|error| chain(&error))?;
         }
         Ok(())
     }
 
-    /// The tokens that a driver wants, as JSON by their audiences.
+    /// Returns the tokens that a driver requests, as JSON keyed by audience.
     async fn tokens(&self, pod: &Pod, policy: &Policy) -> Result<String, String> {
         let uid = pod.uid().unwrap_or_default();
         let known = Arc::clone(self.tokens.lock().unwrap_or_else(PoisonError::into_inner).entry(uid).or_default());
@@ -126,7 +127,7 @@ impl Csi {
         let secret = secret.ok_or_else(|| format!("secret {namespace}/{name} not found"))?;
         let text = |(key, value): (&String, &corten_api::k8s_openapi::ByteString)| {
             let text = String::from_utf8(value.0.clone())
-                .map_err(|_| format!("{key:?} of secret {namespace}/{name} is no text"));
+                .map_err(|_| format!("{key:?} of secret {namespace}/{name} is not valid UTF-8"));
             Ok((key.clone(), text?))
         };
         secret.data.iter().flatten().map(text).collect()
@@ -135,20 +136,21 @@ impl Csi {
 
 fn make_dir(path: &Path) -> Result<(), String> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o750).create(path);
-    made.map_err(|error| format!("cannot make {}: {error}", path.display()))
+    made.map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 
-/// Whether a driver has put there what it should. A link could lead anywhere on the machine.
+/// Checks that the driver published a directory or block device. Symlinks are rejected, because they could point
+/// anywhere on the host.
 pub(in crate::volumes) fn check(target: &Path, disk: bool) -> Result<(), String> {
-    // Without a question to whoever serves it, who may be silent.
+    // STATX_DONT_SYNC avoids contacting a storage server that may be unresponsive.
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     let found = statx(CWD, target, flags, StatxFlags::TYPE).map(|own| FileType::from_raw_mode(own.stx_mode.into()));
     let what = if disk { "block device" } else { "folder" };
     match found {
         Ok(kind) if kind == if disk { FileType::BlockDevice } else { FileType::Directory } => Ok(()),
-        Ok(_) => Err(format!("its driver has published it, but {} is no {what}", target.display())),
+        Ok(_) => Err(format!("the driver published the volume, but {} is not a {what}", target.display())),
         Err(error) => {
-            Err(format!("its driver has published it, but there is no {what} at {}: {error}", target.display()))
+            Err(format!("the driver published the volume, but there is no {what} at {}: {error}", target.display()))
         }
     }
 }
@@ -183,7 +185,7 @@ mod tests {
         assert_ne!(tokens("u2", "a").await, first);
         assert_eq!(api.tokens(), 3);
         csi.unmount("u1").await.expect("it has no volumes");
-        assert!(tokens("u1", "a").await.contains("token-4"), "nothing is kept of a pod that has gone");
+        assert!(tokens("u1", "a").await.contains("token-4"), "tokens of a removed pod are dropped");
     }
 
     #[test]
@@ -195,7 +197,7 @@ mod tests {
         std::os::unix::fs::symlink("/", path("link")).expect("linked");
         for (name, works) in [("folder", true), ("file", false), ("link", false), ("none", false)] {
             assert_eq!(check(&path(name), false).is_ok(), works, "{name}");
-            assert!(check(&path(name), true).is_err(), "{name} is no disk");
+            assert!(check(&path(name), true).is_err(), "{name} is not a block device");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Giving volumes back to their drivers.
+//! CSI volume teardown: unpublish and unstage.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -13,12 +13,12 @@ use super::place::{Place, seen};
 use super::record::{self, Progress, Record};
 use crate::volumes::{VolumeError, blocking, tree};
 
-/// How long a driver may go on with what it was asked before, until the pod is told.
+/// How long to wait for an earlier call on the volume before reporting an error.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Csi {
-    /// Gives back all volumes of a pod, for which nobody works any more. Idempotent. What a driver does not take back stays as it
-    /// is, for the next time.
+    /// Tears down all CSI volumes of a pod whose setup operations have been stopped. Idempotent. A volume that fails is
+    /// left for the next attempt.
     pub(in crate::volumes) async fn unmount(&self, uid: &str) -> Result<(), String> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         let mut failed = None;
@@ -37,9 +37,10 @@ impl Csi {
     }
 
     async fn take_back(&self, uid: &str, dir: &Path, volume: &Record) -> Result<(), String> {
-        // Until the record is gone: of two pods that end together, the second one must not take the first for a user.
+        // Hold the lock until the record is removed: if two pods stop together, the second must not count the first as
+        // a user.
         let turn = tokio::time::timeout(PATIENCE, self.turns.take(volume.id())).await;
-        let turn = turn.map_err(|_| format!("driver {} still works on it", volume.driver))?;
+        let turn = turn.map_err(|_| format!("driver {} still has an operation in progress on it", volume.driver))?;
         if volume.progress > Progress::Wanted {
             let driver = self.drivers.get(&volume.driver).await?;
             let place = Place::of(&self.data_dir, uid, volume);
@@ -56,8 +57,9 @@ impl Csi {
         Ok(())
     }
 
-    /// What cannot be read may be the same volume: its data matters more than a mount that stays. Who only wants it waits for its
-    /// turn, and stages it anew.
+    /// Returns whether another pod uses the volume. An unreadable record counts as a user: a leftover mount is safer
+    /// than data loss. A pod that has not called the driver yet does not count; it waits for the lock and stages the
+    /// volume again.
     fn is_used_by_others(&self, own: &Path, volume: &Record) -> bool {
         let is_it = |other: &io::Result<Record>| {
             other.as_ref().map_or(true, |other| other.progress > Progress::Wanted && other.id() == volume.id())
@@ -66,18 +68,18 @@ impl Csi {
     }
 }
 
-/// Removes a record that cannot be read, if nothing is mounted beside it any more.
+/// Removes an unreadable record, provided that nothing is mounted in its directory.
 fn forget(dir: &Path, error: &io::Error) -> Result<(), String> {
     let mounted = tree::mounts_below(dir).map_err(|error| error.to_string())?;
     if let Some(place) = mounted.first() {
         return Err(format!("its record cannot be read ({error}), and {} is still mounted", place.display()));
     }
-    tracing::warn!(folder = %dir.display(), %error, "a volume is forgotten, since its record cannot be read");
+    tracing::warn!(folder = %dir.display(), %error, "discarding unreadable CSI volume record");
     tree::remove(dir).map_err(|error| error.to_string())
 }
 
-/// Removes the mount point that a driver has left, and what it has left mounted there. Files that are not behind a mount are
-/// somebody's data: they stay, and are told of.
+/// Removes a mount point left by a driver, unmounting anything still on it. Files that are not behind a mount may be
+/// user data: they are kept and cause an error.
 async fn remove(path: PathBuf) -> Result<(), String> {
     let removed = blocking(move || remove_empty(&path).map_err(VolumeError::io("remove", path))).await;
     removed.map_err(|error| corten_base::chain(&error))
@@ -96,7 +98,7 @@ fn remove_empty(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // The folders that were made for it alone.
+    // Also remove the parent directory if it is empty.
     let _ = path.parent().map(fs::remove_dir);
     Ok(())
 }

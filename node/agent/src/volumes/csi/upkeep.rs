@@ -1,4 +1,4 @@
-//! What a volume needs while its pod runs: to grow with its claim, and to be published again if its driver wants that.
+//! Maintenance of published CSI volumes: online expansion and periodic republishing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,14 @@ use super::request::{Order, Wanted};
 use crate::sources::PodSources;
 use crate::volumes::payload::Owner;
 
-/// Time between two publications, about as upstream.
+/// Interval between republish calls, similar to upstream.
 const AGAIN: Duration = Duration::from_secs(90);
-/// Conditions of a claim that are over when the node has done its part.
+/// Claim conditions that are cleared when node expansion completes.
 const OVER: [&str; 3] = ["Resizing", "FileSystemResizePending", "NodeResizeError"];
 
 impl Csi {
-    /// Looks after the volumes of a pod, each with the name of its claim if it has one, until it is dropped.
+    /// Expands and republishes a pod's volumes until the future is dropped. Each volume comes with its claim name, if
+    /// any.
     pub(in crate::volumes) async fn keep(
         self: Arc<Self>,
         pod: Arc<Pod>,
@@ -53,7 +54,7 @@ impl Csi {
                     Ok(wants) => repeats |= wants,
                     Err(why) => {
                         repeats = true;
-                        tracing::warn!(volume = wanted.record.name, why, "a volume is not up to date");
+                        tracing::warn!(volume = wanted.record.name, why, "cannot republish volume");
                     }
                 }
             }
@@ -72,7 +73,7 @@ impl Csi {
         }
     }
 
-    /// Publishes a volume again if its driver wants that and it `is_due`; whether the driver wants it.
+    /// Republishes a volume if its driver requires that and `is_due` is set. Returns whether the driver requires it.
     async fn republish(&self, pod: &Pod, wanted: &Wanted, is_due: bool) -> Result<bool, String> {
         let policy = self.policy(&wanted.record.driver).await?;
         if !policy.wants_republish() || !is_due {
@@ -85,7 +86,7 @@ impl Csi {
         self.publish(pod, (&driver, &turn), &policy, &order, &place.target).await.map(|()| true)
     }
 
-    /// An order for a volume that the pod has already.
+    /// Returns a request builder for an already published volume.
     async fn order<'a>(
         &self,
         pod: &Pod,
@@ -99,7 +100,7 @@ impl Csi {
         Ok(Order { wanted, can, group: Owner::of(pod).group, publish_context, target, staging })
     }
 
-    /// Lets the file system have the room that its volume has got.
+    /// Expands the file system if the volume has grown, and updates the claim's status.
     async fn grow(&self, pod: &Pod, wanted: &Wanted, used: &PodSources, claim: &str) -> Result<(), String> {
         let Some(claim) = used.claim(claim).await? else { return Ok(()) };
         if wanted.read_only || !wants_more(&claim) {
@@ -108,7 +109,7 @@ impl Csi {
         let volume = self.sources.volume(&wanted.record.name).await?;
         let size = volume.and_then(|volume| volume.spec?.capacity?.remove("storage"));
         let Some(size) = size.filter(|size| bytes(Some(size)) > bytes(granted(&claim))) else {
-            // The claim changes once the volume has grown.
+            // The claim is updated again once the controller has expanded the volume.
             return Ok(());
         };
         let driver = self.drivers.get(&wanted.record.driver).await?;
@@ -126,9 +127,9 @@ impl Csi {
         let patch = Patch::Merge(grown(&claim, &size));
         let written = claims.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await;
         match written {
-            // Another pod has the same claim, and was faster.
+            // Another pod with the same claim updated it first.
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(()),
-            written => written.map_err(|error| format!("cannot tell the new size: {}", chain(&error)))?,
+            written => written.map_err(|error| format!("cannot update the claim's capacity: {}", chain(&error)))?,
         };
         let (name, node) = (&wanted.record.name, self.sources.node_name());
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
@@ -158,7 +159,7 @@ fn wants_more(claim: &PersistentVolumeClaim) -> bool {
     bytes(wanted) > bytes(granted(claim))
 }
 
-/// How a claim changes whose volume has grown.
+/// Returns the claim status patch for a completed expansion.
 fn grown(claim: &PersistentVolumeClaim, size: &Text) -> serde_json::Value {
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     let left: Vec<_> = conditions.into_iter().filter(|own| !OVER.contains(&&*own.type_)).collect();

@@ -1,7 +1,7 @@
-//! Pods that are made through the socket, by a kubelet or `crictl`.
+//! CRI sandboxes: pods created through the CRI socket by a kubelet or `crictl`.
 //!
-//! They run in a runtime of their own: the node's agent removes what it does not know, and never sees these. What they were
-//! asked to be is in `records`; `spec` says what the runtime is told, `view` what is told of them.
+//! They run in a separate runtime instance that the agent never sees, because the agent removes pods it does not know.
+//! `records` persists their configs, `spec` converts them to runtime specs, and `view` builds their CRI status.
 
 mod records;
 mod spec;
@@ -29,44 +29,44 @@ use super::view::nanoseconds;
 use super::{Pod, status};
 use records::{Container, Records, Sandbox};
 
-/// How long a container that is killed may take to end.
+/// Time to wait for a killed container to exit.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What [`Made`] needs.
+/// Dependencies of [`CriSandboxes`].
 pub struct Making {
-    /// Holds what the pods were asked to be.
+    /// Directory of the sandbox records.
     pub folder: PathBuf,
-    /// Runs these pods and no others.
+    /// Runtime instance used only for these sandboxes.
     pub runtime: Arc<dyn Runtime>,
-    /// Connects them, and knows no others, either.
+    /// Network instance used only for these sandboxes.
     pub network: Arc<dyn Network>,
-    /// The node's images.
+    /// The node's image store.
     pub images: Arc<dyn Images>,
-    /// Resolver configuration of pods that have none of their own.
+    /// Default `resolv.conf` for sandboxes without a DNS config.
     pub resolv_conf: PathBuf,
-    /// Time of day.
+    /// Clock.
     pub clock: Clock,
-    /// For ids.
+    /// Source of IDs.
     pub random: Random,
 }
 
-/// The pods that were made through the socket.
+/// Manager of the sandboxes created through the CRI socket.
 pub struct Made {
     own: Making,
     records: Records,
     /// The node's host name.
     node: String,
-    /// Changes whenever a container ends.
+    /// Notified whenever a container exits.
     ends: watch::Sender<()>,
-    /// Whether the machine is about to go off. Held by whoever starts something, for as long as that takes.
+    /// Whether the node is shutting down. The read lock is held for the duration of every start.
     is_closing: RwLock<bool>,
 }
 
 impl Made {
-    /// Finds the pods of an earlier process, and goes on with them.
+    /// Loads and adopts the sandboxes of a previous process.
     ///
     /// # Errors
-    /// If the folder cannot be used.
+    /// If the records directory cannot be used.
     pub async fn open(own: Making) -> io::Result<Arc<Self>> {
         let records = Records::open(own.folder.clone())?;
         let ends = watch::Sender::new(());
@@ -82,28 +82,29 @@ impl Made {
         Ok(Arc::new(made))
     }
 
-    /// Links are still there, but ports of the node are known to the earlier process alone.
+    /// Restores networking after a restart: links survive, but host port mappings were known only to the previous
+    /// process.
     async fn connect_again(&self) {
         let pods: Vec<Sandbox> = self.records.list().into_iter().filter(|pod| pod.is_ready).collect();
         let ids: Vec<String> = pods.iter().map(|pod| pod.id.clone()).collect();
         if let Err(error) = self.own.network.retain(&ids).await {
-            tracing::warn!(%error, "cannot remove the links of pods that are gone");
+            tracing::warn!(%error, "cannot remove stale pod network links");
         }
         for pod in pods {
             let ports = spec::host_ports(&pod.config).unwrap_or_default();
             if !ports.is_empty()
                 && let Err(error) = self.own.network.expose(&pod.id, &ports).await
             {
-                tracing::warn!(pod = pod.id, %error, "cannot open the ports of a pod again");
+                tracing::warn!(pod = pod.id, %error, "cannot restore host ports");
             }
         }
     }
 
-    /// Ends all containers, since the machine is about to go off. None starts from now on.
+    /// Stops all containers for node shutdown, and rejects further starts.
     pub async fn shut_down(self: &Arc<Self>) {
         *self.is_closing.write().await = true;
         let pods = self.own.runtime.list().await.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot end the pods that were made through the CRI socket");
+            tracing::error!(%error, "cannot list CRI sandboxes for shutdown");
             Vec::new()
         });
         let mut ends = JoinSet::new();
@@ -115,18 +116,18 @@ impl Made {
         }
         while let Some(ended) = ends.join_next().await {
             if let Ok(Err(error)) = ended {
-                tracing::warn!(%error, "cannot end a container that was made through the CRI socket");
+                tracing::warn!(%error, "cannot stop a CRI sandbox container");
             }
         }
     }
 
-    /// To be held while something starts.
+    /// Returns a guard to hold during a start; fails if the node is shutting down.
     async fn starting(&self) -> Result<RwLockReadGuard<'_, bool>, Status> {
         let is_closing = self.is_closing.read().await;
-        if *is_closing { Err(Status::unavailable("the machine is about to go off")) } else { Ok(is_closing) }
+        if *is_closing { Err(Status::unavailable("the node is shutting down")) } else { Ok(is_closing) }
     }
 
-    /// Where they run.
+    /// Returns the runtime of the sandboxes.
     pub(super) fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.own.runtime
     }
@@ -142,7 +143,7 @@ impl Made {
         Ok(records.iter().map(pod).collect())
     }
 
-    /// A pod as the node's server finds it: its containers are named by their ids.
+    /// Returns a lookup through which the streaming server finds a sandbox. Containers are named by their IDs.
     pub(super) fn lookup(&self, pod: &Pod) -> Result<Lookup, Status> {
         let id = &pod.state.uid;
         let runs = |id: &str| pod.state.containers.iter().any(|own| own.id == id && own.exit.is_none());
@@ -164,25 +165,25 @@ impl Made {
         Ok(Lookup::of(Arc::clone(&self.own.runtime), NAMESPACE, id, view))
     }
 
-    /// Makes a pod; its id.
+    /// Creates a sandbox and returns its ID.
     pub(super) async fn run(&self, request: RunPodSandboxRequest) -> Result<String, Status> {
         let _starting = self.starting().await?;
         let RunPodSandboxRequest { config, runtime_handler: handler } = request;
         if !handler.is_empty() && !self.own.runtime.has_handler(&handler) {
             return Err(Status::invalid_argument(format!("no runtime for {handler:?} is configured")));
         }
-        // As short as a pod's UID: it is part of the path of a socket.
+        // Keep the ID as short as a pod UID: it is part of a socket path.
         let (id, created_at) = (self.digits(1), nanoseconds(self.own.clock.now()));
         let own = Sandbox { id, config: config.unwrap_or_default(), handler, created_at, ..Sandbox::default() };
         let (spec, ports) = (spec::pod(&own, &self.node)?, spec::host_ports(&own.config)?);
         let (id, config) = (own.id.clone(), own.config.clone());
-        // First of all: what follows is found by it, should this process die.
+        // Write the record first, so that everything created later can be found after a crash.
         self.records.add(own)?;
         let setting_up = async {
             let state = self.own.runtime.create_pod(spec).await.map_err(status)?;
             let ips = self.connect(&state, &ports).await.map_err(status)?;
             write_files(&self.records.folder(&id), &config, &ips, (&self.node, &self.own.resolv_conf))
-                .map_err(|error| Status::unknown(format!("cannot write the files of the pod: {error}")))?;
+                .map_err(|error| Status::unknown(format!("cannot write the sandbox's /etc files: {error}")))?;
             self.records.change(&id, |own| {
                 own.ips = ips.iter().map(ToString::to_string).collect();
                 own.is_ready = true;
@@ -194,7 +195,7 @@ impl Made {
             Ok(()) => Ok(id),
             Err(error) => {
                 if let Err(error) = self.remove(&id).await {
-                    tracing::warn!(pod = id, %error, "cannot remove what was made of a pod");
+                    tracing::warn!(pod = id, %error, "cannot clean up a partially created sandbox");
                 }
                 Err(error)
             }
@@ -208,32 +209,32 @@ impl Made {
         Ok(ips)
     }
 
-    /// Kills what runs in a pod and frees its address. What has ended can still be looked at. Idempotent.
+    /// Kills a sandbox's containers and releases its IP. Exited containers can still be inspected. Idempotent.
     pub(super) async fn stop(&self, id: &str) -> Result<(), Status> {
         let mut started = Vec::new();
-        // Nothing starts in it from now on.
+        // Prevent further container starts.
         self.records.change(id, |own| {
             own.is_ready = false;
             own.ips.clear();
             started.extend(own.containers.iter().filter(|own| own.started_at != 0).map(|own| own.id.clone()));
             Ok(())
         })?;
-        // All of them: when a pod's supervisor has died, nobody knows which still run.
+        // Kill every started container: if the shim has died, it is unknown which are still running.
         for own in started {
             self.kill(id, &own).await?;
         }
         self.own.network.detach(id).await.map_err(status)
     }
 
-    /// Removes a pod with all that is in it. Idempotent.
+    /// Removes a sandbox and its containers. Idempotent.
     pub(super) async fn remove(&self, id: &str) -> Result<(), Status> {
         self.own.network.detach(id).await.map_err(status)?;
         self.own.runtime.remove_pod(id).await.map_err(status)?;
-        // Last of all: whatever is left is found by it.
+        // Remove the record last: it is needed to find any leftovers.
         self.records.remove(id)
     }
 
-    /// Takes note of a container, whose images are here; its id.
+    /// Records a new container and returns its ID. Its images must be present.
     pub(super) fn create(&self, pod: &str, config: ContainerConfig, image: &Image) -> Result<String, Status> {
         let id = self.digits(2);
         let created_at = nanoseconds(self.own.clock.now());
@@ -243,10 +244,10 @@ impl Made {
                 return Err(not_ready(&pod.id));
             }
             if let Some(other) = pod.containers.iter().find(|other| other.config.metadata == own.config.metadata) {
-                let why = format!("container {} has this name and attempt already", other.id);
+                let why = format!("container {} already has this name and attempt", other.id);
                 return Err(Status::already_exists(why));
             }
-            // What could never start is refused now.
+            // Reject now a config that could never start.
             spec::container(pod, &own, image, &self.records.folder(&pod.id), &self.node)?;
             pod.containers.push(own);
             Ok(())
@@ -254,7 +255,7 @@ impl Made {
         Ok(id)
     }
 
-    /// A container that may run, and its pod.
+    /// Returns a container and its sandbox; fails if the sandbox is not ready.
     fn of_ready(&self, pod: &str, id: &str) -> Result<(Sandbox, Container), Status> {
         let (sandbox, own) = self.records.container(pod, id)?;
         if sandbox.is_ready { Ok((sandbox, own)) } else { Err(not_ready(pod)) }
@@ -269,7 +270,7 @@ impl Made {
         let now = nanoseconds(self.own.clock.now());
         self.records.change_container(pod, id, |own| {
             if own.started_at != 0 {
-                return Err(Status::failed_precondition(format!("container {id} was started before")));
+                return Err(Status::failed_precondition(format!("container {id} was already started")));
             }
             own.started_at = now;
             Ok(())
@@ -280,7 +281,7 @@ impl Made {
         };
         let started = Box::pin(started).await;
         let Err(error) = started else {
-            // Whoever has stopped or removed it meanwhile did not see it run.
+            // A concurrent stop or remove did not see this container running, so clean it up here.
             let Err(why) = self.of_ready(pod, id) else { return Ok(()) };
             self.own.runtime.remove_container(pod, id).await.map_err(status)?;
             return Err(why);
@@ -292,7 +293,7 @@ impl Made {
         Err(status(error))
     }
 
-    /// Asks a container to end, and kills it when its time is over. Returns when it has ended.
+    /// Sends a container its stop signal and kills it after `grace`. Returns when it has exited.
     pub(super) async fn stop_container(&self, pod: &str, id: &str, time: Duration) -> Result<(), Status> {
         if !self.runs(pod, id).await? {
             return Ok(());
@@ -300,7 +301,7 @@ impl Made {
         if !time.is_zero() {
             let (_, own) = self.records.container(pod, id)?;
             let image = self.own.images.find(&own.image).await.ok().flatten().unwrap_or_default();
-            // If it has ended by itself, that is seen at once.
+            // Ignore errors: if the container has already exited, the wait returns immediately.
             let _ = self.own.runtime.signal(pod, id, image.signal()).await;
             if self.has_ended(pod, id, time).await? {
                 return Ok(());
@@ -315,7 +316,7 @@ impl Made {
             return Ok(());
         }
         killed.map_err(status)?;
-        Err(Status::deadline_exceeded(format!("container {id} was killed and does not end")))
+        Err(Status::deadline_exceeded(format!("container {id} did not exit after being killed")))
     }
 
     async fn runs(&self, pod: &str, id: &str) -> Result<bool, Status> {
@@ -324,7 +325,7 @@ impl Made {
         Ok(pod.is_some_and(|pod| pod.containers.iter().any(|own| own.id == id && own.exit.is_none())))
     }
 
-    /// Whether a container ends within this time.
+    /// Waits for a container to exit. Returns whether it did so within `timeout`.
     async fn has_ended(&self, pod: &str, id: &str, time: Duration) -> Result<bool, Status> {
         let mut ends = self.ends.subscribe();
         let end = async {
@@ -337,7 +338,7 @@ impl Made {
         tokio::time::timeout(time, end).await.unwrap_or(Ok(false))
     }
 
-    /// Kills a container that still runs, and removes it, but not its log. Idempotent.
+    /// Removes a container, killing it if it is running. Its log is kept. Idempotent.
     pub(super) async fn remove_container(&self, pod: &str, id: &str) -> Result<(), Status> {
         self.own.runtime.remove_container(pod, id).await.map_err(status)?;
         self.records.change(pod, |pod| {
@@ -346,10 +347,10 @@ impl Made {
         })
     }
 
-    /// Changes the limits of a container, also before it starts.
+    /// Updates a container's limits, whether or not it has started.
     pub(super) async fn update(&self, pod: &str, id: &str, limits: LinuxContainerResources) -> Result<(), Status> {
         let before = self.records.container(pod, id)?.1.config.linux.and_then(|linux| linux.resources);
-        // All of them: a quota means nothing without its period, which may be that of before.
+        // Merge with the previous limits: a new quota may depend on the old period.
         let limits = spec::changed(before.unwrap_or_default(), limits);
         if self.runs(pod, id).await? {
             self.own.runtime.update(pod, Some(id), spec::limits(&limits)).await.map_err(status)?;
@@ -360,7 +361,7 @@ impl Made {
         })
     }
 
-    /// So many times 32 hex digits that nothing else has.
+    /// Returns a random ID of `blocks` times 32 hex digits.
     fn digits(&self, times: usize) -> String {
         let bytes = (0..times).flat_map(|_| self.own.random.bytes16());
         bytes.map(|byte| format!("{byte:02x}")).collect()
@@ -371,10 +372,10 @@ fn not_ready(pod: &str) -> Status {
     Status::failed_precondition(format!("pod sandbox {pod} is not ready"))
 }
 
-/// The namespace under which the node's server finds a pod of [`Made::lookup`].
+/// Namespace under which the streaming server finds a pod from [`CriSandboxes::lookup`].
 pub(super) const NAMESPACE: &str = "made";
 
-/// A pod that the runtime has forgotten, or not made yet.
+/// Returns a placeholder state for a sandbox that the runtime has lost or not created yet.
 fn lost(own: &Sandbox) -> PodState {
     let metadata = own.config.metadata.clone().unwrap_or_default();
     PodState {
@@ -387,8 +388,8 @@ fn lost(own: &Sandbox) -> PodState {
     }
 }
 
-/// Writes what all containers of a pod find below `/etc`. What nobody says is as on the node, whose host name and resolver
-/// configuration these are.
+/// Writes the `/etc` files shared by a sandbox's containers. `node` holds the node's host name and `resolv.conf` path,
+/// which are the defaults.
 fn write_files(folder: &Path, own: &PodSandboxConfig, ips: &[IpAddr], node: (&str, &Path)) -> io::Result<()> {
     let of_node = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let name = spec::host_name(own, node.0);
@@ -399,17 +400,17 @@ fn write_files(folder: &Path, own: &PodSandboxConfig, ips: &[IpAddr], node: (&st
     for (file, text) in spec::FILES.iter().zip([hosts, format!("{name}\n"), resolver]) {
         let path = folder.join(file);
         fs::write(&path, text)?;
-        // For all users of the container.
+        // Readable by every user in the container.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
     }
     Ok(())
 }
 
-/// Makes the folders that a container's log and mounts take for granted, as other runtimes do.
+/// Creates missing log and mount source directories, as other runtimes do.
 fn make_folders(spec: &ContainerSpec) -> Result<(), String> {
     let mounted = spec.mounts.iter().filter(|own| own.image.is_none() && !own.source.exists()).map(|own| &*own.source);
     for path in mounted.chain(spec.log_path.parent()) {
-        fs::create_dir_all(path).map_err(|error| format!("cannot make {}: {error}", path.display()))?;
+        fs::create_dir_all(path).map_err(|error| format!("cannot create {}: {error}", path.display()))?;
     }
     Ok(())
 }

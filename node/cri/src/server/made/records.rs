@@ -1,7 +1,7 @@
-//! What a pod and its containers were asked to be, on disk: neither the kernel nor a pod's supervisor knows it.
+//! Persistent records of sandbox and container configs, which neither the kernel nor the shim keeps.
 //!
-//! `<folder>/<sandbox>/record` holds it, in the interface's own encoding. Beside it are the files that the pod's containers
-//! have in common. What runs, and how it ended, is the runtime's to tell.
+//! `<dir>/<sandbox>/record` holds a record as protobuf, next to the files shared by the sandbox's containers. Process
+//! state and exit status come from the runtime.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use prost::Message;
 
 const FILE: &str = "record";
 
-/// A pod that was made through the socket.
+/// Record of a CRI sandbox.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Sandbox {
     #[prost(string, tag = "1")]
@@ -24,10 +24,10 @@ pub(super) struct Sandbox {
     pub(super) config: PodSandboxConfig,
     #[prost(string, tag = "3")]
     pub(super) handler: String,
-    /// Here and below: Unix time, nanoseconds; 0 for never.
+    /// Timestamps in records are Unix time in nanoseconds; 0 means unset.
     #[prost(int64, tag = "4")]
     pub(super) created_at: i64,
-    /// Whole, and not stopped yet.
+    /// Whether the sandbox is fully set up and not stopped.
     #[prost(bool, tag = "5")]
     pub(super) is_ready: bool,
     #[prost(string, repeated, tag = "6")]
@@ -36,34 +36,34 @@ pub(super) struct Sandbox {
     pub(super) containers: Vec<Container>,
 }
 
-/// A container of it.
+/// Record of a container in a CRI sandbox.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Container {
     #[prost(string, tag = "1")]
     pub(super) id: String,
     #[prost(message, required, tag = "2")]
     pub(super) config: ContainerConfig,
-    /// Id of its image.
+    /// Image ID.
     #[prost(string, tag = "3")]
     pub(super) image: String,
     #[prost(int64, tag = "4")]
     pub(super) created_at: i64,
-    /// When it was to start: a container starts once.
+    /// Time of the start attempt. A container is started only once.
     #[prost(int64, tag = "5")]
     pub(super) started_at: i64,
-    /// Why it did not start, if so.
+    /// Start error, if any.
     #[prost(string, tag = "6")]
     pub(super) failure: String,
 }
 
-/// All pods that were made through the socket.
+/// Store of all CRI sandbox records.
 pub(super) struct Records {
     folder: PathBuf,
     all: Mutex<BTreeMap<String, Sandbox>>,
 }
 
 impl Records {
-    /// Finds those of an earlier process. What is damaged is told and left alone.
+    /// Loads the records of a previous process. Corrupt records are logged and left in place.
     pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&folder)?;
         let mut all = BTreeMap::new();
@@ -74,8 +74,8 @@ impl Records {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     tracing::error!(%error, "cannot read {}: its pod is lost", path.display());
                 }
-                // Its process died before it had made anything of it, or power was lost before the record was on disk: an
-                // empty file is a record, too, of a pod without an id.
+                // The process crashed before creating anything, or power failed before the record reached the disk: an
+                // empty file decodes as a record without an ID.
                 _ => drop(fs::remove_dir_all(entry.path())),
             }
         }
@@ -86,7 +86,7 @@ impl Records {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a pod has its files.
+    /// Returns the directory of a sandbox's files.
     pub(super) fn folder(&self, id: &str) -> PathBuf {
         self.folder.join(id)
     }
@@ -95,7 +95,7 @@ impl Records {
         self.all().values().cloned().collect()
     }
 
-    /// A pod, and a container of it.
+    /// Returns a container and its sandbox.
     pub(super) fn container(&self, pod: &str, id: &str) -> Result<(Sandbox, Container), Status> {
         let pod = self.get(pod)?;
         let own = pod.containers.iter().find(|own| own.id == id).cloned();
@@ -106,11 +106,11 @@ impl Records {
         self.all().get(id).cloned().ok_or_else(|| no_sandbox(id))
     }
 
-    /// Keeps a new pod, unless there is one of the same name and attempt.
+    /// Adds a sandbox, unless one with the same name, UID and attempt exists.
     pub(super) fn add(&self, own: Sandbox) -> Result<(), Status> {
         let mut all = self.all();
         if let Some(other) = all.values().find(|other| other.config.metadata == own.config.metadata) {
-            let why = format!("pod sandbox {} has this name, UID and attempt already", other.id);
+            let why = format!("pod sandbox {} already has this name, UID and attempt", other.id);
             return Err(Status::already_exists(why));
         }
         write(&self.folder(&own.id), &own)?;
@@ -118,7 +118,7 @@ impl Records {
         Ok(())
     }
 
-    /// Changes what is known of a pod, on disk first.
+    /// Updates a sandbox record, on disk first.
     pub(super) fn change(
         &self,
         id: &str,
@@ -133,7 +133,7 @@ impl Records {
         Ok(())
     }
 
-    /// The same for a container.
+    /// Updates a container record, on disk first.
     pub(super) fn change_container(
         &self,
         pod: &str,
@@ -146,7 +146,7 @@ impl Records {
         })
     }
 
-    /// Forgets a pod, with its files.
+    /// Removes a sandbox's record and files.
     pub(super) fn remove(&self, id: &str) -> Result<(), Status> {
         let mut all = self.all();
         match fs::remove_dir_all(self.folder(id)) {
@@ -168,10 +168,10 @@ fn no_container(id: &str) -> Status {
 }
 
 fn failed(folder: &Path, error: &io::Error) -> Status {
-    Status::unknown(format!("cannot change {}: {error}", folder.display()))
+    Status::unknown(format!("cannot update {}: {error}", folder.display()))
 }
 
-/// Whole or not at all.
+/// Writes a record atomically.
 fn write(folder: &Path, own: &Sandbox) -> Result<(), Status> {
     let temporary = folder.join("record.tmp");
     fs::create_dir_all(folder)

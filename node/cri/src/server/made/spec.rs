@@ -1,5 +1,5 @@
-//! From what the interface asks for to what the runtime is told: pure. The other way round are `sandbox` and `container`, for
-//! runtimes that are told by us.
+//! Conversion of CRI configs to runtime specs. Performs no I/O. The crate's `sandbox` and `container` modules do the
+//! reverse for external runtimes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,38 +19,38 @@ use corten_grpc::tonic::Status;
 use super::records::{Container, Sandbox};
 use crate::sandbox::{PERIOD, sysctl_name};
 
-/// How long containers may take to end when the whole node is taken down: nobody tells it beforehand.
+/// Grace period of containers at node shutdown; CRI configs do not carry one.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
 
-/// Files in a pod's folder that its containers find below `/etc`, unless they mount others there.
+/// Files in a sandbox's directory that are mounted under `/etc`, unless a container mounts its own there.
 pub(super) const FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
 fn wrong(why: impl Into<String>) -> Status {
     Status::invalid_argument(why)
 }
 
-/// In which namespaces a pod is.
+/// Returns a sandbox's namespace options.
 pub(super) fn namespaces(config: &PodSandboxConfig) -> NamespaceOption {
     let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
     security.and_then(|own| own.namespace_options.clone()).unwrap_or_default()
 }
 
-/// The host name inside of a pod: that of the node if it has none of its own.
+/// Returns a sandbox's host name, defaulting to the node's.
 pub(super) fn host_name<'a>(config: &'a PodSandboxConfig, node: &'a str) -> &'a str {
     if config.hostname.is_empty() { node } else { &config.hostname }
 }
 
-/// A pod. `node` is the node's host name.
+/// Builds a pod spec. `node` is the node's host name.
 pub(super) fn pod(own: &Sandbox, node: &str) -> Result<PodSpec, Status> {
     let config = &own.config;
     let metadata = config.metadata.clone().filter(|own| !own.name.is_empty());
     let metadata = metadata.ok_or_else(|| wrong("the pod sandbox has no name"))?;
     let options = namespaces(config);
     if options.userns_options.as_ref().is_some_and(|own| own.mode() == NamespaceMode::Pod) {
-        return Err(wrong("pods that are made through this socket cannot have users of their own"));
+        return Err(wrong("user namespaces are not supported for pods created through the CRI socket"));
     }
     let linux = config.linux.clone().unwrap_or_default();
-    // In a fixed order.
+    // Sort for a deterministic order.
     let sysctls: BTreeMap<String, String> =
         linux.sysctls.into_iter().map(|(name, value)| (sysctl_name(&name), value)).collect();
     Ok(PodSpec {
@@ -72,7 +72,7 @@ pub(super) fn pod(own: &Sandbox, node: &str) -> Result<PodSpec, Status> {
     })
 }
 
-/// The service class of a pod, which a kubelet tells only by the cgroup that it has made for it.
+/// Derives a pod's QoS class from its cgroup parent, the only place where a kubelet states it.
 fn class(cgroup: &str) -> &'static str {
     match cgroup {
         "" => "BestEffort",
@@ -82,7 +82,7 @@ fn class(cgroup: &str) -> &'static str {
     }
 }
 
-/// Ports of the node that lead to a pod.
+/// Returns a sandbox's host port mappings.
 pub(super) fn host_ports(config: &PodSandboxConfig) -> Result<Vec<HostPort>, Status> {
     if namespaces(config).network() == NamespaceMode::Node {
         return Ok(Vec::new());
@@ -92,11 +92,11 @@ pub(super) fn host_ports(config: &PodSandboxConfig) -> Result<Vec<HostPort>, Sta
 
 fn host_port(own: &PortMapping) -> Result<HostPort, Status> {
     let number = |port: i32| {
-        u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| wrong(format!("{port} is no port")))
+        u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| wrong(format!("invalid port {port}")))
     };
     let address: Option<IpAddr> = match own.host_ip.as_str() {
         "" => None,
-        text => Some(text.parse().map_err(|_| wrong(format!("{text:?} is no address")))?),
+        text => Some(text.parse().map_err(|_| wrong(format!("invalid host IP {text:?}")))?),
     };
     let protocol = match own.protocol() {
         Protocol::Tcp => "TCP",
@@ -105,14 +105,14 @@ fn host_port(own: &PortMapping) -> Result<HostPort, Status> {
     };
     Ok(HostPort {
         protocol: protocol.to_owned(),
-        // What stands for all of them.
+        // The unspecified address means all addresses.
         address: address.filter(|address| !address.is_unspecified()),
         port: number(own.host_port)?,
         target: number(own.container_port)?,
     })
 }
 
-/// `/etc/resolv.conf` of a pod; `None` if it says nothing about names, so that it gets the node's.
+/// Renders a sandbox's `/etc/resolv.conf`; `None` if the DNS config is empty, so that the node's file applies.
 pub(super) fn resolv_conf(own: &DnsConfig) -> Option<String> {
     let DnsConfig { servers, searches, options } = own;
     let line = |name: &str, words: &[String]| match words {
@@ -123,7 +123,7 @@ pub(super) fn resolv_conf(own: &DnsConfig) -> Option<String> {
     Some(line("search", searches) + &servers + &line("options", options)).filter(|text| !text.is_empty())
 }
 
-/// Limits. 0 sets none, and less takes one away.
+/// Converts resource limits. 0 means unset, and a negative value removes a limit.
 pub(super) fn limits(own: &LinuxContainerResources) -> Resources {
     let set = |number: i64| Some(number).filter(|number| *number != 0);
     let period = if own.cpu_period > 0 { own.cpu_period } else { PERIOD };
@@ -145,7 +145,7 @@ pub(super) fn limits(own: &LinuxContainerResources) -> Resources {
     }
 }
 
-/// Limits after a change, which names only those that are to be others.
+/// Merges an update into the previous limits. Zero or empty fields keep their values.
 pub(super) fn changed(before: LinuxContainerResources, now: LinuxContainerResources) -> LinuxContainerResources {
     let number = |before: i64, now: i64| if now == 0 { before } else { now };
     let text = |before: String, now: String| if now.is_empty() { before } else { now };
@@ -161,7 +161,7 @@ pub(super) fn changed(before: LinuxContainerResources, now: LinuxContainerResour
     }
 }
 
-/// Where a container's log is. One that nobody names is with the pod's files.
+/// Returns a container's log path, defaulting to a file in the sandbox's directory.
 pub(super) fn log_path(pod: &Sandbox, own: &Container, folder: &Path) -> PathBuf {
     let (directory, path) = (&pod.config.log_directory, own.config.log_path.trim_start_matches('/'));
     if directory.is_empty() || path.is_empty() {
@@ -170,7 +170,7 @@ pub(super) fn log_path(pod: &Sandbox, own: &Container, folder: &Path) -> PathBuf
     Path::new(directory).join(path)
 }
 
-/// A container. `folder` has the pod's files, `node` is the node's host name.
+/// Builds a container spec. `dir` holds the sandbox's files, and `node` is the node's host name.
 pub(super) fn container(
     pod: &Sandbox,
     own: &Container,
@@ -214,8 +214,8 @@ pub(super) fn container(
         no_new_privileges: security.no_new_privs,
         seccomp: if security.privileged { Seccomp::Unconfined } else { seccomp(security.seccomp.as_ref()) },
         app_armor,
-        // Only pods with users of their own may see it all. An empty list of what to hide is also what people send who
-        // know nothing of it.
+        // Unmasking requires a user namespace. An empty list of masked paths does not request it, because clients that
+        // ignore the field send that too.
         unmasked: false,
         resources: limits(&resources),
         log_path: log_path(pod, own, folder),
@@ -236,7 +236,7 @@ fn device(own: &corten_grpc::cri::Device) -> ports::Device {
     }
 }
 
-/// What the pod has for all its containers, and what the container mounts itself.
+/// Returns the sandbox's shared `/etc` files followed by the container's own mounts.
 fn mounts(own: &[Mount], folder: &Path) -> Vec<ports::Mount> {
     let of_pod = FILES.map(|file| ports::Mount {
         source: folder.join(file),
@@ -266,7 +266,7 @@ fn mount(own: &Mount) -> ports::Mount {
 }
 
 fn user(own: &LinuxContainerSecurityContext, image: &Image) -> Result<User, Status> {
-    let number = |id: i64| u32::try_from(id).map_err(|_| wrong(format!("{id} is no id of a user or group")));
+    let number = |id: i64| u32::try_from(id).map_err(|_| wrong(format!("invalid user or group ID {id}")));
     Ok(User {
         name: if own.run_as_username.is_empty() { image.user.clone() } else { own.run_as_username.clone() },
         uid: own.run_as_user.as_ref().map(|id| number(id.value)).transpose()?,
@@ -309,7 +309,7 @@ mod tests {
         PodSandboxConfig { metadata: Some(metadata), linux: Some(linux), ..PodSandboxConfig::default() }
     }
 
-    /// What we tell other runtimes must mean the same when it is told to us.
+    /// Converting a spec to CRI and back must preserve it.
     #[test]
     fn pods_come_back_as_they_were() {
         let plain = to_sandboxes::tests::spec();

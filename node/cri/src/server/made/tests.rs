@@ -1,4 +1,4 @@
-//! Pods that are made on a machine that does not exist.
+//! Tests of CRI sandboxes on a fake runtime.
 
 use std::net::Ipv4Addr;
 
@@ -36,7 +36,7 @@ impl Place {
         Self { made: Made::open(own).await.expect("opened"), runtime, images, folder }
     }
 
-    /// A pod `web`.
+    /// Creates the sandbox `web`.
     async fn pod(&self) -> String {
         let metadata = PodSandboxMetadata { name: "web".to_owned(), ..PodSandboxMetadata::default() };
         let config = PodSandboxConfig { metadata: Some(metadata), ..PodSandboxConfig::default() };
@@ -44,7 +44,7 @@ impl Place {
         Box::pin(self.made.run(request)).await.expect("a pod")
     }
 
-    /// A container `c` in it, with these limits, that has not started.
+    /// Creates the container `c` with these limits, without starting it.
     async fn container(&self, pod: &str, limits: LinuxContainerResources) -> String {
         let config = ContainerConfig {
             metadata: Some(ContainerMetadata { name: "c".to_owned(), attempt: 0 }),
@@ -61,7 +61,7 @@ async fn nothing_starts_in_a_pod_that_is_stopped_meanwhile() {
     let place = Place::new().await;
     let pod = place.pod().await;
     let id = place.container(&pod, LinuxContainerResources::default()).await;
-    // Time enough to stop the pod.
+    // Delay the start long enough to stop the sandbox.
     place.images.set_find_delay(Duration::from_secs(1));
     let (started, stopped) = tokio::join!(Box::pin(place.made.start(&pod, &id)), place.made.stop(&pod));
     stopped.expect("stopped");
@@ -97,7 +97,7 @@ async fn all_ends_with_the_machine_and_nothing_starts_any_more() {
     Box::pin(place.made.start(&pod, &id)).await.expect("started");
     place.made.shut_down().await;
     assert!(place.runtime.pods()[0].containers.iter().all(|own| own.exit.is_some()), "{:?}", place.runtime.pods());
-    assert_eq!(place.runtime.times("signal web/c 15").len(), 1, "it was asked first");
+    assert_eq!(place.runtime.times("signal web/c 15").len(), 1, "SIGTERM was sent first");
     let refused = Box::pin(place.made.start(&pod, &id)).await;
-    assert_eq!(refused.expect_err("the machine goes off").code(), Code::Unavailable);
+    assert_eq!(refused.expect_err("the node is shutting down").code(), Code::Unavailable);
 }

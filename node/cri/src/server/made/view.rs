@@ -1,4 +1,4 @@
-//! Pods that were made through the socket, in the words of the interface: pure.
+//! CRI status of sandboxes created through the CRI socket. Performs no I/O.
 
 use std::path::Path;
 
@@ -11,11 +11,12 @@ use super::records::{Container, Sandbox};
 use super::spec::{log_path, namespaces};
 use crate::server::view::{Shown, linux, phase, process};
 
-/// Exit codes of a container that did not start, and of one whose end nobody saw, as containerd has them.
+/// Exit codes of a container that failed to start and of one whose exit is unknown, as in containerd.
 const NOT_STARTED: i32 = 128;
 const UNKNOWN: i32 = 255;
 
-/// A pod with what the runtime tells of it; `None` if that has forgotten it, as after a reboot. `folder` has its files.
+/// Builds the CRI status of a sandbox. `state` is `None` if the runtime has lost it, as after a reboot. `dir` holds its
+/// files.
 pub(super) fn shown(own: &Sandbox, state: Option<&PodState>, folder: &Path) -> Shown {
     let is_alive = state.is_some_and(|state| !state.broken);
     let mut ips = own.ips.iter().cloned();
@@ -52,7 +53,7 @@ pub(super) fn shown(own: &Sandbox, state: Option<&PodState>, folder: &Path) -> S
     Shown { status, containers: own.containers.iter().map(container).collect() }
 }
 
-/// How far a container has come.
+/// Returns the lifecycle fields of a container's status.
 fn life(own: &Container, state: Option<&ContainerState>, is_alive: bool) -> ContainerStatus {
     let ended = |exit_code, reason: &str| ContainerStatus {
         state: Phase::ContainerExited.into(),
@@ -64,10 +65,10 @@ fn life(own: &Container, state: Option<&ContainerState>, is_alive: bool) -> Cont
         ..ContainerStatus::default()
     };
     match state {
-        // Of one that ran when its pod's supervisor was lost, nobody will ever hear.
+        // A container that was running when its shim died never reports an exit.
         Some(state) if is_alive || state.exit.is_some() => process(state),
         _ if !own.failure.is_empty() => ended(NOT_STARTED, "StartError"),
-        // One that is about to start has not done so yet.
+        // A container whose start is in progress still counts as created.
         None if own.started_at == 0 || is_alive => {
             ContainerStatus { state: Phase::ContainerCreated.into(), ..ContainerStatus::default() }
         }
