@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corten_agent::{Agent, Grace, Manifests};
-use corten_apiserver::{Identity, Pki, PkiOptions, Server, SigningOrder};
+use corten_apiserver::{Identity, Server};
+use corten_pki::{Pki, PkiOptions, SigningOrder};
 use corten_base::{Clock, Random, Tasks, chain};
 use corten_client::{Candidate, Informers};
 use corten_controllers::{CertificateOrder, Signer};
@@ -163,7 +164,7 @@ impl Cluster {
             }
         });
         let node = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
-        let (own, tls, cancel) = (Arc::clone(&agent), pki.kubelet_tls()?, tasks.cancelled());
+        let (own, tls, cancel) = (Arc::clone(&agent), pki.node().kubelet_tls()?, tasks.cancelled());
         tasks.spawn("node-server", async move { own.serve(node, tls, cancel).await });
         let mut made = None;
         if let Some(socket) = &settings.cri_socket {

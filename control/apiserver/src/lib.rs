@@ -1,65 +1,48 @@
-//! The API server: Kubernetes' HTTP API over the store.
+//! The API server: the Kubernetes HTTP API on the store.
 //!
-//! A request's path, one module a stage: `serve` (TLS, HTTP) → `authenticate` → `authorize` → `route` → `verbs`
-//! (decode → admit → `AnyKind::process` → `storage` commit → encode). docs/api.md walks through it.
+//! A request passes through `server` (TLS, HTTP) → `authn` → `flow_control` → `authz` → `handlers`. Handlers decode and encode
+//! with `encoding`, read from `storage`, and write through the pipeline in `write`, which calls `admission`.
 //!
-//! Architecture invariant: nothing here knows a kind by name, save `subresources` and `admission`, which are about
-//! pods, service accounts and namespaces by their nature, and `authorize::node`.
+//! Architecture invariant: the modules below are listed in dependency order, and each imports only those above it.
+//! `cargo xtask tidy` checks this.
+//!
+//! Architecture invariant: only `handlers::subresources`, `handlers::virtual_kinds`, `admission`, `authz` and `bootstrap` have
+//! rules for particular kinds. All other kind-specific behaviour is in corten-kinds.
 
-mod admission;
-mod authenticate;
-mod authorize;
-mod body;
-mod bootstrap;
-mod canonical;
-mod claims;
-mod components;
-mod crowd;
-mod discovery;
-mod documents;
-mod eviction;
-mod filter;
-mod flow;
-mod health;
+// Shared types.
 mod identity;
-mod lists;
-mod managed;
-mod manifests;
-mod metrics;
-mod negotiate;
-mod node_proxy;
-mod objects;
-mod openapi;
-mod openid;
-mod pieces;
-mod pki;
-mod policy;
-mod proxy;
-mod recent;
-mod render;
-mod request;
-mod reviews;
-mod route;
-mod serve;
-mod server;
-mod standing;
-mod storage;
-mod subresources;
-mod table;
-mod token_request;
-mod tokens;
-mod turns;
-mod usage;
-mod verbs;
+mod meta;
 mod version;
-mod virtual_kinds;
-mod watch_events;
 
-pub use body::Body;
+// HTTP building blocks and kubelet connections.
+mod http;
+mod kubelet;
+
+mod storage;
+
+// On top of storage.
+mod authn;
+mod authz;
+mod encoding;
+mod metrics;
+
+// On top of authentication and authorization.
+mod admission;
+mod discovery;
+mod flow_control;
+
+mod write;
+
+mod bootstrap;
+
+mod handlers;
+
+mod server;
+
+pub use admission::{AdmissionHook, AdmissionOperation, AdmissionRequest};
 pub use identity::Identity;
-pub use node_proxy::{NodeDialer, NodeStream};
-pub use pki::{Credentials, Pki, PkiError, PkiOptions, SigningOrder};
+pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Config, Server, Service, StartError};
+pub use version::KUBERNETES_VERSION;
 
-/// The Kubernetes version that is served.
-pub const KUBERNETES_VERSION: &str = "v1.36.0+corten";
+pub use crate::http::response::Body;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::KUBERNETES_VERSION;
-
+/// The Kubernetes version that is served.
+pub const KUBERNETES_VERSION: &str = "v1.36.0+corten";
 /// The oldest minor version that components beside this one may have.
 const COMPATIBLE_MINOR: &str = "35";
 

@@ -386,7 +386,7 @@ async fn reads_do_not_ask_for_the_namespace() {
 async fn certificates_and_tokens_are_judged_over_tls() {
     let api = Api::new().await;
     let tls = api.listening().await;
-    let ask = async |credentials: Option<corten_apiserver::Credentials>, token: Option<&str>| {
+    let ask = async |credentials: Option<corten_pki::Credentials>, token: Option<&str>| {
         tls.ask(credentials.as_ref(), token).await
     };
     let now = Clock::system().now();

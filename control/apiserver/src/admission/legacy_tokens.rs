@@ -10,8 +10,8 @@ use corten_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, is};
-use crate::authenticate::SECRET_TYPE;
-use crate::tokens::Bound;
+use crate::authn::SECRET_TYPE;
+use crate::authn::jwt::Bound;
 
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const UID: &str = "kubernetes.io/service-account.uid";
@@ -40,13 +40,13 @@ fn fill(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
     }
     let own = secret["metadata"]["name"].as_str().unwrap_or_default();
     let bound = Bound { name, uid: uid.clone() };
-    let token = write.server.tokens().issue_legacy(namespace, own, &bound).map_err(Status::internal)?;
+    let token = write.admission.tokens.issue_legacy(namespace, own, &bound).map_err(Status::internal)?;
     secret["metadata"]["annotations"][UID] = uid.into();
     if !secret["data"].is_object() {
         secret["data"] = json!({});
     }
     for (key, value) in
-        [("ca.crt", write.server.config().pki.ca_pem()), ("namespace", namespace), ("token", token.as_str())]
+        [("ca.crt", write.admission.ca_pem.as_str()), ("namespace", namespace), ("token", token.as_str())]
     {
         secret["data"][key] = STANDARD.encode(value).into();
     }

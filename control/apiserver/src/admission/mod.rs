@@ -1,11 +1,12 @@
-//! What is added to, and demanded of, objects for reasons beyond their kind. One file a plugin; [`PLUGINS`] is the only
-//! list, in upstream's order.
+//! Admission control: mutation and validation of requests beyond the rules of their kind.
 //!
-//! A write goes through `begin` (may it be at all?), `admit` (plugins change the object, defaults filled in),
-//! `AnyKind::process`, then [`guards`] (may this user do this to it?), `validate` (plugins judge what is to be stored) and [`quota`] (what it uses is charged in
-//! the same transaction).
+//! [`Admission`] has three phases, which the write pipeline calls once per attempt and without holding a lock:
+//! `mutate` (built-in [`PLUGINS`], then hooks), `authorize` ([`guards`]: checks that depend on the user and the object),
+//! and `validate` (built-in plugins, then hooks). ResourceQuota is charged in the commit itself; see [`quota`].
 
-pub(crate) mod guards;
+mod certificate_signers;
+mod chain;
+mod guards;
 mod ingress_class;
 mod legacy_tokens;
 mod limit_ranger;
@@ -16,6 +17,7 @@ mod pod_resources;
 mod pod_security;
 mod priority;
 pub(crate) mod quota;
+mod request;
 mod runtime_class;
 mod service_account;
 mod storage_class;
@@ -26,13 +28,13 @@ mod volume_resize;
 
 use corten_api::names::Names;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, Warnings};
 use corten_store::Snapshot;
 use serde_json::{Value, json};
 
-use crate::identity::Identity;
-use crate::server::Server;
 use crate::storage;
+
+pub(crate) use chain::Admission;
+pub use request::{AdmissionHook, AdmissionOperation, AdmissionRequest};
 
 /// Every plugin, in the order in which they have their say.
 static PLUGINS: &[&dyn Plugin] = &[
@@ -67,20 +69,19 @@ trait Plugin: Sync {
     }
 }
 
-/// A write that is being decided.
+/// An admission request as built-in plugins see it, with the cluster state to look other objects up in.
 pub(crate) struct Attempt<'a> {
-    pub(crate) server: &'a Server,
-    /// Who writes.
-    pub(crate) user: &'a Identity,
-    pub(crate) snapshot: &'a Snapshot,
-    pub(crate) kind: &'a dyn AnyKind,
-    pub(crate) namespace: Option<&'a str>,
-    /// Name of the object.
-    pub(crate) name: &'a str,
-    /// What is stored; `None` for a creation.
-    pub(crate) old: Option<&'a Value>,
-    /// What the client is told although the write is fine.
-    pub(crate) told: &'a Warnings,
+    request: &'a AdmissionRequest<'a>,
+    snapshot: &'a Snapshot,
+    admission: &'a Admission,
+}
+
+impl<'a> std::ops::Deref for Attempt<'a> {
+    type Target = AdmissionRequest<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        self.request
+    }
 }
 
 impl Attempt<'_> {
@@ -121,27 +122,6 @@ impl Attempt<'_> {
 fn all(snapshot: &Snapshot, storage: &str, namespace: Option<&str>) -> Vec<Value> {
     let prefix = storage::prefix(storage, namespace);
     snapshot.prefix(&prefix).filter_map(|(_, entry)| storage::decode(entry).ok()).collect()
-}
-
-/// Whether a new object may be where it is to be.
-pub(crate) fn begin(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
-    namespace_lifecycle::validate(write, object)
-}
-
-/// Adds to an object what the cluster decides.
-pub(crate) fn admit(write: &Attempt<'_>, mut object: Value) -> Result<Value, Status> {
-    let names = write.names();
-    let mut plugins = PLUGINS.iter().filter(|plugin| plugin.changes(names)).peekable();
-    if plugins.peek().is_some() {
-        object = write.kind.defaulted(&object)?;
-    }
-    plugins.try_for_each(|plugin| plugin.admit(write, &mut object))?;
-    Ok(object)
-}
-
-/// Judges an object as it is to be stored.
-pub(crate) fn validate(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
-    PLUGINS.iter().try_for_each(|plugin| plugin.validate(write, object))
 }
 
 fn is(names: &Names, group: &str, kind: &str) -> bool {

@@ -4,16 +4,18 @@ use corten_api::names::Scope;
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
-use super::guards::Act;
-use super::{Attempt, is};
+use super::{AdmissionOperation, Attempt, is};
 use crate::storage;
 
 /// Namespaces that every cluster has.
 const UNDYING: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Refuses to delete a namespace that every cluster has.
-pub(super) fn keep(write: &Attempt<'_>, act: Act, _new: Option<&Value>) -> Result<(), Status> {
-    if act == Act::Delete && is(write.names(), "", "Namespace") && UNDYING.contains(&write.name) {
+pub(super) fn check_delete(write: &Attempt<'_>, _new: Option<&Value>) -> Result<(), Status> {
+    if write.operation == AdmissionOperation::Delete
+        && is(write.names(), "", "Namespace")
+        && UNDYING.contains(&write.name)
+    {
         return Err(Status::forbidden(write.kind.names(), write.name, "this namespace may not be deleted"));
     }
     Ok(())
@@ -21,7 +23,11 @@ pub(super) fn keep(write: &Attempt<'_>, act: Act, _new: Option<&Value>) -> Resul
 
 const DELETED: &[u8] = b"\"deletionTimestamp\"";
 
-pub(super) fn validate(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
+/// Rejects the creation of an object in a namespace that does not exist or is terminating.
+pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
+    if !write.creates_object() {
+        return Ok(());
+    }
     let (Scope::Namespaced, Some(namespace)) = (write.kind.scope(), write.namespace) else { return Ok(()) };
     let Some(own) = write.snapshot.get(&storage::key("namespaces", None, namespace)) else {
         let mut status = Status::failure(404, "NotFound", format!("namespaces \"{namespace}\" not found"));

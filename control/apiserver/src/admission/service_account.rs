@@ -5,7 +5,7 @@ use corten_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, append, is_pod, list};
-use crate::authorize::{MIRROR, References};
+use crate::authz::{MIRROR, References};
 
 /// Where pods find their token, the cluster's certificate and their namespace.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

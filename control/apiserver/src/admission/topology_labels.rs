@@ -6,8 +6,8 @@ use corten_store::Snapshot;
 use serde_json::Value;
 
 use super::{Attempt, Plugin, is_pod};
-use crate::filter::Facts;
 use crate::storage;
+use crate::storage::filter::Facts;
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 

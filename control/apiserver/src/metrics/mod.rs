@@ -2,8 +2,7 @@
 //!
 //! Names and labels: k8s.io/apiserver/pkg/endpoints/metrics. A request costs one lock and a few additions.
 
-mod flow;
-mod text;
+pub(crate) mod text;
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -19,12 +18,9 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::time::Instant;
 
-use crate::body::{Answer, Body};
-use crate::health::Tally;
-use crate::request::Request;
-use crate::route::{Target, subresource_name};
-
-pub(crate) use text::write;
+use crate::http::request::Request;
+use crate::http::response::{Body, Response};
+use crate::http::route::{Target, subresource_name};
 
 /// Upper bounds of the buckets of durations, in seconds.
 const SECONDS: [f64; 23] = [
@@ -149,7 +145,6 @@ pub(crate) struct Metrics {
     reading: AtomicI64,
     /// Events that watches sent, by (group, version, resource).
     watch_events: Mutex<HashMap<Resource, Arc<AtomicU64>>>,
-    pub(crate) health: Tally,
 }
 
 impl Metrics {
@@ -190,14 +185,14 @@ pub(crate) struct Measured {
 
 impl Measured {
     /// The request is answered; a long one goes on as long as its body is read.
-    pub(crate) fn answered(mut self, answer: Answer) -> Answer {
+    pub(crate) fn answered(mut self, answer: Response) -> Response {
         self.code = answer.status().as_u16();
         self.bytes = answer.body().size_hint().exact();
         if !self.labels.is_long() || self.bytes.is_some() {
             return answer;
         }
         let (parts, body) = answer.into_parts();
-        Answer::from_parts(parts, Guarded { body, _measured: self }.boxed_unsync())
+        Response::from_parts(parts, Guarded { body, _measured: self }.boxed_unsync())
     }
 }
 

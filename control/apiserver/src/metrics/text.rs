@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 
 use corten_kinds::KINDS;
 
-use super::{BYTES, Histogram, Labels, SECONDS, Series, flow};
-use crate::server::Server;
-use crate::{KUBERNETES_VERSION, storage};
+use super::{BYTES, Histogram, Labels, Metrics, SECONDS, Series};
+use crate::storage::{self, Storage};
+use crate::version::{self, KUBERNETES_VERSION};
 
 /// Everything, ready to be sent.
-pub(crate) fn write(server: &Server) -> String {
-    let metrics = server.metrics();
+pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
     let series = metrics.series.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let mut series: Vec<(Labels, Series)> = series.into_iter().collect();
     series.sort_by_key(|(labels, _)| *labels);
@@ -32,19 +31,18 @@ pub(crate) fn write(server: &Server) -> String {
         let labels = format!("group=\"{group}\",resource=\"{resource}\",version=\"{version}\"");
         let _ = writeln!(out, "apiserver_watch_events_total{{{labels}}} {count}");
     }
-    flow::write(&mut out, server.flows());
-    objects(&mut out, server);
+    objects(&mut out, storage);
     head(&mut out, "kubernetes_build_info", "gauge", "The version that is served");
     let _ = writeln!(
         out,
         "kubernetes_build_info{{git_version=\"{KUBERNETES_VERSION}\",major=\"1\",minor=\"36\",platform=\"{}\"}} 1",
-        crate::version::platform()
+        version::platform()
     );
     corten_base::process_metrics(&mut out);
     out
 }
 
-pub(super) fn head(out: &mut String, name: &str, kind: &str, help: &str) {
+pub(crate) fn head(out: &mut String, name: &str, kind: &str, help: &str) {
     let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
@@ -86,7 +84,7 @@ fn dry_run(labels: &Labels) -> &'static str {
     if labels.dry_run { "dry_run=\"All\"" } else { "dry_run=\"\"" }
 }
 
-pub(super) fn histogram<const N: usize>(
+pub(crate) fn histogram<const N: usize>(
     out: &mut String,
     name: &str,
     labels: &str,
@@ -104,9 +102,9 @@ pub(super) fn histogram<const N: usize>(
 }
 
 /// Counted when asked for: nobody pays for it else.
-fn objects(out: &mut String, server: &Server) {
+fn objects(out: &mut String, storage: &Storage) {
     head(out, "apiserver_storage_objects", "gauge", "Stored objects, by kind");
-    let snapshot = server.store().snapshot();
+    let snapshot = storage.snapshot();
     for kind in KINDS.iter().filter(|kind| !kind.is_virtual() && !kind.is_view()) {
         let resource = kind.names().qualified_resource();
         let count = snapshot.prefix(&storage::prefix(kind.storage(), None)).count();

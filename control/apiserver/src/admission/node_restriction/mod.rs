@@ -1,6 +1,6 @@
 //! NodeRestriction: a node writes its own objects, and of those only what is a node's to say.
 //!
-//! Which objects it may read and write at all is for `authorize::node`.
+//! Which objects it may read and write at all is for `authz::node`.
 //!
 //! Behaviour and wording: plugin/pkg/admission/noderestriction of Kubernetes v1.36.
 
@@ -9,38 +9,36 @@ mod pods;
 mod tokens;
 
 use corten_api::status::Status;
+use corten_kinds::Subresource;
 use serde_json::Value;
 
-use super::guards::Act;
-use super::{Attempt, is, list};
-use crate::authorize::{KEEPER_LABEL, Node};
-use crate::verbs::Change;
+use super::{AdmissionOperation, Attempt, is, list};
+use crate::authz::{KEEPER_LABEL, Node};
 
 /// The finalizer of volumes that wait for their node to remove a folder.
 const FOLDER: &str = "corten.dev/local-path";
 const LEASES: &str = "kube-node-lease";
 
 /// Refuses what a node may not do; anybody else passes.
-pub(super) fn check(write: &Attempt<'_>, act: Act, new: Option<&Value>) -> Result<(), Status> {
+pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {
     let Some(node) = Node::of(write.user) else { return Ok(()) };
     let own = Own { write, node: node.name, new: new.unwrap_or(&Value::Null) };
     if node.name.is_empty() {
         return own.refuse(format!("could not determine node from user {:?}", node.user));
     }
     let of = |group: &str, kind: &str| is(write.names(), group, kind);
-    match act {
-        // The server decides these.
-        Act::Change(Change::Internal) => Ok(()),
-        _ if of("", "Pod") => pods::check(&own, act),
-        _ if of("", "Node") => nodes::check(&own, act),
-        _ if of("", "PersistentVolumeClaim") => own.claim(act),
+    match (write.operation, write.subresource) {
+        (AdmissionOperation::Connect, _) => Ok(()),
+        _ if of("", "Pod") => pods::check(&own),
+        _ if of("", "Node") => nodes::check(&own),
+        _ if of("", "PersistentVolumeClaim") => own.claim(),
         _ if of("", "PersistentVolume") => own.volume(),
-        Act::Post(_) if of("", "ServiceAccount") => tokens::check(&own),
+        (AdmissionOperation::Create, Some(_)) if of("", "ServiceAccount") => tokens::check(&own),
         _ if of("coordination.k8s.io", "Lease") => own.lease(),
         _ if of("storage.k8s.io", "CSINode") => {
             own.named("can only access CSINode with the same name as the requesting node")
         }
-        Act::Create if of("resource.k8s.io", "ResourceSlice") => own.slice(),
+        (AdmissionOperation::Create, None) if of("resource.k8s.io", "ResourceSlice") => own.slice(),
         _ => Ok(()),
     }
 }
@@ -100,8 +98,8 @@ impl Own<'_> {
     }
 
     /// How large a volume is and how it is doing, its node tells.
-    fn claim(&self, act: Act) -> Result<(), Status> {
-        self.demand(act == Act::Change(Change::Status), "may only update PVC status")?;
+    fn claim(&self) -> Result<(), Status> {
+        self.demand(self.write.subresource == Some(Subresource::Status), "may only update PVC status")?;
         let rest = |claim: &Value| {
             let mut claim = claim.clone();
             if let Some(status) = claim["status"].as_object_mut() {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use corten_api::status::Status;
 use serde_json::Value;
 
-use super::super::guards::Act;
 use super::Own;
+use crate::admission::AdmissionOperation;
 
 /// Labels of Kubernetes' own that a node may set.
 const KNOWN: [&str; 12] = [
@@ -24,17 +24,17 @@ const KNOWN: [&str; 12] = [
     "node.kubernetes.io/windows-build",
 ];
 
-pub(super) fn check(own: &Own<'_>, act: Act) -> Result<(), Status> {
+pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
     let (node, name) = (own.node, own.write.name);
     own.demand(name == node, format!("node {node:?} is not allowed to modify node {name:?}"))?;
-    match act {
-        Act::Create => {
+    match own.write.operation {
+        AdmissionOperation::Create => {
             let why = format!("node {node:?} is not allowed to create pods with a non-nil configSource");
             own.demand(own.new["spec"]["configSource"].is_null(), why)?;
             let what = format!("node {node:?} is not allowed to set the following labels");
             own.demand_labels(&changed(&Value::Null, own.new), &what)
         }
-        Act::Change(_) => {
+        AdmissionOperation::Update => {
             let (old, new) = (own.old(), own.new);
             let source = |node: &'_ Value| node["spec"]["configSource"].clone();
             let why = format!("node {node:?} is not allowed to update configSource to a new non-nil configSource");
@@ -45,7 +45,7 @@ pub(super) fn check(own: &Own<'_>, act: Act) -> Result<(), Status> {
             let why = format!("node {node:?} is not allowed to modify ownerReferences");
             own.demand(is_same(&old["metadata"]["ownerReferences"], &new["metadata"]["ownerReferences"]), why)
         }
-        Act::Delete | Act::Post(_) => Ok(()),
+        AdmissionOperation::Delete | AdmissionOperation::Connect => Ok(()),
     }
 }
 

@@ -4,32 +4,31 @@ use corten_api::status::Status;
 use corten_kinds::Subresource;
 use serde_json::Value;
 
-use super::super::guards::Act;
 use super::super::list;
 use super::Own;
-use crate::authorize::{MIRROR, References};
-use crate::verbs::Change;
+use crate::admission::AdmissionOperation;
+use crate::authz::{MIRROR, References};
+use crate::http::route::subresource_name;
 
-pub(super) fn check(own: &Own<'_>, act: Act) -> Result<(), Status> {
+pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
     let node = own.node;
     let is_here = own.old()["spec"]["nodeName"] == *node;
-    match act {
-        Act::Create => create(own),
-        Act::Delete => {
+    match (own.write.operation, own.write.subresource) {
+        (AdmissionOperation::Create, None) => create(own),
+        (AdmissionOperation::Delete, _) => {
             own.demand(is_here, format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
-        Act::Change(Change::Status) => status(own, is_here),
-        Act::Post(Subresource::Eviction) => {
+        (_, Some(Subresource::Status)) => status(own, is_here),
+        (_, Some(Subresource::Eviction)) => {
             own.demand(is_here, format!("node {node} can only evict pods with spec.nodeName set to itself"))
         }
-        Act::Change(Change::Object) => {
+        (_, None) => {
             own.refuse(format!("unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"))
         }
-        Act::Change(Change::Part(part)) | Act::Post(part) => own.refuse(format!(
+        (_, Some(subresource)) => own.refuse(format!(
             "unexpected pod subresource {:?}, only 'status' and 'eviction' are allowed",
-            crate::route::subresource_name(part)
+            subresource_name(subresource)
         )),
-        Act::Change(Change::Internal) => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::super::list;
 use super::Own;
-use crate::authorize::{Attributes, References, Resource};
+use crate::authz::{Attributes, References, Resource};
 
 /// The verb on an audience by which policy lets a node have tokens for it that no pod asks for.
 const AUDIENCE: &str = "request-serviceaccounts-token-audience";
@@ -38,7 +38,7 @@ fn audience(own: &Own<'_>, pod: &Value) -> Result<(), Status> {
     }
     let (namespace, name) = (own.write.namespace.unwrap_or_default(), own.write.name);
     let resource = Resource { resource: audience, namespace, name: name.into(), ..Resource::default() };
-    let may = own.write.server.authorizer().allows(own.write.user, &Attributes::to(AUDIENCE, resource));
+    let may = own.write.admission.authorizer.allows(own.write.user, &Attributes::to(AUDIENCE, resource));
     let why = format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
         own.write.user.name

@@ -115,7 +115,7 @@ impl Plugin for PodSecurity {
         let findings = warned.findings(pod);
         if !findings.is_empty() {
             let text = format!("would violate PodSecurity \"{}\": {}", warned.shown, detailed(&findings));
-            write.told.extend(vec![text]);
+            write.warnings.extend(vec![text]);
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ fn namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
     let Some(old) = write.old else { return Ok(()) };
     let (before, now) = (Demand::of(old, "enforce"), Demand::of(object, "enforce"));
     if now.level > before.level || now.minor > before.minor {
-        write.told.extend(existing(write, name, &now));
+        write.warnings.extend(existing(write, name, &now));
     }
     Ok(())
 }

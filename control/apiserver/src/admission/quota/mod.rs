@@ -15,57 +15,25 @@ mod usage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use corten_api::names::{Names, Scope};
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS};
-use corten_store::{Entry, Revision, Snapshot};
+use corten_store::{Entry, Snapshot};
 use serde_json::{Map, Value, json};
 
 use super::pod_resources::{Amounts, amounts};
 use super::{Attempt, all, is, is_pod, list};
-use crate::{claims, storage};
+use crate::storage;
+use crate::storage::commit::{Charge, Charges, Fence};
 
 pub(crate) use settle::{settle, settle_all};
 
 const STORAGE: &str = "resourcequotas";
 
-/// A quota that a write charges or relieves: written with it, and only if it is still what it was.
-pub(crate) struct Charge {
-    pub(crate) key: Bytes,
-    pub(crate) revision: Revision,
-    pub(crate) quota: Value,
-}
-
-/// All that a write does to quotas.
-#[derive(Default)]
-pub(crate) struct Charges {
-    pub(crate) list: Vec<Charge>,
-    /// The fence of the namespace, if the object is counted.
-    pub(crate) fence: Option<Fence>,
-}
-
-/// A key that is written whenever a quota of its namespace bounds something new.
-pub(crate) struct Fence {
-    pub(crate) key: Bytes,
-    /// Where it was when the write was decided.
-    pub(crate) revision: Revision,
-    /// Whether this write moves it.
-    pub(crate) moves: bool,
-}
-
-impl Fence {
-    fn of(snapshot: &Snapshot, namespace: &str, moves: bool) -> Self {
-        let key = claims::bare_key(&format!("quotas/{namespace}"));
-        let revision = snapshot.get(&key).map_or(0, |entry| entry.mod_revision);
-        Self { key, revision, moves }
-    }
-}
-
 /// What a write does to the quotas of its namespace; refused if there is not enough left. `new` is `None` if the object
 /// is to be gone.
-pub(crate) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charges, Status> {
+pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charges, Status> {
     let (Some(namespace), names) = (write.namespace, write.names()) else { return Ok(Charges::default()) };
     if !usage::is_counted(names) {
         return Ok(Charges::default());
@@ -102,7 +70,7 @@ pub(crate) fn raced(charges: &Charges) -> Status {
 }
 
 /// Gives a quota that is new, or bounds something else than before, its status.
-pub(crate) fn count(write: &Attempt<'_>, quota: &mut Value) {
+pub(super) fn count(write: &Attempt<'_>, quota: &mut Value) {
     if bounds_anew(write, quota) {
         let itself = write.old.is_none();
         counted(write.snapshot, write.namespace, quota, itself);
@@ -239,7 +207,7 @@ fn fits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> 
 /// Takes off what pods use that should have ended long ago, since their node is lost or something holds them: others
 /// need not wait for that.
 fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
-    let (names, clock) = (write.names(), write.server.clock());
+    let (names, clock) = (write.names(), write.admission.storage.clock());
     if !is_pod(names) {
         return;
     }

@@ -1,0 +1,121 @@
+//! Tokens of service accounts, held against the objects that they speak for.
+
+use corten_base::Timestamp;
+use serde_json::Value;
+
+use super::{Authenticator, CREDENTIAL, legacy_token_usage};
+use crate::authn::jwt::{Bound, Claims, ISSUER, LegacyClaims};
+use crate::identity::Identity;
+use crate::storage::{self, Storage};
+
+/// Type of secrets that hold a token of a service account.
+pub(crate) const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+/// How long an object that is being deleted still counts.
+const LEEWAY: i64 = 60;
+
+/// Whom a token speaks for, and to whom.
+#[derive(Debug)]
+pub(crate) struct Bearer {
+    pub(crate) user: Identity,
+    /// Those of the audiences asked about that the token is for.
+    pub(crate) audiences: Vec<String>,
+}
+
+/// Reads a token that is for one of these audiences (or, without any, for this server); `Err` says why it is no good.
+/// A token counts as long as the account and the objects it is bound to are there.
+pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[String]) -> Result<Bearer, String> {
+    let Authenticator { storage, tokens, .. } = authenticator;
+    let own = [ISSUER.to_owned()];
+    let wanted = if audiences.is_empty() { &own[..] } else { audiences };
+    let among = |given: &[String]| wanted.iter().filter(|own| given.contains(own)).cloned().collect::<Vec<_>>();
+    if let Some(claims) = tokens.verify(token, storage.clock().now()) {
+        let audiences = among(&claims.aud);
+        if audiences.is_empty() {
+            return Err(format!(
+                "invalid bearer token, token audiences {:?} is invalid for the target audiences {wanted:?}",
+                claims.aud
+            ));
+        }
+        return Ok(Bearer { user: bound_user(storage, &claims)?, audiences });
+    }
+    if let Some(claims) = tokens.verify_legacy(token) {
+        // Tokens of secrets are for this server, always.
+        let audiences = among(&own);
+        if !audiences.is_empty() {
+            return Ok(Bearer { user: legacy_user(authenticator, &claims, token)?, audiences });
+        }
+    }
+    Err("invalid bearer token".to_owned())
+}
+
+fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
+    let subject = &claims.kubernetes;
+    let (namespace, account) = (subject.namespace.as_str(), &subject.serviceaccount);
+    let there = |kind: &str, resource: &str, namespace: Option<&str>, bound: &Bound| {
+        let object = read(storage, resource, namespace, &bound.name);
+        if object.is_some_and(|object| lives(&object, &bound.uid, storage.clock().now())) {
+            return Ok(());
+        }
+        Err(format!("{kind} {:?} is gone, and the token with it", bound.name))
+    };
+    there("service account", "serviceaccounts", Some(namespace), account)?;
+    let mut user = Identity::service_account(namespace, &account.name);
+    user.uid.clone_from(&account.uid);
+    let mut tell = |key: &str, value: &str| {
+        user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+    };
+    if let Some(pod) = &subject.pod {
+        there("pod", "pods", Some(namespace), pod)?;
+        tell("pod-name", &pod.name);
+        tell("pod-uid", &pod.uid);
+    }
+    if let Some(secret) = &subject.secret {
+        there("secret", "secrets", Some(namespace), secret)?;
+    }
+    if let Some(node) = &subject.node {
+        // A pod's token tells its node and lives as long as the pod; one that is bound to a node lives as long as that.
+        if subject.pod.is_none() {
+            there("node", "minions", None, node)?;
+        }
+        tell("node-name", &node.name);
+        if !node.uid.is_empty() {
+            tell("node-uid", &node.uid);
+        }
+    }
+    if !claims.jti.is_empty() {
+        user.extra.insert(CREDENTIAL.to_owned(), vec![format!("JTI={}", claims.jti)]);
+    }
+    Ok(user)
+}
+
+/// The token of a secret counts as long as the secret holds it.
+fn legacy_user(authenticator: &Authenticator, claims: &LegacyClaims, token: &str) -> Result<Identity, String> {
+    use base64::Engine;
+    let storage = &*authenticator.storage;
+    let namespace = Some(claims.namespace.as_str());
+    let secret = read(storage, "secrets", namespace, &claims.secret);
+    let kept = secret.filter(|own| own["type"] == SECRET_TYPE && own["metadata"]["deletionTimestamp"].is_null());
+    let encoded = base64::engine::general_purpose::STANDARD.encode(token);
+    let Some(secret) = kept.filter(|own| own["data"]["token"] == *encoded) else {
+        return Err("service account token has been invalidated".to_owned());
+    };
+    let account = read(storage, "serviceaccounts", namespace, &claims.account);
+    if !account.is_some_and(|account| lives(&account, &claims.uid, storage.clock().now())) {
+        return Err(format!("service account {:?} is gone, and the token with it", claims.account));
+    }
+    legacy_token_usage::check(authenticator, &claims.namespace, &claims.secret, &secret)?;
+    let mut user = Identity::service_account(&claims.namespace, &claims.account);
+    user.uid.clone_from(&claims.uid);
+    Ok(user)
+}
+
+fn read(storage: &Storage, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
+    storage::find(&storage.snapshot(), resource, namespace, name).ok().flatten()
+}
+
+/// Whether an object is the one meant, and not long past its deletion.
+fn lives(object: &Value, uid: &str, now: Timestamp) -> bool {
+    let metadata = &object["metadata"];
+    let ended: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
+    metadata["uid"] == *uid && ended.is_none_or(|ended| ended.as_second() + LEEWAY >= now.as_second())
+}

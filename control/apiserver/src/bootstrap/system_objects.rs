@@ -1,0 +1,170 @@
+//! Objects that stand for what the API server itself is and does: an APIService for each group and version, the
+//! flow schemas and priority levels that upstream suggests, and the range of service addresses.
+//!
+//! Made where they are missing, all in one write. What is there is left as it is, but for flow schemas and levels that
+//! nobody made his own.
+
+use std::collections::BTreeSet;
+
+use corten_api::status::Status;
+use corten_kinds::{AnyKind, KINDS, Operation, Warnings, WriteContext};
+use corten_store::{Compare, Op, Outcome, Snapshot, Txn};
+use serde_json::{Value, json};
+
+use super::Addresses;
+use crate::authn::legacy_token_usage;
+use crate::discovery::group_priority;
+use crate::encoding::decode;
+use crate::flow_control::defaults;
+use crate::meta;
+use crate::storage::claims::{self, FreeIn};
+use crate::storage::{self, Storage};
+use crate::write::managed_fields;
+
+/// How often a start decides anew because another process wrote meanwhile.
+const ATTEMPTS: u32 = 8;
+
+/// Writes what is missing; nothing if nothing is.
+pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(), Status> {
+    for _ in 0..ATTEMPTS {
+        let txn = plan(storage, addresses, &storage.snapshot())?;
+        if txn.then.is_empty() {
+            return Ok(());
+        }
+        if let Outcome::Committed { .. } = storage.store().transact(txn).await.map_err(storage::unavailable)? {
+            return Ok(());
+        }
+    }
+    Err(Status::internal("the objects of the API server change again and again while they are written"))
+}
+
+fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result<Txn, Status> {
+    let mut txn = Txn::default();
+    for (object, status) in objects(storage, addresses) {
+        let named = |kind: &&&dyn AnyKind| {
+            object["kind"] == kind.names().kind && object["apiVersion"] == kind.names().api_version()
+        };
+        let Some(kind) = KINDS.iter().find(named) else { continue };
+        let metadata = &object["metadata"];
+        let name = metadata["name"].as_str().unwrap_or_default();
+        let key = storage::key(kind.storage(), metadata["namespace"].as_str(), name);
+        let (object, revision) = match snapshot.get(&key) {
+            None => (Some(created(storage, snapshot, *kind, object, status)?), 0),
+            Some(_) if !defaults::is_kept(&object) => continue,
+            Some(entry) => (renewed(storage, snapshot, *kind, &object, &storage::decode(entry)?)?, entry.mod_revision),
+        };
+        let Some(object) = object else { continue };
+        let (value, stamp) = storage::encode(&object)?;
+        txn.compare.push(Compare::ModRevision(key.clone(), revision));
+        txn.then.push(Op::Put { key, value, stamp: Some(stamp), lease: 0 });
+    }
+    claims::renew(storage, snapshot, &mut txn)?;
+    Ok(txn)
+}
+
+/// A stored object with the spec of today, if it is one that follows it and has another.
+fn renewed(
+    storage: &Storage,
+    snapshot: &Snapshot,
+    kind: &dyn AnyKind,
+    wanted: &Value,
+    old: &Value,
+) -> Result<Option<Value>, Status> {
+    if !defaults::is_kept(old) || wanted["spec"] == old["spec"] {
+        return Ok(None);
+    }
+    let mut old = old.clone();
+    let managers = managed_fields::take(&mut old);
+    decode::settle_empty(kind, &mut old);
+    let mut new = old.clone();
+    new["spec"] = wanted["spec"].clone();
+    let (claims, warnings) = (&FreeIn { snapshot, storage }, &Warnings::default());
+    let cx = WriteContext { now: storage.clock().now(), claims, user: None, warnings };
+    let mut new = kind.process(new, Operation::Update { old: &old }, &cx)?;
+    decode::settle_empty(kind, &mut new);
+    let differs = new["spec"] != old["spec"];
+    managed_fields::put(&mut new, managers);
+    Ok(differs.then_some(new))
+}
+
+/// The object as it is stored: through its kind's rules, as any other, and with the status that it has at once.
+fn created(
+    storage: &Storage,
+    snapshot: &Snapshot,
+    kind: &dyn AnyKind,
+    mut object: Value,
+    status: Value,
+) -> Result<Value, Status> {
+    let now = storage.clock().now();
+    object["metadata"]["uid"] = storage.new_uid().into();
+    object["metadata"]["creationTimestamp"] = meta::time(now);
+    let (claims, warnings) = (&FreeIn { snapshot, storage }, &Warnings::default());
+    let cx = WriteContext { now, claims, user: None, warnings };
+    let mut object = kind.process(object, Operation::Create, &cx)?;
+    if let Value::Object(mut condition) = status {
+        condition.insert("lastTransitionTime".to_owned(), meta::time(now));
+        object["status"]["conditions"] = json!([condition]);
+    }
+    decode::settle_empty(kind, &mut object);
+    Ok(object)
+}
+
+/// The objects, each with the condition that its status has, or null.
+fn objects(storage: &Storage, addresses: &Addresses) -> Vec<(Value, Value)> {
+    let mut all: Vec<(Value, Value)> = api_services().into_iter().map(|service| (service, Value::Null)).collect();
+    all.extend(defaults::levels().into_iter().map(|level| (level, Value::Null)));
+    all.extend(defaults::schemas().into_iter().map(|schema| {
+        let found = defaults::found(&schema);
+        (schema, found)
+    }));
+    let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready"});
+    all.push((service_range(addresses), ready));
+    // Since when uses of tokens without end are noted.
+    let tracking = json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"},
+        "data": {"since": legacy_token_usage::day(storage.clock().now())},
+    });
+    all.push((tracking, Value::Null));
+    all
+}
+
+/// The ServiceCIDR of the ranges that the server was started with.
+pub(crate) fn service_range(addresses: &Addresses) -> Value {
+    let (network, length) = addresses.service_range;
+    let second = addresses.second_service_range.map(|(network, length)| format!("{network}/{length}"));
+    let ranges: Vec<String> = [format!("{network}/{length}")].into_iter().chain(second).collect();
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+        "metadata": {"name": "kubernetes", "finalizers": ["networking.k8s.io/service-cidr-finalizer"]},
+        "spec": {"cidrs": ranges},
+    })
+}
+
+fn api_services() -> Vec<Value> {
+    let served = KINDS.iter().map(|kind| (kind.names().group, kind.names().version));
+    let versions: BTreeSet<(&str, &str)> = served.filter(|(group, _)| *group != "apiregistration.k8s.io").collect();
+    let service = |(group, version): &(&str, &str)| {
+        let version_priority = match (*group, *version) {
+            ("", _) => 1,
+            ("autoscaling", "v2") => 30,
+            ("metrics.k8s.io", _) => 100,
+            _ => 15,
+        };
+        let mut spec = json!({
+            "version": version, "groupPriorityMinimum": group_priority(group), "versionPriority": version_priority,
+        });
+        if !group.is_empty() {
+            spec["group"] = (*group).into();
+        }
+        json!({
+            "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+            "metadata": {
+                "name": format!("{version}.{group}"),
+                "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"},
+            },
+            "spec": spec,
+        })
+    };
+    versions.iter().map(service).collect()
+}

@@ -1,0 +1,147 @@
+//! Decoding of request bodies, and validation against the schema of their kind.
+
+use corten_api::codec::{self, Findings};
+use corten_api::names::Names;
+use corten_api::protobuf::{self, Protobuf};
+use corten_api::schema::Schema;
+use corten_api::status::Status;
+use corten_kinds::AnyKind;
+use http::header::CONTENT_TYPE;
+use serde_json::Value;
+
+use crate::http::negotiate::MEDIA_TYPES;
+use crate::http::request::{Query, Request};
+use crate::http::warnings::Warnings;
+
+/// How unknown and duplicate fields are met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FieldValidation {
+    Strict,
+    Warn,
+    Ignore,
+}
+
+fn field_validation(query: &Query) -> FieldValidation {
+    match query.get("fieldValidation") {
+        Some("Strict") => FieldValidation::Strict,
+        Some("Ignore") => FieldValidation::Ignore,
+        _ => FieldValidation::Warn,
+    }
+}
+
+/// Parses a body by its content type. `names` are what a body in protobuf is that does not say what it is.
+pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Findings), Status> {
+    let kind = request.header(CONTENT_TYPE).unwrap_or("application/json");
+    let result = match kind.split(';').next().unwrap_or_default().trim() {
+        // Some clients send JSON without saying so.
+        "application/json" | "" | "*/*" => codec::json(&request.body),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => codec::yaml(&request.body),
+        protobuf::MEDIA_TYPE => {
+            let decoded = Protobuf::shared().decode(&request.body, Some(names));
+            decoded.map(|decoded| (decoded.value, Findings::default()))
+        }
+        _ => {
+            return Err(Status::unsupported_media_type(format!(
+                "the body of the request was in an unknown format - accepted media types include: {MEDIA_TYPES}"
+            )));
+        }
+    };
+    result.map_err(|error| Status::bad_request(format!("{error} ({})", summary(&request.body))))
+}
+
+/// The beginning of a body, for messages.
+fn summary(body: &[u8]) -> String {
+    const MOST: usize = 30;
+    let (start, more) = (&body[..body.len().min(MOST)], if body.len() > MOST { " ..." } else { "" });
+    match start.first() {
+        None => "<empty>".to_owned(),
+        Some(b'{') => format!("{}{more}", String::from_utf8_lossy(start)),
+        Some(_) => format!("{}{more}", hex::encode(start)),
+    }
+}
+
+/// The object in a body, held against the schema of its kind.
+pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
+    let (mut value, findings) = parse(request, (&names.api_version(), names.kind)).map_err(|mut status| {
+        if status.code == 400 {
+            let kind = names.kind;
+            status.message =
+                format!("the object provided is unrecognized (must be of type {kind}): {}", status.message);
+        }
+        status
+    })?;
+    // What the body leaves out, the path says.
+    if let Some(map) = value.as_object_mut() {
+        for (field, default) in [("apiVersion", names.api_version()), ("kind", names.kind.to_owned())] {
+            if map.get(field).is_none_or(|given| given.is_null() || given.as_str() == Some("")) {
+                map.insert(field.to_owned(), default.into());
+            }
+        }
+    }
+    conform(&request.query, names, value, findings)
+}
+
+/// The object in a body, held against the schema of its kind, as it is stored.
+pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<(Value, Warnings), Status> {
+    let (value, warnings) = object(request, kind.names())?;
+    Ok((kind.to_stored(value)?, warnings))
+}
+
+/// Holds an object against the schema of its kind.
+pub(crate) fn conform(
+    query: &Query,
+    names: &Names,
+    mut value: Value,
+    mut findings: Findings,
+) -> Result<(Value, Warnings), Status> {
+    let (version, kind) = (names.api_version(), names.kind);
+    let unrecognized =
+        |why: &str| Status::bad_request(format!("the object provided is unrecognized (must be of type {kind}): {why}"));
+    if !value.is_object() {
+        return Err(unrecognized("couldn't get version/kind; the object is no JSON object"));
+    }
+    match (value["apiVersion"].as_str(), value["kind"].as_str()) {
+        (_, None | Some("")) => return Err(unrecognized("Object 'Kind' is missing")),
+        (None | Some(""), _) => return Err(unrecognized("Object 'apiVersion' is missing")),
+        (Some(found_version), Some(found)) if found_version != version || found != kind => {
+            let short = found_version.rsplit('/').next().unwrap_or_default();
+            return Err(Status::bad_request(format!(
+                "{found} in version {short:?} cannot be handled as a {kind}: no kind {found:?} of version {found_version:?} is served here, only {kind:?} of {version:?}"
+            )));
+        }
+        _ => {}
+    }
+    let cannot = |why: &str| {
+        Status::bad_request(format!("{kind} in version {:?} cannot be handled as a {kind}: {why}", names.version))
+    };
+    let root = Schema::shared().find(names.group, names.version, kind).ok_or_else(Status::no_such_path)?;
+    codec::conform(Schema::shared(), root, &mut value, &mut findings).map_err(|error| cannot(&error.0))?;
+    let warnings = field_warnings(query, &findings, |why| cannot(&format!("strict decoding error: {why}")))?;
+    Ok((value, warnings))
+}
+
+/// Leaves out of an object in its stored version what Go's types cannot tell from nothing: `args: []` is not there, and
+/// `restartPolicy: ""` gets its default if this comes before.
+pub(crate) fn omit_empty(kind: &dyn AnyKind, object: &mut Value) {
+    let names = kind.stored();
+    Protobuf::shared().omit_empty(&names.api_version(), names.kind, object);
+}
+
+/// The same, and adds what Go's types always have, such as `status: {}`: so an object is stored.
+pub(crate) fn settle_empty(kind: &dyn AnyKind, object: &mut Value) {
+    let names = kind.stored();
+    Protobuf::shared().settle_empty(&names.api_version(), names.kind, object);
+}
+
+/// What is said of findings: nothing, warnings, or the refusal that `cannot` makes of them.
+pub(crate) fn field_warnings(
+    query: &Query,
+    findings: &Findings,
+    cannot: impl FnOnce(&str) -> Status,
+) -> Result<Warnings, Status> {
+    match field_validation(query) {
+        FieldValidation::Strict if !findings.is_empty() => Err(cannot(&findings.messages().join(", "))),
+        FieldValidation::Warn => Ok(findings.messages()),
+        _ => Ok(Vec::new()),
+    }
+}

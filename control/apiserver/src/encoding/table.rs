@@ -1,0 +1,87 @@
+//! Objects as rows, for `kubectl get`.
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_base::Clock;
+use corten_kinds::AnyKind;
+use serde_json::{Value, json};
+
+use crate::encoding::encode;
+use crate::http::negotiate::Form;
+use crate::storage::layout;
+
+/// A `Table` of stored objects, as JSON.
+pub(crate) fn of(
+    clock: &Clock,
+    form: Form,
+    kind: &'static dyn AnyKind,
+    objects: &[Bytes],
+    metadata: Value,
+    include: Option<&str>,
+) -> Result<Vec<u8>, Status> {
+    let columns: Vec<Value> = kind
+        .columns()
+        .iter()
+        .map(|column| {
+            json!({"name": column.title, "type": column.kind, "format": column.format, "description": "",
+                "priority": i32::from(column.wide)})
+        })
+        .collect();
+    write(clock, form, kind, objects, metadata, include, &columns.into())
+}
+
+/// A `Table` of one stored object whose columns the client knows already.
+pub(crate) fn row(
+    clock: &Clock,
+    form: Form,
+    kind: &'static dyn AnyKind,
+    object: &Bytes,
+    include: Option<&str>,
+) -> Result<Vec<u8>, Status> {
+    write(clock, form, kind, std::slice::from_ref(object), json!({}), include, &Value::Null)
+}
+
+fn write(
+    clock: &Clock,
+    form: Form,
+    kind: &'static dyn AnyKind,
+    objects: &[Bytes],
+    mut metadata: Value,
+    include: Option<&str>,
+    columns: &Value,
+) -> Result<Vec<u8>, Status> {
+    if let Some(other) = include.filter(|include| !["None", "Metadata", "Object"].contains(include)) {
+        let why = "must be 'Metadata', 'Object', 'None', or empty";
+        let text = format!("Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: {why}");
+        return Err(Status::bad_request(text));
+    }
+    let now = clock.now();
+    if let ([object], true) = (objects, metadata.get("resourceVersion").is_none())
+        && let Some(version) = layout::resource_version(object)
+    {
+        metadata["resourceVersion"] = version.into();
+    }
+    let head = json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{}", form.version), "metadata": metadata,
+        "columnDefinitions": columns});
+    let mut out = head.to_string().into_bytes();
+    out.pop();
+    out.reserve(objects.iter().map(|object| object.len() / 2 + 256).sum());
+    out.extend_from_slice(b",\"rows\":[");
+    for (index, bytes) in objects.iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        serde_json::to_writer(&mut out, &kind.row(bytes, now)?).map_err(Status::internal)?;
+        // The row goes on.
+        out.pop();
+        out.extend_from_slice(b",\"object\":");
+        match include {
+            Some("None") => out.extend_from_slice(b"null"),
+            Some("Object") => out.extend_from_slice(&encode::served(kind, bytes)?),
+            _ => encode::write_partial(form, bytes, &mut out)?,
+        }
+        out.push(b'}');
+    }
+    out.extend_from_slice(b"]}");
+    Ok(out)
+}

@@ -1,0 +1,65 @@
+//! What flow control did. Names: k8s.io/apiserver/pkg/util/flowcontrol/metrics.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
+use super::{Flow, Flows, WAITS};
+use crate::metrics::text::{head, histogram};
+
+/// In the order in which refusals are counted.
+const REASONS: [&str; 3] = ["concurrency-limit", "queue-full", "time-out"];
+
+pub(crate) fn write(out: &mut String, flows: &Flows) {
+    let flows = flows.list();
+    let labels = |flow: &Flow| format!("flow_schema=\"{}\",priority_level=\"{}\"", flow.schema, flow.level);
+    let mut each = |name: &str, kind: &str, help: &str, number: fn(&Flow) -> i128| {
+        head(out, name, kind, help);
+        for flow in &flows {
+            let _ = writeln!(out, "{name}{{{}}} {}", labels(flow), number(flow));
+        }
+    };
+    each("apiserver_flowcontrol_dispatched_requests_total", "counter", "Requests that had their turn", |flow| {
+        flow.tally.dispatched.load(Ordering::Relaxed).into()
+    });
+    each("apiserver_flowcontrol_current_executing_requests", "gauge", "Requests that have their turn", |flow| {
+        flow.tally.running.load(Ordering::Relaxed).into()
+    });
+    each("apiserver_flowcontrol_current_inqueue_requests", "gauge", "Requests that wait for their turn", |flow| {
+        flow.tally.waiting.load(Ordering::Relaxed).into()
+    });
+    let name = "apiserver_flowcontrol_rejected_requests_total";
+    head(out, name, "counter", "Requests that were refused with 429");
+    for flow in &flows {
+        for (reason, count) in REASONS.iter().zip(&flow.tally.refused) {
+            let count = count.load(Ordering::Relaxed);
+            if count > 0 {
+                let _ = writeln!(out, "{name}{{{},reason=\"{reason}\"}} {count}", labels(flow));
+            }
+        }
+    }
+    let name = "apiserver_flowcontrol_request_wait_duration_seconds";
+    head(out, name, "histogram", "How long those waited that found no free seat");
+    for flow in &flows {
+        let waits = flow.tally.waits.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        histogram(out, name, &labels(flow), &WAITS, &waits);
+    }
+    // Several flows share a level, whose load may change in between.
+    let mut limited = BTreeMap::new();
+    for flow in &flows {
+        if let (running, _, Some(seats)) = flow.load_of_level() {
+            limited.entry(flow.level.as_str()).or_insert((seats, running));
+        }
+    }
+    for (name, help) in [
+        ("apiserver_flowcontrol_nominal_limit_seats", "Requests that a priority level answers at a time"),
+        ("apiserver_flowcontrol_current_executing_seats", "Requests that a priority level answers now"),
+    ] {
+        head(out, name, "gauge", help);
+        for (level, (seats, running)) in &limited {
+            let number = if name.contains("nominal") { seats } else { running };
+            let _ = writeln!(out, "{name}{{priority_level=\"{level}\"}} {number}");
+        }
+    }
+}

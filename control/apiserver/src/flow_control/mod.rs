@@ -1,0 +1,340 @@
+//! Flow control (API priority and fairness): no kind of client takes the server from the others.
+//!
+//! Each request belongs to a flow schema (`rules`), which says to which priority level it goes. A level has so many seats
+//! and queues (`level`); what finds neither is answered with 429. It is all decided on the head of a request.
+//!
+//! Spec: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/>
+//! Invariant: a request that finds a free seat costs a look at a table, one short lock and a few additions.
+
+pub(crate) mod defaults;
+mod level;
+pub(crate) mod metrics;
+mod rules;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use corten_api::Typed;
+use corten_api::api::flowcontrol::v1::{
+    FlowSchema, FlowSchemaSpec, PriorityLevelConfiguration, PriorityLevelConfigurationSpec,
+};
+use corten_api::status::Status;
+use corten_store::Snapshot;
+use http::{HeaderName, HeaderValue};
+use tokio::time::Instant;
+
+use crate::authz::{Attributes, What};
+use crate::http::response::Response;
+use crate::identity::Identity;
+use crate::metrics::Histogram;
+use crate::storage;
+
+use level::{Level, Limits, Seat};
+
+pub(crate) const SCHEMAS: &str = "flowschemas";
+pub(crate) const LEVELS: &str = "prioritylevelconfigurations";
+/// Requests that are answered at a time, over all levels: upstream's 400 that read and 200 that write.
+const SEATS: i64 = 600;
+/// Subresources behind which streams or other servers are: they last as long as they last.
+const LONG: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
+
+const OF_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+const OF_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+/// Upper bounds of the buckets of waiting times, in seconds.
+pub(crate) const WAITS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
+
+/// All flow schemas, as requests look at them: replaced as a whole when an object changes.
+#[derive(Default)]
+pub(crate) struct Flows(RwLock<Arc<Table>>);
+
+/// By precedence. The last one takes what nobody else does.
+#[derive(Default)]
+struct Table(Vec<Arc<Flow>>);
+
+/// A flow schema with its priority level.
+pub(crate) struct Flow {
+    pub(crate) schema: String,
+    pub(crate) level: String,
+    spec: FlowSchemaSpec,
+    schema_uid: HeaderValue,
+    level_uid: HeaderValue,
+    seats: Arc<Level>,
+    pub(crate) tally: Arc<Tally>,
+}
+
+/// What became of a flow schema's requests.
+#[derive(Default)]
+pub(crate) struct Tally {
+    pub(crate) dispatched: AtomicU64,
+    pub(crate) running: AtomicI64,
+    pub(crate) waiting: AtomicI64,
+    /// By `Refusal`.
+    pub(crate) refused: [AtomicU64; 3],
+    /// Times of those that had to wait.
+    pub(crate) waits: Mutex<Histogram<{ WAITS.len() }>>,
+}
+
+/// Counts one up for as long as it lives.
+struct Counted(Arc<Tally>, fn(&Tally) -> &AtomicI64);
+
+impl Counted {
+    fn new(tally: &Arc<Tally>, which: fn(&Tally) -> &AtomicI64) -> Self {
+        which(tally).fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(tally), which)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        (self.1)(&self.0).fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A request's turn: it lasts until this is dropped.
+pub(crate) struct Turn {
+    _seat: Seat,
+    _counted: Counted,
+}
+
+impl Flow {
+    /// Returns when the request may go on, or why it may not.
+    pub(crate) async fn turn(&self, user: &Identity, asked: &Attributes<'_>) -> Result<Turn, Status> {
+        let seat = match if is_long(asked) { Some(Seat::FREE) } else { self.seats.free_seat() } {
+            Some(seat) => seat,
+            None => self.wait(self.hash(user, asked)).await?,
+        };
+        self.tally.dispatched.fetch_add(1, Ordering::Relaxed);
+        Ok(Turn { _seat: seat, _counted: Counted::new(&self.tally, |tally| &tally.running) })
+    }
+
+    async fn wait(&self, hash: u64) -> Result<Seat, Status> {
+        let (began, counted) = (Instant::now(), Counted::new(&self.tally, |tally| &tally.waiting));
+        let seat = self.seats.seat(hash).await;
+        drop(counted);
+        let mut waits = self.tally.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        waits.observe(&WAITS, began.elapsed().as_secs_f64());
+        seat.map_err(|refusal| {
+            self.tally.refused[refusal as usize].fetch_add(1, Ordering::Relaxed);
+            Status::failure(429, "TooManyRequests", "Too many requests, please try again later.")
+        })
+    }
+
+    /// What tells one flow of a schema from another.
+    fn hash(&self, user: &Identity, asked: &Attributes<'_>) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.schema.hash(&mut hasher);
+        match (self.spec.distinguisher_method.as_ref().map(|method| method.type_.as_str()), &asked.what) {
+            (Some("ByUser"), _) => user.name.hash(&mut hasher),
+            (Some("ByNamespace"), What::Resource(resource)) => resource.namespace.hash(&mut hasher),
+            _ => {}
+        }
+        hasher.finish()
+    }
+
+    /// Tells the client where its request belonged.
+    pub(crate) fn mark(&self, answer: &mut Response) {
+        let headers = answer.headers_mut();
+        headers.insert(OF_SCHEMA, self.schema_uid.clone());
+        headers.insert(OF_LEVEL, self.level_uid.clone());
+    }
+
+    /// How many requests of the whole level run and wait, and how many could run.
+    pub(crate) fn load_of_level(&self) -> (usize, usize, Option<usize>) {
+        self.seats.load()
+    }
+}
+
+/// A watch has its turn until it begins; streams would hold a seat for hours.
+fn is_long(asked: &Attributes<'_>) -> bool {
+    matches!(&asked.what, What::Resource(resource) if LONG.contains(&resource.subresource))
+}
+
+impl Flows {
+    /// The flow schema of a request.
+    pub(crate) fn of(&self, user: &Identity, asked: &Attributes<'_>) -> Option<Arc<Flow>> {
+        let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let found = table.0.iter().find(|flow| rules::matches(&flow.spec, user, asked));
+        found.or(table.0.last()).cloned()
+    }
+
+    /// All flow schemas by precedence.
+    pub(crate) fn list(&self) -> Vec<Arc<Flow>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+    }
+
+    /// Takes over what is stored. Who runs or waits goes on under the new limits.
+    pub(crate) fn renew(&self, snapshot: &Snapshot) {
+        let before = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner));
+        let table = Arc::new(Table::build(&stored(snapshot, SCHEMAS), &stored(snapshot, LEVELS), &before));
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = table;
+    }
+}
+
+fn stored<T: Typed>(snapshot: &Snapshot, kind: &str) -> Vec<T> {
+    let prefix = storage::prefix(kind, None);
+    let all = snapshot.prefix(&prefix);
+    all.filter_map(|(_, entry)| T::from_json(&entry.value).ok()).collect()
+}
+
+impl Table {
+    fn build(schemas: &[FlowSchema], levels: &[PriorityLevelConfiguration], before: &Self) -> Self {
+        let shares: i64 = levels.iter().filter_map(|level| shares(level.spec.as_ref()?)).sum();
+        let mut schemas: Vec<&FlowSchema> = schemas.iter().collect();
+        let order = |schema: &FlowSchema| schema.spec.as_ref().and_then(|spec| spec.matching_precedence).unwrap_or(0);
+        schemas.sort_by(|a, b| (order(a), &a.metadata.name).cmp(&(order(b), &b.metadata.name)));
+        let mut table = Self::default();
+        for schema in schemas {
+            let Some(spec) = schema.spec.clone() else { continue };
+            let name = &spec.priority_level_configuration.name;
+            // One without its level is as if it were not there.
+            let Some(level) = levels.iter().find(|level| level.metadata.name.as_ref() == Some(name)) else { continue };
+            let mut known = table.0.iter().chain(&before.0).filter(|flow| flow.level == *name);
+            let seats = known.next().map(|flow| Arc::clone(&flow.seats)).unwrap_or_default();
+            seats.set(level.spec.as_ref().map(|spec| limits(spec, shares)).unwrap_or_default());
+            let own = schema.metadata.name.clone().unwrap_or_default();
+            let same = before.0.iter().find(|flow| flow.schema == own && flow.level == *name);
+            let uid = |uid: &Option<String>| {
+                let uid = uid.as_deref().unwrap_or_default();
+                HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""))
+            };
+            table.0.push(Arc::new(Flow {
+                tally: same.map(|flow| Arc::clone(&flow.tally)).unwrap_or_default(),
+                schema: own,
+                level: name.clone(),
+                schema_uid: uid(&schema.metadata.uid),
+                level_uid: uid(&level.metadata.uid),
+                seats,
+                spec,
+            }));
+        }
+        table
+    }
+}
+
+/// The shares of a level that has limits.
+fn shares(spec: &PriorityLevelConfigurationSpec) -> Option<i64> {
+    let limited = spec.limited.as_ref().filter(|_| spec.type_ == "Limited")?;
+    Some(limited.nominal_concurrency_shares.unwrap_or(30).into())
+}
+
+fn limits(spec: &PriorityLevelConfigurationSpec, all_shares: i64) -> Limits {
+    let Some(own) = shares(spec) else { return Limits::default() };
+    let seats = (SEATS * own + all_shares - 1).checked_div(all_shares).unwrap_or(0);
+    let response = spec.limited.as_ref().and_then(|limited| limited.limit_response.as_ref());
+    let queuing = response.filter(|response| response.type_ == "Queue").and_then(|response| response.queuing.as_ref());
+    let number = |of: Option<i32>| of.and_then(|number| usize::try_from(number).ok()).unwrap_or(0);
+    Limits {
+        seats: Some(usize::try_from(seats).unwrap_or(0)),
+        queues: number(queuing.and_then(|queuing| queuing.queues)),
+        hand: number(queuing.and_then(|queuing| queuing.hand_size)),
+        queue_length: number(queuing.and_then(|queuing| queuing.queue_length_limit)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+    use serde_json::json;
+
+    use super::*;
+    use crate::http::request::Query;
+
+    fn table() -> Flows {
+        let schemas: Vec<FlowSchema> = serde_json::from_value(json!(defaults::schemas())).expect("flow schemas");
+        let levels: Vec<PriorityLevelConfiguration> =
+            serde_json::from_value(json!(defaults::levels())).expect("levels");
+        Flows(RwLock::new(Arc::new(Table::build(&schemas, &levels, &Table::default()))))
+    }
+
+    #[test]
+    fn requests_belong_where_upstream_puts_them() {
+        let (flows, account) = (table(), Identity::service_account);
+        let mut lines = String::new();
+        for (user, method, path) in [
+            (Identity::admin(), Method::GET, "/api/v1/pods"),
+            (Identity::anonymous(), Method::GET, "/readyz"),
+            (Identity::anonymous(), Method::GET, "/version"),
+            (Identity::new("ann", &[]), Method::POST, "/api/v1/namespaces/a/pods"),
+            (Identity::node("n"), Method::PATCH, "/api/v1/nodes/n/status"),
+            (Identity::node("n"), Method::PUT, "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n"),
+            (Identity::node("n"), Method::GET, "/api/v1/pods"),
+            (Identity::controller_manager(), Method::GET, "/api/v1/pods"),
+            (
+                Identity::scheduler(),
+                Method::PUT,
+                "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler",
+            ),
+            (account("kube-system", "x"), Method::GET, "/api/v1/pods"),
+            (account("a", "x"), Method::GET, "/api/v1/pods"),
+            (Identity { name: "raw".to_owned(), ..Identity::default() }, Method::GET, "/api/v1/pods"),
+        ] {
+            let flow = flows.of(&user, &Attributes::of(&method, path, &Query::default())).expect("a flow");
+            lines.push_str(&format!("{} {method} {path}: {} {}\n", user.name, flow.schema, flow.level));
+        }
+        expect_test::expect![[r#"
+            kubernetes-admin GET /api/v1/pods: exempt exempt
+            system:anonymous GET /readyz: probes exempt
+            system:anonymous GET /version: global-default global-default
+            ann POST /api/v1/namespaces/a/pods: global-default global-default
+            system:node:n PATCH /api/v1/nodes/n/status: system-node-high node-high
+            system:node:n PUT /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n: system-node-high node-high
+            system:node:n GET /api/v1/pods: system-nodes system
+            system:kube-controller-manager GET /api/v1/pods: kube-controller-manager workload-high
+            system:kube-scheduler PUT /apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler: system-leader-election leader-election
+            system:serviceaccount:kube-system:x GET /api/v1/pods: kube-system-service-accounts workload-high
+            system:serviceaccount:a:x GET /api/v1/pods: service-accounts workload-low
+            raw GET /api/v1/pods: catch-all catch-all
+        "#]]
+        .assert_eq(&lines);
+        let seats: Vec<String> =
+            flows.list().iter().map(|flow| format!("{} {:?}", flow.level, flow.load_of_level().2)).collect();
+        expect_test::expect![[r#"
+            exempt None
+            exempt None
+            leader-election Some(25)
+            workload-high Some(98)
+            leader-election Some(25)
+            node-high Some(98)
+            system Some(74)
+            workload-high Some(98)
+            workload-high Some(98)
+            workload-high Some(98)
+            workload-low Some(245)
+            global-default Some(49)
+            catch-all Some(13)"#]]
+        .assert_eq(&seats.join("\n"));
+    }
+
+    #[test]
+    fn a_rule_is_about_verbs_groups_resources_and_places() {
+        let schema = |rule: serde_json::Value| -> FlowSchemaSpec {
+            let subject = json!({"kind": "Group", "group": {"name": "*"}});
+            serde_json::from_value(json!({
+                "priorityLevelConfiguration": {"name": "x"}, "rules": [{"subjects": [subject], "resourceRules": [rule]}],
+            }))
+            .expect("a spec")
+        };
+        let rule = |resources: &[&str], cluster: bool, namespaces: &[&str]| {
+            schema(
+                json!({"verbs": ["get"], "apiGroups": [""], "resources": resources, "clusterScope": cluster, "namespaces": namespaces}),
+            )
+        };
+        for (spec, method, path, matches) in [
+            (rule(&["pods"], false, &["a"]), Method::GET, "/api/v1/namespaces/a/pods/x", true),
+            (rule(&["pods"], false, &["b"]), Method::GET, "/api/v1/namespaces/a/pods/x", false),
+            (rule(&["pods"], false, &["*"]), Method::GET, "/api/v1/namespaces/a/pods/x/status", false),
+            (rule(&["pods/status"], false, &["*"]), Method::GET, "/api/v1/namespaces/a/pods/x/status", true),
+            (rule(&["*"], false, &["*"]), Method::GET, "/api/v1/namespaces/a/pods/x/status", true),
+            (rule(&["*"], false, &["*"]), Method::GET, "/api/v1/nodes/x", false),
+            (rule(&["*"], true, &[]), Method::GET, "/api/v1/nodes/x", true),
+            (rule(&["*"], true, &["*"]), Method::GET, "/apis/apps/v1/namespaces/a/deployments/x", false),
+            (rule(&["*"], true, &["*"]), Method::DELETE, "/api/v1/nodes/x", false),
+            (rule(&["*"], true, &["*"]), Method::GET, "/healthz", false),
+        ] {
+            let asked = Attributes::of(&method, path, &Query::default());
+            assert_eq!(rules::matches(&spec, &Identity::anonymous(), &asked), matches, "{method} {path} {spec:?}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The parts of the control plane, and whether they are well: what componentstatuses and readiness tell.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use corten_store::Store;
+
+/// How long the store may take to answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Says what is wrong with a part, if anything is.
+type Check = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// Parts that run beside the server and told it how to ask them.
+#[derive(Default)]
+pub(crate) struct Components(Mutex<Vec<(&'static str, Check)>>);
+
+/// What a check found.
+pub(crate) struct Checked {
+    pub(crate) name: &'static str,
+    pub(crate) failure: Option<String>,
+}
+
+impl Components {
+    /// Registers a component, replacing one of the same name.
+    pub(crate) fn add(&self, name: &'static str, check: Check) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|(existing, _)| *existing != name);
+        all.push((name, check));
+    }
+
+    /// Checks all components and the store.
+    pub(crate) async fn check(&self, datastore: &Store) -> Vec<Checked> {
+        let etcd = Checked { name: "etcd-0", failure: store(datastore).await.err() };
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked: Vec<Checked> =
+            all.iter().map(|(name, check)| Checked { name, failure: check().err() }).collect();
+        checked.push(etcd);
+        checked.sort_by_key(|checked| checked.name);
+        checked
+    }
+}
+
+/// Whether the store answers a read that waits for all that was acknowledged.
+pub(crate) async fn store(store: &Store) -> Result<(), String> {
+    match tokio::time::timeout(PATIENCE, store.read()).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(corten_base::chain(&error)),
+        Err(_) => Err("the store does not answer in time".to_owned()),
+    }
+}

@@ -1,0 +1,151 @@
+//! Request handlers, and the router that picks one. Requests arrive here authenticated and authorized.
+
+pub(crate) mod components;
+pub(crate) mod documents;
+pub(crate) mod health;
+mod proxy;
+mod subresources;
+mod verbs;
+mod virtual_kinds;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use corten_api::names::Scope;
+use corten_api::status::Status;
+use corten_kinds::Subresource;
+use http::{HeaderValue, Method, StatusCode};
+
+use crate::authn::Authenticator;
+use crate::authz::Authorizer;
+use crate::discovery::{self, openapi, openid};
+use crate::flow_control::Flows;
+use crate::http::request::Request;
+use crate::http::response::{self, Response};
+use crate::http::route::Target;
+use crate::http::warnings;
+use crate::kubelet::NodeDialer;
+use crate::metrics::Metrics;
+use crate::version;
+use crate::write::Pipeline;
+
+use documents::Documents;
+use health::Health;
+pub(crate) use verbs::watch::Watches;
+use verbs::{create, delete, options, patch, read, update, watch};
+
+/// The Prometheus text format.
+const METRICS_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+
+/// The dependencies of all handlers. Only routers see this; each handler receives the parts that it uses.
+pub(crate) struct Handlers {
+    pub(crate) pipeline: Pipeline,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) watches: Arc<Watches>,
+    pub(crate) dialer: Arc<dyn NodeDialer>,
+    pub(crate) health: Health,
+    pub(crate) documents: Documents,
+    pub(crate) openapi: openapi::Cache,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) flows: Flows,
+    /// Where clients reach this server.
+    pub(crate) address: SocketAddr,
+}
+
+impl Handlers {
+    /// Handles a request on a resource.
+    pub(crate) async fn resource(
+        &self,
+        request: Request,
+        target: Target,
+        verb: &'static str,
+    ) -> Result<Response, Status> {
+        // A subresource has its own kind, so the parent's deprecation does not apply.
+        let deprecation = target.kind.deprecation().filter(|_| target.subresource.is_none());
+        let response = self.route_resource(request, target, verb).await?;
+        Ok(match deprecation {
+            Some(warning) => warnings::attach(response, &vec![warning.to_owned()]),
+            None => response,
+        })
+    }
+
+    async fn route_resource(&self, request: Request, target: Target, verb: &'static str) -> Result<Response, Status> {
+        let all_namespaces = target.kind.scope() == Scope::Namespaced && target.namespace.is_none();
+        if all_namespaces && !["list", "watch"].contains(&verb) {
+            return Err(Status::method_not_allowed());
+        }
+        if target.subresource.is_none() && !target.kind.verbs().contains(&verb) {
+            return Err(Status::method_not_allowed());
+        }
+        // The query parameters of a connection are for its backend.
+        if !target.subresource.is_some_and(subresources::is_connection) {
+            options::write(&request, verb)?;
+        }
+        if target.kind.is_virtual() {
+            return virtual_kinds::route(self, &request, &target, verb).await;
+        }
+        if target.subresource.is_some() {
+            return subresources::route(self, request, &target, verb).await;
+        }
+        let (pipeline, authorizer) = (&self.pipeline, &*self.authorizer);
+        match verb {
+            "get" => read::get(pipeline.storage(), &request, &target).await,
+            "list" => read::list(pipeline.storage(), &request, &target).await,
+            "watch" => watch::watch(&self.watches, &request, target).await,
+            "create" if target.name.is_none() => create::create(pipeline, &request, &target).await,
+            "update" if target.name.is_some() => update::update(pipeline, authorizer, &request, &target).await,
+            "patch" if target.name.is_some() => patch::patch(pipeline, authorizer, &request, &target).await,
+            "delete" => delete::delete(pipeline, authorizer, &request, &target).await,
+            "deletecollection" => delete::delete_collection(pipeline, &request, &target).await,
+            _ => Err(Status::method_not_allowed()),
+        }
+    }
+
+    /// Handles a request on a non-resource path.
+    pub(crate) async fn non_resource(&self, request: &Request) -> Result<Response, Status> {
+        if let Some(response) = openid::serve(&self.authenticator.tokens, self.address, request) {
+            return response;
+        }
+        if request.method != Method::GET && request.method != Method::HEAD {
+            return Err(Status::method_not_allowed());
+        }
+        let metrics = |text: String| response::new(StatusCode::OK, METRICS_CONTENT_TYPE, response::full(text));
+        let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
+        match parts.as_slice() {
+            [] => Ok(discovery::paths(health::paths())),
+            ["healthz" | "livez" | "readyz", ..] => health::serve(&self.health, request, &parts).await,
+            ["metrics"] => {
+                let mut text = crate::metrics::text::write(&self.metrics, self.pipeline.storage());
+                crate::flow_control::metrics::write(&mut text, &self.flows);
+                Ok(metrics(text))
+            }
+            ["metrics", "slis"] => Ok(metrics(health::indicators(&self.health).await)),
+            ["version"] => Ok(response::plain(&version::version())),
+            ["openapi", rest @ ..] => openapi::serve(&self.openapi, request, rest).await,
+            ["corten", "v1", name, rest @ ..] => self.documents.serve(name, rest),
+            _ => discovery::serve(self.address, request, &parts),
+        }
+    }
+}
+
+/// Kubernetes' verb for a request on objects.
+pub(crate) fn verb(request: &Request, target: &Target) -> Result<&'static str, Status> {
+    let watched = target.watch || request.query.flag("watch");
+    Ok(match (&request.method, &target.name, target.subresource) {
+        // The old form is for watching alone.
+        (method, ..) if target.watch && method != Method::GET => return Err(Status::method_not_allowed()),
+        (&Method::HEAD, _, Some(Subresource::Proxy)) => "get",
+        (&Method::OPTIONS, _, Some(Subresource::Proxy)) => "options",
+        (&Method::GET, None, None) if watched => "watch",
+        (&Method::GET, Some(_), None) if watched => "watch",
+        (&Method::GET, None, _) => "list",
+        (&Method::GET, ..) => "get",
+        (&Method::POST, ..) => "create",
+        (&Method::PUT, ..) => "update",
+        (&Method::PATCH, ..) => "patch",
+        (&Method::DELETE, None, _) => "deletecollection",
+        (&Method::DELETE, ..) => "delete",
+        _ => return Err(Status::method_not_allowed()),
+    })
+}

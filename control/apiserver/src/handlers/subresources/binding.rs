@@ -1,0 +1,100 @@
+//! The `binding` subresource: assigns a pod to a node.
+
+use corten_api::names::Names;
+use corten_api::status::Status;
+use serde_json::{Value, json};
+
+use super::{admit_create, names, success};
+use crate::admission::topology_labels;
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::http::warnings::{self, Warnings};
+use crate::meta;
+use crate::write::managed_fields::Tracking;
+use crate::write::{Pipeline, Write};
+
+pub(super) static BINDING: Names = names("", "v1", "Binding");
+
+/// Puts a pod on a node.
+pub(crate) async fn bind(
+    pipeline: &Pipeline,
+    request: &Request,
+    target: &Target,
+    mut binding: Value,
+) -> Result<Response, Status> {
+    let storage = pipeline.storage();
+    let warnings = admit_create(pipeline.admission(), request, target, None, &mut binding).await?;
+    let name = target.name.as_deref().unwrap_or_default();
+    let names = target.kind.names();
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    if !["", name].contains(&&*text(&binding["metadata"]["name"])) {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
+    }
+    let (kind, node) = (text(&binding["target"]["kind"]), text(&binding["target"]["name"]));
+    let mut errs = corten_api::field::FieldErrors::default();
+    if !["", "Node"].contains(&&*kind) {
+        errs.not_supported("target.kind", kind, &["Node", "<empty>"]);
+    }
+    if node.is_empty() {
+        errs.required("target.name", "");
+    }
+    if !errs.is_empty() {
+        return Err(Status::invalid(&BINDING, name, &errs));
+    }
+    let demands = [("UID", "uid"), ("ResourceVersion", "resourceVersion")];
+    let now = meta::time(storage.clock().now());
+    let place = topology_labels::of_node(&storage.snapshot(), &node);
+    let change = |old: &Value| {
+        for (what, field) in demands {
+            let (wanted, own) = (text(&binding["metadata"][field]), text(&old["metadata"][field]));
+            if !wanted.is_empty() && wanted != own {
+                let why =
+                    format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {own}");
+                return Err(Status::conflict(names, name, &why));
+            }
+        }
+        if !old["metadata"]["deletionTimestamp"].is_null() {
+            return Err(Status::conflict(
+                names,
+                name,
+                &format!("pod {name} is being deleted, cannot be assigned to a host"),
+            ));
+        }
+        match old["spec"]["nodeName"].as_str().unwrap_or_default() {
+            "" => {}
+            taken => {
+                return Err(Status::conflict(
+                    names,
+                    name,
+                    &format!("pod {name} is already assigned to node \"{taken}\""),
+                ));
+            }
+        }
+        if old["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+            return Err(Status::conflict(names, name, &format!("pod {name} has non-empty .spec.schedulingGates")));
+        }
+        let mut new = old.clone();
+        new["spec"]["nodeName"] = node.clone().into();
+        for (key, value) in binding["metadata"]["annotations"].as_object().into_iter().flatten() {
+            new["metadata"]["annotations"][key] = value.clone();
+        }
+        for (key, value) in &place {
+            new["metadata"]["labels"][*key] = value.clone();
+        }
+        for (key, value) in binding["metadata"]["labels"].as_object().into_iter().flatten() {
+            new["metadata"]["labels"][key] = value.clone();
+        }
+        if let Some(status) = new["status"].as_object_mut() {
+            status.shift_remove("nominatedNodeName");
+        }
+        let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now});
+        let conditions = new["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let others = conditions.into_iter().filter(|condition| condition["type"] != "PodScheduled");
+        new["status"]["conditions"] = others.chain([condition]).collect::<Vec<_>>().into();
+        Ok((new, Warnings::new()))
+    };
+    let write = Write::of(request, target, Tracking::Unseen);
+    pipeline.update_internal(&write, &change).await?;
+    Ok(warnings::attach(success(), &warnings))
+}

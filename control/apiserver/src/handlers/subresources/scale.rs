@@ -1,0 +1,94 @@
+//! The `scale` subresource.
+
+use corten_api::names::Names;
+use corten_api::status::Status;
+use corten_base::Clock;
+use corten_kinds::AnyKind;
+use http::StatusCode;
+use http::header::ACCEPT;
+use serde_json::Value;
+
+use super::names;
+use crate::authz::Authorizer;
+use crate::encoding::{decode, encode};
+use crate::handlers::verbs::apply::apply_scale;
+use crate::handlers::verbs::patch::Patch;
+use crate::http::negotiate::{self, Form};
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::http::warnings::Warnings;
+use crate::meta;
+use crate::storage::Storage;
+use crate::write::managed_fields::{FieldManager, Tracking};
+use crate::write::{Pipeline, Write, check_identity};
+
+static SCALE: Names = names("autoscaling", "v1", "Scale");
+
+fn scale(kind: &dyn AnyKind, bytes: &[u8]) -> Result<Value, Status> {
+    let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;
+    kind.scale(&object).ok_or_else(Status::no_such_path)
+}
+
+pub(super) fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    show_scale(storage.clock(), request, form, target.kind, &storage.get_bytes(target)?)
+}
+
+/// Answers with the scale of a stored object in the form the client wants.
+fn show_scale(
+    clock: &Clock,
+    request: &Request,
+    form: Form,
+    kind: &dyn AnyKind,
+    bytes: &[u8],
+) -> Result<Response, Status> {
+    let scale = scale(kind, bytes)?.to_string().into();
+    encode::object(clock, request, form, &corten_kinds::SCALE, &scale, StatusCode::OK, &Warnings::new())
+}
+
+/// Handles update, patch and apply.
+pub(super) async fn write(
+    pipeline: &Pipeline,
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let kind = target.kind;
+    if request.is_apply() {
+        let bytes = apply_scale(pipeline, authorizer, request, target, &SCALE).await?;
+        return show_scale(pipeline.storage().clock(), request, form, kind, &bytes);
+    }
+    let writer = FieldManager::of(request, target);
+    let given = if request.method == http::Method::PUT { Some(decode::object(request, &SCALE)?.0) } else { None };
+    let patch = if given.is_none() { Some(Patch::read(request)?) } else { None };
+    let change = |old: &Value| {
+        let current = kind.scale(old).ok_or_else(Status::no_such_path)?;
+        let wanted = match (&given, &patch) {
+            (Some(scale), _) => scale.clone(),
+            (None, Some(patch)) => patch.apply_to(request, &SCALE, &current)?,
+            (None, None) => current,
+        };
+        check_identity(target, &wanted)?;
+        let replicas = wanted["spec"]["replicas"].as_i64().unwrap_or(0);
+        if replicas < 0 {
+            let mut errs = corten_api::field::FieldErrors::default();
+            errs.invalid("spec.replicas", replicas, "must be greater than or equal to 0");
+            return Err(Status::invalid(&SCALE, target.name.as_deref().unwrap_or_default(), &errs));
+        }
+        let mut new = old.clone();
+        kind.set_scale(&mut new, replicas);
+        if let Some(uid) = wanted["metadata"].get("uid") {
+            new["metadata"]["uid"] = uid.clone();
+        }
+        match wanted["metadata"].get("resourceVersion").filter(|version| version.is_string()) {
+            Some(version) if given.is_some() => new["metadata"]["resourceVersion"] = version.clone(),
+            _ => drop(meta::metadata(&mut new).shift_remove("resourceVersion")),
+        }
+        Ok((new, Warnings::new()))
+    };
+    let write = Write::of(request, target, Tracking::Update(&writer));
+    let bytes = pipeline.update(&write, &change).await?.object;
+    show_scale(pipeline.storage().clock(), request, form, kind, &bytes)
+}

@@ -1,0 +1,23 @@
+//! The `create` verb.
+
+use corten_api::status::Status;
+use http::StatusCode;
+use http::header::ACCEPT;
+
+use crate::encoding::{decode, encode};
+use crate::http::negotiate;
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::write::managed_fields::{FieldManager, Tracking};
+use crate::write::{Pipeline, Write};
+
+pub(crate) async fn create(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let (object, mut warnings) = decode::stored_object(request, target.kind)?;
+    let manager = FieldManager::of(request, target);
+    let written = pipeline.create(&Write::of(request, target, Tracking::Update(&manager)), object).await?;
+    warnings.extend(written.warnings);
+    let clock = pipeline.storage().clock();
+    encode::object(clock, request, form, target.kind, &written.object, StatusCode::CREATED, &warnings)
+}

@@ -1,0 +1,166 @@
+//! delete and deletecollection.
+
+use corten_api::codec;
+use corten_api::field::FieldErrors;
+use corten_api::schema::Schema;
+use corten_api::status::Status;
+use http::StatusCode;
+use http::header::ACCEPT;
+use serde_json::{Value, json};
+
+use super::{options, read};
+use crate::authz::{self, Authorizer};
+use crate::encoding::{decode, encode};
+use crate::http::negotiate;
+use crate::http::request::{Query, Request};
+use crate::http::response::{self, Response};
+use crate::http::route::Target;
+use crate::http::warnings::{self, Warnings};
+use crate::write::{DeleteOptions, Pipeline};
+
+/// The option of those who delete what cannot be read, and the verb that they need for it: nothing that would hold such
+/// an object, such as its finalizers, is known.
+const UNREADABLE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+const UNSAFE: &str = "unsafe-delete-ignore-read-errors";
+
+/// Reads the options of a DELETE request.
+fn request_options(request: &Request) -> Result<DeleteOptions, Status> {
+    let body = if request.body.iter().all(u8::is_ascii_whitespace) { Value::Null } else { given(request)? };
+    let options = parse_options(&request.query, &body)?;
+    Ok(DeleteOptions { dry_run: options.dry_run || request.is_dry_run(), ..options })
+}
+
+/// What parameters and a `DeleteOptions` say together; whether the request itself is a dry run is not looked at.
+pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions, Status> {
+    let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+    let flag = |name: &str| query.has(name).then(|| query.flag(name));
+    let propagation =
+        one("propagationPolicy", query.get("propagationPolicy").map(str::to_owned), text(&body["propagationPolicy"]))?;
+    let orphan = one("orphanDependents", flag("orphanDependents"), body["orphanDependents"].as_bool())?;
+    let grace = one("gracePeriodSeconds", query.number("gracePeriodSeconds")?, body["gracePeriodSeconds"].as_i64())?;
+    let unreadable = one(UNREADABLE, flag(UNREADABLE), body[UNREADABLE].as_bool())?;
+    let mut errs = FieldErrors::default();
+    if let (Some(_), Some(policy)) = (orphan, &propagation) {
+        errs.invalid("propagationPolicy", policy, "orphanDependents and deletionPropagation cannot be both set");
+    }
+    if let Some(policy) = &propagation
+        && !["Background", "Foreground", "Orphan"].contains(&policy.as_str())
+    {
+        errs.not_supported("propagationPolicy", policy, &["Foreground", "Background", "Orphan", "nil"]);
+    }
+    let in_body = body["dryRun"].as_array();
+    if let Some(other) = in_body.into_iter().flatten().find(|directive| **directive != "All") {
+        errs.not_supported("dryRun", other.as_str().unwrap_or_default(), &["All"]);
+    }
+    if !errs.is_empty() {
+        return Err(Status::invalid(&options::DELETE, "", &errs));
+    }
+    Ok(DeleteOptions {
+        // As upstream: a negative period means one second.
+        grace: grace.map(|seconds| if seconds < 0 { 1 } else { seconds }),
+        propagation: propagation
+            .or_else(|| orphan.map(|orphan| if orphan { "Orphan" } else { "Background" }.to_owned())),
+        uid: text(&body["preconditions"]["uid"]),
+        version: text(&body["preconditions"]["resourceVersion"]),
+        dry_run: in_body.is_some_and(|all| !all.is_empty()),
+        unreadable: unreadable == Some(true),
+        deletes_dependents: orphan == Some(false),
+    })
+}
+
+/// What the parameters and the body say of one option. They may both say it, but not differ.
+fn one<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Option<T>, Status> {
+    match (query, body) {
+        (Some(query), Some(body)) if query != body => {
+            Err(Status::bad_request(format!("{name} in the body differs from the parameter {name} of the request")))
+        }
+        (query, body) => Ok(query.or(body)),
+    }
+}
+
+/// The options in a body. They have no version of their own: clients send that of the group they delete in.
+fn given(request: &Request) -> Result<Value, Status> {
+    let (mut value, mut findings) = decode::parse(request, ("v1", "DeleteOptions"))?;
+    let cannot = |kind: &str, why: &str| {
+        Status::bad_request(format!("{kind} in version \"v1\" cannot be handled as a DeleteOptions: {why}"))
+    };
+    match value["kind"].as_str() {
+        None | Some("" | "DeleteOptions") => {}
+        Some(other) => return Err(cannot(other, "it is no DeleteOptions")),
+    }
+    let root = Schema::shared().find("", "v1", "DeleteOptions").ok_or_else(Status::no_such_path)?;
+    codec::conform(Schema::shared(), root, &mut value, &mut findings)
+        .map_err(|error| cannot("DeleteOptions", &error.0))?;
+    Ok(value)
+}
+
+pub(crate) async fn delete(
+    pipeline: &Pipeline,
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let options = request_options(request)?;
+    let name = target.name.as_deref().unwrap_or_default();
+    if options.unreadable {
+        authz::verb(authorizer, &request.user, UNSAFE, target)?;
+    }
+    let mut warnings = orphan_warnings(target, &options);
+    let deleted = pipeline.delete(&request.user, target, &options).await?;
+    warnings.extend(deleted.warnings);
+    if !deleted.removed || target.kind.shows_deleted() {
+        let code = if !deleted.removed && options.deletes_dependents { StatusCode::ACCEPTED } else { StatusCode::OK };
+        return encode::object(
+            pipeline.storage().clock(),
+            request,
+            form,
+            target.kind,
+            &deleted.object,
+            code,
+            &warnings,
+        );
+    }
+    let object: Value = serde_json::from_slice(&deleted.object).unwrap_or_default();
+    let names = target.kind.names();
+    let mut details = json!({"name": name, "kind": names.plural, "uid": object["metadata"]["uid"]});
+    if !names.group.is_empty() {
+        details["group"] = names.group.into();
+    }
+    let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
+    Ok(warnings::attach(response::value(StatusCode::OK, &status), &warnings))
+}
+
+/// Deletes all that is selected, as the list of it that is answered shows it. With a limit, so many at most.
+pub(crate) async fn delete_collection(
+    pipeline: &Pipeline,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let options = request_options(request)?;
+    if options.unreadable {
+        let mut errs = FieldErrors::default();
+        errs.invalid(UNREADABLE, true, "is not allowed with DELETECOLLECTION, try again after removing the option");
+        return Err(Status::invalid(&options::DELETE, "", &errs));
+    }
+    let page = read::page(pipeline.storage(), request, target).await?;
+    for bytes in &page.items {
+        let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;
+        let metadata = &object["metadata"];
+        let (namespace, name) = (metadata["namespace"].as_str(), metadata["name"].as_str().unwrap_or_default());
+        match pipeline.delete(&request.user, &Target::object(target.kind, namespace, name), &options).await {
+            Ok(_) => {}
+            Err(status) if status.code == 404 => {}
+            Err(status) => return Err(status),
+        }
+    }
+    let answer = encode::list(pipeline.storage().clock(), request, form, target, &page.items, &page.metadata)?;
+    Ok(warnings::attach(answer, &orphan_warnings(target, &options)))
+}
+
+/// What is said of dependents that stay because the client did not say what is to become of them.
+fn orphan_warnings(target: &Target, options: &DeleteOptions) -> Warnings {
+    let warning = target.kind.orphan_warning().filter(|_| options.propagation.is_none());
+    warning.into_iter().map(str::to_owned).collect()
+}

@@ -1,0 +1,115 @@
+//! Which parameters requests may have, and which of them go together.
+//!
+//! Wording: k8s.io/apimachinery/pkg/apis/meta/internalversion/validation.
+
+use corten_api::field::{FieldErrors, Problem};
+use corten_api::names::Names;
+use corten_api::status::Status;
+use http::Method;
+
+use crate::http::request::{Query, Request};
+use crate::write::managed_fields;
+
+const fn options(kind: &'static str) -> Names {
+    Names { group: "meta.k8s.io", version: "v1", kind, plural: "", singular: "", short: &[], categories: &[] }
+}
+
+static LIST: Names = options("ListOptions");
+static CREATE: Names = options("CreateOptions");
+static UPDATE: Names = options("UpdateOptions");
+static PATCH: Names = options("PatchOptions");
+pub(super) static DELETE: Names = options("DeleteOptions");
+
+const MATCH: &str = "resourceVersionMatch";
+const INITIAL: &str = "sendInitialEvents";
+
+/// Checks the parameters of a list.
+pub(super) fn list(query: &Query) -> Result<(), Status> {
+    let mut errs = FieldErrors::default();
+    if query.has(INITIAL) {
+        errs.forbidden(INITIAL, "sendInitialEvents is forbidden for list");
+    }
+    if let Some(wanted) = query.get(MATCH) {
+        let version = query.get("resourceVersion");
+        if version.is_none() {
+            errs.forbidden(MATCH, "resourceVersionMatch is forbidden unless resourceVersion is provided");
+        }
+        if query.get("continue").is_some() {
+            errs.forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided");
+        }
+        if !["Exact", "NotOlderThan"].contains(&wanted) {
+            errs.not_supported(MATCH, wanted, &["Exact", "NotOlderThan", ""]);
+        }
+        if wanted == "Exact" && version == Some("0") {
+            errs.forbidden(MATCH, "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"");
+        }
+    }
+    refuse(&LIST, &errs)?;
+    if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|version| version != "0") {
+        return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
+    }
+    Ok(())
+}
+
+/// Checks the parameters of a watch.
+pub(super) fn watch(query: &Query) -> Result<(), Status> {
+    let mut errs = FieldErrors::default();
+    let (initial, wanted) = (query.has(INITIAL), query.get(MATCH));
+    if wanted.is_some() && !initial {
+        errs.forbidden(MATCH, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided");
+    }
+    if initial && wanted != Some("NotOlderThan") {
+        errs.forbidden(MATCH, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan");
+    }
+    if query.get("continue").is_some() {
+        errs.forbidden("continue", "continue is forbidden for watch");
+    }
+    refuse(&LIST, &errs)
+}
+
+/// Checks the parameters that all writes have.
+pub(crate) fn write(request: &Request, verb: &str) -> Result<(), Status> {
+    let query = &request.query;
+    let mut errs = FieldErrors::default();
+    let names = match verb {
+        "create" => &CREATE,
+        "update" => &UPDATE,
+        "patch" => &PATCH,
+        "delete" | "deletecollection" => &DELETE,
+        _ => return Ok(()),
+    };
+    let given = query.all("dryRun");
+    if given.iter().any(|directive| !["", "All"].contains(&directive.as_str())) {
+        errs.not_supported("dryRun", given, &["All"]);
+    }
+    if request.method != Method::DELETE {
+        writer(request, &mut errs);
+        let known = ["", "Ignore", "Strict", "Warn"];
+        if let Some(other) = query.get("fieldValidation").filter(|other| !known.contains(other)) {
+            errs.not_supported("fieldValidation", other, &known);
+        }
+    }
+    refuse(names, &errs)
+}
+
+fn writer(request: &Request, errs: &mut FieldErrors) {
+    const PATH: &str = "fieldManager";
+    let manager = request.query.get(PATH).unwrap_or_default();
+    let apply = request.is_apply();
+    if apply && manager.is_empty() {
+        errs.required(PATH, "is required for apply patch");
+    }
+    if request.method == Method::PATCH && !apply && request.query.has("force") {
+        errs.forbidden("force", "may not be specified for non-apply patch");
+    }
+    if manager.len() > managed_fields::LONGEST {
+        errs.push(PATH, Problem::TooLong(managed_fields::LONGEST));
+    }
+    if let Some((at, letter)) = manager.chars().enumerate().find(|(_, letter)| letter.is_control()) {
+        errs.invalid(PATH, manager, format!("invalid character U+{:04X} (at position {at})", u32::from(letter)));
+    }
+}
+
+fn refuse(names: &Names, errs: &FieldErrors) -> Result<(), Status> {
+    if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, "", errs)) }
+}

@@ -1,0 +1,135 @@
+//! The `patch` verb with JSON, merge and strategic merge patches.
+
+use corten_api::codec::{self, Findings};
+use corten_api::names::Names;
+use corten_api::patch::{PatchError, json_patch, merge_patch, strategic_merge_patch};
+use corten_api::schema::Schema;
+use corten_api::status::Status;
+use corten_kinds::AnyKind;
+use http::StatusCode;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use serde_json::{Value, json};
+
+use super::apply::apply;
+use crate::authz::Authorizer;
+use crate::encoding::{decode, encode};
+use crate::http::negotiate;
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::http::warnings::Warnings;
+use crate::meta;
+use crate::write::managed_fields::{FieldManager, Tracking};
+use crate::write::{Pipeline, Write};
+
+/// Patches an object, or a subresource that is read and written as the whole object.
+pub(crate) async fn patch(
+    pipeline: &Pipeline,
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    if request.is_apply() {
+        return apply(pipeline, authorizer, request, target).await;
+    }
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let manager = FieldManager::of(request, target);
+    let patch = Patch::read(request)?;
+    let write = Write::of(request, target, Tracking::Update(&manager));
+    let written = pipeline.update(&write, &|old| patch.apply(request, target.kind, old)).await?;
+    let clock = pipeline.storage().clock();
+    encode::object(clock, request, form, target.kind, &written.object, StatusCode::OK, &written.warnings)
+}
+
+/// A patch and how it is meant.
+pub(crate) enum Patch {
+    Json(Value),
+    Merge(Value, Findings),
+    Strategic(Value, Findings),
+}
+
+impl Patch {
+    pub(crate) fn read(request: &Request) -> Result<Self, Status> {
+        let bad = |error: codec::DecodeError| Status::bad_request(format!("error decoding patch: {error}"));
+        let parse = || codec::json(&request.body).map_err(bad);
+        let kind = request.header(CONTENT_TYPE).unwrap_or_default();
+        match kind.split(';').next().unwrap_or_default().trim() {
+            "application/json-patch+json" => Ok(Self::Json(parse()?.0)),
+            // The Python client sends a list with the merge patch's type now and then.
+            "application/merge-patch+json" => {
+                let (value, findings) = parse()?;
+                Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.settled()) })
+            }
+            "application/strategic-merge-patch+json" => {
+                let (value, findings) = parse()?;
+                Ok(Self::Strategic(value, findings.settled()))
+            }
+            other => Err(Status::unsupported_media_type(format!(
+                "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml (not {other:?})"
+            ))),
+        }
+    }
+
+    /// The patched object, held against its schema.
+    pub(crate) fn apply(
+        &self,
+        request: &Request,
+        kind: &dyn AnyKind,
+        old: &Value,
+    ) -> Result<(Value, Warnings), Status> {
+        if !kind.is_view() {
+            return self.patched(request, kind.names(), old);
+        }
+        let (new, warnings) = self.patched(request, kind.names(), &kind.to_served(old.clone())?)?;
+        Ok((kind.to_stored(new)?, warnings))
+    }
+
+    /// Something patched that is no object of a served kind, such as a Scale.
+    pub(crate) fn apply_to(&self, request: &Request, names: &Names, old: &Value) -> Result<Value, Status> {
+        self.patched(request, names, old).map(|(new, _)| new)
+    }
+
+    fn patched(&self, request: &Request, names: &Names, old: &Value) -> Result<(Value, Warnings), Status> {
+        let root = Schema::shared().find(names.group, names.version, names.kind).ok_or_else(Status::no_such_path)?;
+        let mut new = old.clone();
+        let findings = match self {
+            Self::Json(patch) => {
+                json_patch(&mut new, patch).map_err(|error| refused(&error))?;
+                // A version that the patch left alone is no precondition.
+                if new["metadata"].get("resourceVersion") == old["metadata"].get("resourceVersion") {
+                    meta::metadata(&mut new).shift_remove("resourceVersion");
+                }
+                Findings::default()
+            }
+            Self::Merge(patch, findings) => {
+                if !patch.is_object() {
+                    return Err(Status::bad_request("a merge patch must be an object"));
+                }
+                // The version in a patch is a precondition, the one in the object is not.
+                meta::metadata(&mut new).shift_remove("resourceVersion");
+                merge_patch(&mut new, patch);
+                findings.clone()
+            }
+            Self::Strategic(patch, findings) => {
+                meta::metadata(&mut new).shift_remove("resourceVersion");
+                strategic_merge_patch(Schema::shared(), root, &mut new, patch).map_err(|error| refused(&error))?;
+                findings.clone()
+            }
+        };
+        decode::conform(&request.query, names, new, findings)
+    }
+}
+
+fn refused(error: &PatchError) -> Status {
+    match error.code {
+        400 => Status::bad_request(error.message.clone()),
+        413 => Status::failure(413, "RequestEntityTooLarge", error.message.clone()),
+        _ => {
+            let message = "the server rejected our request due to an error in our request";
+            let mut status = Status::failure(422, "Invalid", message);
+            let cause = json!({"reason": "UnexpectedServerResponse", "message": error.message});
+            status.details = Some(json!({"causes": [cause]}));
+            status
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The `update` verb.
+
+use corten_api::field::{FieldErrors, Problem};
+use corten_api::names::Names;
+use corten_api::status::Status;
+use corten_kinds::{AnyKind, Subresource};
+use http::StatusCode;
+use http::header::ACCEPT;
+use serde_json::Value;
+
+use crate::authz::{self, Authorizer};
+use crate::encoding::{decode, encode};
+use crate::http::negotiate;
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::meta;
+use crate::write::managed_fields::{FieldManager, Tracking};
+use crate::write::{Pipeline, Write, check_identity};
+
+/// Replaces an object, or a subresource that is read and written as the whole object.
+pub(crate) async fn update(
+    pipeline: &Pipeline,
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let (mut object, mut warnings) = decode::stored_object(request, target.kind)?;
+    let replace = |old: &Value| {
+        if target.subresource == Some(Subresource::Finalize) {
+            return Ok((with_finalizers(old, &object), Vec::new()));
+        }
+        check_version(target.kind, &object)?;
+        Ok((object.clone(), Vec::new()))
+    };
+    let manager = FieldManager::of(request, target);
+    let write = Write::of(request, target, Tracking::Update(&manager));
+    let (code, written) = match pipeline.update(&write, &replace).await {
+        Ok(written) => (StatusCode::OK, written),
+        Err(status) if status.code == 404 && target.subresource.is_none() && target.kind.creates_on_update() => {
+            check_create_on_update(authorizer, request, target, &object)?;
+            meta::metadata(&mut object).shift_remove("resourceVersion");
+            (StatusCode::CREATED, pipeline.create(&write, object).await?)
+        }
+        Err(status) => return Err(status),
+    };
+    warnings.extend(written.warnings);
+    encode::object(pipeline.storage().clock(), request, form, target.kind, &written.object, code, &warnings)
+}
+
+/// The `finalize` subresource changes `spec.finalizers` and nothing else.
+fn with_finalizers(old: &Value, given: &Value) -> Value {
+    let mut new = old.clone();
+    new["spec"]["finalizers"] = given["spec"]["finalizers"].as_array().cloned().unwrap_or_default().into();
+    if let Some(version) = given["metadata"].get("resourceVersion") {
+        new["metadata"]["resourceVersion"] = version.clone();
+    }
+    new
+}
+
+/// Refuses an object that says not which version of the stored one it replaces, if its kind demands that.
+fn check_version(kind: &dyn AnyKind, object: &Value) -> Result<(), Status> {
+    let metadata = &object["metadata"];
+    let is_named = metadata["resourceVersion"].as_str().is_some_and(|version| !version.is_empty() && version != "0");
+    if kind.updates_unconditionally() || is_named {
+        return Ok(());
+    }
+    let mut errs = FieldErrors::default();
+    let why = Problem::Invalid("0".to_owned(), "must be specified for an update".to_owned());
+    errs.push("metadata.resourceVersion", why);
+    // As upstream, the resource stands where the kind is in other refusals.
+    let names = Names { kind: kind.names().plural, ..*kind.names() };
+    Err(Status::invalid(&names, metadata["name"].as_str().unwrap_or_default(), &errs))
+}
+
+/// Checks whether an update or apply that found no object may create it.
+pub(super) fn check_create_on_update(
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+    object: &Value,
+) -> Result<(), Status> {
+    check_identity(target, object)?;
+    authz::creation(authorizer, &request.user, target)?;
+    // A UID refers to one particular object, such as a Lease that has since been deleted.
+    let Some(uid) = object["metadata"]["uid"].as_str().filter(|uid| !["", "0"].contains(uid)) else { return Ok(()) };
+    let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
+    Err(Status::conflict(target.kind.names(), target.name(), &why))
+}

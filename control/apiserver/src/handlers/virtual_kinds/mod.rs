@@ -1,0 +1,124 @@
+//! Requests for kinds of which nothing is stored (`VirtualKind` in control/kinds): each is answered here.
+
+mod resource_metrics;
+mod reviews;
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_kinds::{KINDS, Subresource};
+use http::StatusCode;
+use http::header::ACCEPT;
+use serde_json::{Value, json};
+
+use super::Handlers;
+use super::components::{self, Components};
+use super::subresources::binding;
+use crate::authn::Authenticator;
+use crate::authz::Authorizer;
+use crate::encoding::{decode, encode};
+use crate::http::negotiate;
+use crate::http::request::Request;
+use crate::http::response::Response;
+use crate::http::route::Target;
+use crate::storage::Storage;
+use crate::storage::filter::Filter;
+use crate::write::Pipeline;
+
+pub(super) async fn route(
+    handlers: &Handlers,
+    request: &Request,
+    target: &Target,
+    verb: &str,
+) -> Result<Response, Status> {
+    let (storage, components) = (handlers.pipeline.storage(), &handlers.health.components);
+    let names = target.kind.names();
+    match (names.group, names.plural, verb) {
+        ("", "bindings", "create") => bind(&handlers.pipeline, request, target).await,
+        ("", "componentstatuses", "get") => component(storage, components, request, target).await,
+        ("", "componentstatuses", "list") => all_components(storage, components, request, target).await,
+        (resource_metrics::GROUP, _, _) => {
+            resource_metrics::serve(storage, &*handlers.dialer, request, target, verb).await
+        }
+        ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => {
+            review(&handlers.authenticator, &handlers.authorizer, request, target)
+        }
+        _ => Err(Status::method_not_allowed()),
+    }
+}
+
+/// Answers a question about who somebody is or what they may do: the object that was sent, with its status.
+fn review(
+    authenticator: &Authenticator,
+    authorizer: &Authorizer,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept_no_table(request.header(ACCEPT))?;
+    let (asked, warnings) = decode::object(request, target.kind.names())?;
+    let (names, namespace) = (target.kind.names(), target.namespace.as_deref());
+    let answered = reviews::review(authenticator, authorizer, &request.user, names, namespace, asked)?;
+    let bytes = answered.to_string().into();
+    encode::object(authenticator.storage.clock(), request, form, target.kind, &bytes, StatusCode::CREATED, &warnings)
+}
+
+/// The old way to bind a pod: the binding names it.
+async fn bind(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
+    let (body, _) = decode::object(request, target.kind.names())?;
+    let name = body["metadata"]["name"].as_str().unwrap_or_default();
+    if name.is_empty() {
+        return Err(Status::bad_request("name must be provided"));
+    }
+    let given = body["metadata"]["namespace"].as_str().unwrap_or_default();
+    if !given.is_empty() && Some(given) != target.namespace.as_deref() {
+        return Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
+        ));
+    }
+    let bound = KINDS.iter().copied().find(|kind| kind.subresources().contains(&Subresource::Binding));
+    let pod = Target {
+        kind: bound.ok_or_else(Status::no_such_path)?,
+        name: Some(name.to_owned()),
+        subresource: Some(Subresource::Binding),
+        ..target.clone()
+    };
+    binding::bind(pipeline, request, &pod, body).await
+}
+
+async fn component(
+    storage: &Storage,
+    components: &Components,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let name = target.name.as_deref().unwrap_or_default();
+    let checked = components.check(storage.store()).await.into_iter().find(|checked| checked.name == name);
+    let checked = checked.ok_or_else(|| Status::not_found(target.kind.names(), name))?;
+    let bytes = component_status(&checked).to_string().into();
+    encode::object(storage.clock(), request, form, target.kind, &bytes, StatusCode::OK, &Vec::new())
+}
+
+async fn all_components(
+    storage: &Storage,
+    components: &Components,
+    request: &Request,
+    target: &Target,
+) -> Result<Response, Status> {
+    let form = negotiate::accept(request.header(ACCEPT))?;
+    let filter = Filter::parse(target.kind, &request.query)?;
+    let checked = components.check(storage.store()).await;
+    let all = checked.iter().map(|checked| Bytes::from(component_status(checked).to_string()));
+    let items: Vec<Bytes> = all.filter(|item| filter.matches(item)).collect();
+    encode::list(storage.clock(), request, form, target, &items, &json!({}))
+}
+
+fn component_status(checked: &components::Checked) -> Value {
+    let condition = match &checked.failure {
+        None => json!({"type": "Healthy", "status": "True", "message": "ok"}),
+        Some(why) => json!({"type": "Healthy", "status": "False", "message": why, "error": why}),
+    };
+    json!({
+        "apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": checked.name},
+        "conditions": [condition],
+    })
+}

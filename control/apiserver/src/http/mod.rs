@@ -1,0 +1,8 @@
+//! HTTP building blocks: the parsed request, its route, content negotiation and response bodies.
+
+pub(crate) mod chunked;
+pub(crate) mod negotiate;
+pub(crate) mod request;
+pub(crate) mod response;
+pub(crate) mod route;
+pub(crate) mod warnings;

@@ -1,0 +1,68 @@
+//! Connections from the API server to kubelets.
+
+use std::io;
+use std::net::SocketAddr;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use corten_api::api::core::v1::Node;
+use corten_api::status::Status;
+use http::header::{CONNECTION, HOST, UPGRADE};
+use http::{HeaderMap, HeaderName, Method};
+use http_body_util::Empty;
+use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A connection to a kubelet.
+pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> NodeStream for T {}
+
+/// Reaches kubelets.
+#[async_trait]
+pub trait NodeDialer: Send + Sync + 'static {
+    /// A TLS connection to the kubelet of that node, ready for HTTP/1.1.
+    async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>>;
+
+    /// A TCP connection to an address of the cluster: a pod's, or another port of a node.
+    async fn dial_address(&self, address: SocketAddr) -> io::Result<Box<dyn NodeStream>> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("{address} cannot be reached from here")))
+    }
+}
+
+/// Sends a request without a body to a node's kubelet.
+pub(crate) async fn send(
+    dialer: &dyn NodeDialer,
+    node: &Node,
+    method: Method,
+    path: &str,
+    headers: &HeaderMap,
+) -> Result<http::Response<hyper::body::Incoming>, Status> {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let failed = |error: &dyn std::error::Error| {
+        Status::internal(format!("error dialing backend of node {name}: {}", corten_base::chain(error)))
+    };
+    let connection = dialer.dial(node).await.map_err(|error| failed(&error))?;
+    let (mut sender, driver) =
+        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(|error| failed(&error))?;
+    tokio::spawn(async move {
+        let _ = driver.with_upgrades().await;
+    });
+    let mut request = http::Request::builder().method(method).uri(path).header(HOST, encoded(name));
+    let passed = |name: &HeaderName| {
+        *name == UPGRADE
+            || *name == CONNECTION
+            || name.as_str().starts_with("sec-websocket-")
+            || name == "x-stream-protocol-version"
+    };
+    for (name, value) in headers.iter().filter(|(name, _)| passed(name)) {
+        request = request.header(name, value);
+    }
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
+    sender.send_request(request).await.map_err(|error| failed(&error))
+}
+
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}

@@ -1,0 +1,80 @@
+//! The server's background tasks. They hold it weakly and end when it stops or is dropped.
+
+use std::sync::{Arc, Weak};
+
+use corten_api::status::Status;
+use corten_kinds::KINDS;
+use corten_store::{Revision, Store};
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::Server;
+use crate::authn::legacy_token_usage;
+use crate::bootstrap::{Addresses, system_objects};
+use crate::http::route::Target;
+use crate::identity::Identity;
+use crate::write::managed_fields::{FieldManager, Tracking};
+use crate::write::{Pipeline, Write};
+use crate::{flow_control, storage};
+
+/// Loads the flow control configuration and starts the tasks.
+pub(super) fn spawn(server: &Arc<Server>, addresses: Addresses, token_uses: mpsc::Receiver<legacy_token_usage::Used>) {
+    let store = server.handlers.pipeline.storage().store().clone();
+    let snapshot = store.snapshot();
+    server.handlers.flows.renew(&snapshot);
+    let (weak, stopping) = (Arc::downgrade(server), server.stopping.clone());
+    tokio::spawn(record_token_uses(weak.clone(), token_uses));
+    tokio::spawn(reconcile_flow_control(weak, store, addresses, snapshot.revision(), stopping));
+}
+
+/// Reloads the flow control configuration when it changes after `revision`, and restores its default objects.
+async fn reconcile_flow_control(
+    server: Weak<Server>,
+    store: Store,
+    addresses: Addresses,
+    mut revision: Revision,
+    stopping: CancellationToken,
+) {
+    loop {
+        let watch = |resource| store.watch(storage::prefix(resource, None), revision);
+        // If the revision is compacted, reload at once.
+        if let (Ok(mut schemas), Ok(mut levels)) = (watch(flow_control::SCHEMAS), watch(flow_control::LEVELS)) {
+            tokio::select! {
+                () = stopping.cancelled() => return,
+                _ = schemas.next() => {}
+                _ = levels.next() => {}
+            }
+        }
+        let Some(server) = server.upgrade() else { return };
+        let snapshot = store.snapshot();
+        revision = snapshot.revision();
+        server.handlers.flows.renew(&snapshot);
+        if let Err(status) = system_objects::ensure(server.handlers.pipeline.storage(), &addresses).await {
+            tracing::warn!(error = status.message, "cannot restore the default flow schemas");
+        }
+    }
+}
+
+/// Writes the last-used label on the Secrets of legacy tokens.
+async fn record_token_uses(server: Weak<Server>, mut uses: mpsc::Receiver<legacy_token_usage::Used>) {
+    while let Some((namespace, name)) = uses.recv().await {
+        let Some(server) = server.upgrade() else { return };
+        if let Err(status) = label_secret(&server.handlers.pipeline, &namespace, &name).await {
+            tracing::debug!(namespace, name, error = status.message, "cannot record the use of a legacy token");
+        }
+    }
+}
+
+async fn label_secret(pipeline: &Pipeline, namespace: &str, name: &str) -> Result<(), Status> {
+    let Some(kind) = KINDS.iter().copied().find(|kind| kind.names().kind == "Secret") else { return Ok(()) };
+    let (target, manager, admin) =
+        (Target::object(kind, Some(namespace), name), FieldManager::server(), Identity::admin());
+    let today = legacy_token_usage::day(pipeline.storage().clock().now());
+    let label = |old: &Value| {
+        let mut new = old.clone();
+        new["metadata"]["labels"][legacy_token_usage::LAST_USED] = today.as_str().into();
+        Ok((new, Vec::new()))
+    };
+    pipeline.update(&Write::new(&admin, &target, Tracking::Update(&manager)), &label).await.map(drop)
+}

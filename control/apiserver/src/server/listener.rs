@@ -1,0 +1,100 @@
+//! TLS and HTTP.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_base::{Lobby, Visit};
+use futures::future::{BoxFuture, FutureExt};
+use http::HeaderValue;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, VARY};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::Server;
+use crate::authn::{Peer, strip};
+use crate::http::chunked::Gzip;
+use crate::http::negotiate::takes_gzip;
+use crate::http::request::PeerAddress;
+use crate::http::response::Response;
+use crate::identity::AUTHENTICATED;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bodies of at least so many bytes are compressed for those who can read that, as upstream does.
+const COMPRESS_FROM: u64 = 128 << 10;
+
+impl Server {
+    /// Serves until `cancel` fires.
+    pub fn serve(
+        self: Arc<Self>,
+        listener: TcpListener,
+        tls: Arc<rustls::ServerConfig>,
+        cancel: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        async move {
+            let (acceptor, lobby) = (TlsAcceptor::from(tls), Lobby::default());
+            corten_base::accept(&listener, "the API server", &cancel, |stream| {
+                lobby.receive(stream, |stream, visit| {
+                    Arc::clone(&self).connection(stream, visit, acceptor.clone(), cancel.clone())
+                });
+            })
+            .await;
+            self.stop();
+        }
+        .boxed()
+    }
+
+    async fn connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        visit: Arc<Visit>,
+        acceptor: TlsAcceptor,
+        cancel: CancellationToken,
+    ) {
+        let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
+        let peer = Arc::new(Peer::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
+        let service = hyper::service::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+            let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
+            async move {
+                let user = server.handlers.authenticator.authenticate(&peer, request.headers());
+                strip(request.headers_mut());
+                if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
+                    visit.admit();
+                }
+                request.extensions_mut().insert(PeerAddress(visit.address()));
+                let takes_gzip = takes_gzip(request.headers());
+                let answer = server.handle(user, request).await;
+                Ok::<_, Infallible>(if takes_gzip { compressed(answer) } else { answer })
+            }
+        });
+        let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+        builder.http2().max_concurrent_streams(250);
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        tokio::select! {
+            _ = connection.as_mut() => {}
+            () = cancel.cancelled() => {
+                // Requests under way may end; watches end by themselves, since the server stops.
+                connection.as_mut().graceful_shutdown();
+                let _ = tokio::time::timeout(Duration::from_secs(1), connection).await;
+            }
+        }
+    }
+}
+
+/// Compresses a large answer whose size is known: watches go out as they come.
+fn compressed(answer: Response) -> Response {
+    let large = answer.body().size_hint().exact().is_some_and(|size| size >= COMPRESS_FROM);
+    if !large || answer.headers().contains_key(CONTENT_ENCODING) {
+        return answer;
+    }
+    let (mut parts, body) = answer.into_parts();
+    parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    parts.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+    parts.headers.remove(CONTENT_LENGTH);
+    Response::from_parts(parts, Gzip::new(body).boxed_unsync())
+}

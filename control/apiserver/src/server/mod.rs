@@ -1,0 +1,155 @@
+//! The server: builds the stages from a [`Config`], and connects them to the transports.
+
+mod background;
+mod dispatch;
+mod listener;
+mod service;
+mod static_pods;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use corten_api::status::Status;
+use corten_base::{Clock, Random};
+use corten_pki::{Pki, PkiError};
+use corten_store::Store;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::admission::{Admission, AdmissionHook};
+use crate::authn::jwt::Tokens;
+use crate::authn::{Authenticator, legacy_token_usage};
+use crate::authz::Authorizer;
+use crate::bootstrap;
+use crate::discovery::openapi;
+use crate::flow_control::Flows;
+use crate::handlers::documents::Documents;
+use crate::handlers::health::Health;
+use crate::handlers::{Handlers, Watches};
+use crate::identity::Identity;
+use crate::kubelet::NodeDialer;
+use crate::metrics::Metrics;
+use crate::storage::Storage;
+use crate::write::Pipeline;
+pub use service::Service;
+
+/// How many uses of legacy tokens can wait for their Secret's last-used label to be written.
+const MAX_PENDING_TOKEN_USES: usize = 64;
+
+/// What a server is made of.
+pub struct Config {
+    /// Where objects live.
+    pub store: Store,
+    /// Time of day.
+    pub clock: Clock,
+    /// Names, UIDs, addresses.
+    pub random: Random,
+    /// Cluster IPs; the first is that of the `kubernetes` service.
+    pub service_range: (Ipv4Addr, u8),
+    /// IPv6 cluster IPs, for services that ask for them; `None` if the cluster's network speaks IPv4 alone.
+    pub second_service_range: Option<(Ipv6Addr, u8)>,
+    /// Cluster IP of the cluster's DNS, which the `kube-dns` service keeps; `None` if the cluster has no DNS.
+    pub dns_address: Option<Ipv4Addr>,
+    /// Address at which this server is reached, published behind the `kubernetes` service.
+    pub node_address: IpAddr,
+    /// Port at which this server is reached.
+    pub port: u16,
+    /// Keys and certificates.
+    pub pki: Arc<Pki>,
+    /// Reaches the kubelets.
+    pub dialer: Arc<dyn NodeDialer>,
+}
+
+/// The API server. Serves requests in process ([`Server::service`]) and over TLS ([`Server::serve`]).
+pub struct Server {
+    handlers: Handlers,
+    /// Ends long-running requests and background tasks when the server stops.
+    stopping: CancellationToken,
+}
+
+/// Why a server cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Keys do not make a server.
+    #[error("cannot use the cluster's keys")]
+    Pki(#[from] PkiError),
+    /// What every cluster has cannot be written.
+    #[error("cannot write the objects that every cluster has")]
+    Bootstrap(#[source] Status),
+}
+
+impl Server {
+    /// Creates a server on the store, and writes the bootstrap objects that are missing.
+    pub fn new(config: Config) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        async move {
+            let addresses = bootstrap::Addresses {
+                server: SocketAddr::new(config.node_address, config.port),
+                service_range: config.service_range,
+                second_service_range: config.second_service_range,
+                dns: config.dns_address,
+            };
+            let (used_tokens, token_uses) = mpsc::channel(MAX_PENDING_TOKEN_USES);
+            let server = Arc::new(Self::assemble(config, used_tokens)?);
+            let Handlers { pipeline, health, .. } = &server.handlers;
+            bootstrap::run(pipeline, &addresses, &health.started).await.map_err(StartError::Bootstrap)?;
+            background::spawn(&server, addresses, token_uses);
+            Ok(server)
+        }
+        .boxed()
+    }
+
+    fn assemble(config: Config, used_legacy_tokens: mpsc::Sender<legacy_token_usage::Used>) -> Result<Self, PkiError> {
+        let Config { store, clock, random, pki, dialer, .. } = config;
+        let stopping = CancellationToken::new();
+        let tokens = Arc::new(Tokens::new(pki.service_account_key(), random.clone())?);
+        let storage = Arc::new(Storage::new(store.clone(), clock, random, config.second_service_range.is_some()));
+        let authorizer = Arc::new(Authorizer::new(store.clone()));
+        let admission =
+            Admission::new(Arc::clone(&storage), Arc::clone(&authorizer), Arc::clone(&tokens), pki.ca_pem().to_owned());
+        let metrics = Arc::<Metrics>::default();
+        let handlers = Handlers {
+            pipeline: Pipeline::new(Arc::clone(&storage), admission),
+            watches: Arc::new(Watches::new(Arc::clone(&storage), Arc::clone(&metrics), stopping.clone())),
+            authenticator: Authenticator { storage, tokens, verifier: pki.client_verifier()?, used_legacy_tokens },
+            authorizer,
+            dialer,
+            health: Health::new(store, stopping.clone()),
+            documents: Documents::default(),
+            openapi: openapi::Cache::default(),
+            metrics,
+            flows: Flows::default(),
+            address: SocketAddr::new(config.node_address, config.port),
+        };
+        Ok(Self { handlers, stopping })
+    }
+
+    /// Returns the API in process, as `user`: a `tower` service that `kube::Client` accepts.
+    #[must_use]
+    pub fn service(self: &Arc<Self>, user: Identity) -> Service {
+        Service { server: Arc::clone(self), user }
+    }
+
+    /// Ends watches and other long-running requests.
+    pub fn stop(&self) {
+        self.stopping.cancel();
+    }
+
+    /// Appends a hook to the admission chain.
+    pub fn add_admission_hook(&self, hook: Arc<dyn AdmissionHook>) {
+        self.handlers.pipeline.admission().add_hook(hook);
+    }
+
+    /// Registers a control plane component, such as `scheduler`, for `componentstatuses`. `check` runs on every such request
+    /// and must not block.
+    pub fn add_component(&self, name: &'static str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+        self.handlers.health.components.add(name, Box::new(check));
+    }
+
+    /// Serves read-only JSON under `/corten/v1/NAME`. `source` receives the remaining path segments and must not block.
+    pub fn add_document(&self, name: &'static str, source: impl Fn(&[&str]) -> Option<Value> + Send + Sync + 'static) {
+        self.handlers.documents.add(name, Box::new(source));
+    }
+}

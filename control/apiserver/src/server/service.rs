@@ -1,0 +1,39 @@
+//! The in-process transport: the API as a `tower` service, without TLS or authentication.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::Server;
+use crate::http::response::Body;
+use crate::identity::Identity;
+
+/// A server's API as one user sees it. Cheap to clone.
+#[derive(Clone)]
+pub struct Service {
+    pub(super) server: Arc<Server>,
+    pub(super) user: Identity,
+}
+
+impl<B> tower::Service<http::Request<B>> for Service
+where
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        let Self { server, user } = self.clone();
+        async move { Ok(server.handle(Ok(user), request).await) }.boxed()
+    }
+}

@@ -1,0 +1,46 @@
+//! Manifests of pods that a node runs by itself, read as those of clients are.
+
+use corten_api::api::core::v1::Pod;
+use corten_api::status::Status;
+use corten_api::{Typed, codec};
+use corten_kinds::{KINDS, Operation, Warnings, WriteContext};
+
+use super::Server;
+use crate::authz::References;
+use crate::encoding::decode;
+use crate::http::request::Query;
+use crate::meta;
+use crate::storage::Storage;
+use crate::storage::claims::FreeIn;
+
+impl Server {
+    /// The pod in a YAML or JSON text, with all defaults, and what is odd about it. Unknown fields are ignored, as
+    /// upstream's nodes do. An error says why it cannot be a static pod, which may use nothing of the API.
+    pub fn static_pod(&self, manifest: &[u8]) -> Result<(Pod, Vec<String>), String> {
+        read(self.handlers.pipeline.storage(), manifest).map_err(|status| status.message)
+    }
+}
+
+fn read(storage: &Storage, manifest: &[u8]) -> Result<(Pod, Vec<String>), Status> {
+    let is_json = manifest.trim_ascii_start().starts_with(b"{");
+    let parsed = if is_json { codec::json(manifest) } else { codec::yaml(manifest) };
+    let (value, findings) = parsed.map_err(|error| Status::bad_request(error.to_string()))?;
+    let kind = KINDS.iter().find(|kind| kind.names().group.is_empty() && kind.names().kind == "Pod");
+    let kind = kind.ok_or_else(Status::no_such_path)?;
+    let lenient = Query::parse(Some("fieldValidation=Warn"));
+    let (mut object, mut told) = decode::conform(&lenient, kind.names(), value, findings)?;
+    decode::omit_empty(*kind, &mut object);
+    meta::metadata(&mut object).entry("namespace").or_insert_with(|| "default".into());
+    let warnings = Warnings::default();
+    let snapshot = storage.snapshot();
+    let claims = &FreeIn { snapshot: &snapshot, storage };
+    let cx = WriteContext { now: storage.clock().now(), claims, user: None, warnings: &warnings };
+    let object = kind.process(object, Operation::Create, &cx)?;
+    if let Some(what) = References::kind_named_by(&object) {
+        return Err(Status::bad_request(format!(
+            "a static pod runs without the API server, so that it cannot reference {what}"
+        )));
+    }
+    told.extend(warnings.take());
+    Ok((Pod::from_value(object).map_err(Status::internal)?, told))
+}

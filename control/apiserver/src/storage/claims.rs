@@ -1,0 +1,148 @@
+//! What an object holds that no other may: each claim is a key that only one write can make.
+//!
+//! An address of the cluster is claimed by the IPAddress of its name, which comes and goes in the transaction of its
+//! service; anything else by a bare key that names its holder.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_base::Timestamp;
+use corten_kinds::{Claims, Range};
+use corten_store::{Compare, Entry, Op, Snapshot, Txn};
+use serde_json::{Value, json};
+
+use crate::meta;
+use crate::storage::{self, Storage};
+
+const ADDRESSES: &str = "ipaddresses";
+const SERVICES: &str = "services/specs";
+/// What claims of addresses begin with. Older versions kept them as bare keys, too.
+const ADDRESS: &str = "clusterip/";
+
+/// Key of a claim.
+pub(crate) fn key(claim: &str) -> Bytes {
+    match claim.strip_prefix(ADDRESS) {
+        Some(address) => storage::key(ADDRESSES, None, address),
+        None => bare_key(claim),
+    }
+}
+
+/// What the keys of all claims begin with that are no objects.
+pub(crate) fn bare_key(claim: &str) -> Bytes {
+    Bytes::from(format!("/registry/claims/{claim}"))
+}
+
+/// Writes a claim of the object at a key.
+pub(crate) fn hold(storage: &Storage, claim: &str, holder: &Bytes, object: &Value) -> Result<Op, Status> {
+    let Some(address) = claim.strip_prefix(ADDRESS) else {
+        return Ok(Op::Put { key: key(claim), value: holder.clone(), stamp: None, lease: 0 });
+    };
+    let metadata = &object["metadata"];
+    let text = |field: &str| metadata[field].as_str().unwrap_or_default();
+    put_address(storage, address, text("namespace"), text("name"))
+}
+
+/// Keys of all claims of an object that cannot be asked for them.
+pub(crate) fn held_by(snapshot: &Snapshot, holder: &Bytes) -> Vec<Bytes> {
+    let (claims, addresses) = (bare_key(""), storage::prefix(ADDRESSES, None));
+    let bare = snapshot.prefix(&claims).filter(|(_, entry)| entry.value == *holder);
+    let own = snapshot.prefix(&addresses).filter(|(_, entry)| is_address_of(entry, holder));
+    bare.chain(own).map(|(key, _)| key.clone()).collect()
+}
+
+/// Whether a claim is this object's: who deletes an IPAddress by hand may have given the address to another service.
+pub(crate) fn is_held(snapshot: &Snapshot, claim: &str, holder: &Bytes) -> bool {
+    let entry = snapshot.get(&key(claim));
+    entry.is_some_and(|own| if claim.starts_with(ADDRESS) { is_address_of(own, holder) } else { own.value == *holder })
+}
+
+fn is_address_of(entry: &Entry, holder: &Bytes) -> bool {
+    let address = storage::decode(entry).unwrap_or_default();
+    let parent = &address["spec"]["parentRef"];
+    let name = parent["name"].as_str().unwrap_or_default();
+    parent["resource"] == "services" && storage::key(SERVICES, parent["namespace"].as_str(), name) == *holder
+}
+
+fn put_address(storage: &Storage, address: &str, namespace: &str, name: &str) -> Result<Op, Status> {
+    let object = ip_address(address, namespace, name, &storage.new_uid(), storage.clock().now());
+    let (value, stamp) = storage::encode(&object)?;
+    Ok(Op::Put { key: storage::key(ADDRESSES, None, address), value, stamp: Some(stamp), lease: 0 })
+}
+
+/// The IPAddress of a service, as upstream's allocator makes them.
+fn ip_address(address: &str, namespace: &str, name: &str, uid: &str, now: Timestamp) -> Value {
+    let family = if address.contains(':') { "IPv6" } else { "IPv4" };
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
+        "metadata": {
+            "name": address, "uid": uid, "generation": 1, "creationTimestamp": meta::time(now),
+            "labels": {
+                "ipaddress.kubernetes.io/ip-family": family,
+                "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
+            },
+        },
+        "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}},
+    })
+}
+
+/// Makes IPAddresses of the bare keys by which older versions claimed addresses.
+pub(crate) fn renew(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Result<(), Status> {
+    let prefix = bare_key(ADDRESS);
+    for (old, entry) in snapshot.prefix(&prefix) {
+        txn.then.push(Op::Delete { key: old.clone() });
+        let holder = String::from_utf8_lossy(&entry.value).into_owned();
+        let address = String::from_utf8_lossy(old).rsplit('/').next().unwrap_or_default().to_owned();
+        let mut parts = holder.rsplit('/');
+        let (Some(name), Some(namespace)) = (parts.next(), parts.next()) else { continue };
+        let new = storage::key(ADDRESSES, None, &address);
+        if snapshot.get(&new).is_none() {
+            txn.compare.push(Compare::ModRevision(new, 0));
+            txn.then.push(put_address(storage, &address, namespace, name)?);
+        }
+    }
+    Ok(())
+}
+
+/// What is free, according to one snapshot.
+pub(crate) struct FreeIn<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) storage: &'a Storage,
+}
+
+impl Claims for FreeIn<'_> {
+    fn is_free(&self, claim: &str) -> bool {
+        self.snapshot.get(&key(claim)).is_none()
+    }
+
+    fn random(&self, bound: usize) -> usize {
+        self.storage.random().below(bound)
+    }
+
+    fn service_ranges(&self) -> Vec<Range> {
+        let prefix = storage::prefix("servicecidrs", None);
+        let all = self.snapshot.prefix(&prefix);
+        all.filter_map(|(_, entry)| storage::decode(entry).ok())
+            .filter(is_ready)
+            .flat_map(|cidr| ranges(&cidr))
+            .collect()
+    }
+
+    fn service_families(&self) -> &[&'static str] {
+        if self.storage.dual_stack { &["IPv4", "IPv6"] } else { &["IPv4"] }
+    }
+}
+
+fn is_ready(cidr: &Value) -> bool {
+    let conditions = cidr["status"]["conditions"].as_array();
+    cidr["metadata"]["deletionTimestamp"].is_null()
+        && conditions.into_iter().flatten().any(|own| own["type"] == "Ready" && own["status"] == "True")
+}
+
+fn ranges(cidr: &Value) -> Vec<Range> {
+    let parse = |text: &Value| {
+        let (address, length) = text.as_str()?.split_once('/')?;
+        Some((address.parse::<IpAddr>().ok()?, length.parse().ok()?))
+    };
+    cidr["spec"]["cidrs"].as_array().into_iter().flatten().filter_map(parse).collect()
+}

@@ -1,0 +1,140 @@
+//! The store transaction that writes one object together with its claims and quota charges.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_kinds::AnyKind;
+use corten_store::{Compare, Entry, LeaseId, Op, Outcome, Revision, Snapshot, Store, Txn};
+use serde_json::Value;
+
+use super::{Storage, check_size, claims, encode, unavailable};
+
+/// A write of one object.
+pub(crate) struct Commit<'a> {
+    pub(crate) kind: &'a dyn AnyKind,
+    pub(crate) key: Bytes,
+    /// What was there when the write was decided.
+    pub(crate) old: Option<(&'a Value, Revision)>,
+    /// What is to be there; `None` deletes.
+    pub(crate) new: Option<&'a Value>,
+    pub(crate) lease: LeaseId,
+    /// What it does to quotas.
+    pub(crate) charges: &'a Charges,
+}
+
+/// What became of a write.
+pub(crate) enum Committed {
+    /// It is done: the new entry, or for a deletion its revision.
+    Done(Option<Entry>, Revision),
+    /// The object is not what it was when the write was decided.
+    Changed,
+    /// Another object holds one of its claims.
+    Claimed(String),
+    /// A quota is not what it was when the write was decided.
+    Charged,
+}
+
+/// A quota that a write charges or relieves: written with it, and only if it is still what it was.
+pub(crate) struct Charge {
+    pub(crate) key: Bytes,
+    pub(crate) revision: Revision,
+    pub(crate) quota: Value,
+}
+
+/// All that a write does to quotas.
+#[derive(Default)]
+pub(crate) struct Charges {
+    pub(crate) list: Vec<Charge>,
+    /// The fence of the namespace, if the object is counted.
+    pub(crate) fence: Option<Fence>,
+}
+
+/// A key that is written whenever a quota of its namespace bounds something new.
+pub(crate) struct Fence {
+    pub(crate) key: Bytes,
+    /// Where it was when the write was decided.
+    pub(crate) revision: Revision,
+    /// Whether this write moves it.
+    pub(crate) moves: bool,
+}
+
+impl Fence {
+    pub(crate) fn of(snapshot: &Snapshot, namespace: &str, moves: bool) -> Self {
+        let key = claims::bare_key(&format!("quotas/{namespace}"));
+        let revision = snapshot.get(&key).map_or(0, |entry| entry.mod_revision);
+        Self { key, revision, moves }
+    }
+}
+
+/// Carries out a write, with the claims of the object.
+pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Committed, Status> {
+    let Commit { kind, key, old, new, lease, charges } = commit;
+    let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
+    let (before, after): (BTreeSet<String>, BTreeSet<String>) = (held(old.map(|(value, _)| value)), held(new));
+    let mut txn = Txn {
+        compare: vec![Compare::ModRevision(key.clone(), old.map_or(0, |(_, revision)| revision))],
+        then: Vec::new(),
+    };
+    match new {
+        Some(object) => {
+            let (value, stamp) = encode(object)?;
+            check_size(object, value.len())?;
+            txn.then.push(Op::Put { key: key.clone(), value, stamp: Some(stamp), lease });
+        }
+        None => txn.then.push(Op::Delete { key: key.clone() }),
+    }
+    let gained: Vec<&String> = after.difference(&before).collect();
+    for claim in &gained {
+        txn.compare.push(Compare::ModRevision(claims::key(claim), 0));
+        txn.then.push(claims::hold(storage, claim, &key, new.unwrap_or(&Value::Null))?);
+    }
+    for claim in before.difference(&after) {
+        // Few writes come here, and none should hold a snapshot while the store changes.
+        if claims::is_held(&storage.snapshot(), claim, &key) {
+            txn.then.push(Op::Delete { key: claims::key(claim) });
+        }
+    }
+    for charge in &charges.list {
+        let (value, stamp) = encode(&charge.quota)?;
+        txn.compare.push(Compare::ModRevision(charge.key.clone(), charge.revision));
+        txn.then.push(Op::Put { key: charge.key.clone(), value, stamp: Some(stamp), lease: 0 });
+    }
+    if let Some(Fence { key, revision, moves }) = &charges.fence {
+        txn.compare.push(Compare::ModRevision(key.clone(), *revision));
+        if *moves {
+            txn.then.push(Op::Put { key: key.clone(), value: Bytes::new(), stamp: None, lease: 0 });
+        }
+    }
+    let expected = old.map_or(0, |(_, revision)| revision);
+    match storage.store().transact(txn).await.map_err(unavailable)? {
+        Outcome::Committed { revision, puts } => {
+            Ok(Committed::Done(puts.into_iter().next().filter(|_| new.is_some()), revision))
+        }
+        Outcome::Conflict { current, .. } => {
+            let is = current.first().and_then(Option::as_ref).map_or(0, |entry| entry.mod_revision);
+            let taken = current.iter().skip(1).take(gained.len()).position(Option::is_some);
+            Ok(match taken.and_then(|index| gained.get(index)) {
+                Some(claim) => Committed::Claimed((*claim).clone()),
+                None if is == expected => Committed::Charged,
+                None => Committed::Changed,
+            })
+        }
+    }
+}
+
+/// Removes what cannot be read, with the claims that it holds: those that name its key. `None` if it changed.
+pub(crate) async fn remove(
+    store: &Store,
+    snapshot: &Snapshot,
+    key: &Bytes,
+    revision: Revision,
+) -> Result<Option<Revision>, Status> {
+    let gone = claims::held_by(snapshot, key).into_iter().chain([key.clone()]);
+    let then = gone.map(|key| Op::Delete { key }).collect();
+    let txn = Txn { compare: vec![Compare::ModRevision(key.clone(), revision)], then };
+    match store.transact(txn).await.map_err(unavailable)? {
+        Outcome::Committed { revision, .. } => Ok(Some(revision)),
+        Outcome::Conflict { .. } => Ok(None),
+    }
+}

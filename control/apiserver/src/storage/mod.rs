@@ -1,0 +1,223 @@
+//! Objects in the store: their keys, their bytes, and the one path by which they are written.
+
+pub(crate) mod claims;
+pub(crate) mod commit;
+pub(crate) mod filter;
+pub(crate) mod layout;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_api::Typed;
+use corten_api::status::Status;
+use corten_base::{Clock, Random};
+use corten_store::{Entry, LeaseId, Revision, Snapshot, Store, WriteError};
+use serde_json::{Map, Value};
+
+use crate::http::route::Target;
+
+/// The store, with the clock and the random source that go into stored objects.
+pub(crate) struct Storage {
+    store: Store,
+    clock: Clock,
+    random: Random,
+    /// Whether Services can get IPv6 cluster IPs.
+    dual_stack: bool,
+    /// The current minute and the lease that its expiring objects share.
+    shared_lease: tokio::sync::Mutex<Option<(i64, LeaseId)>>,
+}
+
+impl Storage {
+    pub(crate) fn new(store: Store, clock: Clock, random: Random, dual_stack: bool) -> Self {
+        Self { store, clock, random, dual_stack, shared_lease: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.store.snapshot()
+    }
+
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    pub(crate) fn random(&self) -> &Random {
+        &self.random
+    }
+
+    /// Generates the UID of a new object.
+    pub(crate) fn new_uid(&self) -> String {
+        uuid::Builder::from_random_bytes(self.random.bytes16()).into_uuid().to_string()
+    }
+
+    /// Returns the stored bytes of an object, or 404.
+    pub(crate) fn get_bytes(&self, target: &Target) -> Result<Bytes, Status> {
+        let snapshot = self.snapshot();
+        let entry = snapshot.get(&key(target.kind.storage(), target.namespace.as_deref(), target.name()));
+        entry.map(|entry| entry.value.clone()).ok_or_else(|| Status::not_found(target.kind.names(), target.name()))
+    }
+
+    /// Returns a decoded object, or 404.
+    pub(crate) fn get<T: Typed>(&self, target: &Target) -> Result<T, Status> {
+        parse(&self.get_bytes(target)?)
+    }
+
+    /// Returns the lease for an object with a TTL. Objects written in the same minute share one lease.
+    pub(crate) async fn lease(&self, time_to_live: Duration) -> Result<LeaseId, Status> {
+        const BUCKET_SECONDS: i64 = 60;
+        let minute = self.clock.now().as_second() / BUCKET_SECONDS;
+        let mut shared = self.shared_lease.lock().await;
+        if let Some((granted_in, lease)) = *shared
+            && granted_in == minute
+        {
+            return Ok(lease);
+        }
+        let time_to_live = time_to_live + Duration::from_secs(BUCKET_SECONDS.unsigned_abs());
+        let lease = self.store.grant(time_to_live).await.map_err(unavailable)?;
+        *shared = Some((minute, lease));
+        Ok(lease)
+    }
+}
+
+/// Key of an object.
+pub(crate) fn key(storage: &str, namespace: Option<&str>, name: &str) -> Bytes {
+    match namespace {
+        Some(namespace) => Bytes::from(format!("/registry/{storage}/{namespace}/{name}")),
+        None => Bytes::from(format!("/registry/{storage}/{name}")),
+    }
+}
+
+/// What the keys of a kind begin with, in one namespace or in all.
+pub(crate) fn prefix(storage: &str, namespace: Option<&str>) -> Bytes {
+    match namespace {
+        Some(namespace) => Bytes::from(format!("/registry/{storage}/{namespace}/")),
+        None => Bytes::from(format!("/registry/{storage}/")),
+    }
+}
+
+/// Canonical JSON of an object, and where the store is to stamp the digits of its resourceVersion.
+pub(crate) fn encode(object: &Value) -> Result<(Bytes, u32), Status> {
+    const STAMP: &[u8] = b"\"metadata\":{\"resourceVersion\":\"";
+    let mut text = Vec::with_capacity(4096);
+    text.push(b'{');
+    for field in ["apiVersion", "kind"] {
+        push(&mut text, field, &object[field])?;
+        text.push(b',');
+    }
+    text.extend_from_slice(STAMP);
+    let offset = text.len();
+    text.push(b'"');
+    let empty = Map::new();
+    for (name, value) in object["metadata"].as_object().unwrap_or(&empty) {
+        if name != "resourceVersion" {
+            text.push(b',');
+            push(&mut text, name, value)?;
+        }
+    }
+    text.push(b'}');
+    for (name, value) in object.as_object().unwrap_or(&empty) {
+        if !["apiVersion", "kind", "metadata"].contains(&name.as_str()) {
+            text.push(b',');
+            push(&mut text, name, value)?;
+        }
+    }
+    text.push(b'}');
+    // It stays for as long as the object does: no more than it needs.
+    text.shrink_to_fit();
+    let offset = u32::try_from(offset).map_err(Status::internal)?;
+    Ok((Bytes::from(text), offset))
+}
+
+/// Appends `"name":value`.
+fn push(text: &mut Vec<u8>, name: &str, value: &Value) -> Result<(), Status> {
+    serde_json::to_writer(&mut *text, name).map_err(Status::internal)?;
+    text.push(b':');
+    serde_json::to_writer(&mut *text, value).map_err(Status::internal)
+}
+
+/// The bytes of an object as if it were stored with this resourceVersion: what a dry run shows.
+pub(crate) fn shown(object: &Value, revision: Revision) -> Result<Bytes, Status> {
+    let (bytes, at) = encode(object)?;
+    check_size(object, bytes.len())?;
+    let at = usize::try_from(at).map_err(Status::internal)?;
+    Ok([&bytes[..at], revision.to_string().as_bytes(), &bytes[at..]].concat().into())
+}
+
+/// An object from its bytes.
+pub(crate) fn decode(entry: &Entry) -> Result<Value, Status> {
+    parse(&entry.value)
+}
+
+fn parse<T: Typed>(bytes: &[u8]) -> Result<T, Status> {
+    T::from_json(bytes).map_err(|error| Status::internal(format!("a stored object is damaged: {error}")))
+}
+
+/// An object in the store, if it is there.
+pub(crate) fn find<T: Typed>(
+    snapshot: &Snapshot,
+    storage: &str,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Option<T>, Status> {
+    snapshot.get(&key(storage, namespace, name)).map(|entry| parse(&entry.value)).transpose()
+}
+
+/// The bytes of an object as it was, with another resourceVersion: what a deletion shows.
+pub(crate) fn restamped(entry: &Entry, revision: Revision) -> Bytes {
+    let Some(at) = entry.stamp.and_then(|at| usize::try_from(at).ok()).filter(|&at| at <= entry.value.len()) else {
+        return entry.value.clone();
+    };
+    let digits = entry.value[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    [&entry.value[..at], revision.to_string().as_bytes(), &entry.value[at + digits..]].concat().into()
+}
+
+/// Most bytes of a stored object: upstream's limit of a request to etcd.
+const MOST_OBJECT: usize = 3 << 19;
+/// What is on its way out may grow a little more: marks and conditions must not fail to find room.
+const MOST_LEAVING: usize = 2 * MOST_OBJECT;
+
+/// Refuses an object that is too large. Each request is bounded; what many of them add up to is bounded here.
+pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
+    let most = if object["metadata"]["deletionTimestamp"].is_null() { MOST_OBJECT } else { MOST_LEAVING };
+    if length <= most {
+        return Ok(());
+    }
+    let message = format!("Request entity too large: the object would have {length} bytes, and limit is {most}");
+    Err(Status::failure(413, "RequestEntityTooLarge", message))
+}
+
+/// A store that cannot write is not the client's fault, and may be able to in a while.
+pub(crate) fn unavailable(error: WriteError) -> Status {
+    Status::failure(503, "ServiceUnavailable", format!("the store cannot write now: {}", corten_base::chain(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_stamp_lands_in_the_resource_version() {
+        let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "resourceVersion": "9"}, "spec": {"x": [1]}});
+        let (bytes, at) = encode(&object).expect("encodes");
+        let at = usize::try_from(at).expect("small");
+        let stamped = [&bytes[..at], b"42", &bytes[at..]].concat();
+        let read: Value = serde_json::from_slice(&stamped).expect("JSON");
+        let expected = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "resourceVersion": "42"}, "spec": {"x": [1]}});
+        assert_eq!(read, expected);
+        let entry = Entry {
+            value: stamped.into(),
+            create_revision: 1,
+            mod_revision: 42,
+            version: 1,
+            lease: 0,
+            stamp: u32::try_from(at).ok(),
+        };
+        let read: Value = serde_json::from_slice(&restamped(&entry, 1000)).expect("JSON");
+        assert_eq!(read["metadata"]["resourceVersion"], "1000");
+    }
+}

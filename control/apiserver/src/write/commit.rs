@@ -1,0 +1,158 @@
+//! The commit stage: charges quota and writes the object in one store transaction.
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_kinds::AnyKind;
+use corten_store::Entry;
+use serde_json::Value;
+
+use super::prepare::Stored;
+use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline};
+use crate::admission::{AdmissionRequest, quota};
+use crate::storage::commit::{self, Commit, Committed};
+use crate::storage::{self};
+
+/// What an admitted write does to the store.
+pub(super) enum Change {
+    /// Nothing: the object is already as requested.
+    None,
+    Put(Value),
+    /// Removes the object. For an update that clears the last finalizer, holds the object that a dry run returns.
+    Remove(Option<Value>),
+    /// Removes an object that cannot be decoded.
+    RemoveUnreadable,
+}
+
+impl Pipeline {
+    pub(super) async fn commit(
+        &self,
+        request: &AdmissionRequest<'_>,
+        intent: Intent<'_>,
+        stored: Option<&Stored>,
+        mut change: Change,
+    ) -> Result<Outcome, Status> {
+        let key = storage::key(request.kind.storage(), request.namespace, request.name);
+        let entry = stored.map(|stored| &stored.entry);
+        match (&change, entry) {
+            (Change::None, Some(entry)) => return Ok(Outcome::Done { object: entry.value.clone(), removed: false }),
+            (Change::RemoveUnreadable, Some(entry)) => {
+                return self.remove_unreadable(request, intent, &key, entry).await;
+            }
+            _ => {}
+        }
+        let revision = entry.map_or(0, |entry| entry.mod_revision);
+        let (mut quota_lock, mut quota_conflicts) = (None, 0);
+        loop {
+            let snapshot = self.storage.snapshot();
+            // Charges computed from an outdated object could reject the write for the wrong reason.
+            if snapshot.get(&key).map_or(0, |current| current.mod_revision) != revision {
+                return conflict(request, intent);
+            }
+            let charges = self.admission.charge_quota(request, &snapshot, change.new_object())?;
+            drop(snapshot);
+            if request.dry_run {
+                return dry_run(&change, entry);
+            }
+            // Writes that charge the same quota would all conflict but one, so they queue up and charge again.
+            if !charges.list.is_empty() && quota_lock.is_none() {
+                quota_lock = Some(self.quota_locks.take(request.namespace.unwrap_or_default()).await);
+                continue;
+            }
+            let new = change.new_object().map(|object| &*object);
+            let lease = match request.kind.time_to_live() {
+                Some(ttl) if new.is_some() && !matches!(intent, Intent::Delete(_)) => self.storage.lease(ttl).await?,
+                _ => 0,
+            };
+            let old = request.old.map(|old| (old, revision));
+            let transaction = Commit { kind: request.kind, key: key.clone(), old, new, lease, charges: &charges };
+            match commit::commit(&self.storage, transaction).await? {
+                Committed::Done(Some(written), _) => {
+                    quota::settle(&self.storage, request.namespace, request.name, &charges).await;
+                    return Ok(Outcome::Done { object: written.value, removed: false });
+                }
+                Committed::Done(None, revision) => {
+                    let entry = entry.ok_or_else(|| Status::internal("a created object has no entry"))?;
+                    return Ok(Outcome::Done { object: storage::restamped(entry, revision), removed: true });
+                }
+                Committed::Changed => return conflict(request, intent),
+                Committed::Claimed(claim) => {
+                    let status = already_allocated(request.kind, request.name, &claim);
+                    // Another attempt at a create allocates another address or port.
+                    return if request.creates_object() { Ok(Outcome::Conflict(status)) } else { Err(status) };
+                }
+                Committed::Charged if quota_conflicts == MAX_ATTEMPTS => return Err(quota::raced(&charges)),
+                Committed::Charged => quota_conflicts += 1,
+            }
+        }
+    }
+
+    async fn remove_unreadable(
+        &self,
+        request: &AdmissionRequest<'_>,
+        intent: Intent<'_>,
+        key: &Bytes,
+        entry: &Entry,
+    ) -> Result<Outcome, Status> {
+        if commit::remove(self.storage.store(), &self.storage.snapshot(), key, entry.mod_revision).await?.is_none() {
+            return conflict(request, intent);
+        }
+        // Its usage is unknown, so the quotas are recounted.
+        quota::settle_all(&self.storage, request.namespace).await;
+        Ok(Outcome::Done { object: entry.value.clone(), removed: true })
+    }
+}
+
+impl Change {
+    fn new_object(&mut self) -> Option<&mut Value> {
+        match self {
+            Self::Put(object) => Some(object),
+            Self::None | Self::Remove(_) | Self::RemoveUnreadable => None,
+        }
+    }
+}
+
+/// Decides what follows when the stored object is not the one that the attempt started from.
+pub(super) fn conflict(request: &AdmissionRequest<'_>, intent: Intent<'_>) -> Result<Outcome, Status> {
+    let (names, name) = (request.kind.names(), request.name);
+    match intent {
+        Intent::Create(object) if object["metadata"]["name"].as_str().is_none_or(str::is_empty) => {
+            Ok(Outcome::Conflict(Status::no_unique_name(names, name)))
+        }
+        Intent::Create(_) => Err(Status::already_exists(names, name)),
+        Intent::Delete(options) if options.version.is_some() => Err(Status::modified(names, name)),
+        // The next attempt rejects a resourceVersion precondition, but not a version that a patch merely carried along.
+        Intent::Update(_) | Intent::Internal(_) | Intent::Delete(_) => {
+            Ok(Outcome::Conflict(Status::modified(names, name)))
+        }
+    }
+}
+
+/// Returns what the write would have stored.
+fn dry_run(change: &Change, entry: Option<&Entry>) -> Result<Outcome, Status> {
+    let object = match (change, entry) {
+        (Change::Put(object) | Change::Remove(Some(object)), Some(entry)) => {
+            storage::shown(object, entry.mod_revision)?
+        }
+        (Change::Put(object), None) => {
+            let (bytes, _) = storage::encode(object)?;
+            storage::check_size(object, bytes.len())?;
+            bytes
+        }
+        (_, entry) => entry.map(|entry| entry.value.clone()).unwrap_or_default(),
+    };
+    Ok(Outcome::Done { object, removed: !matches!(change, Change::Put(_)) })
+}
+
+/// The refusal for a value that another object holds.
+fn already_allocated(kind: &dyn AnyKind, name: &str, claim: &str) -> Status {
+    let mut errs = corten_api::field::FieldErrors::default();
+    let value = claim.rsplit('/').next().unwrap_or_default();
+    match claim.split('/').next() {
+        Some("clusterip") => {
+            let why = format!("failed to allocate IP {value}: provided IP is already allocated");
+            errs.invalid("spec.clusterIPs", [value], why);
+        }
+        _ => errs.invalid("spec.ports[0].nodePort", value, "provided port is already allocated"),
+    }
+    Status::invalid(kind.names(), name, &errs)
+}

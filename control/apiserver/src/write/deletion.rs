@@ -1,0 +1,125 @@
+//! Graceful deletion and finalizers: whether a deleted object is removed or only marked.
+
+use corten_api::status::Status;
+use corten_base::Timestamp;
+use corten_kinds::{AnyKind, Deletion};
+use serde_json::Value;
+
+use crate::meta;
+
+const ORPHAN: &str = "orphan";
+const FOREGROUND: &str = "foregroundDeletion";
+/// Longer periods than a century are as good as one, and can be added to any moment.
+const MOST_GRACE: i64 = 100 * 365 * 86_400;
+
+/// How to delete: the body of the request and its parameters.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeleteOptions {
+    pub(crate) grace: Option<i64>,
+    /// `Background`, `Foreground` or `Orphan`.
+    pub(crate) propagation: Option<String>,
+    pub(crate) uid: Option<String>,
+    pub(crate) version: Option<String>,
+    pub(crate) dry_run: bool,
+    /// Whether an object that cannot be read goes all the same.
+    pub(crate) unreadable: bool,
+    /// Whether the client said `orphanDependents=false`, which is answered in its own way.
+    pub(crate) deletes_dependents: bool,
+}
+
+/// Checks the UID and resourceVersion preconditions.
+pub(super) fn check_preconditions(
+    options: &DeleteOptions,
+    object: &Value,
+    kind: &dyn AnyKind,
+    name: &str,
+) -> Result<(), Status> {
+    let metadata = &object["metadata"];
+    let demands = [("UID", &options.uid, "uid"), ("ResourceVersion", &options.version, "resourceVersion")];
+    for (what, wanted, field) in demands {
+        let own = metadata[field].as_str().unwrap_or_default();
+        if let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != own) {
+            let why = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {own}");
+            return Err(Status::conflict(kind.names(), name, &why));
+        }
+    }
+    Ok(())
+}
+
+/// The object with its deletion mark; `None` if nothing holds it.
+pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Value> {
+    let mut new = old.clone();
+    let was_marked = old["metadata"]["deletionTimestamp"].is_string();
+    let grace = match kind.deletion(old, options.grace) {
+        Deletion::Immediate => 0,
+        Deletion::Graceful { seconds } => seconds.clamp(0, MOST_GRACE),
+    };
+    let before = old["metadata"]["deletionGracePeriodSeconds"].as_i64();
+    // A second deletion may shorten the time that is left, never lengthen it, and changes nothing else meanwhile.
+    let shortens = options.grace.is_some() && before.is_some_and(|before| grace < before);
+    if was_marked && before.is_some_and(|before| before > 0) && !shortens {
+        return Some(new);
+    }
+    let metadata = meta::metadata(&mut new);
+    if !was_marked || shortens {
+        let from = if was_marked { None } else { Some(now) };
+        let ends = from.map_or_else(
+            || shortened(&old["metadata"], before.unwrap_or(0), grace),
+            |now| meta::time(now + std::time::Duration::from_secs(grace.unsigned_abs())),
+        );
+        metadata.insert("deletionTimestamp".to_owned(), ends);
+        metadata.insert("deletionGracePeriodSeconds".to_owned(), grace.into());
+        if metadata.contains_key("generation") && !was_marked {
+            let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
+            metadata.insert("generation".to_owned(), generation.into());
+        }
+    }
+    let mut finalizers: Vec<Value> = old["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let is_decided = finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND);
+    let by_default = (kind.orphans_dependents() && !is_decided).then_some("Orphan");
+    match options.propagation.as_deref().or(by_default) {
+        Some("Orphan") => {
+            finalizers.retain(|finalizer| finalizer != FOREGROUND);
+            if !finalizers.iter().any(|finalizer| finalizer == ORPHAN) {
+                finalizers.push(ORPHAN.into());
+            }
+        }
+        Some("Foreground") => {
+            finalizers.retain(|finalizer| finalizer != ORPHAN);
+            if !finalizers.iter().any(|finalizer| finalizer == FOREGROUND) {
+                finalizers.push(FOREGROUND.into());
+            }
+        }
+        Some("Background") => finalizers.retain(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND),
+        _ => {}
+    }
+    if finalizers.is_empty() {
+        metadata.shift_remove("finalizers");
+    } else {
+        metadata.insert("finalizers".to_owned(), finalizers.into());
+    }
+    if is_released(kind, &new) {
+        return None;
+    }
+    if !was_marked {
+        kind.mark_deleted(&mut new);
+    }
+    Some(new)
+}
+
+/// The end of a grace period that is made shorter.
+fn shortened(metadata: &Value, before: i64, grace: i64) -> Value {
+    let end: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
+    let moved =
+        end.and_then(|end| Timestamp::from_second(end.as_second().saturating_sub(before.saturating_sub(grace))).ok());
+    moved.map_or_else(|| metadata["deletionTimestamp"].clone(), meta::time)
+}
+
+/// Whether nothing keeps a deleted object any more.
+pub(super) fn is_released(kind: &dyn AnyKind, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    metadata["deletionTimestamp"].is_string()
+        && metadata["finalizers"].as_array().is_none_or(Vec::is_empty)
+        && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
+        && !kind.held(object)
+}

@@ -1,0 +1,114 @@
+//! Metadata fields that the server sets and clients cannot change.
+
+use corten_api::names::Scope;
+use corten_api::status::Status;
+use corten_kinds::AnyKind;
+use serde_json::Value;
+
+use crate::http::route::Target;
+use crate::meta;
+use crate::storage::Storage;
+
+/// A new object with the metadata that the server decides on.
+pub(super) fn for_create(
+    storage: &Storage,
+    kind: &dyn AnyKind,
+    namespace: Option<&str>,
+    mut object: Value,
+) -> Result<Value, Status> {
+    let metadata = meta::metadata(&mut object);
+    if kind.scope() == Scope::Namespaced {
+        let own = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
+        let namespace = namespace.unwrap_or_default();
+        if !own.is_empty() && own != namespace {
+            return Err(Status::bad_request(
+                "the namespace of the provided object does not match the namespace sent on the request",
+            ));
+        }
+        metadata.insert("namespace".to_owned(), namespace.into());
+    } else {
+        metadata.shift_remove("namespace");
+    }
+    if metadata.get("resourceVersion").and_then(Value::as_str).is_some_and(|version| !version.is_empty()) {
+        return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
+    }
+    let generate = metadata.get("generateName").and_then(Value::as_str).unwrap_or_default().to_owned();
+    if metadata.get("name").and_then(Value::as_str).is_none_or(str::is_empty) && !generate.is_empty() {
+        // Names have at most 63 bytes; five of them are drawn.
+        let stem: String = generate.chars().take(58).collect();
+        metadata.insert("name".to_owned(), format!("{stem}{}", storage.random().suffix(5)).into());
+    }
+    metadata.insert("uid".to_owned(), storage.new_uid().into());
+    metadata.insert("creationTimestamp".to_owned(), meta::time(storage.clock().now()));
+    for field in ["resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"] {
+        metadata.shift_remove(field);
+    }
+    Ok(object)
+}
+
+/// Gives the new object the metadata that clients may not change, and refuses to change its identity.
+pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Result<(), Status> {
+    let kind = target.kind;
+    let names = kind.names();
+    let name = target.name.as_deref().unwrap_or_default();
+    new["apiVersion"] = kind.stored().api_version().into();
+    new["kind"] = kind.stored().kind.into();
+    check_identity(target, new)?;
+    let metadata = meta::metadata(new);
+    let before = &old["metadata"];
+    if let Some(uid) = metadata.get("uid").and_then(Value::as_str)
+        && !uid.is_empty()
+        && before["uid"] != *uid
+    {
+        let why = format!(
+            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
+            before["uid"].as_str().unwrap_or_default()
+        );
+        return Err(Status::conflict(names, name, &why));
+    }
+    for field in [
+        "namespace",
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "generation",
+        "generateName",
+        "resourceVersion",
+    ] {
+        match before.get(field) {
+            Some(value) => drop(metadata.insert(field.to_owned(), value.clone())),
+            None => drop(metadata.shift_remove(field)),
+        }
+    }
+    metadata.shift_remove("selfLink");
+    Ok(())
+}
+
+/// Refuses an object that says it is another than the one at the path.
+pub(crate) fn check_identity(target: &Target, object: &Value) -> Result<(), Status> {
+    let name = target.name.as_deref().unwrap_or_default();
+    let metadata = &object["metadata"];
+    match metadata["name"].as_str().unwrap_or_default() {
+        "" => {
+            return Err(Status::bad_request(format!(
+                "the name of the object ({name} based on URL) was undeterminable: name must be provided"
+            )));
+        }
+        own if own != name => {
+            return Err(Status::bad_request(format!(
+                "the name of the object ({own}) does not match the name on the URL ({name})"
+            )));
+        }
+        _ => {}
+    }
+    if let (Some(own), Some(namespace)) = (metadata["namespace"].as_str(), &target.namespace)
+        && !own.is_empty()
+        && own != namespace
+    {
+        return Err(Status::bad_request(format!(
+            "the namespace of the object ({own}) does not match the namespace on the request ({namespace})"
+        )));
+    }
+    Ok(())
+}

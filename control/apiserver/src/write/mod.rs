@@ -1,0 +1,295 @@
+//! The write pipeline. Every create, update, patch, apply, delete and subresource write goes through it.
+//!
+//! One attempt runs these stages; a conflict with a concurrent write starts a new attempt.
+//!
+//! | stage | what it does | file |
+//! |---|---|---|
+//! | prepare | reads the stored object, computes the new one, sets server-owned metadata | `prepare` |
+//! | mutate | mutating admission | `admission` |
+//! | strategy | the kind's defaulting, preparation and validation | `corten_kinds` |
+//! | authorize | admission checks of the user against the object | `admission` |
+//! | track fields | updates `metadata.managedFields` | `managed_fields` |
+//! | validate | validating admission | `admission` |
+//! | resolve deletion | decides between storing, marking for deletion and removing | `deletion` |
+//! | commit | charges quota and runs the store transaction | `commit` |
+//!
+//! Invariant: admission runs once per attempt and under no lock. Only the commit stage takes the namespace's quota lock,
+//! and it retries quota conflicts by itself.
+
+mod commit;
+mod deletion;
+pub(crate) mod managed_fields;
+mod metadata;
+mod prepare;
+mod quota_locks;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_kinds::{Operation, Subresource, WriteContext};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde_json::Value;
+
+use crate::admission::{Admission, AdmissionOperation, AdmissionRequest};
+use crate::encoding::decode;
+use crate::http::request::Request;
+use crate::http::route::Target;
+use crate::http::warnings::Warnings;
+use crate::identity::Identity;
+use crate::storage::claims::FreeIn;
+use crate::storage::{self, Storage};
+
+use commit::Change;
+pub(crate) use deletion::DeleteOptions;
+use managed_fields::Tracking;
+pub(crate) use metadata::check_identity;
+use prepare::{Prepared, Stored};
+use quota_locks::QuotaLocks;
+
+/// How many times a write is attempted before its conflict is returned to the client.
+const MAX_ATTEMPTS: u32 = 16;
+
+/// Computes the new object, and warnings about it, from the stored one. Called once per attempt.
+pub(crate) type UpdateFn<'a> = dyn Fn(&Value) -> Result<(Value, Warnings), Status> + Sync + 'a;
+
+/// The parameters that all writes share.
+pub(crate) struct Write<'a> {
+    user: &'a Identity,
+    /// The object or subresource; a collection for a create.
+    target: &'a Target,
+    tracking: Tracking<'a>,
+    dry_run: bool,
+}
+
+impl<'a> Write<'a> {
+    pub(crate) fn new(user: &'a Identity, target: &'a Target, tracking: Tracking<'a>) -> Self {
+        Self { user, target, tracking, dry_run: false }
+    }
+
+    /// A write with the user and the `dryRun` parameter of a request.
+    pub(crate) fn of(request: &'a Request, target: &'a Target, tracking: Tracking<'a>) -> Self {
+        Self::new(&request.user, target, tracking).dry_run(request.is_dry_run())
+    }
+
+    pub(crate) fn dry_run(self, dry_run: bool) -> Self {
+        Self { dry_run, ..self }
+    }
+}
+
+/// The result of a write.
+pub(crate) struct Written {
+    /// The object as stored, or its last state if it was removed.
+    pub(crate) object: Bytes,
+    /// Whether the object no longer exists.
+    pub(crate) removed: bool,
+    pub(crate) warnings: Warnings,
+}
+
+/// What a write is meant to do.
+#[derive(Clone, Copy)]
+enum Intent<'a> {
+    Create(&'a Value),
+    Update(&'a UpdateFn<'a>),
+    /// The effect of a request that was already admitted. Skips admission and the kind's strategy.
+    Internal(&'a UpdateFn<'a>),
+    Delete(&'a DeleteOptions),
+}
+
+/// The result of one attempt.
+enum Outcome {
+    Done {
+        object: Bytes,
+        removed: bool,
+    },
+    /// Lost a race. The client gets this status if no attempt is left.
+    Conflict(Status),
+}
+
+/// The write pipeline.
+pub(crate) struct Pipeline {
+    storage: Arc<Storage>,
+    admission: Admission,
+    quota_locks: QuotaLocks,
+}
+
+impl Pipeline {
+    pub(crate) fn new(storage: Arc<Storage>, admission: Admission) -> Self {
+        Self { storage, admission, quota_locks: QuotaLocks::default() }
+    }
+
+    pub(crate) fn storage(&self) -> &Storage {
+        &self.storage
+    }
+
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// Creates an object that conforms to its schema.
+    pub(crate) async fn create(&self, write: &Write<'_>, object: Value) -> Result<Written, Status> {
+        self.run(write, Intent::Create(&object)).await
+    }
+
+    /// Replaces an object, or the subresource that the target names, with the result of `update`.
+    pub(crate) async fn update(&self, write: &Write<'_>, update: &UpdateFn<'_>) -> Result<Written, Status> {
+        self.run(write, Intent::Update(update)).await
+    }
+
+    /// Stores the effect of an admitted binding or eviction, which the kind's update rules would not allow.
+    pub(crate) async fn update_internal(&self, write: &Write<'_>, update: &UpdateFn<'_>) -> Result<Written, Status> {
+        self.run(write, Intent::Internal(update)).await
+    }
+
+    /// Removes an object, or marks it for deletion if it has finalizers or a grace period.
+    pub(crate) async fn delete(
+        &self,
+        user: &Identity,
+        target: &Target,
+        options: &DeleteOptions,
+    ) -> Result<Written, Status> {
+        let write = Write::new(user, target, Tracking::Unseen).dry_run(options.dry_run);
+        self.run(&write, Intent::Delete(options)).await
+    }
+
+    // Boxed so that the handlers' futures stay small.
+    fn run<'a>(&'a self, write: &'a Write<'a>, intent: Intent<'a>) -> BoxFuture<'a, Result<Written, Status>> {
+        async move {
+            let mut attempts = 0;
+            loop {
+                attempts += 1;
+                let warnings = corten_kinds::Warnings::default();
+                match self.attempt(write, intent, &warnings).await? {
+                    Outcome::Done { object, removed } => {
+                        return Ok(Written { object, removed, warnings: warnings.take() });
+                    }
+                    Outcome::Conflict(status) if attempts == MAX_ATTEMPTS => return Err(status),
+                    Outcome::Conflict(_) => {}
+                }
+            }
+        }
+        .boxed()
+    }
+
+    async fn attempt(
+        &self,
+        write: &Write<'_>,
+        intent: Intent<'_>,
+        warnings: &corten_kinds::Warnings,
+    ) -> Result<Outcome, Status> {
+        let Prepared { name, stored, mut object, managers } = prepare::prepare(&self.storage, write, intent, warnings)?;
+        let request = AdmissionRequest {
+            name: &name,
+            old: stored.as_ref().and_then(|stored| stored.object.as_ref().ok()),
+            dry_run: write.dry_run,
+            ..AdmissionRequest::new(intent.operation(), write.user, write.target, warnings)
+        };
+        let admission = (!matches!(intent, Intent::Internal(_))).then_some(&self.admission);
+
+        if let Some(admission) = admission {
+            admission.mutate(&request, object.as_mut()).await?;
+            object = object.map(|object| self.apply_strategy(&request, object)).transpose()?;
+            admission.authorize(&request, object.as_ref())?;
+        }
+        if let Some(conflict) = self.check_name_is_free(&request, intent)? {
+            return Ok(conflict);
+        }
+        let (managers, changed) = self.track_fields(write, managers, request.old, object.as_ref());
+        if let Some(admission) = admission {
+            admission.validate(&request, object.as_ref(), changed).await?;
+        }
+
+        let change = match (intent, &stored, object) {
+            (Intent::Delete(options), Some(stored), _) => self.resolve_deletion(&request, options, stored)?,
+            (_, _, Some(mut object)) if changed => {
+                managed_fields::put(&mut object, managers);
+                if deletion::is_released(request.kind, &object) {
+                    Change::Remove(Some(object))
+                } else {
+                    Change::Put(object)
+                }
+            }
+            _ => Change::None,
+        };
+        self.commit(&request, intent, stored.as_ref(), change).await
+    }
+
+    /// The strategy stage: the kind's defaulting, preparation and validation.
+    fn apply_strategy(&self, request: &AdmissionRequest<'_>, object: Value) -> Result<Value, Status> {
+        let operation = match (request.old, request.subresource) {
+            (None, _) => Operation::Create,
+            (Some(old), None | Some(Subresource::Scale)) => Operation::Update { old },
+            (Some(old), Some(Subresource::Status)) => Operation::UpdateStatus { old },
+            // The handler changed only `spec.finalizers`, which the strategy would reset.
+            (Some(_), Some(Subresource::Finalize)) => return Ok(object),
+            (Some(old), Some(part)) => Operation::UpdatePart { old, part },
+        };
+        let context = WriteContext {
+            now: self.storage.clock().now(),
+            claims: &FreeIn { snapshot: &self.storage.snapshot(), storage: &self.storage },
+            user: Some(request.user.requester()),
+            warnings: request.warnings,
+        };
+        let mut object = request.kind.process(object, operation, &context)?;
+        decode::settle_empty(request.kind, &mut object);
+        Ok(object)
+    }
+
+    /// Reports a create whose name is taken, ahead of what validating admission or quota would report about it.
+    fn check_name_is_free(
+        &self,
+        request: &AdmissionRequest<'_>,
+        intent: Intent<'_>,
+    ) -> Result<Option<Outcome>, Status> {
+        let key = || storage::key(request.kind.storage(), request.namespace, request.name);
+        let is_taken = request.creates_object() && self.storage.snapshot().get(&key()).is_some();
+        is_taken.then(|| commit::conflict(request, intent)).transpose()
+    }
+
+    /// The field tracking stage. Returns the new `managedFields`, and whether the write changes anything.
+    fn track_fields(
+        &self,
+        write: &Write<'_>,
+        managers: prepare::Managers,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> (Option<Value>, bool) {
+        let (Some(old), Some(new)) = (old, new) else { return (managers.new, true) };
+        let (clock, kind) = (self.storage.clock(), write.target.kind);
+        let (managers, changed) =
+            managed_fields::changed(clock, kind, write.tracking, managers.old, managers.new, (old, new));
+        // Both objects carry the stored resourceVersion, so equal means unchanged.
+        (managers, changed || old != new)
+    }
+
+    /// The deletion stage of a DELETE request.
+    fn resolve_deletion(
+        &self,
+        request: &AdmissionRequest<'_>,
+        options: &DeleteOptions,
+        stored: &Stored,
+    ) -> Result<Change, Status> {
+        let old = match &stored.object {
+            Ok(old) => old,
+            Err(_) if options.unreadable && !options.dry_run => return Ok(Change::RemoveUnreadable),
+            Err(status) => return Err(status.clone()),
+        };
+        deletion::check_preconditions(options, old, request.kind, request.name)?;
+        Ok(match deletion::marked(request.kind, old, options, self.storage.clock().now()) {
+            Some(new) if new == *old => Change::None,
+            Some(new) => Change::Put(new),
+            None => Change::Remove(None),
+        })
+    }
+}
+
+impl Intent<'_> {
+    fn operation(self) -> AdmissionOperation {
+        match self {
+            Self::Create(_) => AdmissionOperation::Create,
+            Self::Update(_) | Self::Internal(_) => AdmissionOperation::Update,
+            Self::Delete(_) => AdmissionOperation::Delete,
+        }
+    }
+}

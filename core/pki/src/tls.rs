@@ -1,0 +1,132 @@
+//! TLS configurations made from the cluster's certificates.
+
+use std::sync::Arc;
+
+use rustls::client::ResolvesClientCert;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
+};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use super::PkiError;
+use super::live::Live;
+
+impl ResolvesServerCert for Live {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.key())
+    }
+}
+
+impl ResolvesClientCert for Live {
+    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.key())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+fn roots(ca: &CertificateDer<'static>) -> Result<Arc<RootCertStore>, PkiError> {
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.clone()).map_err(PkiError::Tls)?;
+    Ok(Arc::new(roots))
+}
+
+/// Verifies client certificates; none at all is fine.
+pub(super) fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+    WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider())
+        .allow_unauthenticated()
+        .build()
+        .map_err(PkiError::Verifier)
+}
+
+fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<Live>) -> Result<ServerConfig, PkiError> {
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(PkiError::Tls)?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(key);
+    Ok(config)
+}
+
+/// The API server's configuration.
+pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ServerConfig>, PkiError> {
+    let judge_later = Arc::new(JudgeLater(client_verifier(ca)?));
+    let mut config = server(judge_later, key)?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// The kubelet's configuration: HTTP/1.1 only, since what it serves are upgrades and log streams.
+pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ServerConfig>, PkiError> {
+    let mut config = server(client_verifier(ca)?, key)?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// The configuration of a client that trusts the authority and shows a certificate.
+pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ClientConfig>, PkiError> {
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(PkiError::Tls)?
+        .with_root_certificates(roots(ca)?)
+        .with_client_cert_resolver(key);
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Proves in the handshake that the client holds its certificate's key, and leaves it to the request pipeline to
+/// judge the certificate itself: so a client with an expired one reads `Unauthorized` instead of a broken connection.
+#[derive(Debug)]
+struct JudgeLater(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for JudgeLater {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
