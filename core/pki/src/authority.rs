@@ -15,23 +15,23 @@ use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 3650;
 
-/// Signs certificates.
+/// The cluster CA.
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The same key, for what the issuer cannot put into words.
+    /// A copy of the issuer's key, for signing CSRs that rcgen cannot represent.
     key: KeyPair,
     certificate: CertificateDer<'static>,
     pem: String,
 }
 
 impl Authority {
-    /// Loads the authority, or founds one.
+    /// Loads the CA, or generates one if there is none.
     pub(super) fn load(folder: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
         let Some(folder) = folder else { return Self::found(None, now) };
         let (certificate_file, key_file) = (folder.join("ca.crt"), folder.join("ca.key"));
         let Some(pem) = files::read(&certificate_file)? else { return Self::found(Some(folder), now) };
         let Some(key) = files::read(&key_file)? else {
-            let why = "it is missing although ca.crt is there".to_owned();
+            let why = "the file is missing although ca.crt exists".to_owned();
             return Err(PkiError::Damaged { path: key_file, why });
         };
         let damaged = |why: String| PkiError::Damaged { path: certificate_file.clone(), why };
@@ -41,7 +41,7 @@ impl Authority {
         let (_, parsed) =
             x509_parser::parse_x509_certificate(&certificate).map_err(|error| damaged(error.to_string()))?;
         if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
-            return Err(damaged("it does not belong to ca.key".to_owned()));
+            return Err(damaged("the certificate does not match ca.key".to_owned()));
         }
         if parsed.validity().not_after.timestamp() <= now.as_second() {
             return Err(damaged("it has expired".to_owned()));
@@ -59,7 +59,7 @@ impl Authority {
     }
 
     fn found(folder: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
-        // A name of its own, so that certificates of an earlier authority are told apart.
+        // A unique name distinguishes this CA's certificates from those of an earlier CA.
         let name = format!("corten-ca@{}", now.as_millisecond());
         let issue = |source| PkiError::Issue { subject: name.clone(), source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
@@ -110,7 +110,7 @@ fn params(name: &str, now: Timestamp) -> CertificateParams {
     params
 }
 
-/// Loads the key that signs service-account tokens, or makes one.
+/// Loads or generates the service account token signing key.
 pub(super) fn signing_key(folder: Option<&Path>) -> Result<String, PkiError> {
     let file = folder.map(|folder| folder.join("sa.key"));
     if let Some(file) = &file

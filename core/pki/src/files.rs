@@ -1,4 +1,4 @@
-//! Secret files: written whole or not at all, readable by their owner only.
+//! Secret files: written atomically, readable only by their owner.
 
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::PkiError;
 
-/// Makes the folder, for its owner only.
+/// Creates the directory with mode 0700.
 pub(super) fn make_folder(folder: &Path) -> Result<(), PkiError> {
     let make = || -> std::io::Result<()> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -15,7 +15,7 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), PkiError> {
     make().map_err(|source| PkiError::Write { path: folder.to_owned(), source })
 }
 
-/// The text of a file; `None` if there is no such file.
+/// Reads a text file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     match std::fs::read(path) {
         Ok(bytes) => String::from_utf8(bytes)
@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     }
 }
 
-/// Writes a file by way of a temporary one, so that it is never seen half-written.
+/// Writes a file atomically, through a temporary file and a rename.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), PkiError> {
     let temporary = path.with_extension("tmp");
     let replace = || -> std::io::Result<()> {

@@ -1,4 +1,4 @@
-//! Kubeconfig files for people and tools.
+//! Kubeconfig generation.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Certificates of servers and clients, renewed while they are in use.
+//! Leaf (serving and client) certificates and their renewal.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use super::live::Live;
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 365;
-/// A certificate with less than this left is replaced.
+/// A certificate is renewed when its remaining validity falls to this.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 86_400;
 
-/// What a certificate is for.
+/// Subject, SANs and extended key usage of a certificate.
 #[derive(Clone, Debug)]
 pub(super) struct Purpose {
     /// Common name.
@@ -31,7 +31,7 @@ pub(super) struct Purpose {
 }
 
 impl Purpose {
-    /// A client: user and groups.
+    /// Returns the spec of a client certificate.
     pub(super) fn client(user: &str, groups: &[&str]) -> Self {
         Self {
             name: user.to_owned(),
@@ -42,7 +42,7 @@ impl Purpose {
         }
     }
 
-    /// A server: the names and addresses it answers to.
+    /// Returns the spec of a serving certificate with the given DNS and IP SANs.
     pub(super) fn server(name: &str, names: &[String], addresses: &[IpAddr]) -> Self {
         let mut names = names.to_vec();
         names.sort_unstable();
@@ -69,7 +69,8 @@ impl Purpose {
         Ok(params)
     }
 
-    /// Whether a certificate still serves this purpose, was issued by the authority and has time left.
+    /// Returns whether a certificate matches this spec and `key`, names the CA as its issuer, and is not due for
+    /// renewal.
     fn is_met(&self, certificate: &[u8], key: &KeyPair, authority: &Authority, now: Timestamp) -> Result<bool, String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
         let (_, issuer) =
@@ -110,7 +111,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Makes a certificate valid from yesterday (clocks differ) for so many days.
+/// Sets the validity period from one day ago (to allow for clock skew) until `days` days from now.
 pub(super) fn set_validity(params: &mut CertificateParams, now: Timestamp, days: u32) {
     const DAY: Duration = Duration::from_secs(86_400);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -119,7 +120,7 @@ pub(super) fn set_validity(params: &mut CertificateParams, now: Timestamp, days:
     params.not_after = epoch + now + DAY * days;
 }
 
-/// A certificate in use.
+/// A renewable leaf certificate.
 pub(super) struct Leaf {
     file: Option<PathBuf>,
     purpose: Purpose,
@@ -127,7 +128,7 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
-    /// Loads `<file>.crt` and `<file>.key`, or issues a new pair if they are missing, expiring or do not fit.
+    /// Loads `<file>.crt` and `<file>.key`, or issues a new pair if they are missing, expiring or do not match `spec`.
     pub(super) fn load(
         folder: Option<&Path>,
         file: &str,
@@ -143,7 +144,7 @@ impl Leaf {
         Ok(Self { file, purpose, live: Live::new(credentials)? })
     }
 
-    /// Certificate and key as they are now.
+    /// Returns the current certificate and key.
     pub(super) fn credentials(&self) -> Credentials {
         self.live.credentials()
     }

@@ -1,11 +1,12 @@
-//! The cluster's keys and certificates: made on first start, loaded afterwards, renewed when they come to their end.
+//! Cluster PKI: keys and certificates are generated on first start, loaded on later starts, and renewed before they
+//! expire.
 //!
 //! Folder layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client` and
 //! `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens.
 //!
-//! Invariant: a key is written before its certificate, each by rename, so a crash leaves either a whole pair or a
-//! key without certificate, which the next start replaces. A file that is there but unreadable is never replaced
-//! silently: it is an error that names the file.
+//! Invariant: a key is written before its certificate, each by atomic rename, so a crash leaves either a complete pair
+//! or a key without a certificate, which the next start replaces. An existing but unreadable file is never replaced
+//! silently: it causes an error that names the file.
 
 mod authority;
 mod files;
@@ -27,20 +28,20 @@ use leaf::{Leaf, Purpose};
 pub use node::NodePki;
 pub use request::SigningOrder;
 
-/// Whom and what the certificates are for.
+/// Subject names and SANs for the cluster's certificates.
 #[derive(Clone, Debug)]
 pub struct PkiOptions {
-    /// Name of this machine's node.
+    /// Name of the local node.
     pub node_name: String,
     /// Addresses at which clients reach this machine.
     pub addresses: Vec<IpAddr>,
-    /// The first address of the service range: that of the `kubernetes` service.
+    /// ClusterIP of the `kubernetes` Service: the first address of the service CIDR.
     pub service_address: IpAddr,
-    /// Additional DNS names and IP addresses of the API server.
+    /// Extra SANs (DNS names and IP addresses) for the API server certificate.
     pub names: Vec<String>,
 }
 
-/// Why keys and certificates cannot be had.
+/// An error loading, issuing or using keys and certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file cannot be read.
@@ -48,7 +49,7 @@ pub enum PkiError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
@@ -57,31 +58,31 @@ pub enum PkiError {
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// A file does not hold what it should.
-    #[error("{} is damaged: {why}; restore it from a backup, or remove the pki folder to make new keys", path.display())]
+    /// A file has invalid contents.
+    #[error("{} is damaged: {why}; restore it from a backup, or remove the pki folder to generate new keys", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// Description of the problem.
         why: String,
     },
-    /// A certificate cannot be made.
+    /// A certificate cannot be issued.
     #[error("cannot issue a certificate for {subject}")]
     Issue {
-        /// For whom.
+        /// The certificate's subject.
         subject: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: rcgen::Error,
     },
-    /// Keys and certificates don't make a TLS configuration.
+    /// A TLS configuration cannot be built from the keys and certificates.
     #[error("cannot set up TLS")]
     Tls(#[source] rustls::Error),
-    /// The verifier of client certificates cannot be made.
+    /// The client certificate verifier cannot be built.
     #[error("cannot set up the verification of client certificates")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
 }
@@ -106,13 +107,14 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Loads the keys under `folder`, making what is missing and renewing what is about to expire or no longer fits.
+    /// Loads the PKI from `dir`, generating missing files and reissuing certificates that expire soon or do not match
+    /// `options`.
     pub fn open(folder: &Path, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
         files::make_folder(folder)?;
         Self::load(Some(folder), options, now)
     }
 
-    /// Keys that live in memory only, for tests.
+    /// Generates an in-memory PKI, for tests.
     pub fn ephemeral(options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
         Self::load(None, options, now)
     }
@@ -133,7 +135,7 @@ impl Pki {
         })
     }
 
-    /// The authority's certificate, PEM: what clients and pods trust.
+    /// Returns the PEM CA certificate that clients and pods trust.
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         self.authority.pem()
@@ -145,12 +147,12 @@ impl Pki {
         &self.service_account_key
     }
 
-    /// A new client certificate, valid for a year: the user's name and groups.
+    /// Issues a client certificate for `user` and `groups`, valid for one year.
     pub fn issue_client(&self, user: &str, groups: &[&str], now: Timestamp) -> Result<Credentials, PkiError> {
         self.authority.issue(&Purpose::client(user, groups), now)
     }
 
-    /// A new serving certificate, valid for a year.
+    /// Issues a serving certificate, valid for one year.
     pub fn issue_server(
         &self,
         name: &str,
@@ -161,7 +163,7 @@ impl Pki {
         self.authority.issue(&Purpose::server(name, names, addresses), now)
     }
 
-    /// Signs what somebody asks for and somebody else has decided; the certificate, PEM, or why there is none.
+    /// Signs an approved CSR. Returns the PEM certificate or an error message.
     pub fn sign(&self, order: &SigningOrder<'_>) -> Result<String, String> {
         request::sign(order, &self.authority)
     }
@@ -178,8 +180,9 @@ impl Pki {
         kubeconfig::render(url, "kubernetes-admin", self.ca_pem(), &self.admin.credentials())
     }
 
-    /// How the API server serves: HTTP/2 and HTTP/1.1, client certificates optional. The API server itself judges
-    /// them (a bad one gets a 401 instead of a broken handshake). Renewal by [`Pki::renew`] reaches it live.
+    /// Returns the API server's TLS configuration: HTTP/2 and HTTP/1.1, client certificates optional. Certificates are
+    /// verified during authentication, so an invalid one gets a 401 instead of a failed handshake. Follows
+    /// [`Pki::renew`].
     pub fn apiserver_tls(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
         tls::apiserver(self.authority.certificate(), self.apiserver.live())
     }
@@ -194,18 +197,18 @@ impl Pki {
         }
     }
 
-    /// How the API server speaks to kubelets.
+    /// Returns the TLS configuration for connections from the API server to kubelets.
     pub fn kubelet_client_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
         tls::client(self.authority.certificate(), self.kubelet_client.live())
     }
 
-    /// Verifies client certificates against the authority.
+    /// Returns a verifier that checks client certificates against the CA.
     pub fn client_verifier(&self) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, PkiError> {
         tls::client_verifier(self.authority.certificate())
     }
 
-    /// Replaces every certificate that is about to expire; connections made from now on use the new ones.
-    /// Returns whether anything was renewed.
+    /// Renews every certificate that is about to expire; new connections use the new certificates. Returns whether any
+    /// was renewed.
     pub fn renew(&self, now: Timestamp) -> Result<bool, PkiError> {
         let mut renewed = false;
         for leaf in [&self.apiserver, &self.admin, &self.kubelet_client, &self.kubelet] {

@@ -19,7 +19,7 @@ impl Live {
         Ok(Arc::new(Self(RwLock::new((credentials, key)))))
     }
 
-    /// Uses other credentials for new connections.
+    /// Replaces the credentials used for new connections.
     pub(super) fn replace(&self, credentials: Credentials) -> Result<(), PkiError> {
         let key = certified(&credentials)?;
         *self.0.write() = (credentials, key);
@@ -38,7 +38,7 @@ impl Live {
 
 impl std::fmt::Debug for Live {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Live")
+        f.write_str("ReloadableCert")
     }
 }
 

@@ -1,10 +1,11 @@
-//! Certificates that others ask for, each signed over the very name and key that its request has.
+//! CSR signing. The certificate carries exactly the subject and public key of the CSR.
 //!
-//! The certificate is put together here, piece by piece: what a request says of its subject may be anything that X.509
-//! allows, several organizations for instance, and must come out as it came in.
+//! The certificate is DER-encoded by hand: the CSR's subject may be anything that X.509 allows, such as several
+//! organizations, and must be preserved.
 //!
 //! Spec: <https://www.rfc-editor.org/rfc/rfc5280>
-//! Invariant: who gets what is decided elsewhere; here nothing is added to what was decided.
+//!
+//! Invariant: the caller approves the request; signing adds nothing to what was approved.
 
 use std::time::Duration;
 
@@ -18,22 +19,22 @@ use x509_parser::prelude::FromDer;
 
 use super::authority::Authority;
 
-/// A certificate to be signed.
+/// Parameters for signing a CSR.
 #[derive(Clone, Debug)]
 pub struct SigningOrder<'a> {
-    /// The request, PEM: subject, key and other names are its.
+    /// The PEM CSR, which supplies the subject, public key and SANs.
     pub request: &'a [u8],
-    /// What the certificate may be used for, in Kubernetes' words, such as `client auth`.
+    /// Key usages by their Kubernetes names, such as `client auth`.
     pub usages: &'a [String],
-    /// How long it lives; never longer than the authority itself.
+    /// Validity duration, capped at the CA's expiry.
     pub lifetime: Duration,
-    /// A number that no other certificate of the authority has.
+    /// Serial number, unique among the CA's certificates.
     pub serial: [u8; 16],
-    /// When it is signed.
+    /// Signing time.
     pub now: Timestamp,
 }
 
-/// Clocks differ; a certificate that does not live long begins when it is signed.
+/// Allowance for clock skew. Short-lived certificates are not backdated.
 const BACKDATE: Duration = Duration::from_secs(300);
 const SHORT: Duration = Duration::from_secs(8 * 3600);
 
@@ -44,7 +45,7 @@ const INTEGER: u8 = 0x02;
 const IDENTIFIER: u8 = 0x06;
 const TRUE: [u8; 3] = [0x01, 0x01, 0xff];
 
-/// Signs; the certificate, PEM.
+/// Signs a CSR and returns the PEM certificate.
 pub(super) fn sign(order: &SigningOrder<'_>, authority: &Authority) -> Result<String, String> {
     let block = Pem::iter_from_buffer(order.request).next().and_then(Result::ok);
     let block = block.filter(|block| block.label == "CERTIFICATE REQUEST");
@@ -53,7 +54,7 @@ pub(super) fn sign(order: &SigningOrder<'_>, authority: &Authority) -> Result<St
         .map_err(|error| format!("unable to parse certificate request: {error}"))?;
     request.verify_signature().map_err(|error| format!("unable to verify certificate request signature: {error}"))?;
     let (_, issuer) = x509_parser::parse_x509_certificate(authority.certificate())
-        .map_err(|error| format!("the authority's certificate is unreadable: {error}"))?;
+        .map_err(|error| format!("cannot parse the CA certificate: {error}"))?;
     let info = &request.certification_request_info;
     let algorithm = algorithm(authority.key())?;
     let body = tlv(
@@ -76,18 +77,18 @@ pub(super) fn sign(order: &SigningOrder<'_>, authority: &Authority) -> Result<St
     Ok(pem(&certificate))
 }
 
-/// How the authority's key signs.
+/// Returns the DER signature `AlgorithmIdentifier` for the CA key.
 fn algorithm(key: &KeyPair) -> Result<Vec<u8>, String> {
     let known: [(_, &[u8]); 4] = [
         (&PKCS_ECDSA_P256_SHA256, &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02]),
         (&PKCS_ECDSA_P384_SHA384, &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03]),
         (&PKCS_ED25519, &[0x06, 0x03, 0x2b, 0x65, 0x70]),
-        // RSA alone has parameters: none.
+        // Only RSA has a parameters field, which is NULL.
         (&PKCS_RSA_SHA256, &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0b, 0x05, 0x00]),
     ];
     let own = known.iter().find(|(algorithm, _)| key.algorithm() == *algorithm);
     own.map(|(_, identifier)| tlv(SEQUENCE, identifier))
-        .ok_or_else(|| "the authority's key is of an unknown kind".to_owned())
+        .ok_or_else(|| "unsupported CA key type".to_owned())
 }
 
 fn validity(order: &SigningOrder<'_>, authority_ends: i64) -> Result<Vec<u8>, String> {
@@ -97,13 +98,13 @@ fn validity(order: &SigningOrder<'_>, authority_ends: i64) -> Result<Vec<u8>, St
     let end = begin.checked_add(order.lifetime).map_err(|error| error.to_string())?;
     let latest = Timestamp::from_second(authority_ends).map_err(|error| error.to_string())?;
     if latest <= now {
-        return Err("the authority's certificate has expired".to_owned());
+        return Err("the CA certificate has expired".to_owned());
     }
     Ok(tlv(SEQUENCE, &[time(begin), time(end.min(latest))].concat()))
 }
 
 fn time(time: Timestamp) -> Vec<u8> {
-    // Two digits for the year until 2049, as the standard demands.
+    // RFC 5280 requires UTCTime (two-digit year) through 2049.
     let year = time.strftime("%Y").to_string();
     if year.as_str() < "2050" {
         tlv(0x17, time.strftime("%y%m%d%H%M%SZ").to_string().as_bytes())
@@ -118,14 +119,14 @@ fn extensions(
     issuer: &x509_parser::certificate::X509Certificate<'_>,
 ) -> Result<Vec<u8>, String> {
     let mut all = usages(order.usages)?;
-    // No authority.
+    // Basic constraints: not a CA.
     all.extend(extension(&[0x55, 0x1d, 0x13], true, &tlv(SEQUENCE, &[])));
     for own in issuer.extensions() {
         if let ParsedExtension::SubjectKeyIdentifier(id) = own.parsed_extension() {
             all.extend(extension(&[0x55, 0x1d, 0x23], false, &tlv(SEQUENCE, &tlv(0x80, id.0))));
         }
     }
-    // Other names come as they were asked for.
+    // Copy the requested SANs unchanged.
     let attributes = request.certification_request_info.iter_attributes();
     let requested = attributes.filter_map(|attribute| match attribute.parsed_attribute() {
         x509_parser::cri_attributes::ParsedCriAttribute::ExtensionRequest(request) => Some(&request.extensions),
@@ -202,10 +203,10 @@ fn extension(identifier: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
     tlv(SEQUENCE, &[tlv(IDENTIFIER, identifier), critical.to_vec(), tlv(OCTETS, value)].concat())
 }
 
-/// A positive number without leading zeros.
+/// Encodes a serial number as a positive integer without leading zeros.
 fn serial(bytes: [u8; 16]) -> Vec<u8> {
     let mut bytes = bytes;
-    // The highest bit would make it negative, and zero is no serial number.
+    // Clear the sign bit, and set the next bit so that the number is nonzero.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     tlv(INTEGER, &bytes)
 }
@@ -214,7 +215,7 @@ fn bits(bytes: &[u8], unused: u8) -> Vec<u8> {
     tlv(SET_OF_BITS, &[&[unused], bytes].concat())
 }
 
-/// Tag, length and value, as DER has them.
+/// Encodes a DER tag-length-value.
 fn tlv(tag: u8, value: &[u8]) -> Vec<u8> {
     let length = value.len();
     let mut all = vec![tag];

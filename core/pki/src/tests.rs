@@ -110,7 +110,7 @@ fn a_node_serves_with_its_certificate_and_the_ca_certificate_alone() {
     assert!(corten_base::chain(&error).contains("invalid CA certificate"), "{error:?}");
 }
 
-/// A request as somebody made it, with two organizations and other names.
+/// A CSR with two organizations and two SANs.
 const REQUEST: &str = include_str!("jane.csr");
 
 #[test]
@@ -141,12 +141,12 @@ fn a_request_is_signed_over_its_own_names_and_key() {
     let (_, asked) =
         x509_parser::certification_request::X509CertificationRequest::from_der(&asked.contents).expect("a request");
     assert_eq!(parsed.public_key().raw, asked.certification_request_info.subject_pki.raw);
-    // Whoever trusts the authority trusts it.
+    // The certificate verifies against the CA.
     let time = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(
         u64::try_from(now().as_second()).expect("after 1970"),
     ));
     pki.client_verifier().expect("a verifier").verify_client_cert(&der, &[], time).expect("trusted");
-    // Nothing lives longer than the authority.
+    // The lifetime is capped at the CA's expiry.
     let text = sign(day * 36_500).expect("signed");
     let der = CertificateDer::from_pem_slice(text.as_bytes()).expect("PEM");
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
@@ -172,7 +172,7 @@ fn a_request_that_somebody_has_changed_is_not_signed() {
         let lifetime = std::time::Duration::from_secs(3600);
         pki.sign(&SigningOrder { request: request.as_bytes(), usages: &usages, lifetime, serial: [1; 16], now: now() })
     };
-    let error = sign(&changed, "client auth").expect_err("it does not fit its signature");
+    let error = sign(&changed, "client auth").expect_err("signature mismatch");
     assert!(error.starts_with("unable to verify certificate request signature"), "{error}");
     assert_eq!(sign(text, "world peace").expect_err("unknown"), "unrecognized usage \"world peace\"");
     assert!(sign("nothing", "client auth").is_err());

@@ -1,4 +1,4 @@
-//! TLS configurations made from the cluster's certificates.
+//! TLS configurations built from the cluster's certificates.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn roots(ca: &CertificateDer<'static>) -> Result<Arc<RootCertStore>, PkiError> {
     Ok(Arc::new(roots))
 }
 
-/// Verifies client certificates; none at all is fine.
+/// Returns a client certificate verifier that also accepts clients without a certificate.
 pub(super) fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider())
         .allow_unauthenticated()
@@ -67,14 +67,14 @@ pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<
     Ok(Arc::new(config))
 }
 
-/// The kubelet's configuration: HTTP/1.1 only, since what it serves are upgrades and log streams.
+/// The kubelet's configuration: HTTP/1.1 only, since it serves upgrades and log streams.
 pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ServerConfig>, PkiError> {
     let mut config = server(client_verifier(ca)?, key)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
-/// The configuration of a client that trusts the authority and shows a certificate.
+/// Returns a client configuration that trusts the CA and presents a certificate.
 pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ClientConfig>, PkiError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -85,8 +85,8 @@ pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc
     Ok(Arc::new(config))
 }
 
-/// Proves in the handshake that the client holds its certificate's key, and leaves it to the request pipeline to
-/// judge the certificate itself: so a client with an expired one reads `Unauthorized` instead of a broken connection.
+/// Checks during the handshake only that the client holds its certificate's key. The certificate is verified during
+/// authentication, so a client with an expired one gets `Unauthorized` instead of a failed handshake.
 #[derive(Debug)]
 struct JudgeLater(Arc<dyn ClientCertVerifier>);
 

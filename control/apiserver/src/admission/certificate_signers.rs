@@ -1,4 +1,4 @@
-//! Who may approve requests for certificates, and who may sign them: those who have that verb on the signer.
+//! Authorization of CSR approval and signing: the user needs the `approve` or `sign` verb on the signer.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#authorization>
 
@@ -12,7 +12,7 @@ use crate::identity::Identity;
 
 const GROUP: &str = "certificates.k8s.io";
 
-/// Whether a user may change a request for a certificate in this way; anything else passes.
+/// Checks that the user may approve or sign a CSR. Other writes pass.
 pub(crate) fn check(
     authorizer: &Authorizer,
     user: &Identity,
@@ -63,7 +63,7 @@ mod tests {
         categories: &[],
     };
 
-    /// An authorizer under whose policy `ann` may approve for one signer and sign for all of a domain.
+    /// Returns an authorizer that lets `ann` approve for one signer and sign for a whole domain.
     async fn authorizer() -> Authorizer {
         let options =
             Options { dir: None, history: Duration::from_secs(60), history_bytes: 1 << 20, clock: Clock::system() };
@@ -99,6 +99,6 @@ mod tests {
         assert_eq!(check(Some(Subresource::Status), "a.example/two", certificate.clone()), Ok(()));
         assert!(check(Some(Subresource::Status), "b.example/two", certificate.clone()).is_err());
         assert_eq!(check(Some(Subresource::Status), "b.example/two", json!({})), Ok(()), "nothing was signed");
-        assert_eq!(check(None, "b.example/two", certificate), Ok(()), "a status that will not be taken");
+        assert_eq!(check(None, "b.example/two", certificate), Ok(()), "status is ignored on the main resource");
     }
 }

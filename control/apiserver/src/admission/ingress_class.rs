@@ -1,4 +1,4 @@
-//! DefaultIngressClass: ingresses that name no class get the default one, if there is one.
+//! DefaultIngressClass: assigns the default class, if any, to new Ingresses without a class.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{Attempt, Plugin, is};
 
 const MARK: &str = "ingressclass.kubernetes.io/is-default-class";
-/// How ingresses named their class before there was a field.
+/// The deprecated predecessor of `spec.ingressClassName`.
 const ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(super) struct DefaultIngressClass;

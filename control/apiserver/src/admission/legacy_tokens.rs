@@ -1,7 +1,7 @@
-//! Secrets of type `kubernetes.io/service-account-token`: a token without end, for those who ask for one by name.
+//! Populates Secrets of type `kubernetes.io/service-account-token` with a non-expiring legacy token.
 //!
-//! Upstream fills them by a controller, a moment later. The key that signs tokens does not leave the API server here,
-//! so they are filled as they are made.
+//! Upstream populates them asynchronously in a controller. Here the signing key never leaves the API server, so they
+//! are populated during admission.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +28,7 @@ impl Plugin for LegacyTokens {
     }
 }
 
-/// Fills in a new secret of that type if its account is there.
+/// Populates a new token Secret if its ServiceAccount exists.
 fn fill(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
     let Some(name) = secret["metadata"]["annotations"][ACCOUNT].as_str().map(str::to_owned) else { return Ok(()) };

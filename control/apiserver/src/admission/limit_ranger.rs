@@ -1,5 +1,5 @@
-//! LimitRanger: containers get the resources that their namespace's limits give by default, and nothing asks for more or
-//! less than these allow.
+//! LimitRanger: applies the default resources of a namespace's LimitRanges to containers, and enforces their
+//! constraints.
 //!
 //! Wording: plugin/pkg/admission/limitranger of Kubernetes v1.36.
 
@@ -34,7 +34,7 @@ impl Plugin for LimitRanger {
 
     fn validate(&self, write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
         let claim = write.is("", "PersistentVolumeClaim");
-        // A pod that is there is judged anew when it is resized.
+        // An existing pod is revalidated only when it is resized.
         let pod = write.is("", "Pod") && write.old.is_none_or(|old| !same_resources(old, object));
         if !claim && !pod {
             return Ok(());
@@ -82,7 +82,7 @@ fn same_resources(old: &Value, new: &Value) -> bool {
     own(old) == own(new) && of(old) == of(new)
 }
 
-/// Gives containers what they do not say themselves.
+/// Sets the LimitRange's default requests and limits on containers that omit them.
 fn fill(range: &Value, pod: &mut Value) {
     let (mut limits, mut requests) = (Map::new(), Map::new());
     for limit in list(&range["spec"], "limits").iter().filter(|limit| limit["type"] == "Container") {
@@ -114,7 +114,7 @@ fn fill(range: &Value, pod: &mut Value) {
     }
 }
 
-/// What something asks for; `limits` is `None` for what has none.
+/// Requests and limits of a pod, container or PVC. `limits` is `None` for a PVC.
 struct Wanted {
     requests: Amounts,
     limits: Option<Amounts>,

@@ -36,7 +36,7 @@ use crate::storage;
 pub(crate) use chain::Admission;
 pub use request::{AdmissionHook, AdmissionOperation, AdmissionRequest};
 
-/// Every plugin, in the order in which they have their say.
+/// The built-in admission plugins, in execution order.
 static PLUGINS: &[&dyn Plugin] = &[
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
@@ -53,17 +53,17 @@ static PLUGINS: &[&dyn Plugin] = &[
     &legacy_tokens::LegacyTokens,
 ];
 
-/// Something that changes or judges objects on their way in.
+/// A built-in mutating or validating admission plugin.
 trait Plugin: Sync {
-    /// Whether it may change objects of this kind.
+    /// Returns whether the plugin mutates objects of this kind.
     fn changes(&self, _names: &Names) -> bool {
         false
     }
-    /// Changes an object of such a kind. Its defaults are filled in, it is not judged yet.
+    /// Mutates an object that is defaulted but not yet validated.
     fn admit(&self, _write: &Attempt<'_>, _object: &mut Value) -> Result<(), Status> {
         Ok(())
     }
-    /// Judges an object as it is to be stored. Asked for every kind.
+    /// Validates the object as it will be stored. Called for every kind.
     fn validate(&self, _write: &Attempt<'_>, _object: &Value) -> Result<(), Status> {
         Ok(())
     }
@@ -98,17 +98,17 @@ impl Attempt<'_> {
         Status::forbidden(self.kind.names(), name, why)
     }
 
-    /// Another object.
+    /// Looks up another object in the snapshot.
     fn find(&self, storage: &str, namespace: Option<&str>, name: &str) -> Result<Option<Value>, Status> {
         storage::find(self.snapshot, storage, namespace, name)
     }
 
-    /// All objects of a kind, in one namespace or in all. One that is damaged has no say.
+    /// Lists the objects of a kind in one or all namespaces, skipping those that cannot be decoded.
     fn all(&self, storage: &str, namespace: Option<&str>) -> Vec<Value> {
         all(self.snapshot, storage, namespace)
     }
 
-    /// The class that is marked as the default one: the newest, of several as old the first by name.
+    /// Returns the class annotated as the default. If there are several, the newest wins; ties go to the first by name.
     fn default_class(&self, storage: &str, marks: &[&str]) -> Option<Value> {
         let mut classes = self.all(storage, None);
         classes.retain(|class| marks.iter().any(|mark| class["metadata"]["annotations"][*mark] == "true"));
@@ -118,7 +118,7 @@ impl Attempt<'_> {
     }
 }
 
-/// All objects of a kind that can be read, in one namespace or in all.
+/// Lists the decodable objects of a kind in one or all namespaces.
 fn all(snapshot: &Snapshot, storage: &str, namespace: Option<&str>) -> Vec<Value> {
     let prefix = storage::prefix(storage, namespace);
     snapshot.prefix(&prefix).filter_map(|(_, entry)| storage::decode(entry).ok()).collect()
@@ -132,7 +132,7 @@ fn is_pod(names: &Names) -> bool {
     is(names, "", "Pod")
 }
 
-/// Appends to a list that may not be there.
+/// Appends to a list field, creating it if absent.
 fn append(object: &mut Value, field: &str, item: Value) {
     match &mut object[field] {
         Value::Array(list) => list.push(item),
@@ -140,7 +140,7 @@ fn append(object: &mut Value, field: &str, item: Value) {
     }
 }
 
-/// The entries of a list that may not be there.
+/// Returns the items of a list field; empty if absent.
 fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
     object[field].as_array().map(Vec::as_slice).unwrap_or_default()
 }

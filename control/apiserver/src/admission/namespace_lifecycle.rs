@@ -1,4 +1,4 @@
-//! NamespaceLifecycle: objects come into namespaces that are there and stay; some namespaces always do.
+//! NamespaceLifecycle: rejects creation in missing or terminating namespaces, and deletion of system namespaces.
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::{AdmissionOperation, Attempt, is};
 use crate::storage;
 
-/// Namespaces that every cluster has.
+/// Namespaces that cannot be deleted.
 const UNDYING: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-/// Refuses to delete a namespace that every cluster has.
+/// Rejects the deletion of an immortal namespace.
 pub(super) fn check_delete(write: &Attempt<'_>, _new: Option<&Value>) -> Result<(), Status> {
     if write.operation == AdmissionOperation::Delete
         && is(write.names(), "", "Namespace")
@@ -34,7 +34,7 @@ pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), St
         status.details = Some(json!({"name": namespace, "kind": "namespaces"}));
         return Err(status);
     };
-    // Every write in every namespace comes here, and few namespaces have the word in them.
+    // This runs for every namespaced create, so scan the raw bytes first and decode only on a match.
     let may_end = own.value.windows(DELETED.len()).any(|word| word == DELETED);
     if !may_end || storage::decode(own)?["metadata"]["deletionTimestamp"].is_null() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! TaintNodesByCondition: a new node takes no pods before it is found ready.
+//! TaintNodesByCondition: adds the `not-ready` taint to new nodes.
 
 use corten_api::names::Names;
 use corten_api::status::Status;

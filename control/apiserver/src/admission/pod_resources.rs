@@ -1,4 +1,4 @@
-//! What a pod asks for as a whole.
+//! Pod-level totals of resource requests and limits.
 //!
 //! Behaviour: k8s.io/component-helpers/resource of Kubernetes v1.36.
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use super::list;
 
-/// Resources by name.
+/// Quantities by resource name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// A quantity of an object; nothing if there is none.
+/// Parses a JSON quantity; zero if it is absent or invalid.
 pub(super) fn amount(value: &Value) -> Quantity {
     match value {
         Value::String(text) => text.parse().unwrap_or_default(),
@@ -21,13 +21,13 @@ pub(super) fn amount(value: &Value) -> Quantity {
     }
 }
 
-/// A map of quantities.
+/// Parses a JSON map of quantities.
 pub(super) fn amounts(map: &Value) -> Amounts {
     map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), amount(value))).collect()
 }
 
-/// What all containers of a pod ask for: the larger of what they need together, and of what each step of the
-/// initialisation needs. `part` is `requests` or `limits`.
+/// Returns a pod's effective `requests` or `limits` (`field`): the larger of the sum over app and sidecar containers
+/// and the peak during initialization.
 pub(super) fn of_pod(pod: &Value, part: &str) -> Amounts {
     let spec = &pod["spec"];
     let own = |container: &Value| amounts(&container["resources"][part]);
@@ -48,14 +48,14 @@ pub(super) fn of_pod(pod: &Value, part: &str) -> Amounts {
         largest(&mut steps, &step);
     }
     largest(&mut total, &steps);
-    // What the pod says as a whole counts more than what its containers say.
+    // Pod-level resources override the container totals.
     for (name, value) in amounts(&spec["resources"][part]) {
         total.insert(name, value);
     }
     total
 }
 
-/// The same with what the way of running costs.
+/// Returns [`pod_total`] plus the pod overhead. Overhead is added only to limits that are set.
 pub(super) fn with_overhead(pod: &Value, part: &str) -> Amounts {
     let mut total = of_pod(pod, part);
     for (name, value) in amounts(&pod["spec"]["overhead"]) {

@@ -1,4 +1,4 @@
-//! Priority: the name of a pod's priority class becomes a number; at most one class is everybody's.
+//! Priority: resolves a pod's PriorityClass to a priority value, and allows at most one global default class.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -19,7 +19,7 @@ impl Plugin for Priority {
     fn admit(&self, write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         match write.old {
             None => set(write, pod),
-            // A client that writes a pod back may leave out what it was given.
+            // An update may omit the fields that admission set on creation.
             Some(old) => {
                 for field in ["priority", "preemptionPolicy"] {
                     if pod["spec"][field].is_null() && !old["spec"][field].is_null() {
@@ -45,7 +45,7 @@ impl Plugin for Priority {
     }
 }
 
-/// The class of pods that name none; of several the one with the lowest value, as upstream.
+/// Returns the global default class. If there are several, the lowest value wins, as upstream.
 fn everybodys(write: &Attempt<'_>) -> Option<Value> {
     let classes = write.all(CLASSES, None);
     let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);

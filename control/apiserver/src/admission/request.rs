@@ -1,4 +1,4 @@
-//! The request that admission decides on, and the interface for admission outside this crate.
+//! The admission request, and the hook interface for admission outside this crate.
 
 use async_trait::async_trait;
 use corten_api::status::Status;
@@ -67,7 +67,7 @@ impl<'a> AdmissionRequest<'a> {
     }
 }
 
-/// Admission that may wait, for example for another server. Runs after the built-in plugins of each phase.
+/// An asynchronous admission step, such as a call to another server. Runs after the built-in plugins of each phase.
 ///
 /// `object` is `None` for deletions and connections. A write is admitted again if it is retried after a conflict.
 #[async_trait]

@@ -1,4 +1,4 @@
-//! RuntimeClass: what a pod's way of running costs, and where it can run.
+//! RuntimeClass: applies the class's overhead and scheduling constraints to new pods.
 
 use corten_api::names::Names;
 use corten_api::status::Status;

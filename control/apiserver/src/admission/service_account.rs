@@ -1,4 +1,4 @@
-//! ServiceAccount: pods run as some account, and find its token.
+//! ServiceAccount: defaults a pod's service account and mounts its token.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::{Attempt, Plugin, append, is_pod, list};
 use crate::authz::{MIRROR, References};
 
-/// Where pods find their token, the cluster's certificate and their namespace.
+/// Mount path of the token, the CA certificate and the namespace file.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Seconds a token of a pod is valid; a little more than an hour, as upstream.
+/// Lifetime of a projected token in seconds; slightly over an hour, as upstream.
 const TOKEN_SECONDS: i64 = 3607;
 
 pub(super) struct ServiceAccount;
@@ -30,7 +30,7 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// What a node runs anyway it makes known as it is: nothing is added, and it has no part in accounts and secrets.
+/// Mirror pods are not mutated, and may not reference service accounts, Secrets or projected tokens.
 fn mirror(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
     let used = References::named_by(pod);
     let mut parts = list(&pod["spec"], "volumes").iter().flat_map(|volume| list(&volume["projected"], "sources"));
@@ -46,7 +46,7 @@ fn mirror(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
     Err(write.forbidden(pod, why))
 }
 
-/// Every pod runs as some account; its token is put where clients look for it.
+/// Sets the pod's service account and image pull secrets, and mounts the token unless automounting is disabled.
 fn service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
     let spec = &pod["spec"];
@@ -98,7 +98,7 @@ fn service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Five letters that differ between pods.
+/// Returns the first five alphanumeric characters of the pod UID.
 fn suffix(uid: &Value) -> String {
     uid.as_str().unwrap_or_default().chars().filter(char::is_ascii_alphanumeric).take(5).collect()
 }

@@ -1,4 +1,4 @@
-//! DefaultStorageClass: claims that name no class get the default one, if there is one.
+//! DefaultStorageClass: assigns the default class, if any, to new PVCs without a class.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -8,7 +8,7 @@ use super::{Attempt, Plugin, is};
 
 const MARKS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-/// How claims named their class before there was a field.
+/// The deprecated predecessor of `spec.storageClassName`.
 const ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) struct DefaultStorageClass;

@@ -1,4 +1,5 @@
-//! StorageObjectInUseProtection: volumes and claims stay as long as somebody uses them. A controller lets them go.
+//! StorageObjectInUseProtection: adds a protection finalizer to new storage objects. A controller removes it once they
+//! are unused.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use super::{Attempt, Plugin, append, is, list};
 
-/// Kind and what holds it.
+/// API group, kind and finalizer.
 const FINALIZERS: [(&str, &str, &str); 3] = [
     ("", "PersistentVolume", "kubernetes.io/pv-protection"),
     ("", "PersistentVolumeClaim", "kubernetes.io/pvc-protection"),

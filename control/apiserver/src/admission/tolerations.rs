@@ -1,4 +1,4 @@
-//! DefaultTolerationSeconds: pods stay for a while on a node that is not ready or not reachable.
+//! DefaultTolerationSeconds: adds time-limited tolerations for the `not-ready` and `unreachable` taints.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, append, is_pod, list};
 
-/// How long.
+/// The default `tolerationSeconds`.
 const SECONDS: i64 = 300;
 
 pub(super) struct DefaultTolerationSeconds;
@@ -16,7 +16,7 @@ impl Plugin for DefaultTolerationSeconds {
         is_pod(names)
     }
 
-    /// Of changed pods, too: whoever sets a list of their own means what is to be added, not that these go.
+    /// Also runs on updates, so that replacing the toleration list does not remove the defaults.
     fn admit(&self, _write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         let spec = &mut pod["spec"];
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {

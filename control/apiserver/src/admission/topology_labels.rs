@@ -1,4 +1,4 @@
-//! PodTopologyLabels: pods say in which region and zone they run, as their node does.
+//! PodTopologyLabels: copies the node's region and zone labels to its pods.
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -18,7 +18,7 @@ impl Plugin for PodTopologyLabels {
         is_pod(names)
     }
 
-    /// Pods that are made for a node. The others get theirs when they are bound to one.
+    /// Handles pods created with `spec.nodeName`. Other pods get the labels at binding.
     fn admit(&self, write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         let node = pod["spec"]["nodeName"].as_str().filter(|node| write.old.is_none() && !node.is_empty());
         let Some(node) = node else { return Ok(()) };
@@ -31,10 +31,10 @@ impl Plugin for PodTopologyLabels {
     }
 }
 
-/// What a node tells its pods about its place: nothing if it is not there.
+/// Returns a node's topology labels; empty if the node does not exist.
 pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<(&'static str, Value)> {
     let Some(node) = snapshot.get(&storage::key("minions", None, node)) else { return Vec::new() };
-    // Each pod that is bound asks: no more is read of the node than its metadata.
+    // Runs for every binding, so only the node's metadata is parsed.
     let facts = Facts::of(&node.value);
     LABELS.into_iter().filter_map(|key| Some((key, facts.label(key)?.into()))).collect()
 }

@@ -1,4 +1,4 @@
-//! PersistentVolumeClaimResize: claims grow only if their class can make volumes grow.
+//! PersistentVolumeClaimResize: a PVC can be expanded only if it is bound and its StorageClass allows expansion.
 
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;

@@ -1,6 +1,6 @@
-//! Service-account tokens: signed statements of who a pod is; and the documents by which others can check them.
+//! Service account token signing and verification, and the OIDC discovery documents.
 //!
-//! Format: JWT with ES256; claims as pkg/serviceaccount/claims.go and legacy.go of Kubernetes have them.
+//! Format: JWT with ES256. Claims follow pkg/serviceaccount/claims.go and legacy.go of Kubernetes.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,22 +14,22 @@ use sha2::{Digest, Sha256};
 
 use crate::identity::account_name;
 
-/// Who issues tokens, and for whom they are unless asked otherwise.
+/// The token issuer, which is also the default audience.
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// Who issues the tokens that secrets hold.
+/// The issuer of legacy Secret-based tokens.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 
-/// Makes and reads tokens.
+/// Signs and verifies tokens.
 pub(crate) struct Tokens {
     signing: EncodingKey,
     verifying: DecodingKey,
-    /// The public key's name, and its coordinates.
+    /// The JWK key ID. `point` is the public key as an uncompressed EC point.
     key_id: String,
     point: Vec<u8>,
     random: Random,
 }
 
-/// What a token binds a service account to.
+/// Name and UID of an object that a token is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bound {
     pub(crate) name: String,
@@ -37,7 +37,7 @@ pub(crate) struct Bound {
     pub(crate) uid: String,
 }
 
-/// What a token says.
+/// Claims of a bound token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claims {
     pub(crate) aud: Vec<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Claims {
     pub(crate) kubernetes: Subject,
 }
 
-/// The objects a token speaks for.
+/// The `kubernetes.io` private claims: the service account and the bound objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Subject {
     pub(crate) namespace: String,
@@ -63,12 +63,12 @@ pub(crate) struct Subject {
     pub(crate) secret: Option<Bound>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node: Option<Bound>,
-    /// When the client should have fetched another token, though this one is still good.
+    /// Time by which the client should have refreshed the token, although it remains valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warnafter: Option<i64>,
 }
 
-/// What the token of a secret says. It has no end but that of the secret.
+/// Claims of a legacy token. It does not expire, and is valid as long as its Secret exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LegacyClaims {
     iss: String,
@@ -102,7 +102,7 @@ impl Tokens {
         jsonwebtoken::encode(&header, claims, &self.signing)
     }
 
-    /// A token for the subject, valid for `seconds`.
+    /// Issues a token for the subject, valid for `seconds`.
     pub(crate) fn issue(
         &self,
         subject: Subject,
@@ -123,7 +123,7 @@ impl Tokens {
         })
     }
 
-    /// The token that a secret holds for an account.
+    /// Issues a legacy token to be stored in a Secret.
     pub(crate) fn issue_legacy(
         &self,
         namespace: &str,
@@ -140,21 +140,21 @@ impl Tokens {
         })
     }
 
-    /// The claims of a token that this cluster signed and that is valid now, for whichever audience.
+    /// Returns the claims of a currently valid token signed by this cluster. The audience is not checked.
     pub(crate) fn verify(&self, token: &str, now: Timestamp) -> Option<Claims> {
         let claims: Claims = self.read(token, ISSUER)?;
         let now = now.as_second();
         (claims.exp > now && claims.nbf <= now).then_some(claims)
     }
 
-    /// The claims of a token that this cluster signed for a secret.
+    /// Returns the claims of a legacy token signed by this cluster.
     pub(crate) fn verify_legacy(&self, token: &str) -> Option<LegacyClaims> {
         self.read(token, LEGACY_ISSUER)
     }
 
     fn read<C: serde::de::DeserializeOwned + Clone>(&self, token: &str, issuer: &str) -> Option<C> {
         let mut validation = Validation::new(Algorithm::ES256);
-        // Times are held against the server's own clock, and audiences against those that are asked about.
+        // Callers check expiry against the server's clock, and audiences against the requested ones.
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
@@ -162,7 +162,7 @@ impl Tokens {
         Some(jsonwebtoken::decode::<C>(token, &self.verifying, &validation).ok()?.claims)
     }
 
-    /// The keys that tokens are signed with: `/openid/v1/jwks`.
+    /// Returns the public key set served at `/openid/v1/jwks`.
     pub(crate) fn key_set(&self) -> Value {
         // The public key is an uncompressed point: 4, x, y.
         let half = |from: usize| URL_SAFE_NO_PAD.encode(self.point.get(from..from + 32).unwrap_or_default());
@@ -173,7 +173,7 @@ impl Tokens {
     }
 }
 
-/// `/.well-known/openid-configuration`: who issues tokens, and where its keys are.
+/// Returns the OIDC discovery document served at `/.well-known/openid-configuration`.
 pub(crate) fn configuration(authority: &str) -> Value {
     json!({
         "issuer": ISSUER,

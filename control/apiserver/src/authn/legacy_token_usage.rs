@@ -1,4 +1,4 @@
-//! Notes on the secret of a token without end on which day it was last used, so that those that nobody needs can go.
+//! Tracks the last-used date of legacy tokens in a label on their Secrets, so that unused ones can be cleaned up.
 //!
 //! Behaviour: k8s.io/kubernetes/pkg/serviceaccount/legacy.go.
 
@@ -13,16 +13,16 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// Namespace and name of a secret.
 pub(crate) type Used = (String, String);
 
-/// A day as labels have it.
+/// Formats a date as a label value: `YYYY-MM-DD`.
 pub(crate) fn day(time: Timestamp) -> String {
     time.to_string().chars().take(10).collect()
 }
 
-/// Whether the token of a secret may be used; that somebody tried is noted either way.
+/// Rejects a legacy token that is marked invalid. The use is recorded either way.
 pub(super) fn check(authenticator: &Authenticator, namespace: &str, name: &str, secret: &Value) -> Result<(), String> {
     let labels = &secret["metadata"]["labels"];
     if labels[LAST_USED] != day(authenticator.storage.clock().now()) {
-        // If too many are waiting to be noted, the next use will tell.
+        // If the queue is full, the next use records the date.
         let _ = authenticator.used_legacy_tokens.try_send((namespace.to_owned(), name.to_owned()));
     }
     if labels[INVALID_SINCE].as_str().is_none_or(str::is_empty) {

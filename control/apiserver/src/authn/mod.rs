@@ -1,4 +1,4 @@
-//! Who asks: a client certificate, a service-account token, or nobody; and on whose behalf.
+//! Authentication: client certificates, service account tokens and anonymous requests.
 
 pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
@@ -20,9 +20,9 @@ use crate::storage::Storage;
 pub(crate) use peer::Peer;
 pub(crate) use token::{Bearer, SECRET_TYPE};
 
-/// Key of what names the credentials behind a request.
+/// Key in the user's `extra` that identifies the request's credential.
 pub(crate) const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
-/// Browsers cannot set headers on WebSockets: there the token is a subprotocol, as base64url.
+/// Browsers cannot set headers on WebSockets, so they send the base64url token as a subprotocol with this prefix.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Authenticates requests by client certificate or service account token.
@@ -59,8 +59,7 @@ impl Authenticator {
     }
 }
 
-/// Takes the credentials off a request that has been authenticated: nobody further on, such as a proxied service,
-/// needs them.
+/// Removes the credentials from an authenticated request, so that they do not reach proxied backends.
 pub(crate) fn strip(headers: &mut HeaderMap) {
     headers.remove(AUTHORIZATION);
     let is_token = |protocol: &&str| protocol.starts_with(TOKEN_PROTOCOL);
@@ -74,7 +73,7 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// The bearer tokens of a request. Other schemes of authorization are not known here and count for nothing.
+/// Returns the bearer tokens of a request. Other authorization schemes are ignored.
 fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
     use base64::Engine;
     let mut tokens = Vec::new();
@@ -91,7 +90,7 @@ fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
     let protocols = protocols(headers);
     let mut encoded = protocols.iter().filter_map(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL));
     if let Some(own) = encoded.next() {
-        // The server must choose a protocol, and the token is none to choose.
+        // The server must select a subprotocol, so the client must offer one besides the token.
         if encoded.next().is_some() || protocols.len() < 2 {
             return Err(Status::unauthorized());
         }

@@ -11,8 +11,8 @@ use x509_parser::parse_x509_certificate;
 use super::CREDENTIAL;
 use crate::identity::Identity;
 
-/// The certificates that a client showed when it connected. They are judged once for all requests of the connection,
-/// and again when one of them has expired.
+/// The certificate chain that a client presented. It is verified once per connection, and again after a certificate
+/// expires.
 pub(crate) struct Peer {
     certificates: Vec<CertificateDer<'static>>,
     /// The user, and the last second at which all certificates are valid.
@@ -25,12 +25,12 @@ impl Peer {
         Self { certificates, judged: OnceLock::new() }
     }
 
-    /// Whether the client showed none.
+    /// Returns whether the client presented no certificate.
     pub(crate) fn is_nobody(&self) -> bool {
         self.certificates.is_empty()
     }
 
-    /// The user is the certificate's common name, its organisations are the groups. None for one that is not good.
+    /// Returns the user (common name) and groups (organizations), or `None` if the certificate is invalid.
     pub(crate) fn user(&self, verifier: &dyn ClientCertVerifier, now: i64) -> Option<Identity> {
         if let Some((user, _)) = self.judged.get().filter(|(_, until)| now <= *until) {
             return Some(user.clone());

@@ -1,4 +1,4 @@
-//! Tokens of service accounts, held against the objects that they speak for.
+//! Service account token authentication: validates a token against the objects that it is bound to.
 
 use corten_base::Timestamp;
 use serde_json::Value;
@@ -10,19 +10,19 @@ use crate::storage::{self, Storage};
 
 /// Type of secrets that hold a token of a service account.
 pub(crate) const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-/// How long an object that is being deleted still counts.
+/// Seconds after an object's `deletionTimestamp` during which its tokens remain valid.
 const LEEWAY: i64 = 60;
 
-/// Whom a token speaks for, and to whom.
+/// The user and audiences of an authenticated token.
 #[derive(Debug)]
 pub(crate) struct Bearer {
     pub(crate) user: Identity,
-    /// Those of the audiences asked about that the token is for.
+    /// The requested audiences for which the token is valid.
     pub(crate) audiences: Vec<String>,
 }
 
-/// Reads a token that is for one of these audiences (or, without any, for this server); `Err` says why it is no good.
-/// A token counts as long as the account and the objects it is bound to are there.
+/// Authenticates a token for one of `audiences`, or for this server if there are none; `Err` gives the reason for
+/// rejection. A token is valid only while its service account and bound objects exist.
 pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[String]) -> Result<Bearer, String> {
     let Authenticator { storage, tokens, .. } = authenticator;
     let own = [ISSUER.to_owned()];
@@ -39,7 +39,7 @@ pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[St
         return Ok(Bearer { user: bound_user(storage, &claims)?, audiences });
     }
     if let Some(claims) = tokens.verify_legacy(token) {
-        // Tokens of secrets are for this server, always.
+        // Legacy tokens are valid only for this server's audience.
         let audiences = among(&own);
         if !audiences.is_empty() {
             return Ok(Bearer { user: legacy_user(authenticator, &claims, token)?, audiences });
@@ -56,7 +56,7 @@ fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
         if object.is_some_and(|object| lives(&object, &bound.uid, storage.clock().now())) {
             return Ok(());
         }
-        Err(format!("{kind} {:?} is gone, and the token with it", bound.name))
+        Err(format!("{kind} {:?} no longer exists, so the token is invalid", bound.name))
     };
     there("service account", "serviceaccounts", Some(namespace), account)?;
     let mut user = Identity::service_account(namespace, &account.name);
@@ -73,7 +73,7 @@ fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
         there("secret", "secrets", Some(namespace), secret)?;
     }
     if let Some(node) = &subject.node {
-        // A pod's token tells its node and lives as long as the pod; one that is bound to a node lives as long as that.
+        // In a pod-bound token the node is informational. Only a node-bound token requires the node to exist.
         if subject.pod.is_none() {
             there("node", "minions", None, node)?;
         }
@@ -88,7 +88,7 @@ fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
     Ok(user)
 }
 
-/// The token of a secret counts as long as the secret holds it.
+/// A legacy token is valid as long as its Secret contains it.
 fn legacy_user(authenticator: &Authenticator, claims: &LegacyClaims, token: &str) -> Result<Identity, String> {
     use base64::Engine;
     let storage = &*authenticator.storage;
@@ -101,7 +101,7 @@ fn legacy_user(authenticator: &Authenticator, claims: &LegacyClaims, token: &str
     };
     let account = read(storage, "serviceaccounts", namespace, &claims.account);
     if !account.is_some_and(|account| lives(&account, &claims.uid, storage.clock().now())) {
-        return Err(format!("service account {:?} is gone, and the token with it", claims.account));
+        return Err(format!("service account {:?} no longer exists, so the token is invalid", claims.account));
     }
     legacy_token_usage::check(authenticator, &claims.namespace, &claims.secret, &secret)?;
     let mut user = Identity::service_account(&claims.namespace, &claims.account);
@@ -113,7 +113,7 @@ fn read(storage: &Storage, resource: &str, namespace: Option<&str>, name: &str) 
     storage::find(&storage.snapshot(), resource, namespace, name).ok().flatten()
 }
 
-/// Whether an object is the one meant, and not long past its deletion.
+/// Returns whether the object has this UID and is at most [`LEEWAY`] seconds past its `deletionTimestamp`.
 fn lives(object: &Value, uid: &str, now: Timestamp) -> bool {
     let metadata = &object["metadata"];
     let ended: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());

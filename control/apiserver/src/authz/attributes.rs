@@ -1,4 +1,4 @@
-//! What a request asks to do, as policy sees it: read off its path, whether or not anything is served there.
+//! Authorization attributes, parsed from the request path regardless of whether it is served.
 //!
 //! Behaviour: k8s.io/apiserver/pkg/endpoints/request/requestinfo.go.
 
@@ -9,24 +9,24 @@ use http::Method;
 
 use crate::http::request::Query;
 
-/// What is asked for.
+/// The verb and target of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attributes<'a> {
-    /// Kubernetes' verb, such as `list`; of a path that is no object, the method in lower case.
+    /// The API verb, such as `list`; for a non-resource URL, the lowercase HTTP method.
     pub(crate) verb: Cow<'a, str>,
     pub(crate) what: What<'a>,
 }
 
-/// On what.
+/// The target of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum What<'a> {
-    /// Objects.
+    /// An API resource.
     Resource(Resource<'a>),
-    /// A path that is no object.
+    /// A non-resource URL.
     Path(&'a str),
 }
 
-/// Objects, or one of them. What is empty is not asked for in particular.
+/// Attributes of a resource request. An empty field is unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resource<'a> {
     pub(crate) group: &'a str,
@@ -34,20 +34,21 @@ pub(crate) struct Resource<'a> {
     pub(crate) subresource: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: Cow<'a, str>,
-    /// The node whose objects alone a list or a watch is of, by its field selector; of volumes by their label.
+    /// The node to which a collection request is restricted by its field selector or, for PersistentVolumes, its label
+    /// selector.
     pub(crate) node: Option<Cow<'a, str>>,
 }
 
-/// The label of volumes that names the node which keeps what is in them.
+/// PersistentVolume label that names the node hosting the volume's data.
 pub(crate) const KEEPER_LABEL: &str = "corten.dev/node";
 /// The field by which objects of one node are selected.
 pub(crate) const NODE_FIELD: &str = "spec.nodeName";
 
-/// What under a namespace belongs to the namespace itself.
+/// Subresources of a Namespace, as opposed to resources within it.
 const OF_NAMESPACES: [&str; 2] = ["status", "finalize"];
 
 impl<'a> Attributes<'a> {
-    /// What a request asks for.
+    /// Parses the attributes of a request.
     pub(crate) fn of(method: &Method, path: &'a str, query: &Query) -> Self {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         let (group, rest) = match parts.as_slice() {
@@ -61,7 +62,7 @@ impl<'a> Attributes<'a> {
         };
         let (namespace, rest) = match rest {
             ["namespaces", namespace, resource, ..] if !OF_NAMESPACES.contains(resource) => (*namespace, &rest[2..]),
-            // A namespace is in itself.
+            // A Namespace's namespace attribute is its own name.
             ["namespaces", namespace, ..] => (*namespace, rest),
             rest => ("", rest),
         };
@@ -82,7 +83,7 @@ impl<'a> Attributes<'a> {
         };
         if !one && ["list", "watch", "deletecollection"].contains(&verb) {
             let selected = query.get("fieldSelector").and_then(|text| Fields::parse(text).ok()).unwrap_or_default();
-            // A list of the one object of a name is as good as that object.
+            // A list or watch that selects a single name is authorized for that name.
             let name = selected.exact("metadata.name").filter(|name| verb != "deletecollection" && is_segment(name));
             if let Some(name) = name {
                 resource.name = name.to_owned().into();
@@ -97,13 +98,13 @@ impl<'a> Attributes<'a> {
         Self { verb: verb.into(), what: What::Resource(resource) }
     }
 
-    /// Something to do with an object.
+    /// Creates attributes for a verb on a resource.
     pub(crate) fn to(verb: &'a str, resource: Resource<'a>) -> Self {
         Self { verb: verb.into(), what: What::Resource(resource) }
     }
 }
 
-/// Whether a name can stand in a path.
+/// Returns whether a name is a valid path segment.
 fn is_segment(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%'])
 }

@@ -1,7 +1,9 @@
-//! Nobody gives what he does not have: checks on writes of roles and bindings.
+//! RBAC privilege escalation prevention: users cannot grant permissions that they do not hold.
 //!
-//! Who has the verb `escalate` on a role may write any rules into it; who has `bind` on a role may give it to anybody.
-//! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/rbac/#privilege-escalation-prevention-and-bootstrapping>
+//! The `escalate` verb on a role allows writing any rules to it; `bind` allows binding it to any subject.
+//!
+//! Spec:
+//! <https://kubernetes.io/docs/reference/access-authn-authz/rbac/#privilege-escalation-prevention-and-bootstrapping>
 
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -14,7 +16,7 @@ use crate::identity::Identity;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Whether a user may write a role or a binding; anything else passes. `old` is the stored object, if there is one.
+/// Checks a write of a role or binding for escalation; other kinds pass. `old` is the stored object, if any.
 pub(crate) fn check(
     authorizer: &Authorizer,
     user: &Identity,
@@ -39,7 +41,8 @@ pub(crate) fn check(
     }
 }
 
-/// Whether a change is of nothing but owners and finalizers: deletion must go on whoever carries it out.
+/// Returns whether an update changes only owner references and finalizers. These are exempt so that garbage collection
+/// can proceed.
 fn is_release(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
@@ -64,7 +67,7 @@ struct Write<'a> {
 
 impl Write<'_> {
     fn role(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
-        // As upstream, the name is only known once the role is there.
+        // As upstream, a create is authorized without a resource name.
         let name = if old.is_some() { self.name } else { "" };
         if self.may("escalate", self.resource, name) {
             return Ok(());
@@ -72,7 +75,7 @@ impl Write<'_> {
         self.holds(&rules(new)?)?;
         let aggregates = |role: &Value| !role["aggregationRule"].is_null();
         if aggregates(new) || old.is_some_and(aggregates) {
-            // Whatever is labelled so later will be in it.
+            // Aggregation can later pull in arbitrary rules, so it requires full privileges.
             let everything = || vec!["*".to_owned()];
             let all = [
                 Rule { verbs: everything(), api_groups: everything(), resources: everything(), ..Rule::default() },
@@ -110,7 +113,7 @@ impl Write<'_> {
         self.authorizer.allows(self.user, &Attributes::to(verb, resource))
     }
 
-    /// What the user lacks of some rules, and the roles of the user that are not there.
+    /// Returns the requested permissions that the user lacks, and errors for the user's unresolved roles.
     fn missing(&self, wanted: &[Rule]) -> (Vec<String>, Vec<String>) {
         let (held, unresolved) = self.authorizer.policy(|policy| policy.rules_of(self.user, self.namespace));
         (missing(&held, wanted), unresolved)

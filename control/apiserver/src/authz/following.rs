@@ -1,6 +1,6 @@
-//! Indexes of what is stored that take in what was committed since whenever they are looked at.
+//! Indexes over stored objects that catch up with the store on each read.
 //!
-//! Nothing runs in the background. Invariant: who looks sees at least what was committed before he asked.
+//! There is no background task. Invariant: a read reflects at least everything committed before it began.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -8,16 +8,16 @@ use bytes::Bytes;
 use corten_store::{Entry, Revision, RevisionError, Store, Watch};
 use futures::FutureExt;
 
-/// What is made of the stored objects below some prefixes, whatever the order in which they come in.
+/// An index over the objects under some key prefixes. Its state must not depend on the order of updates.
 pub(super) trait Index: Default {
-    /// All keys that matter begin with one of these.
+    /// The key prefixes to index.
     const PREFIXES: &'static [&'static str];
 
-    /// Takes in what a key has become.
+    /// Applies a key's new value; `None` is a deletion.
     fn set(&mut self, key: &Bytes, entry: Option<&Entry>);
 }
 
-/// An index and the store that it follows.
+/// An index kept in sync with the store.
 pub(super) struct Following<I> {
     store: Store,
     state: RwLock<State<I>>,
@@ -26,13 +26,13 @@ pub(super) struct Following<I> {
 #[derive(Default)]
 struct State<I> {
     index: I,
-    /// The index is that of this revision.
+    /// The store revision that the index reflects.
     revision: Revision,
     watches: Vec<Watch>,
 }
 
 impl<I: Index> State<I> {
-    /// Takes in what was committed since.
+    /// Applies the changes committed since the last sync.
     fn catch_up(&mut self, store: &Store) {
         let target = store.snapshot().revision();
         if self.watches.is_empty() || self.follow().is_err() {
@@ -44,7 +44,7 @@ impl<I: Index> State<I> {
 
     fn follow(&mut self) -> Result<(), RevisionError> {
         for watch in &mut self.watches {
-            // What is committed is there at once; what is not is not waited for.
+            // Committed events are available immediately, so there is no need to wait.
             while let Some(events) = watch.next().now_or_never() {
                 for event in events?.iter() {
                     self.index.set(&event.key, event.entry.as_ref());
@@ -64,7 +64,7 @@ impl<I: Index> State<I> {
             }
         }
         let watch = |prefix: &&'static str| store.watch(prefix.as_bytes().into(), self.revision);
-        // If the snapshot's history is gone already, the next look loads anew.
+        // If the snapshot's revision is already compacted, the next sync reloads.
         self.watches = I::PREFIXES.iter().map(watch).collect::<Result<_, _>>().unwrap_or_default();
     }
 }
@@ -74,7 +74,7 @@ impl<I: Index> Following<I> {
         Self { store, state: RwLock::default() }
     }
 
-    /// Looks at the index of now.
+    /// Brings the index up to date and passes it to the closure.
     pub(super) fn look<R>(&self, look: impl FnOnce(&I) -> R) -> R {
         let now = self.store.snapshot().revision();
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Acting as somebody else, for those who may.
+//! User impersonation.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#user-impersonation>
 
@@ -21,11 +21,11 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 const ANONYMOUS: &str = "system:anonymous";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
 
-/// The mode for what runs on a node and acts as that node.
+/// The constrained impersonation mode in which a pod impersonates the node that it runs on.
 const OWN_NODE: &str = "associated-node";
 
-/// The user as whom a request is to be carried out: the real one, unless its headers name another whom the real one
-/// may impersonate, be it for such requests alone. The headers are taken off.
+/// Authorizes and removes the impersonation headers. Returns the impersonated user, or `None` if there are no such
+/// headers. Constrained impersonation is tried first, then the legacy `impersonate` verb.
 pub(crate) fn impersonate(
     authorizer: &Authorizer,
     real: &Identity,
@@ -60,7 +60,7 @@ pub(crate) fn impersonate(
     }
 }
 
-/// The modes in which somebody may be another for some requests only.
+/// Returns the constrained impersonation modes that apply to the requested user.
 ///
 /// Behaviour: KEP-5284, and k8s.io/apiserver/pkg/endpoints/filters/impersonation/mode.go of Kubernetes v1.36.
 fn modes(real: &Identity, wanted: &Identity) -> &'static [&'static str] {
@@ -79,7 +79,7 @@ fn modes(real: &Identity, wanted: &Identity) -> &'static [&'static str] {
     }
 }
 
-/// Whether groups and the rest are such that somebody may be given them for some requests only.
+/// Returns whether the requested groups and extras are eligible for constrained impersonation.
 fn may_be_limited(wanted: &Identity) -> bool {
     let is_key = |key: &str| {
         key.split_once('/')
@@ -89,12 +89,12 @@ fn may_be_limited(wanted: &Identity) -> bool {
         && wanted.extra.iter().all(|(key, values)| is_key(key) && values.iter().all(|value| !value.is_empty()))
 }
 
-/// The node that a user name means, if it means one.
+/// Returns the node name in a node's user name.
 fn node_of(user: &str) -> Option<&str> {
     user.strip_prefix("system:node:").filter(|name| label::subdomain_problems(name).is_empty())
 }
 
-/// Whether somebody may be another: in a mode, or, as it was before there were any, for whatever the other may do.
+/// Authorizes impersonation of each requested attribute, in a constrained `mode` or with the legacy `impersonate` verb.
 fn check(authorizer: &Authorizer, real: &Identity, wanted: &Identity, mode: Option<&str>) -> Result<(), Status> {
     let (verb, group) = match mode {
         Some(mode) => (format!("impersonate:{mode}"), AUTHENTICATION),
@@ -129,7 +129,7 @@ fn check(authorizer: &Authorizer, real: &Identity, wanted: &Identity, mode: Opti
     Ok(())
 }
 
-/// The user that headers name, as they name it.
+/// Parses the requested user from the impersonation headers, without adding implicit groups.
 fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let all = |name: &HeaderName| -> Result<Vec<String>, Status> {
         headers.get_all(name).iter().map(|value| text(name, value)).collect()
@@ -139,7 +139,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     for (name, value) in headers {
         let Some(key) = name.as_str().strip_prefix(EXTRA) else { continue };
         let value = text(name, value)?;
-        // Header names cannot hold everything that keys can, so it is percent-encoded there.
+        // Keys are percent-encoded, since header names allow fewer characters.
         let key = percent_decode_str(key).decode_utf8().map_or_else(|_| key.to_owned(), |key| key.into_owned());
         extra.entry(key.to_lowercase()).or_default().push(value);
     }
@@ -157,13 +157,14 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     Err(Status::bad_request(format!("requested [{}] without impersonating a user name", others.join(" "))))
 }
 
-/// A value of a header. One that cannot be read is refused: without it, the request would be somebody else's.
+/// Decodes a header value. Invalid UTF-8 is rejected, since ignoring the header would run the request as a different
+/// user.
 fn text(name: &HeaderName, value: &HeaderValue) -> Result<String, Status> {
     let text = std::str::from_utf8(value.as_bytes()).map(str::to_owned);
-    text.map_err(|_| Status::bad_request(format!("the header {name} is no UTF-8")))
+    text.map_err(|_| Status::bad_request(format!("header {name} is not valid UTF-8")))
 }
 
-/// With the groups in which such a user is whatever the headers say.
+/// Adds the user's implicit groups.
 fn completed(mut user: Identity) -> Identity {
     if let Some((namespace, _)) = account_of(&user.name).filter(|_| user.groups.is_empty()) {
         user.groups = account_groups(namespace).into();

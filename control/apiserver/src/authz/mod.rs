@@ -1,9 +1,10 @@
-//! Who may do what: roles and bindings.
+//! RBAC and Node authorization.
 //!
-//! `attributes` says what a request asks for, `policy` has an index of all rules, `rules` matches one, `node` gives nodes
-//! what their pods need, `escalation` keeps people from giving what they do not have. `following` keeps the indexes true.
+//! `attributes` parses a request, `policy` indexes roles and bindings, `rules` matches rules, `node` is the Node
+//! authorizer, `escalation` prevents privilege escalation, and `impersonate` handles impersonation. `synced_index`
+//! keeps the indexes current.
 //!
-//! Invariant: a question is answered by what was committed before it was asked.
+//! Invariant: a decision reflects everything that was committed before it was requested.
 
 mod attributes;
 pub(crate) mod default_policy;
@@ -30,10 +31,10 @@ pub(crate) use policy::{Decision, Policy, RoleRef};
 use following::Following;
 use node::{NodeRights, PodsOfNodes};
 
-/// Members may do everything, whatever roles and bindings say.
+/// The superuser group, whose members bypass authorization.
 pub(crate) const MASTERS: &str = "system:masters";
 
-/// Answers questions of permission from the store's roles and bindings, and nodes' from where pods are.
+/// Authorizes requests with RBAC, and those of nodes also by the pods bound to them.
 pub(crate) struct Authorizer {
     store: Store,
     policy: Following<Policy>,
@@ -45,28 +46,28 @@ impl Authorizer {
         Self { policy: Following::new(store.clone()), pods: Following::new(store.clone()), store }
     }
 
-    /// Looks at the policy of now.
+    /// Calls `read` with the current policy.
     pub(crate) fn policy<R>(&self, look: impl FnOnce(&Policy) -> R) -> R {
         self.policy.look(look)
     }
 
-    /// Whether a user may do something, and why.
+    /// Returns the decision with its reason.
     pub(crate) fn explain(&self, user: &Identity, asked: &Attributes<'_>) -> Decision {
         self.decide(user, asked, true)
     }
 
-    /// Whether a user may do something.
+    /// Returns whether the request is allowed.
     pub(crate) fn allows(&self, user: &Identity, asked: &Attributes<'_>) -> bool {
         self.decide(user, asked, false).allowed
     }
 
-    /// 403 unless the user may do something.
+    /// Returns a 403 unless the request is allowed.
     pub(crate) fn check(&self, user: &Identity, asked: &Attributes<'_>) -> Result<(), Status> {
         let decision = self.decide(user, asked, false);
         if decision.allowed { Ok(()) } else { Err(refusal(user, asked, &decision.reason)) }
     }
 
-    /// What may be done to a node's objects is for `node` to say; if it does not say yes, policy may.
+    /// For a node, the Node authorizer runs first; if it does not allow the request, RBAC still may.
     fn decide(&self, user: &Identity, asked: &Attributes<'_>, explain: bool) -> Decision {
         if user.is_in(MASTERS) {
             return Decision { allowed: true, reason: String::new() };
@@ -91,14 +92,14 @@ impl Authorizer {
     }
 }
 
-/// What all nodes may do alike, wherever pods are.
+/// Static rules that apply to every node, regardless of its pods.
 static NODE_RULES: LazyLock<Vec<rules::Rule>> = LazyLock::new(default_policy::node_rules);
 
-/// Whether the user of a request may do what it asks for; whether anything is served there is not asked yet.
+/// Authorizes a request, regardless of whether its path is served.
 pub(crate) fn request(authorizer: &Authorizer, user: &Identity, asked: &Attributes<'_>) -> Result<(), Status> {
     authorizer.check(user, asked)?;
     match &asked.what {
-        // To open a stream into a pod is to do something there, by whatever method it is opened.
+        // Exec, attach and port forwarding also require `create` when opened with GET.
         What::Resource(resource) if asked.verb == "get" && opens_stream(resource) => {
             authorizer.check(user, &Attributes::to("create", resource.clone()))
         }
@@ -106,12 +107,12 @@ pub(crate) fn request(authorizer: &Authorizer, user: &Identity, asked: &Attribut
     }
 }
 
-/// Whether a user whose PUT did not find its object may create it.
+/// Authorizes create-on-update: a PUT to an object that does not exist.
 pub(crate) fn creation(authorizer: &Authorizer, user: &Identity, target: &Target) -> Result<(), Status> {
     verb(authorizer, user, "create", target)
 }
 
-/// Whether a user may do something more to an object than what the request is by its method.
+/// Authorizes a verb on the target object in addition to the one implied by the HTTP method.
 pub(crate) fn verb(
     authorizer: &Authorizer,
     user: &Identity,
@@ -136,7 +137,7 @@ fn opens_stream(resource: &Resource<'_>) -> bool {
         && ["attach", "exec", "portforward"].contains(&resource.subresource)
 }
 
-/// The 403 in upstream's words.
+/// Builds the 403 with upstream's wording.
 fn refusal(user: &Identity, asked: &Attributes<'_>, reason: &str) -> Status {
     let (verb, user) = (&asked.verb, &user.name);
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
@@ -159,7 +160,7 @@ fn refusal(user: &Identity, asked: &Attributes<'_>, reason: &str) -> Status {
     forbidden(group, resource, name, &why)
 }
 
-/// A 403 about a resource that need not be served.
+/// Builds a 403 for a resource, which need not be served.
 pub(crate) fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Status {
     let qualified = if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") };
     let object = if name.is_empty() { qualified } else { format!("{qualified} {name:?}") };

@@ -1,6 +1,6 @@
-//! Roles and bindings as an index: from a user to the rules that hold for it.
+//! RBAC policy index: maps subjects to the rules that apply to them.
 //!
-//! Invariant: a pure function of the stored roles and bindings, whatever the order in which they came in.
+//! Invariant: the index is a pure function of the stored roles and bindings, independent of update order.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -15,13 +15,13 @@ use super::following::Index;
 use super::rules::Rule;
 use crate::identity::{Identity, account_name};
 
-/// What store keys of roles begin with, and of bindings.
+/// Key prefixes of roles and bindings.
 const CLUSTER_ROLES: &str = "/registry/clusterroles/";
 const ROLES: &str = "/registry/roles/";
 const CLUSTER_BINDINGS: &str = "/registry/clusterrolebindings/";
 const BINDINGS: &str = "/registry/rolebindings/";
 
-/// Who may what. Roles and bindings are known by `name` or `namespace/name`.
+/// Roles and bindings, keyed by `name` or `namespace/name`, with an index by subject.
 #[derive(Default)]
 pub(crate) struct Policy {
     cluster_roles: HashMap<String, Arc<[Rule]>>,
@@ -32,7 +32,7 @@ pub(crate) struct Policy {
     groups: HashMap<String, Bound>,
 }
 
-/// Names of the bindings that a subject is in.
+/// Names of the bindings that include a subject.
 #[derive(Default)]
 struct Bound {
     cluster: BTreeSet<String>,
@@ -55,7 +55,7 @@ pub(crate) struct Binding {
     subjects: Option<Vec<Subject>>,
 }
 
-/// The role that a binding gives.
+/// The role that a binding grants.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct RoleRef {
     pub(crate) kind: String,
@@ -70,7 +70,7 @@ struct Subject {
     namespace: Option<String>,
 }
 
-/// A rule that holds for a user, and why.
+/// A rule that applies to a user, with the binding that grants it.
 pub(crate) struct Grant<'a> {
     pub(crate) rule: &'a Rule,
     /// Name of the binding, and its namespace.
@@ -79,16 +79,16 @@ pub(crate) struct Grant<'a> {
     user: &'a Identity,
 }
 
-/// What policy says to a question.
+/// An authorization decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(crate) allowed: bool,
-    /// Why, for people; may be empty.
+    /// Human-readable reason; may be empty.
     pub(crate) reason: String,
 }
 
 impl Subject {
-    /// The name of the user that a service account or a user is.
+    /// Returns the user name of a User or ServiceAccount subject.
     fn user(&self, namespace: Option<&str>) -> Option<String> {
         match self.kind.as_str() {
             "User" => Some(self.name.clone()),
@@ -117,7 +117,7 @@ impl Subject {
 }
 
 impl Grant<'_> {
-    /// Why the rule holds.
+    /// Formats the reason for an allow decision.
     fn show(&self) -> String {
         let (name, namespace) = self.binding;
         let subjects = self.given.subjects.iter().flatten();
@@ -140,10 +140,10 @@ impl Index for Policy {
 }
 
 impl Policy {
-    /// Takes in what a store key has become; keys that are neither roles nor bindings do nothing.
+    /// Applies a key's new value. Keys of other resources are ignored.
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Ok(key) = std::str::from_utf8(key) else { return };
-        // What cannot be read grants nothing.
+        // An undecodable object grants nothing.
         let rules = || {
             let role: Option<Role> = value.and_then(|bytes| serde_json::from_slice(bytes).ok());
             role.map(|role| role.rules.unwrap_or_default().into())
@@ -189,7 +189,7 @@ impl Policy {
         }
     }
 
-    /// The rules of a role; `Err` says that it is not there.
+    /// Returns the rules of a role, or an error message if it does not exist.
     pub(crate) fn role(&self, role: &RoleRef, namespace: Option<&str>) -> Result<&Arc<[Rule]>, String> {
         let (found, kind) = match (role.kind.as_str(), namespace) {
             ("ClusterRole", _) => (self.cluster_roles.get(&role.name), "clusterrole"),
@@ -199,8 +199,8 @@ impl Policy {
         found.ok_or_else(|| format!("{kind}.rbac.authorization.k8s.io {:?} not found", role.name))
     }
 
-    /// Shows the rules that hold for a user in a namespace (and in the cluster) until told to stop.
-    /// Returns the roles that are bound but not there.
+    /// Visits the cluster-wide and namespaced rules that apply to a user until `visitor` breaks. Returns errors for
+    /// bound roles that do not exist.
     fn visit<'a>(
         &'a self,
         user: &'a Identity,
@@ -238,7 +238,7 @@ impl Policy {
         missing
     }
 
-    /// Whether a user may do something. The reason is given for refusals, and for permissions only if `explain` is set.
+    /// Authorizes a request. An allow decision has a reason only if `explain` is set; a denial lists any missing roles.
     pub(crate) fn decide(&self, user: &Identity, asked: &Attributes<'_>, explain: bool) -> Decision {
         let namespace = match &asked.what {
             What::Resource(resource) => resource.namespace,
@@ -258,7 +258,7 @@ impl Policy {
         }
     }
 
-    /// All rules that hold for a user in a namespace, and the roles that are bound but not there.
+    /// Returns all rules that apply to a user in a namespace, and errors for bound roles that do not exist.
     pub(crate) fn rules_of(&self, user: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let mut rules = Vec::new();
         let missing = self.visit(user, namespace, |grant| {
@@ -269,7 +269,7 @@ impl Policy {
     }
 }
 
-/// `RBAC: ...` for roles that are not there; empty if none is missing.
+/// Formats the `RBAC: ...` reason for missing roles; empty if there are none.
 fn unresolved(missing: &[String]) -> String {
     match missing {
         [] => String::new(),
@@ -278,7 +278,7 @@ fn unresolved(missing: &[String]) -> String {
     }
 }
 
-/// Puts a value in place of another, or nothing; returns both.
+/// Inserts or removes a value. Returns the old and new values.
 fn replace<T: Clone>(map: &mut HashMap<String, T>, key: &str, new: Option<T>) -> (Option<T>, Option<T>) {
     let old = match new.clone() {
         Some(new) => map.insert(key.to_owned(), new),

@@ -1,4 +1,4 @@
-//! Policy rules: what one allows, and whether some rules include another.
+//! RBAC policy rules: request matching and rule coverage.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/rbac/>
 
@@ -24,7 +24,7 @@ pub(crate) struct Rule {
     pub(crate) verbs: Vec<String>,
 }
 
-/// A list that may be null.
+/// Deserializes a list, treating null as empty.
 fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
@@ -35,7 +35,7 @@ fn has(list: &[String], wanted: &str) -> bool {
     list.iter().any(|own| own == ALL || own == wanted)
 }
 
-/// Whether a list of resources has this one. `wanted` is `pods` or `pods/log`.
+/// Returns whether a rule's resources match `resource` and `subresource`, which is empty for the main resource.
 fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
     list.iter().any(|own| match own.split_once('/') {
         _ if own == ALL => true,
@@ -45,13 +45,13 @@ fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
     })
 }
 
-/// Whether a list of paths has this one: `/healthz/*` has `/healthz/ping`.
+/// Returns whether a rule's non-resource URLs match `path`: `/healthz/*` matches `/healthz/ping`.
 fn has_path(list: &[String], path: &str) -> bool {
     list.iter().any(|own| own == path || own.strip_suffix('*').is_some_and(|start| path.starts_with(start)))
 }
 
 impl Rule {
-    /// Whether the rule allows what is asked for.
+    /// Returns whether the rule allows the request.
     pub(crate) fn allows(&self, asked: &Attributes<'_>) -> bool {
         if !has(&self.verbs, &asked.verb) {
             return false;
@@ -66,7 +66,7 @@ impl Rule {
         }
     }
 
-    /// Whether the rule includes all that another allows, which must be a single right as `singles` makes them.
+    /// Returns whether this rule alone allows everything that `other` allows.
     fn covers(&self, single: &Self) -> bool {
         let all = |own: &[String], wanted: &[String]| wanted.iter().all(|wanted| has(own, wanted));
         let resources = single.resources.iter().all(|wanted| {
@@ -76,12 +76,13 @@ impl Rule {
         let names = self.resource_names.is_empty()
             || (!single.resource_names.is_empty()
                 && single.resource_names.iter().all(|name| self.resource_names.contains(name)));
-        // A path that ends in `*` is included by itself and by every shorter one that does.
+        // A path ending in `*` is covered by itself and by any shorter wildcard prefix.
         let paths = single.paths.iter().all(|path| has_path(&self.paths, path));
         all(&self.verbs, &single.verbs) && all(&self.api_groups, &single.api_groups) && resources && names && paths
     }
 
-    /// The rule taken apart: one verb of one resource in one group, of at most one name, or one verb of one path.
+    /// Splits the rule into atomic rules: one verb with one group, one resource and at most one name, or one verb with
+    /// one path.
     fn singles(&self) -> Vec<Self> {
         let one = |text: &String| vec![text.clone()];
         let mut singles = Vec::new();
@@ -107,7 +108,7 @@ impl Rule {
         singles
     }
 
-    /// As messages show it.
+    /// Formats the rule for error messages.
     fn show(&self) -> String {
         let fields = [
             ("APIGroups", &self.api_groups),
@@ -122,18 +123,18 @@ impl Rule {
     }
 }
 
-/// A list of texts as messages show it: `["a" "b"]`.
+/// Formats a list for error messages: `["a" "b"]`.
 pub(crate) fn quoted(list: &[String]) -> String {
     let quoted: Vec<String> = list.iter().map(|text| format!("{text:?}")).collect();
     format!("[{}]", quoted.join(" "))
 }
 
-/// Most rights that a role's rules are taken apart into: a role with more is not compared but refused.
+/// Maximum number of atomic rules in a role. A larger role is rejected without comparison.
 const MOST_SINGLES: usize = 10_000;
-/// Most lines of a refusal.
+/// Maximum number of rules listed in an escalation error.
 const MOST_LINES: usize = 100;
 
-/// What of `wanted` none of the rules `held` includes, a line a resource, sorted; empty if all is included.
+/// Returns the permissions in `requested` that `held` does not cover, sorted, one line per resource.
 pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<String> {
     let size = |rule: &Rule| {
         let resources =
@@ -142,11 +143,11 @@ pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<String> {
     };
     let mut lines = BTreeSet::new();
     if wanted.iter().fold(0_usize, |sum, rule| sum.saturating_add(size(rule))) > MOST_SINGLES {
-        lines.insert(format!("more than {MOST_SINGLES} rights"));
+        lines.insert(format!("more than {MOST_SINGLES} permissions"));
         return lines.into_iter().collect();
     }
     for rule in wanted {
-        // Most rules are included by one that is held as they are.
+        // Fast path: most rules are covered whole by a single held rule.
         if held.iter().any(|held| held.covers(rule)) {
             continue;
         }
@@ -179,7 +180,7 @@ pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<String> {
     lines
 }
 
-/// The rules of `wanted` that `own` lacks: what a role must gain to have them all.
+/// Returns the rules in `required` that `existing` does not cover.
 pub(crate) fn lacking(own: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     wanted.iter().filter(|rule| !missing(own, std::slice::from_ref(rule)).is_empty()).cloned().collect()
 }
@@ -215,7 +216,7 @@ mod tests {
             resources: (0..count).map(|number| format!("r{number}")).collect(),
             ..Rule::default()
         };
-        assert_eq!(missing(&[], &[many(447)]), [format!("more than {MOST_SINGLES} rights")]);
+        assert_eq!(missing(&[], &[many(447)]), [format!("more than {MOST_SINGLES} permissions")]);
         let lines = missing(&[], &[many(99)]);
         assert_eq!((lines.len(), lines[MOST_LINES].as_str()), (MOST_LINES + 1, "and 9701 more"));
     }
@@ -232,7 +233,7 @@ mod tests {
                 let resource = Resource { group, resource, subresource, name, ..Resource::default() };
                 Attributes { verb: (*verb).into(), what: What::Resource(resource) }
             }
-            _ => panic!("a question has two to four parts: {asked}"),
+            _ => panic!("a request has two to four parts: {asked}"),
         };
         rule(own).allows(&attributes)
     }

@@ -1,6 +1,6 @@
-//! NodeRestriction: a node writes its own objects, and of those only what is a node's to say.
+//! NodeRestriction: limits a node to modifying its own objects, and only the fields that a kubelet manages.
 //!
-//! Which objects it may read and write at all is for `authz::node`.
+//! `authz::node` decides which objects a node may access at all.
 //!
 //! Behaviour and wording: plugin/pkg/admission/noderestriction of Kubernetes v1.36.
 
@@ -15,11 +15,11 @@ use serde_json::Value;
 use super::{AdmissionOperation, Attempt, is, list};
 use crate::authz::{KEEPER_LABEL, Node};
 
-/// The finalizer of volumes that wait for their node to remove a folder.
+/// Finalizer that holds a local-path volume until its node has removed the directory.
 const FOLDER: &str = "corten.dev/local-path";
 const LEASES: &str = "kube-node-lease";
 
-/// Refuses what a node may not do; anybody else passes.
+/// Rejects writes that a node may not make. Requests from other users pass.
 pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {
     let Some(node) = Node::of(write.user) else { return Ok(()) };
     let own = Own { write, node: node.name, new: new.unwrap_or(&Value::Null) };
@@ -43,11 +43,11 @@ pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Stat
     }
 }
 
-/// An act of a node.
+/// An admission request made by a node.
 struct Own<'a> {
     write: &'a Attempt<'a>,
     node: &'a str,
-    /// What is to be there, or what was posted.
+    /// The new or posted object; null for deletions and connections.
     new: &'a Value,
 }
 
@@ -79,12 +79,12 @@ impl Own<'_> {
         self.demand(self.new["spec"]["nodeName"] == *self.node, why)
     }
 
-    /// A volume whose folder the node keeps: it says that the folder is gone, and nothing else.
+    /// A node may only remove the local-path finalizer, and only from a volume that it hosts.
     fn volume(&self) -> Result<(), Status> {
         let (old, new) = (self.old(), self.new);
         let node = self.node;
         let is_kept = old["metadata"]["labels"][KEEPER_LABEL] == *node;
-        self.demand(is_kept, format!("node {node:?} does not keep what is in this volume"))?;
+        self.demand(is_kept, format!("node {node:?} does not host this volume"))?;
         let rest = |volume: &Value| {
             let mut volume = volume.clone();
             let finalizers = volume["metadata"].as_object_mut().and_then(|own| own.shift_remove("finalizers"));
@@ -93,11 +93,11 @@ impl Own<'_> {
             (volume, finalizers)
         };
         let held = list(&new["metadata"], "finalizers").iter().any(|finalizer| finalizer == FOLDER);
-        let why = format!("node {node:?} may only let go of the volume's finalizer {FOLDER:?}");
+        let why = format!("node {node:?} may only remove the volume's finalizer {FOLDER:?}");
         self.demand(!held && rest(old) == rest(new), why)
     }
 
-    /// How large a volume is and how it is doing, its node tells.
+    /// A node may update only the capacity, conditions and allocated resources in a PVC's status.
     fn claim(&self) -> Result<(), Status> {
         self.demand(self.write.subresource == Some(Subresource::Status), "may only update PVC status")?;
         let rest = |claim: &Value| {

@@ -1,4 +1,4 @@
-//! A node's own Node: it says how it is, and not what may run on it.
+//! Restrictions on a node's own Node object: no changes to taints, owner references or reserved labels.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Own;
 use crate::admission::AdmissionOperation;
 
-/// Labels of Kubernetes' own that a node may set.
+/// Reserved Kubernetes labels that a kubelet may set.
 const KNOWN: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -56,7 +56,7 @@ impl Own<'_> {
     }
 }
 
-/// Whether two lists are the same; none is as good as an empty one.
+/// Compares two lists, treating null as empty.
 fn is_same(one: &Value, other: &Value) -> bool {
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
     items(one) == items(other)
@@ -70,8 +70,9 @@ fn changed<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
     keys.map(String::as_str).filter(|key| value(old, key) != value(new, key)).collect()
 }
 
-/// Whether a node may give itself this label: any that is not Kubernetes' own, and of those the ones that kubelets set.
-/// Workloads that must not be drawn to any node ask for labels of `node-restriction.kubernetes.io`.
+/// Returns whether a node may set this label on itself: any label outside the Kubernetes domains, and those that
+/// kubelets set. Workloads that need isolation select on `node-restriction.kubernetes.io` labels, which nodes cannot
+/// set.
 fn is_for_nodes(label: &str) -> bool {
     let Some((namespace, _)) = label.split_once('/') else { return true };
     let below =

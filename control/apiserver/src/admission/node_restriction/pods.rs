@@ -1,4 +1,4 @@
-//! Pods on a node: it makes those known that it runs anyway, tells how its pods are, and ends them.
+//! Restrictions on pods: a node may create mirror pods, and may delete, evict or update the status of pods bound to it.
 
 use corten_api::status::Status;
 use corten_kinds::Subresource;
@@ -32,8 +32,8 @@ pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
     }
 }
 
-/// A pod that a node makes known is bound to it and owned by it, and uses nothing of its namespace: who has a node's
-/// credential has its pods' secrets, and must not be able to choose which pods it has.
+/// A mirror pod must be bound to and owned by the node, and may not reference API objects. A node can read its pods'
+/// Secrets, so it must not be able to gain access by creating pods.
 fn create(own: &Own<'_>) -> Result<(), Status> {
     let (node, pod) = (own.node, own.new);
     let mirrors = pod["metadata"]["annotations"].get(MIRROR).is_some();

@@ -1,4 +1,4 @@
-//! Tokens of service accounts: for pods on the node, bound to them, and for whom these pods have tokens.
+//! Restrictions on TokenRequests: the token must be bound to a pod on the node, for an audience that the pod uses.
 
 use corten_api::status::Status;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use super::super::list;
 use super::Own;
 use crate::authz::{Attributes, References, Resource};
 
-/// The verb on an audience by which policy lets a node have tokens for it that no pod asks for.
+/// RBAC verb that lets a node request tokens for an audience that the pod does not use.
 const AUDIENCE: &str = "request-serviceaccounts-token-audience";
 
 pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
@@ -17,7 +17,7 @@ pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
     own.demand(is_bound, "node requested token not bound to a pod")?;
     let uid = reference["uid"].as_str().unwrap_or_default();
     own.demand(!uid.is_empty(), "node requested token with a pod binding without a uid")?;
-    // Whether it is this pod, and runs as this account, is looked at when the token is bound to it.
+    // The TokenRequest handler checks the pod's UID and service account when it binds the token.
     let name = reference["name"].as_str().unwrap_or_default();
     let pod = own.write.find("pods", own.write.namespace, name)?;
     let here = |pod: &Value| pod["spec"]["nodeName"] == *own.node && pod["metadata"]["uid"] == uid;
@@ -46,7 +46,7 @@ fn audience(own: &Own<'_>, pod: &Value) -> Result<(), Status> {
     own.demand(may, why)
 }
 
-/// Whether a pod has tokens for an audience: in its files, or for the driver of one of its volumes.
+/// Returns whether a pod uses an audience, in a projected token or through the CSI driver of one of its volumes.
 fn is_wanted(own: &Own<'_>, pod: &Value, audience: &str) -> Result<bool, Status> {
     let of = |token: &Value| token["audience"].as_str().unwrap_or_default() == audience;
     let volumes = list(&pod["spec"], "volumes");

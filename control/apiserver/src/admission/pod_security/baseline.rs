@@ -1,4 +1,4 @@
-//! What no pod may do that is not privileged.
+//! Checks of the `baseline` level.
 
 use corten_api::sysctl;
 use serde_json::Value;
@@ -11,7 +11,7 @@ const fn check(run: fn(&Value) -> Option<Finding>) -> Check {
     Check { level: Level::Baseline, since: 0, replaced: None, run }
 }
 
-/// A check whose place a stricter one takes, which came with that version.
+/// A baseline check that a restricted check overrides from minor version `by`.
 const fn replaced(by: u32, run: fn(&Value) -> Option<Finding>) -> Check {
     Check { level: Level::Baseline, since: 0, replaced: Some(by), run }
 }
@@ -89,7 +89,7 @@ fn host_ports(pod: &Value) -> Option<Finding> {
     Finding::new("hostPort", format!("{} {uses} {word} {}", the(&bad), all.join(", ")))
 }
 
-/// Probes and hooks must not reach for other hosts.
+/// Probes and lifecycle hooks must not set `host`.
 fn host_probes(pod: &Value) -> Option<Finding> {
     let hosts = |container: &Value| -> Vec<String> {
         let hooks = ["postStart", "preStop"].map(|hook| container["lifecycle"][hook].clone());
@@ -114,7 +114,7 @@ fn capabilities(pod: &Value) -> Option<Finding> {
     added_capabilities(pod, &DEFAULT_CAPABILITIES).and_then(|detail| Finding::new("non-default capabilities", detail))
 }
 
-/// Who adds a capability that is not among these.
+/// Describes the containers that add a capability outside `allowed`, if any.
 pub(super) fn added_capabilities(pod: &Value, allowed: &[&str]) -> Option<String> {
     fn added<'a>(container: &'a Value, allowed: &[&str]) -> Vec<&'a str> {
         let added = list(&container["securityContext"]["capabilities"], "add").iter().filter_map(Value::as_str);
@@ -129,7 +129,7 @@ pub(super) fn added_capabilities(pod: &Value, allowed: &[&str]) -> Option<String
 }
 
 fn proc_mount(pod: &Value) -> Option<Finding> {
-    // In a user namespace of its own a pod sees nothing there that is not its.
+    // With a user namespace, an unmasked `/proc` exposes only the pod's own resources.
     if pod["spec"]["hostUsers"] == false {
         return None;
     }
@@ -213,12 +213,12 @@ fn seccomp(pod: &Value) -> Option<Finding> {
     forbidden_seccomp(pod, &allowed).and_then(|detail| Finding::new("seccompProfile", detail))
 }
 
-/// The kind of a seccomp profile, if there is one.
+/// Returns the seccomp profile type, if set.
 pub(super) fn seccomp_kind(object: &Value) -> Option<&str> {
     object["securityContext"]["seccompProfile"]["type"].as_str()
 }
 
-/// Who sets a seccomp profile that is not allowed.
+/// Describes where the pod or its containers set a forbidden seccomp profile, if anywhere.
 pub(super) fn forbidden_seccomp(pod: &Value, allowed: &dyn Fn(&str) -> bool) -> Option<String> {
     let wrong = |object: &Value| seccomp_kind(object).is_some_and(|kind| !allowed(kind));
     let (own, bad) = (wrong(&pod["spec"]), named(pod, wrong));

@@ -1,23 +1,23 @@
-//! What a check is, and words that they share.
+//! The check type, and message formatting shared by the checks.
 
 use serde_json::Value;
 
 use super::super::list;
 use super::Level;
 
-/// One rule of the standards.
+/// One control of the Pod Security Standards.
 pub(super) struct Check {
-    /// The lowest level at which it counts.
+    /// The lowest level at which the check applies.
     pub(super) level: Level,
-    /// The minor version of Kubernetes that it came with.
+    /// The Kubernetes minor version that introduced the check.
     pub(super) since: u32,
-    /// The minor version from which on a stricter check takes its place at the restricted level.
+    /// The minor version from which a stricter check overrides this one at the restricted level.
     pub(super) replaced: Option<u32>,
-    /// What it finds in a pod or a template of one.
+    /// Evaluates a pod or pod template.
     pub(super) run: fn(&Value) -> Option<Finding>,
 }
 
-/// What is wrong.
+/// A failed check.
 pub(super) struct Finding {
     pub(super) reason: String,
     pub(super) detail: String,
@@ -29,12 +29,12 @@ impl Finding {
     }
 }
 
-/// All containers, in the order in which they are named.
+/// Returns all containers, in the order used in messages.
 pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|field| list(&pod["spec"], field))
 }
 
-/// Names of the containers for which something holds.
+/// Returns the names of the containers that match `predicate`.
 pub(super) fn named(pod: &Value, holds: impl Fn(&Value) -> bool) -> Vec<&str> {
     containers(pod).filter(|container| holds(container)).filter_map(|container| container["name"].as_str()).collect()
 }
@@ -44,7 +44,7 @@ pub(super) fn quoted(words: &[&str]) -> String {
     words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(", ")
 }
 
-/// One word or the other.
+/// Selects the singular or plural form for `count`.
 pub(super) fn plural<'a>(one: &'a str, many: &'a str, count: usize) -> &'a str {
     if count == 1 { one } else { many }
 }
@@ -54,7 +54,7 @@ pub(super) fn the(containers: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", containers.len()), quoted(containers))
 }
 
-/// `pod and container "a"`: who sets something.
+/// Names what sets a field: `pod and container "a"`.
 pub(super) fn setters(pod: bool, containers: &[&str]) -> String {
     match (pod, containers.is_empty()) {
         (true, true) => "pod".to_owned(),
@@ -63,14 +63,14 @@ pub(super) fn setters(pod: bool, containers: &[&str]) -> String {
     }
 }
 
-/// Each word once, in order.
+/// Sorts and deduplicates.
 pub(super) fn distinct(mut words: Vec<&str>) -> Vec<&str> {
     words.sort_unstable();
     words.dedup();
     words
 }
 
-/// Whether the pod says that it runs on another system, where some rules mean nothing.
+/// Returns whether this is a Windows pod, to which Linux-only checks do not apply.
 pub(super) fn is_windows(pod: &Value) -> bool {
     pod["spec"]["os"]["name"] == "windows"
 }

@@ -1,6 +1,6 @@
-//! PodSecurity: labels of a namespace say how much its pods may do to the machine.
+//! PodSecurity: enforces the Pod Security Standards selected by namespace labels.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/security/pod-security-standards/>. What is only to be audited is not: there
+//! Spec: <https://kubernetes.io/docs/concepts/security/pod-security-standards/>. The `audit` mode has no effect: there
 //! is no audit log yet.
 
 mod baseline;
@@ -17,7 +17,7 @@ use self::check::{Check, Finding};
 use super::{Attempt, Plugin, is_pod};
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
-/// Most pods that are looked at when a namespace becomes stricter.
+/// Maximum number of existing pods checked when a namespace's enforce level becomes stricter.
 const MOST_PODS: usize = 3000;
 
 /// Every check, in upstream's order.
@@ -42,7 +42,7 @@ static CHECKS: &[Check] = &[
     baseline::HOST_PROCESS,
 ];
 
-/// How strict.
+/// A Pod Security Standards level, from least to most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Privileged,
@@ -61,12 +61,12 @@ impl Level {
     }
 }
 
-/// What a namespace demands in one mode: `enforce` or `warn`.
+/// The level and version that a namespace sets for one mode: `enforce` or `warn`.
 struct Demand {
     level: Level,
-    /// The minor version of Kubernetes whose checks count: later ones do not.
+    /// The Kubernetes minor version. Checks introduced later do not apply.
     minor: u32,
-    /// As messages show it: `restricted:latest`.
+    /// The form used in messages: `restricted:latest`.
     shown: String,
 }
 
@@ -77,11 +77,11 @@ impl Demand {
         let version = label(format!("{mode}-version")).unwrap_or("latest");
         let minor = version.strip_prefix("v1.").and_then(|minor| minor.parse().ok()).unwrap_or(u32::MAX);
         let shown = format!("{level}:{version}");
-        // Who wrote something that is no level meant to be strict.
+        // An invalid level fails closed, as `restricted`.
         Self { level: Level::parse(level).unwrap_or(Level::Restricted), minor, shown }
     }
 
-    /// What is wrong with a pod, or with the template of one.
+    /// Returns the violations of a pod or pod template.
     fn findings(&self, pod: &Value) -> Vec<Finding> {
         CHECKS.iter().filter(|check| self.includes(check)).filter_map(|check| (check.run)(pod)).collect()
     }
@@ -121,8 +121,8 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// The new pod, or the template of pods, that an object is. Of a pod that is there, only containers for debugging can
-/// come later; what else of it can change makes it no less secure.
+/// Returns the pod or pod template to check, if it is new or changed. An existing pod is checked only when its
+/// ephemeral containers change; no other update can make it less secure.
 fn pod_of<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
     let names = write.names();
     let old = write.old;
@@ -145,7 +145,8 @@ fn pod_of<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
     (new.is_object() && before != Some(new)).then_some(new)
 }
 
-/// Labels of a namespace must be levels and versions; who makes it stricter is told which pods do not comply.
+/// Validates a namespace's level and version labels. If enforcement becomes stricter, warns about existing pods that
+/// violate it.
 fn namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
     let label = |object: &Value, name: &str| {
@@ -161,7 +162,7 @@ fn namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
             errs.invalid(path(&name), version, "must be \"latest\" or \"v1.x\"");
         }
     }
-    // What was there before stays possible.
+    // Ratcheting: invalid values are tolerated while the labels are unchanged.
     let unchanged = write.old.is_some_and(|old| old["metadata"]["labels"] == object["metadata"]["labels"]);
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     if !errs.is_empty() && !unchanged {
@@ -180,7 +181,7 @@ fn is_version(text: &str) -> bool {
     text == "latest" || minor.is_some_and(|minor| minor.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Warnings about pods that are there already, a line for those with the same problems.
+/// Returns warnings about existing pods, one line per group of pods with the same violations.
 fn existing(write: &Attempt<'_>, namespace: &str, demand: &Demand) -> Vec<String> {
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pod in write.all("pods", Some(namespace)).iter().take(MOST_PODS) {

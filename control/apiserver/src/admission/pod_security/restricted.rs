@@ -1,4 +1,4 @@
-//! What a pod must do and leave where hardening is demanded.
+//! Checks of the `restricted` level.
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub(super) const NON_ROOT: Check = check(0, non_root);
 pub(super) const USER: Check = check(23, user);
 pub(super) const SECCOMP: Check = check(19, seccomp);
 
-/// Sources whose bytes are the pod's or the cluster's, never the machine's.
+/// Allowed volume types. None of them exposes host paths.
 const SOURCES: [&str; 9] = [
     "configMap",
     "csi",
@@ -80,7 +80,7 @@ fn volumes(pod: &Value) -> Option<Finding> {
 
 fn non_root(pod: &Value) -> Option<Finding> {
     const REASON: &str = "runAsNonRoot != true";
-    // Root in a user namespace of its own is nobody outside.
+    // Root in a user namespace is unprivileged on the host.
     if pod["spec"]["hostUsers"] == false {
         return None;
     }

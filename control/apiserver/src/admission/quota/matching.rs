@@ -1,11 +1,11 @@
-//! Which objects a quota is about.
+//! Quota scope matching.
 
 use corten_api::names::Names;
 use serde_json::Value;
 
 use super::super::{is, is_pod, list};
 
-/// Whether the quota's scopes, if it has any, all take the object.
+/// Returns whether the object matches all of the quota's scopes.
 pub(super) fn matches(quota: &Value, names: &Names, object: &Value) -> bool {
     let spec = &quota["spec"];
     let plain = list(spec, "scopes").iter().filter_map(Value::as_str);
@@ -54,7 +54,7 @@ fn is_best_effort(pod: &Value) -> bool {
     pod["status"]["qosClass"] == "BestEffort"
 }
 
-/// Whether the pod's place depends on pods of other namespaces.
+/// Returns whether the pod has cross-namespace affinity or anti-affinity terms.
 fn reaches_out(spec: &Value) -> bool {
     let terms = |kind: &str| {
         let affinity = &spec["affinity"][kind];

@@ -1,10 +1,10 @@
-//! ResourceQuota: what a namespace holds is counted, and bounded.
+//! ResourceQuota: tracks and limits resource usage per namespace.
 //!
-//! An object and what it uses are written in one transaction, so a quota's count is true at every revision. What was
-//! decided before a quota bounded something, and is written after it, is decided anew: every write of what is counted
-//! demands that the namespace's fence is where it was, and a quota that bounds something new moves it. What was written
-//! while that quota was counting, it finds when it looks again (`settle`). One whose status somebody else wrote looks
-//! again too.
+//! An object and its quota charges are written in one transaction, so usage is exact at every revision. A write that
+//! was admitted before a quota began limiting a resource, but commits after it, is charged again: every counted write
+//! requires the namespace's fence to be unchanged, and a quota that limits something new advances the fence. Writes
+//! that commit while the quota computes its initial usage are picked up by a recount (see `recount`). A quota is also
+//! recounted when a client writes its status.
 //!
 //! Wording: k8s.io/apiserver/pkg/admission/plugin/resourcequota of Kubernetes v1.36.
 
@@ -31,8 +31,8 @@ pub(crate) use settle::{settle, settle_all};
 
 const STORAGE: &str = "resourcequotas";
 
-/// What a write does to the quotas of its namespace; refused if there is not enough left. `new` is `None` if the object
-/// is to be gone.
+/// Computes a write's charges against the quotas of its namespace, and rejects it if one is exceeded. `new` is `None`
+/// if the write removes the object.
 pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charges, Status> {
     let (Some(namespace), names) = (write.namespace, write.names()) else { return Ok(Charges::default()) };
     if !usage::is_counted(names) {
@@ -62,14 +62,14 @@ pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charge
     Ok(charges)
 }
 
-/// The refusal of a write that lost the race for its quotas again and again.
+/// Returns the conflict error for a write that ran out of retries on quota conflicts.
 pub(crate) fn raced(charges: &Charges) -> Status {
     let quota = charges.list.first().map_or(&Value::Null, |charge| &charge.quota);
     let kind = Names { group: "", version: "v1", kind: "", plural: STORAGE, singular: "", short: &[], categories: &[] };
     Status::modified(&kind, quota["metadata"]["name"].as_str().unwrap_or_default())
 }
 
-/// Gives a quota that is new, or bounds something else than before, its status.
+/// Computes the status of a quota that is new or whose hard limits changed.
 pub(super) fn count(write: &Attempt<'_>, quota: &mut Value) {
     if bounds_anew(write, quota) {
         let itself = write.old.is_none();
@@ -77,19 +77,20 @@ pub(super) fn count(write: &Attempt<'_>, quota: &mut Value) {
     }
 }
 
-/// Whether a quota gets another status by this write: it counted anew, or somebody wrote what it is to say. After that
-/// it has to be settled.
+/// Returns whether this write changes a quota's status, by computing it or by a status update. Such a quota must be
+/// recounted after the commit.
 fn is_recounted(write: &Attempt<'_>, quota: &Value) -> bool {
     is_quota(write.names()) && write.old.is_none_or(|old| old["status"] != quota["status"])
 }
 
-/// Whether a quota is new, or bounds something else than before.
+/// Returns whether a quota is new or its hard limits changed.
 fn bounds_anew(write: &Attempt<'_>, quota: &Value) -> bool {
     let hard = |quota: &Value| quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
     is_quota(write.names()) && write.old.is_none_or(|old| old["status"]["hard"] != Value::from(hard(quota)))
 }
 
-/// Counts what is there, and the quota itself if it is not there yet.
+/// Computes a quota's status from the stored objects. `include_self` also counts the quota itself, if it is not stored
+/// yet.
 fn counted(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Value, itself: bool) {
     let hard = quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
     let mut used: BTreeMap<&String, Quantity> = hard.keys().map(|name| (name, Quantity::ZERO)).collect();
@@ -128,7 +129,7 @@ fn is_quota(names: &Names) -> bool {
     is(names, "", "ResourceQuota")
 }
 
-/// How the use of what the quota bounds changes.
+/// Returns the change in usage of the resources that the quota limits.
 fn delta(quota: &Value, names: &Names, old: Option<&Value>, new: Option<&Value>) -> Amounts {
     let bounded = quota["status"]["hard"].as_object();
     let mut delta = Amounts::new();
@@ -144,7 +145,7 @@ fn delta(quota: &Value, names: &Names, old: Option<&Value>, new: Option<&Value>)
     delta
 }
 
-/// A pod must say of what is bounded how much of it each container wants.
+/// Requires each container of a pod to specify the CPU and memory requests and limits that the quota constrains.
 fn constrain(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Status> {
     const BOUND: [&str; 6] = ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
     if !is_pod(write.names()) || !matching::matches(quota, write.names(), pod) {
@@ -177,7 +178,7 @@ fn constrain(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Stat
     Err(write.forbidden(pod, &format!("failed quota: {name}: must specify {}", missing.join("; "))))
 }
 
-/// Whether there is enough left of what more is used of.
+/// Rejects the write if an increase in usage exceeds a hard limit.
 fn fits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> Result<(), Status> {
     let (hard, mut used) = (amounts(&quota["status"]["hard"]), amounts(&quota["status"]["used"]));
     let of = |amounts: &Amounts, name: &String| amounts.get(name).copied().unwrap_or_default();
@@ -204,8 +205,8 @@ fn fits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> 
     Err(write.forbidden(object, &why))
 }
 
-/// Takes off what pods use that should have ended long ago, since their node is lost or something holds them: others
-/// need not wait for that.
+/// Subtracts the usage of pods stuck terminating past their grace period, for example on a lost node, so that they do
+/// not block new pods.
 fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
     let (names, clock) = (write.names(), write.admission.storage.clock());
     if !is_pod(names) {
@@ -216,13 +217,13 @@ fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
         let grace = pod["metadata"]["deletionGracePeriodSeconds"].as_u64().map(Duration::from_secs);
         end.zip(grace).is_some_and(|(end, grace)| clock.since(end) > grace)
     };
-    // Few are on their way out: the others are not read.
+    // Few pods are terminating, so scan the raw bytes and decode only those.
     let is_leaving = |entry: &Entry| entry.value.split(|byte| *byte == b'"').any(|word| word == b"deletionTimestamp");
     let prefix = storage::prefix(write.kind.storage(), write.namespace);
     let pods = write.snapshot.prefix(&prefix);
     let leaving = pods.filter(|(_, entry)| is_leaving(entry)).filter_map(|(_, entry)| storage::decode(entry).ok());
     for pod in leaving.filter(|pod| is_overdue(pod) && matching::matches(quota, names, pod)) {
-        // That the object is there counts all the same.
+        // Object counts still include the pod.
         for (name, amount) in usage::of(names, &pod).into_iter().filter(|(name, _)| !name.starts_with("count/")) {
             if let Some(used) = used.get_mut(&name) {
                 *used -= amount;
@@ -231,7 +232,7 @@ fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
     }
 }
 
-/// The quota with its new count.
+/// Returns the quota with `delta` added to `status.used`.
 fn charged(mut quota: Value, delta: &Amounts) -> Value {
     let used = amounts(&quota["status"]["used"]);
     for (name, change) in delta.iter().filter(|(_, change)| !change.is_zero()) {

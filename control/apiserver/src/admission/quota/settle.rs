@@ -1,4 +1,4 @@
-//! A second look of a quota at what is there, once every write is charged to it.
+//! Recounts a quota's usage after its commit, from which point every write is charged to it.
 
 use corten_api::status::Status;
 
@@ -6,17 +6,17 @@ use super::{STORAGE, counted, kind};
 use crate::storage::commit::{self, Charges, Commit, Committed, Fence};
 use crate::storage::{self, Storage};
 
-/// How often a count is made anew because objects came and went meanwhile.
+/// Maximum number of recount attempts under concurrent writes.
 const ATTEMPTS: u32 = 32;
 
-/// Settles the quota of this name if what was written with these charges is one that has another status now.
+/// Recounts the named quota if the write that was committed with these charges changed its status.
 pub(crate) async fn settle(storage: &Storage, namespace: Option<&str>, name: &str, written: &Charges) {
     if written.fence.as_ref().is_some_and(|fence| fence.moves) {
         recount(storage, namespace, name).await;
     }
 }
 
-/// Settles all quotas of a namespace, from which something went that could not be read.
+/// Recounts all quotas of a namespace, after an undecodable object was deleted from it.
 pub(crate) async fn settle_all(storage: &Storage, namespace: Option<&str>) {
     if namespace.is_none() {
         return;
@@ -26,16 +26,16 @@ pub(crate) async fn settle_all(storage: &Storage, namespace: Option<&str>) {
     }
 }
 
-/// Puts the count of a quota right if it is not. The client has its answer, so that what fails here is for the log.
+/// Recounts a quota. The client's write is already committed, so a failure is only logged.
 async fn recount(storage: &Storage, namespace: Option<&str>, name: &str) {
     if let Err(status) = counted_again(storage, namespace, name).await {
-        tracing::warn!(namespace, name, error = status.message, "a quota may count wrongly until it is changed");
+        tracing::warn!(namespace, name, error = status.message, "quota recount failed; usage may be wrong until the quota is updated");
     }
 }
 
-/// From its commit on every write is charged to a quota, and what is charged changes it: a count that is written to the
-/// very quota that was counted against is true. Only what the quota did not say it bounds was charged to nobody: such a
-/// count moves the fence, and is made once more.
+/// Once a quota is committed, every charge modifies it, so a recount is exact if it commits against the quota revision
+/// that it read. Only resources missing from `status.hard` were not charged: a recount that changes `status.hard`
+/// advances the fence and runs again.
 async fn counted_again(storage: &Storage, namespace: Option<&str>, name: &str) -> Result<(), Status> {
     let Some(kind) = kind() else { return Ok(()) };
     let key = storage::key(STORAGE, namespace, name);
@@ -58,5 +58,5 @@ async fn counted_again(storage: &Storage, namespace: Option<&str>, name: &str) -
             return Ok(());
         }
     }
-    Err(Status::internal("objects come and go too fast to be counted"))
+    Err(Status::internal("too many concurrent writes to recount quota usage"))
 }

@@ -1,4 +1,4 @@
-//! What an object uses of what quotas bound.
+//! Quota usage evaluators.
 //!
 //! Behaviour: pkg/quota/v1/evaluator/core of Kubernetes v1.36.
 
@@ -9,13 +9,13 @@ use serde_json::Value;
 use super::super::pod_resources::{Amounts, amount, with_overhead};
 use super::super::{is, list};
 
-/// Kinds of the core group that have counted under their plain names since before there was `count/…`.
+/// Core kinds that are also counted under their legacy resource names, without the `count/` prefix.
 const PLAIN: [&str; 7] =
     ["ConfigMap", "PersistentVolumeClaim", "Pod", "ReplicationController", "ResourceQuota", "Secret", "Service"];
 const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
 const DEVICES_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 
-/// Whether objects of the kind count at all. Events come and go by themselves.
+/// Returns whether objects of the kind count against quota. Events do not, since they expire on their own.
 pub(super) fn is_counted(names: &Names) -> bool {
     names.kind != "Event"
 }
@@ -29,7 +29,7 @@ pub(super) fn may_use(names: &Names, resource: &str) -> bool {
     }
 }
 
-/// What an object uses, by resource.
+/// Returns an object's usage by resource name.
 pub(super) fn of(names: &Names, object: &Value) -> Amounts {
     let one = Quantity::from_units(1);
     let mut used = Amounts::from([(format!("count/{}", names.qualified_resource()), one)]);
@@ -39,7 +39,7 @@ pub(super) fn of(names: &Names, object: &Value) -> Amounts {
     if !names.group.is_empty() || !PLAIN.contains(&names.kind) {
         return used;
     }
-    // A pod that has ended uses nothing any more; it is still there, though.
+    // A terminal pod counts only as an object.
     let ended = ["Failed", "Succeeded"].contains(&object["status"]["phase"].as_str().unwrap_or_default());
     if names.kind == "Pod" && ended {
         return used;
@@ -92,7 +92,7 @@ fn service(service: &Value, used: &mut Amounts) {
 
 fn claim(claim: &Value, used: &mut Amounts) {
     let asked = amount(&claim["spec"]["resources"]["requests"]["storage"]);
-    // A volume that could not grow as far as was asked, and is asked less now, still holds what it got.
+    // After a failed expansion the request may be lowered, but the allocated size still counts.
     let size = asked.max(amount(&claim["status"]["allocatedResources"]["storage"]));
     used.insert("requests.storage".to_owned(), size);
     let beta = claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"].as_str();
@@ -102,14 +102,14 @@ fn claim(claim: &Value, used: &mut Amounts) {
     }
 }
 
-/// Devices that a claim may get at most.
+/// Adds the maximum number of devices that a ResourceClaim can be allocated.
 fn devices(claim: &Value, used: &mut Amounts) {
     for request in list(&claim["spec"]["devices"], "requests") {
         let wishes = Some(&request["exactly"]).filter(|exactly| exactly.is_object()).into_iter();
         let mut most = Amounts::new();
         for wish in wishes.chain(list(request, "firstAvailable")) {
             let class = wish["deviceClassName"].as_str().unwrap_or_default();
-            // All of a kind are as many as one claim can get.
+            // `All` counts as the per-claim device limit.
             let count = if wish["allocationMode"] == "All" { 32 } else { wish["count"].as_i64().unwrap_or(1) };
             let own = most.entry(format!("{class}{DEVICES_SUFFIX}")).or_default();
             *own = (*own).max(Quantity::from_units(count));

@@ -1,4 +1,4 @@
-//! Reads policy.txt.
+//! The bootstrap RBAC policy, parsed from `policy.txt`.
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 5] = ["create", "delete", "deletecollection", "patch", "update"];
 
-/// A role or a binding that every cluster has.
+/// A default role or binding.
 #[derive(Debug)]
 pub(crate) struct Preset {
     pub(crate) namespace: Option<String>,
@@ -19,7 +19,7 @@ pub(crate) struct Preset {
 
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// `to` and `from` are the roles into which it is aggregated, and of which it aggregates.
+    /// `to` lists the roles that this one is aggregated into; `from` lists the `aggregate-to-*` labels that it selects.
     Role {
         rules: Vec<Rule>,
         to: Vec<String>,
@@ -58,7 +58,7 @@ impl Preset {
         }
     }
 
-    /// A subject that earlier versions bound, and that is to lose the role.
+    /// Returns a subject that must be removed from this binding if an earlier version added it.
     pub(crate) fn withdrawn(&self) -> Option<Value> {
         (self.name == "system:node").then(|| json!({"apiGroup": GROUP, "kind": "Group", "name": "system:nodes"}))
     }
@@ -73,12 +73,12 @@ impl Preset {
     }
 }
 
-/// The label that has a role's rules aggregated into another.
+/// Returns the label that aggregates a ClusterRole into `role`.
 pub(crate) fn label(role: &str) -> String {
     format!("rbac.authorization.k8s.io/aggregate-to-{role}")
 }
 
-/// All of them.
+/// Returns all default roles and bindings.
 pub(crate) fn presets() -> Vec<Preset> {
     let mut presets: Vec<Preset> = Vec::new();
     for line in include_str!("policy.txt").lines() {
@@ -163,7 +163,7 @@ fn rule(words: &[&str]) -> Rule {
     }
 }
 
-/// The rules that upstream's authorizer for nodes goes by where it does not look at the object.
+/// Returns the Node authorizer's static rules, which do not depend on the object.
 pub(crate) fn node_rules() -> Vec<Rule> {
     let own = presets().into_iter().find(|preset| preset.name == "system:node" && preset.kind() == "ClusterRole");
     match own.map(|preset| preset.entry) {
@@ -192,7 +192,7 @@ mod tests {
                     assert!(rules.iter().all(|rule| !rule.verbs.is_empty()), "{}", own.name);
                 }
                 Entry::Binding { role, subjects } => {
-                    // Nodes have their rights from the authorizer of nodes.
+                    // Nodes get their permissions from the Node authorizer.
                     assert!(!subjects.is_empty() || own.name == "system:node", "{} has no subjects", own.name);
                     let bound = |other: &Preset| {
                         other.name == role.name && other.namespace == own.namespace && other.kind() == role.kind

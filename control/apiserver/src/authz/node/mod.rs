@@ -1,8 +1,8 @@
-//! What a node may do: what its own pods need, and no more.
+//! Node authorizer: limits a node to the objects that its pods need.
 //!
-//! `pods` knows which pods are on a node, `references` what one of them uses. What a rule cannot say (a node's own
-//! object, pods bound to it) is decided here; what a node may do to the content of an object is for
-//! `admission::node_restriction`.
+//! `pods` indexes pods by node, and `references` lists the objects that a pod uses. This module decides what RBAC rules
+//! cannot express (a node's own object, pods bound to it); `admission::node_restriction` restricts the contents of
+//! writes.
 //!
 //! Behaviour and wording: plugin/pkg/auth/authorizer/node of Kubernetes v1.36.
 
@@ -23,36 +23,36 @@ pub(crate) use references::{MIRROR, References};
 
 /// The group of all nodes.
 const NODES: &str = "system:nodes";
-/// What the names of nodes' users begin with.
+/// Prefix of node user names.
 const PREFIX: &str = "system:node:";
-/// Where nodes keep their leases.
+/// The namespace of node leases.
 const LEASES: &str = "kube-node-lease";
 
-/// A user that is a node. Without a name it may do nothing.
+/// The identity of a node. The Node authorizer allows nothing if the node name is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node<'a> {
     /// The node's name.
     pub(crate) name: &'a str,
-    /// The user's.
+    /// The user name.
     pub(crate) user: &'a str,
 }
 
 impl<'a> Node<'a> {
-    /// The node that a user is, if it is one.
+    /// Returns the node identity of a user, if it is a node.
     pub(crate) fn of(user: &'a Identity) -> Option<Self> {
         let name = user.name.strip_prefix(PREFIX)?;
         user.is_in(NODES).then_some(Self { name, user: &user.name })
     }
 }
 
-/// A node's rights at this moment.
+/// The Node authorizer for one node.
 pub(super) struct NodeRights<'a> {
     pub(super) node: &'a Node<'a>,
     pub(super) pods: &'a Following<PodsOfNodes>,
     pub(super) store: &'a Store,
 }
 
-/// Allowed, or why not, in words that may be empty.
+/// `Ok` if allowed; otherwise the reason, which may be empty.
 type Verdict = Result<(), String>;
 
 fn refuse(why: &str) -> Verdict {
@@ -64,7 +64,7 @@ fn allow_if(good: bool, why: &str) -> Verdict {
 }
 
 impl NodeRights<'_> {
-    /// Whether the node may do something. `rules` are those that hold for all nodes where nothing here is narrower.
+    /// Authorizes a request. The static `rules` apply to resources that have no per-node restriction.
     pub(super) fn decide(&self, asked: &Attributes<'_>, rules: &[Rule]) -> Verdict {
         if self.node.name.is_empty() {
             return Err(format!("unknown node for user {:?}", self.node.user));
@@ -77,7 +77,7 @@ impl NodeRights<'_> {
         allow_if(rules.iter().any(|rule| rule.allows(asked)), "")
     }
 
-    /// The verdict on resources of which a node has its share only.
+    /// Returns the verdict for resources with per-node restrictions; `None` for other resources.
     fn narrowed(&self, verb: &str, asked: &Resource<'_>) -> Option<Verdict> {
         Some(match (asked.group, asked.resource) {
             ("", "secrets") => self.read(verb, asked, || self.uses_secret(asked.namespace, &asked.name)),
@@ -88,7 +88,7 @@ impl NodeRights<'_> {
                 "update" | "patch" => self.related(asked, || self.uses_claim(asked.namespace, &asked.name)),
                 _ => refuse("can only get/update/patch this type"),
             },
-            // More than upstream's kubelet, which asks again and again: the agent follows the claims of its pods.
+            // Unlike upstream's kubelet, which polls, the agent watches the PVCs of its pods.
             ("", "persistentvolumeclaims") if ["list", "watch"].contains(&verb) && !asked.name.is_empty() => {
                 self.read(verb, asked, || self.uses_claim(asked.namespace, &asked.name))
             }
@@ -100,7 +100,7 @@ impl NodeRights<'_> {
             ("storage.k8s.io", "volumeattachments") => {
                 self.get(verb, asked, || self.is_of_this_node("volumeattachments", &asked.name))
             }
-            // For credential providers, which are told as whom a pod's images are pulled.
+            // Image credential providers need the pod's service account.
             ("", "serviceaccounts") if verb == "get" && asked.subresource.is_empty() => {
                 self.read(verb, asked, || self.runs_as(asked.namespace, &asked.name))
             }
@@ -114,7 +114,7 @@ impl NodeRights<'_> {
         })
     }
 
-    /// Reads of one object in a namespace, also as a list or a watch of that one.
+    /// Authorizes a get, list or watch of a single namespaced object.
     fn read(&self, verb: &str, asked: &Resource<'_>, is_related: impl FnOnce() -> bool) -> Verdict {
         if !["get", "list", "watch"].contains(&verb) {
             return refuse("can only read resources of this type");
@@ -170,7 +170,7 @@ impl NodeRights<'_> {
         if asked.namespace != LEASES {
             return Err(format!("can only access leases in the {LEASES:?} system namespace"));
         }
-        // Under which name one is created, admission sees.
+        // NodeRestriction admission checks the name on create.
         let why = "can only access node lease with the same name as the requesting node";
         allow_if(verb == "create" || asked.name == self.node.name, why)
     }
@@ -191,7 +191,7 @@ impl NodeRights<'_> {
             return refuse("cannot authorize ResourceSlice subresources");
         }
         match verb {
-            // Of which node it is, admission sees.
+            // NodeRestriction admission checks `spec.nodeName`.
             "create" => Ok(()),
             "get" | "update" | "patch" | "delete" => {
                 self.related(asked, || self.is_of_this_node("resourceslices", &asked.name))
@@ -206,7 +206,8 @@ impl NodeRights<'_> {
         }
     }
 
-    /// Beyond what its pods use, a node sees the volumes whose folders it keeps, and lets go of them.
+    /// Besides reading the volumes that its pods use, a node may read the local-path volumes that it hosts, and patch
+    /// them to remove their finalizer.
     fn volume(&self, verb: &str, asked: &Resource<'_>) -> Verdict {
         match verb {
             "list" | "watch" if asked.node.as_deref() == Some(self.node.name) => Ok(()),
@@ -223,7 +224,7 @@ impl NodeRights<'_> {
     fn node(&self, verb: &str, asked: &Resource<'_>) -> Verdict {
         let own = self.node.name;
         match (asked.subresource, verb) {
-            // Whose it is, admission sees.
+            // NodeRestriction admission limits these to the node's own object.
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
             ("", "get" | "list" | "watch") => match &*asked.name {
                 name if name == own => Ok(()),
@@ -237,7 +238,7 @@ impl NodeRights<'_> {
     fn pod(&self, verb: &str, asked: &Resource<'_>) -> Verdict {
         let is_here = || self.some_pod_at(asked.namespace, &asked.name);
         match (asked.subresource, verb) {
-            // Which pods these may be, admission sees.
+            // NodeRestriction admission limits which pods these apply to.
             ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
             ("", "get") => self.related(asked, is_here),
             ("", "list" | "watch") if asked.node.as_deref() == Some(self.node.name) => Ok(()),
@@ -247,19 +248,19 @@ impl NodeRights<'_> {
         }
     }
 
-    /// Whether this very pod is on the node.
+    /// Returns whether the named pod is bound to the node.
     fn some_pod_at(&self, namespace: &str, name: &str) -> bool {
         let key = storage::key("pods", Some(namespace), name);
         self.pods.look(|pods| pods.node_of(&key) == Some(self.node.name))
     }
 
-    /// Whether a pod on the node uses something. Only pods that have `name` in their text are looked at.
+    /// Returns whether any pod on the node satisfies `uses`. Only pods whose raw JSON contains `name` are decoded.
     fn some_pod(&self, namespace: &str, name: &str, uses: impl Fn(&References<'_>) -> bool) -> bool {
         let snapshot = self.store.snapshot();
         self.texts(&snapshot, Some(namespace), |text| text.contains(name)).any(|pod| uses(&References::of(&pod)))
     }
 
-    /// The pods on the node whose text is worth reading.
+    /// Decodes the node's pods whose raw JSON passes `prefilter`.
     fn texts(
         &self,
         snapshot: &Snapshot,
@@ -281,7 +282,7 @@ impl NodeRights<'_> {
 
     fn uses_claim(&self, namespace: &str, name: &str) -> bool {
         let snapshot = self.store.snapshot();
-        // The names of claims that come with their pod are made of two.
+        // An ephemeral volume's PVC is named `<pod>-<volume>`, which does not appear in the pod's JSON.
         let mut pods = self.texts(&snapshot, Some(namespace), |text| text.contains(name) || has_own_claims(text));
         pods.any(|pod| References::of(&pod).claims.contains(name))
     }
@@ -293,8 +294,8 @@ impl NodeRights<'_> {
         part("namespace").zip(part("name")).is_some_and(|(namespace, name)| self.uses_claim(namespace, name))
     }
 
-    /// The volumes that pods on the node use by claims. Whoever writes a claim may name any volume in it: only those
-    /// count that name the claim as well.
+    /// Returns the PersistentVolumes that the node's pods use through PVCs. A PVC can name any volume, so only volumes
+    /// whose `claimRef` points back to it count.
     fn volumes(&self) -> impl Iterator<Item = Value> {
         let snapshot = self.store.snapshot();
         let pods: Vec<Value> = self
@@ -316,12 +317,12 @@ impl NodeRights<'_> {
         volumes.into_iter()
     }
 
-    /// Whether a cluster-wide object says that it is this node's.
+    /// Returns whether a cluster-scoped object's `spec.nodeName` is this node.
     fn is_of_this_node(&self, storage: &str, name: &str) -> bool {
         self.find(storage, None, name).is_some_and(|object| object["spec"]["nodeName"] == *self.node.name)
     }
 
-    /// A stored object; one that cannot be read gives nobody a right.
+    /// Looks up a stored object. An undecodable one is treated as absent and grants no access.
     fn find(&self, storage: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
         let snapshot = self.store.snapshot();
         storage::find(&snapshot, storage, namespace, name).ok().flatten()

@@ -1,4 +1,4 @@
-//! Which pods are on which node.
+//! Index of pods by node.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
@@ -11,17 +11,17 @@ use serde::Deserialize;
 
 use super::super::following::Index;
 
-/// Pods by the node that they are bound to, known by their store keys.
+/// Store keys of pods, indexed by the node that they are bound to.
 ///
-/// A pod is bound once and for all, so that of the many changes of one only the first that tells its node is read.
+/// `spec.nodeName` is immutable once set, so later updates of a bound pod are not decoded.
 #[derive(Default)]
 pub(crate) struct PodsOfNodes {
-    /// The node, and the revision that created the pod.
+    /// Each pod's node and create revision.
     placed: HashMap<Bytes, (Arc<str>, Revision)>,
     by_node: HashMap<Arc<str>, BTreeSet<Bytes>>,
 }
 
-/// Of a pod what matters here.
+/// The pod fields that the index needs.
 #[derive(Deserialize)]
 struct Placed<'a> {
     #[serde(borrow, default)]
@@ -71,7 +71,7 @@ impl PodsOfNodes {
         self.placed.get(key).map(|(node, _)| &**node)
     }
 
-    /// Keys of the pods on a node that begin with `prefix`.
+    /// Returns the keys of a node's pods that start with `prefix`.
     pub(super) fn on(&self, node: &str, prefix: &Bytes) -> Vec<Bytes> {
         let Some(keys) = self.by_node.get(node) else { return Vec::new() };
         let from = keys.range((Bound::Included(prefix.clone()), Bound::Unbounded));
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!((on(&pods, "n", "a/"), on(&pods, "n", "")), ("a/1".to_owned(), "a/1 ab/3".to_owned()));
         set(&mut pods, "a/2", Some("n"), 2);
         assert_eq!(on(&pods, "n", "a/"), "a/1 a/2");
-        // Another pod of the name.
+        // Pods recreated under the same name.
         set(&mut pods, "a/1", None, 5);
         set(&mut pods, "a/4", Some("n"), 6);
         assert_eq!((on(&pods, "n", ""), on(&pods, "m", "")), ("a/2 a/4 ab/3".to_owned(), String::new()));

@@ -1,31 +1,31 @@
-//! What a pod uses of its namespace.
+//! API objects that a pod references.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// The annotation of pods that a node made known and runs anyway. Such a pod gives its node no rights.
+/// The annotation that marks a mirror pod. A mirror pod grants its node no access.
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Names of what a pod uses.
+/// Names of the objects that a pod references.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct References<'a> {
     /// The service account that it runs as.
     pub(crate) account: Option<&'a str>,
     pub(crate) secrets: BTreeSet<&'a str>,
     pub(crate) config_maps: BTreeSet<&'a str>,
-    /// Claims of volumes.
+    /// PersistentVolumeClaims.
     pub(crate) claims: BTreeSet<Cow<'a, str>>,
-    /// Claims of devices.
+    /// ResourceClaims.
     pub(crate) devices: BTreeSet<&'a str>,
-    /// Whether it mounts bundles of certificates that belong to the cluster.
+    /// Whether the pod projects a ClusterTrustBundle.
     pub(crate) bundles: bool,
 }
 
-/// Sources of volumes that name a secret by `secretRef`, and inline CSI volumes.
+/// Fields through which volume sources, including inline CSI volumes, reference a Secret.
 const SECRET_REFS: [&str; 2] = ["secretRef", "nodePublishSecretRef"];
-/// References to secrets in a CSI volume that the node sees; others are the driver's own.
+/// Secret references of a CSI volume that the node may read; the others are for the controller plugin.
 const CSI_SECRET_REFS: [&str; 3] = ["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
 
 fn items<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
@@ -37,12 +37,12 @@ fn text(value: &Value) -> Option<&str> {
 }
 
 impl<'a> References<'a> {
-    /// What a stored pod uses.
+    /// Returns the references that grant the pod's node access: none for a mirror pod.
     pub(crate) fn of(pod: &'a Value) -> Self {
         if pod["metadata"]["annotations"].get(MIRROR).is_some() { Self::default() } else { Self::named_by(pod) }
     }
 
-    /// What a pod names, whether or not it has a right to it.
+    /// Returns all references in a pod, including a mirror pod.
     pub(crate) fn named_by(pod: &'a Value) -> Self {
         let spec = &pod["spec"];
         let mut own = Self { account: text(&spec["serviceAccountName"]), ..Self::default() };
@@ -58,7 +58,7 @@ impl<'a> References<'a> {
         own
     }
 
-    /// A kind of which a pod names an object, in upstream's words: whoever runs it needs the API.
+    /// Returns the first kind of API object that a pod references, in upstream's wording.
     pub(crate) fn kind_named_by(pod: &Value) -> Option<&'static str> {
         let used = References::named_by(pod);
         let kinds = [
@@ -104,10 +104,10 @@ impl<'a> References<'a> {
     }
 }
 
-/// Whether a persistent volume names this secret for the node that mounts it.
+/// Returns whether a PersistentVolume references this Secret for use by the node that mounts it.
 pub(super) fn volume_uses_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let spec = &volume["spec"];
-    // Without a namespace it is one of the claim's.
+    // The namespace defaults to that of the claim.
     let of_claim = spec["claimRef"]["namespace"].as_str().unwrap_or_default();
     let is_named = |own: &Value, of: &Value| text(own) == Some(name) && text(of).unwrap_or(of_claim) == namespace;
     let azure = &spec["azureFile"];
