@@ -1,4 +1,4 @@
-//! What the cluster adds to objects and demands of them.
+//! Built-in mutating and validating admission plugins.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -12,7 +12,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
-/// A cluster with the account that pods run as.
+/// Creates an API server with the default ServiceAccount.
 async fn cluster() -> Api {
     let api = Api::new().await;
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"},
@@ -162,7 +162,7 @@ async fn limits_give_and_bound() {
     expect!["LimitRanger plugin set: cpu, memory request for container c; cpu, memory limit for container c"]
         .assert_eq(given["metadata"]["annotations"]["kubernetes.io/limit-ranger"].as_str().unwrap_or_default());
     let own = made(&api, PODS, &sized("own", json!({"limits": {"cpu": "2"}}))).await;
-    assert_eq!(own["spec"]["containers"][0]["resources"]["requests"]["cpu"], "2", "what is limited is requested first");
+    assert_eq!(own["spec"]["containers"][0]["resources"]["requests"]["cpu"], "2", "the request defaults to the container's limit before LimitRange defaults apply");
     for (resources, expected) in [
         (
             json!({"requests": {"cpu": "50m"}, "limits": {"cpu": "3"}}),
@@ -229,7 +229,7 @@ async fn what_a_namespace_holds_is_counted_and_bounded() {
     made(&api, PODS, &sized("a", json!({"requests": {"cpu": "1"}}))).await;
     expect![[r#"{"count/configmaps":"0","pods":"2","requests.cpu":"2","services.nodeports":"0"}"#]]
         .assert_eq(&used(&api, "q").await);
-    // Ended pods use nothing but their name.
+    // Terminated pods count only towards the object count (`count/pods`).
     let status = json!({"status": {"phase": "Succeeded"}}).to_string();
     let path = format!("{PODS}/a/status");
     let (code, answer) = api.send(Method::PATCH, &path, "application/merge-patch+json", status).await;
@@ -276,7 +276,7 @@ async fn a_quota_does_not_keep_what_others_write_into_its_status() {
     }
     let patch = r#"{"status":{"hard":{"requests.cpu":"5"}}}"#;
     let (_, answer) = api.send(Method::PATCH, &format!("{path}/status"), "application/merge-patch+json", patch).await;
-    assert_eq!(answer["status"]["hard"]["requests.cpu"], "5", "who writes sees what he wrote");
+    assert_eq!(answer["status"]["hard"]["requests.cpu"], "5", "the response shows the written status");
 }
 
 #[tokio::test]
@@ -477,7 +477,7 @@ async fn containers_for_debugging_do_no_more_than_their_namespace_lets_them() {
     let (_, pod) = api.get(&format!("{PODS}/p")).await;
     assert_eq!(pod["spec"]["ephemeralContainers"][0]["name"], "good", "{pod}");
     assert_eq!(pod["metadata"].get("labels"), None, "only the containers change: {pod}");
-    // The node of this pod is not there, but its containers are known.
+    // The request cannot reach a node, but the container name is validated first.
     for (container, known) in [("good", true), ("bad", false)] {
         let (_, answer) = api.get(&format!("{PODS}/p/log?container={container}")).await;
         let message = answer["message"].as_str().unwrap_or_default();
@@ -514,7 +514,7 @@ async fn pods_know_the_zone_of_their_node() {
     given["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "mine"});
     let given = made(&api, PODS, &given).await;
     let expected = json!({"topology.kubernetes.io/zone": "mine", "topology.kubernetes.io/region": "r"});
-    assert_eq!(given["metadata"]["labels"], expected, "its own label stays");
+    assert_eq!(given["metadata"]["labels"], expected, "the pod's label is preserved");
 
     let waiting = made(&api, PODS, &pod("bound", json!({}))).await;
     assert_eq!(waiting["metadata"].get("labels"), None, "{waiting}");
@@ -525,7 +525,7 @@ async fn pods_know_the_zone_of_their_node() {
     made(&api, &format!("{PODS}/bound/binding"), &binding).await;
     let (_, bound) = api.get(&format!("{PODS}/bound")).await;
     let expected = json!({"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "told", "by": "me"});
-    assert_eq!(bound["metadata"]["labels"], expected, "the binding has the last word");
+    assert_eq!(bound["metadata"]["labels"], expected, "the binding's labels take precedence");
     assert_eq!(bound["status"].get("nominatedNodeName"), None, "{bound}");
 }
 
@@ -547,7 +547,7 @@ async fn who_writes_a_status_does_not_let_go_of_the_object() {
     assert_eq!((code, &pod["status"]["phase"]), (200, &json!("Failed")), "{pod}");
     assert_eq!(pod["metadata"]["finalizers"], json!(["example.com/wait"]));
     assert_eq!(pod["metadata"]["ownerReferences"], json!([owner]));
-    assert_eq!(api.get(&format!("{PODS}/p")).await.0, 200, "it is still held");
+    assert_eq!(api.get(&format!("{PODS}/p")).await.0, 200, "the finalizer still blocks deletion");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -574,7 +574,7 @@ async fn a_quota_counts_what_is_made_while_it_comes() {
         let quota = json!({"metadata": {"name": name}, "spec": {"hard": {"configmaps": "1000"}}});
         assert_eq!(api.post(quotas, &quota).await.0, 201);
         for maker in makers {
-            maker.await.expect("made");
+            maker.await.expect("writer task");
         }
         let there = api.get(maps).await.1["items"].as_array().map_or(0, Vec::len);
         let used = api.get(&format!("{quotas}/{name}")).await.1["status"]["used"]["configmaps"].clone();

@@ -1,4 +1,4 @@
-//! The API as clients see it, in process and over TLS.
+//! Client-visible API behavior, in process and over TLS.
 
 mod common;
 
@@ -43,7 +43,7 @@ async fn an_object_lives_from_create_to_delete() {
     let version = |object: &Value| object["metadata"]["resourceVersion"].as_str().and_then(|v| v.parse::<u64>().ok());
     assert!(version(&updated) > version(&created));
     let (code, conflict) = api.send(Method::PUT, &path, "application/json", changed.to_string()).await;
-    assert_eq!((code, &conflict["reason"]), (409, &json!("Conflict")), "the version is old");
+    assert_eq!((code, &conflict["reason"]), (409, &json!("Conflict")), "stale resourceVersion");
     let (_, same) = api.send(Method::PUT, &path, "application/json", updated.to_string()).await;
     assert_eq!(version(&same), version(&updated), "no change, no write");
     let (code, gone) = api.delete(&path).await;
@@ -70,7 +70,7 @@ async fn lists_come_in_pieces_and_by_selector() {
     api.post(MAPS, &map("aa")).await;
     let token = first["metadata"]["continue"].as_str().expect("a token");
     let (_, rest) = api.get(&format!("{MAPS}?continue={token}")).await;
-    assert_eq!(names(&rest), ["c", "d", "e"], "the list is of one moment");
+    assert_eq!(names(&rest), ["c", "d", "e"], "all pages come from one snapshot");
     assert_eq!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
     assert_eq!(names(&api.get(&format!("{MAPS}?labelSelector=app%20in%20(a,c)")).await.1), ["a", "c"]);
     assert_eq!(names(&api.get(&format!("{MAPS}?fieldSelector=metadata.name%3Dd")).await.1), ["d"]);
@@ -83,7 +83,7 @@ async fn lists_come_in_pieces_and_by_selector() {
     assert_eq!((code, &status["reason"]), (400, &json!("BadRequest")), "{status}");
 }
 
-/// What `kubectl get` asks for.
+/// Requests `path` as a Table, as `kubectl get` does.
 async fn as_table(api: &Api, path: &str) -> (u16, Value) {
     let request = Request::get(path).header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io");
     let answer = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
@@ -110,7 +110,7 @@ async fn a_watch_tells_what_happens_and_410_what_is_forgotten() {
     let events = api.watched(&format!("{MAPS}?watch=1&resourceVersion={version}"), 4).await;
     assert_eq!(events, ["ADDED a", "ADDED b", "MODIFIED a", "DELETED b"]);
     let events = api.watched(&format!("{MAPS}?watch=1&resourceVersion={version}&labelSelector=app%3Da"), 2).await;
-    assert_eq!(events, ["ADDED a", "DELETED a"], "what leaves the selection is deleted from it");
+    assert_eq!(events, ["ADDED a", "DELETED a"], "an object that stops matching the selector yields DELETED");
     let query = "watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
     assert_eq!(api.watched(&format!("{MAPS}?{query}"), 2).await, ["ADDED a", "BOOKMARK "]);
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
@@ -160,7 +160,7 @@ async fn patches_of_all_kinds_change_what_they_say() {
     assert_eq!((&status["status"]["replicas"], &status["spec"]["replicas"]), (&json!(2), &json!(2)));
 }
 
-/// Clients in Go send a time with every condition, if only `null`.
+/// Go clients send `lastTransitionTime` with every condition, as `null` if it is unset.
 #[tokio::test]
 async fn a_status_takes_a_condition_that_has_no_time() {
     let api = Api::new().await;
@@ -200,17 +200,17 @@ async fn pods_get_an_account_and_end_with_grace() {
     {
         let mut wrong = binding.clone();
         wrong["metadata"]["resourceVersion"] = "".into();
-        *wrong.pointer_mut(part).expect("a part") = value.into();
+        *wrong.pointer_mut(part).expect("an existing field") = value.into();
         assert_eq!(api.post(&format!("{pods}/a/binding"), &wrong).await.0, code, "{wrong}");
     }
     assert_eq!(api.post(&format!("{pods}/a/binding"), &binding).await.0, 201);
-    assert_eq!(api.post(&format!("{pods}/a/binding"), &binding).await.0, 409, "it has a node");
+    assert_eq!(api.post(&format!("{pods}/a/binding"), &binding).await.0, 409, "the pod is already bound");
     let (_, bound) = api.get(&format!("{pods}/a")).await;
     assert_eq!(
         (&bound["spec"]["nodeName"], &bound["status"]["conditions"][0]["type"]),
         (&json!("n"), &json!("PodScheduled"))
     );
-    assert_eq!(bound["metadata"]["labels"], json!({"topology.kubernetes.io/zone": "z"}), "it knows where it is");
+    assert_eq!(bound["metadata"]["labels"], json!({"topology.kubernetes.io/zone": "z"}), "topology labels are copied from the node");
     let (code, marked) = api.delete(&format!("{pods}/a")).await;
     assert_eq!((code, &marked["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(30)));
     assert_eq!(api.get(&format!("{pods}/a")).await.0, 200);
@@ -266,7 +266,7 @@ async fn finalizers_hold_and_namespaces_close() {
     assert!(api.delete(&path).await.1["metadata"]["deletionTimestamp"].is_string());
     let patch = r#"{"metadata":{"finalizers":null}}"#;
     assert_eq!(api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await.0, 200);
-    assert_eq!(api.get(&path).await.0, 404, "nothing holds it any more");
+    assert_eq!(api.get(&path).await.0, 404, "removing the last finalizer deletes the object");
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}});
     api.post("/api/v1/namespaces", &namespace).await;
     let (_, ending) = api.delete("/api/v1/namespaces/x").await;
@@ -299,7 +299,7 @@ async fn services_never_share_an_address() {
         "{taken}"
     );
     api.delete(&format!("{services}/a")).await;
-    assert_eq!(api.post(services, &service("b", Some(ip))).await.0, 201, "it is free again");
+    assert_eq!(api.post(services, &service("b", Some(ip))).await.0, 201, "the IP was released");
 }
 
 #[tokio::test]
@@ -342,7 +342,8 @@ async fn discovery_names_everything_that_is_served() {
     let resources = resources.flat_map(|group| group["versions"][0]["resources"].as_array().expect("resources"));
     assert!(resources.map(|resource| &resource["resource"]).any(|name| name == "deployments"), "{document}");
 
-    // A client's cache lays the headers of a 304 over those that it keeps: a type there would change the document's.
+    // Client caches merge the headers of a 304 into the cached response, so a Content-Type would overwrite the
+    // document's.
     let again = Request::get("/apis").header(header::ACCEPT, accept).header(header::IF_NONE_MATCH, etag.clone());
     let answer = api.raw(Identity::admin(), again.body(Full::default()).expect("a request")).await;
     assert_eq!(answer.status(), http::StatusCode::NOT_MODIFIED);
@@ -405,9 +406,9 @@ async fn certificates_and_tokens_are_judged_over_tls() {
     let (code, answer) = api.post(&format!("{path}/token"), &asked).await;
     assert_eq!(code, 201, "{answer}");
     let token = answer["status"]["token"].as_str().expect("a token");
-    assert_eq!(ask(None, Some(token)).await, "403", "known, but may not");
+    assert_eq!(ask(None, Some(token)).await, "403", "authenticated but not authorized");
     api.delete(path).await;
-    assert_eq!(ask(None, Some(token)).await, "401", "the account is gone");
+    assert_eq!(ask(None, Some(token)).await, "401", "the ServiceAccount was deleted");
 }
 
 #[tokio::test]
@@ -427,13 +428,13 @@ async fn some_kinds_are_replaced_only_by_who_knows_what_is_there() {
     let message = "leases.coordination.k8s.io \"l\" is invalid: metadata.resourceVersion: Invalid value: 0: must be specified for an update";
     assert_eq!((code, &status["message"]), (422, &json!(message)));
     assert_eq!(put(&known).await.0, 200);
-    assert_eq!(put(&known).await.0, 409, "it has changed since");
+    assert_eq!(put(&known).await.0, 409, "stale resourceVersion");
     let patch = json!({"spec": {"holderIdentity": "c"}}).to_string();
     let patched = api.send(Method::PATCH, &format!("{leases}/l"), "application/merge-patch+json", patch).await;
-    assert_eq!(patched.0, 200, "a patch says what it changes");
+    assert_eq!(patched.0, 200, "a patch needs no resourceVersion");
     let map = json!({"metadata": {"name": "m"}, "data": {"a": "b"}});
     let maps = "/api/v1/namespaces/default/configmaps";
     assert_eq!(api.post(maps, &map).await.0, 201);
     let put = api.send(Method::PUT, &format!("{maps}/m"), "application/json", map.to_string()).await;
-    assert_eq!(put.0, 200, "most kinds do not mind");
+    assert_eq!(put.0, 200, "most kinds allow unconditional updates");
 }

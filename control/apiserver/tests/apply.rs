@@ -27,8 +27,8 @@ fn deployment(replicas: i64) -> Value {
     }})
 }
 
-/// Managers, their operations and what they own, a line each; in alphabetical order, since writes may or may not fall
-/// into the same second.
+/// Formats `managedFields` with one line per entry: manager, operation and fields. The lines are sorted because writes
+/// may or may not share a timestamp.
 fn owners(object: &Value) -> String {
     let show = |entry: &Value| {
         assert!(entry["time"].is_string() && entry["fieldsType"] == "FieldsV1", "{entry}");
@@ -72,7 +72,7 @@ async fn applying_creates_changes_and_does_nothing_twice() {
     assert_ne!(version(&changed), version(&created));
     let (code, tried) = apply(&api, &path, "fieldManager=a&dryRun=All", &map(json!({"k": "x"}))).await;
     assert_eq!((code, &tried["data"]), (200, &json!({"k": "x"})));
-    assert_eq!(api.get(&path).await.1, changed, "a dry run leaves nothing");
+    assert_eq!(api.get(&path).await.1, changed, "a dry run is not persisted");
     let (code, tried) = apply(&api, &format!("{MAPS}/n"), "fieldManager=a&dryRun=All", &{
         let mut other = map(json!({}));
         other["metadata"]["name"] = "n".into();
@@ -119,7 +119,7 @@ async fn conflicts_name_the_owner_and_the_field() {
     let sets = owners(&forced);
     assert!(sets.starts_with("a Apply apps/v1:") && sets.lines().count() == 2, "{sets}");
     assert!(!sets.lines().next().unwrap_or_default().contains("f:replicas"), "{sets}");
-    // A patch of somebody else takes the field, and the next apply meets it.
+    // Another manager's patch takes ownership of the field, so the next apply conflicts.
     let patch = json!({"spec": {"replicas": 3}}).to_string();
     api.send(Method::PATCH, &format!("{path}?fieldManager=kubectl-edit"), MERGE, patch).await;
     let (code, status) = apply(&api, &path, "fieldManager=b", &deployment(2)).await;
@@ -146,7 +146,7 @@ async fn ordinary_writes_are_recorded_with_their_defaults_and_nothing_of_the_ser
     assert!(sets.lines().any(|line| line == own), "{sets}");
     let (_, again) = api.send(Method::PATCH, &format!("{path}?fieldManager=controller"), MERGE, status).await;
     assert_eq!(again, changed, "no change, no write");
-    // A service's address is the server's.
+    // The server allocates the cluster IP, so no manager owns it.
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}], "selector": {"a": "b"}}});
     let (_, created) = api.post("/api/v1/namespaces/default/services?fieldManager=c", &service).await;
     assert!(created["spec"]["clusterIP"].is_string());
@@ -218,7 +218,7 @@ async fn the_status_is_applied_through_its_subresource() {
     assert_eq!((&object["spec"]["replicas"], &object["status"]["conditions"][0]["type"]), (&json!(1), &json!("Fine")));
     let own = r#"c Apply/status apps/v1: {"f:status":{"f:conditions":{"k:{\"type\":\"Fine\"}":{".":{},"f:status":{},"f:type":{}}}}}"#;
     assert!(owners(&object).lines().any(|line| line == own), "{}", owners(&object));
-    // The object's own apply owns no status.
+    // An apply to the main resource does not own status fields.
     let (_, object) = apply(&api, &path, "fieldManager=a", &config).await;
     assert!(!owners(&object).lines().any(|line| line.starts_with("a ") && line.contains("f:status\":{\"f:cond")));
 }
@@ -286,7 +286,7 @@ async fn applies_that_make_no_sense_are_refused() {
         &with("resourceVersion", live["metadata"]["resourceVersion"].clone()),
     )
     .await;
-    assert_eq!(code, 200, "the version is right");
+    assert_eq!(code, 200, "the resourceVersion matches");
     let (code, status) = api.send(Method::PATCH, &format!("{path}?force=true"), MERGE, "{}").await;
     assert_eq!((code, &status["details"]["causes"][0]["field"]), (422, &json!("force")), "{status}");
     let (code, status) = api.send(Method::PATCH, &format!("{path}?fieldManager=a"), APPLY, "a: [").await;
@@ -313,8 +313,8 @@ async fn clients_may_reset_or_edit_managers_but_not_break_them() {
     let managers = |value: Value| json!({"metadata": {"managedFields": value}}).to_string();
     let broken = managers(json!([{"manager": "x", "operation": "Sing"}]));
     let (code, object) = api.send(Method::PATCH, &format!("{path}?fieldManager=b"), MERGE, broken).await;
-    assert_eq!((code, &object), (200, &created), "what is broken is not taken");
-    // An object without managers keeps those it has.
+    assert_eq!((code, &object), (200, &created), "invalid managedFields are ignored");
+    // An update that omits `managedFields` preserves the existing entries.
     let (_, object) = api
         .send(Method::PUT, &format!("{path}?fieldManager=b"), "application/json", map(json!({"k": "w"})).to_string())
         .await;
@@ -336,7 +336,7 @@ async fn clients_may_reset_or_edit_managers_but_not_break_them() {
     for reset in [json!([{}]), json!([])] {
         let (_, object) = api.send(Method::PATCH, &path, MERGE, managers(reset)).await;
         assert!(object["metadata"].get("managedFields").is_none(), "{object}");
-        // Nobody is recorded until somebody applies.
+        // No manager is recorded until the next apply.
         let (_, object) = api.send(Method::PATCH, &path, MERGE, r#"{"data":{"l":"x"}}"#).await;
         assert!(object["metadata"].get("managedFields").is_none(), "{object}");
         let (_, object) = apply(&api, &path, "fieldManager=a", &map(json!({"z": "1"}))).await;
@@ -357,7 +357,7 @@ async fn kubectl_moves_from_client_side_apply_to_server_side() {
     let last = applied["metadata"]["annotations"][LAST].as_str().expect("the annotation stays");
     let last: Value = serde_json::from_str(last).expect("JSON");
     assert_eq!(last["spec"]["replicas"], 2);
-    // kubectl then drops the old manager by a JSON patch, and applies the annotation under a name of its own.
+    // kubectl then removes the old manager with a JSON patch and applies the annotation as a separate manager.
     let managers = applied["metadata"]["managedFields"].as_array().expect("managers");
     let left: Vec<&Value> = managers.iter().filter(|entry| entry["manager"] == "kubectl").collect();
     let patch = json!([
@@ -377,7 +377,7 @@ async fn kubectl_moves_from_client_side_apply_to_server_side() {
     let (code, kept) = apply(&api, &path, "fieldManager=kubectl-last-applied&force=true", &annotation).await;
     assert_eq!(code, 200, "{kept}");
     assert!(owners(&kept).contains("kubectl-last-applied Apply"), "{}", owners(&kept));
-    // What is left out goes, now that kubectl owns it.
+    // A field that kubectl owns is removed when kubectl omits it.
     let mut less = deployment(2);
     less["spec"].as_object_mut().expect("a map").shift_remove("replicas");
     let (code, object) = apply(&api, &path, "fieldManager=kubectl", &less).await;
@@ -399,7 +399,7 @@ async fn managers_meet_across_the_versions_of_a_kind() {
     let message = |text: &str| json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": text});
     let (code, status) = apply(&api, core, "fieldManager=b", &message("second")).await;
     let expected = r#"Apply failed with 1 conflict: conflict with "a": .note"#;
-    assert_eq!((code, &status["message"]), (409, &json!(expected)), "in the words of the one who owns it");
+    assert_eq!((code, &status["message"]), (409, &json!(expected)), "the field is named in its owner's API version");
     let (code, object) = apply(&api, core, "fieldManager=b&force=true", &message("second")).await;
     assert_eq!((code, &object["message"]), (200, &json!("second")), "{object}");
     let sets = owners(&object);
@@ -408,7 +408,7 @@ async fn managers_meet_across_the_versions_of_a_kind() {
     let (code, status) = apply(&api, grouped, "fieldManager=a", &config("third")).await;
     let expected = r#"Apply failed with 1 conflict: conflict with "b": .message"#;
     assert_eq!((code, &status["message"]), (409, &json!(expected)));
-    // An update in one version takes from those who own in the other.
+    // An update in one API version takes ownership from managers in the other.
     let patch = json!({"note": "fourth"}).to_string();
     let (code, object) = api.send(Method::PATCH, &format!("{grouped}?fieldManager=u"), MERGE, patch).await;
     assert_eq!(code, 200, "{object}");

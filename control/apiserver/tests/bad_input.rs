@@ -1,4 +1,4 @@
-//! Whatever a client sends, it gets the code, reason and words that Kubernetes gives; never a 500, never a panic.
+//! Invalid requests get the upstream status code, reason and message, and never cause a 500 or a panic.
 
 mod common;
 
@@ -42,10 +42,10 @@ fn pod() -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "web:1"}]}})
 }
 
-/// The object with one place changed.
+/// Returns `object` as JSON with the field at `pointer` set to `value`.
 fn with(mut object: Value, pointer: &str, value: Value) -> String {
     let (parent, field) = pointer.rsplit_once('/').expect("a pointer");
-    object.pointer_mut(parent).expect("a place")[field] = value;
+    object.pointer_mut(parent).expect("an existing parent")[field] = value;
     object.to_string()
 }
 
@@ -60,7 +60,7 @@ async fn furnished() -> Api {
     api
 }
 
-/// One request a row: what it shows, method, path, type, body, and the beginning of `CODE REASON | MESSAGE`.
+/// A test case: description, method, path, content type, body, and the expected prefix of `CODE REASON | MESSAGE`.
 type Row = (&'static str, Method, String, &'static str, String, &'static str);
 
 fn rows() -> Vec<Row> {
@@ -72,10 +72,10 @@ fn rows() -> Vec<Row> {
     let strict = format!("{DEPLOYMENTS}?fieldValidation=Strict");
     let unrecognized = "400 BadRequest | the object provided is unrecognized (must be of type ConfigMap): ";
     vec![
-        // Bodies that are no objects.
+        // Bodies that are not objects.
         post("malformed JSON", MAPS, JSON, "{\"a\": ".to_owned(), unrecognized),
         post("malformed YAML", MAPS, YAML, "a: [1".to_owned(), unrecognized),
-        post("nothing", MAPS, JSON, String::new(), unrecognized),
+        post("an empty body", MAPS, JSON, String::new(), unrecognized),
         post("a list", MAPS, JSON, "[]".to_owned(), unrecognized),
         post("a number", MAPS, JSON, "7".to_owned(), unrecognized),
         post("null", MAPS, YAML, "null".to_owned(), unrecognized),
@@ -90,9 +90,9 @@ fn rows() -> Vec<Row> {
             " ".repeat((3 << 20) + 1),
             "413 RequestEntityTooLarge | Request entity too large: limit is 3145728",
         ),
-        // Types.
+        // Content types.
         post(
-            "JSON that is said to be protobuf",
+            "JSON sent as protobuf",
             MAPS,
             "application/vnd.kubernetes.protobuf",
             "{}".to_owned(),
@@ -135,7 +135,7 @@ fn rows() -> Vec<Row> {
             "400 BadRequest | Deployment in version \"v1\" cannot be handled as a Deployment: json: cannot unmarshal number",
         ),
         post(
-            "more than a number holds",
+            "a number out of range",
             DEPLOYMENTS,
             JSON,
             "{\"spec\":{\"replicas\":1e999}}".to_owned(),
@@ -184,7 +184,7 @@ fn rows() -> Vec<Row> {
             "400 BadRequest | ConfigMap in version \"v1\" cannot be handled as a ConfigMap: json: cannot unmarshal string into Go struct field ConfigMap.metadata of type v1.ObjectMeta",
         ),
         post(
-            "a quantity that is none",
+            "an invalid quantity",
             PODS,
             JSON,
             with(pod(), "/spec/overhead", json!({"cpu": "much"})),
@@ -192,7 +192,7 @@ fn rows() -> Vec<Row> {
         ),
         // Names.
         post(
-            "a name that is no name",
+            "an invalid name",
             MAPS,
             JSON,
             map("A_b").to_string(),
@@ -214,14 +214,14 @@ fn rows() -> Vec<Row> {
             "422 Invalid | Event.events.k8s.io \"e\" is invalid: series.lastObservedTime: Required value",
         ),
         post(
-            "an event as the core group has them",
+            "an event with deprecated core fields",
             "/apis/events.k8s.io/v1/namespaces/default/events",
             JSON,
             json!({"metadata": {"name": "e"}, "deprecatedCount": 1, "deprecatedSource": {"component": "c"}, "deprecatedFirstTimestamp": "2026-01-01T00:00:00Z"}).to_string(),
             "422 Invalid | Event.events.k8s.io \"e\" is invalid: [eventTime: Required value, type: Invalid value: \"\": has invalid value: , firstTimestamp: Invalid value: \"\": needs to be unset, count: Invalid value: \"\": needs to be unset, source: Invalid value: \"\": needs to be unset]",
         ),
         post(
-            "an event that nobody reports",
+            "an event without a reporting component",
             "/api/v1/namespaces/default/events",
             JSON,
             json!({"metadata": {"name": "e"}, "involvedObject": {}, "eventTime": "2026-01-01T00:00:00.000000Z", "reason": "R", "action": "A", "reportingInstance": "i"}).to_string(),
@@ -287,7 +287,7 @@ fn rows() -> Vec<Row> {
             format!("{DEPLOYMENTS}/nothing"),
             "404 NotFound | deployments.apps \"nothing\" not found",
         ),
-        get("a path that is no text", format!("{MAPS}/%00%ff%fe"), "404 NotFound | configmaps "),
+        get("a non-UTF-8 path", format!("{MAPS}/%00%ff%fe"), "404 NotFound | configmaps "),
         get(
             "no such subresource",
             format!("{MAP}/status"),
@@ -302,11 +302,11 @@ fn rows() -> Vec<Row> {
             "405 MethodNotAllowed | the server does not allow this method on the requested resource",
         ),
         ("POST of an object", Method::POST, MAP.to_owned(), JSON, map("a").to_string(), "405 MethodNotAllowed | "),
-        ("a method nobody knows", Method::TRACE, MAP.to_owned(), JSON, String::new(), "405 MethodNotAllowed | "),
+        ("an unsupported method", Method::TRACE, MAP.to_owned(), JSON, String::new(), "405 MethodNotAllowed | "),
         ("HEAD of a collection", Method::HEAD, MAPS.to_owned(), JSON, String::new(), "405 MethodNotAllowed | "),
         delete("all namespaces", "/api/v1/namespaces".to_owned(), "", "405 MethodNotAllowed | "),
         delete(
-            "a namespace that must stay",
+            "a protected namespace",
             "/api/v1/namespaces/kube-system".to_owned(),
             "",
             "403 Forbidden | namespaces \"kube-system\" is forbidden: this namespace may not be deleted",
@@ -323,9 +323,9 @@ fn rows() -> Vec<Row> {
             "400 BadRequest | field label not supported: spec.x",
         ),
         get("a limit", format!("{PODS}?limit=many"), "400 BadRequest | "),
-        get("a token of nobody", format!("{PODS}?continue=abc"), "400 BadRequest | continue key is not valid"),
-        get("a version that is none", format!("{PODS}?resourceVersion=x"), "400 BadRequest | "),
-        get("a watch from no version", format!("{PODS}?watch=1&resourceVersion=x"), "400 BadRequest | "),
+        get("an invalid continue token", format!("{PODS}?continue=abc"), "400 BadRequest | continue key is not valid"),
+        get("an invalid resourceVersion", format!("{PODS}?resourceVersion=x"), "400 BadRequest | "),
+        get("a watch with an invalid resourceVersion", format!("{PODS}?watch=1&resourceVersion=x"), "400 BadRequest | "),
         get(
             "a match without version",
             format!("{PODS}?resourceVersionMatch=Exact"),
@@ -363,7 +363,7 @@ fn rows() -> Vec<Row> {
             "400 BadRequest | the name of the object (a based on URL) was undeterminable: name must be provided",
         ),
         put(
-            "another namespace's",
+            "a namespace mismatch on update",
             with(map("a"), "/metadata/namespace", "x".into()),
             "400 BadRequest | the namespace of the object (x) does not match the namespace on the request (default)",
         ),
@@ -399,9 +399,9 @@ fn rows() -> Vec<Row> {
         ),
         // Patches.
         patch("a patch of an unknown type", JSON, "{}", "415 UnsupportedMediaType | "),
-        patch("a patch that is no JSON", MERGE, "{", "400 BadRequest | error decoding patch: "),
+        patch("a malformed patch", MERGE, "{", "400 BadRequest | error decoding patch: "),
         patch("a merge patch that is a number", MERGE, "7", "400 BadRequest | "),
-        patch("operations that are none", OPERATIONS, "[{\"op\":\"fly\"}]", "400 BadRequest | "),
+        patch("an unknown JSON patch operation", OPERATIONS, "[{\"op\":\"fly\"}]", "400 BadRequest | "),
         patch(
             "a test that fails",
             OPERATIONS,
@@ -415,11 +415,11 @@ fn rows() -> Vec<Row> {
             "400 BadRequest | ",
         ),
         patch("the kind changed", MERGE, "{\"kind\":\"Pod\"}", "400 BadRequest | "),
-        patch("a directive nobody knows", STRATEGIC, "{\"data\":{\"$patch\":\"explode\"}}", "400 BadRequest | "),
+        patch("an unknown patch directive", STRATEGIC, "{\"data\":{\"$patch\":\"explode\"}}", "400 BadRequest | "),
         patch("a version that is old", MERGE, "{\"metadata\":{\"resourceVersion\":\"1\"}}", "409 Conflict | "),
         // Deletions.
         delete(
-            "options that are none",
+            "malformed DeleteOptions",
             MAP.to_owned(),
             "{\"gracePeriodSeconds\":\"x\"}",
             "400 BadRequest | DeleteOptions in version \"v1\" cannot be handled as a DeleteOptions: json: cannot unmarshal string",
@@ -437,29 +437,29 @@ fn rows() -> Vec<Row> {
             "422 Invalid | DeleteOptions.meta.k8s.io \"\" is invalid: propagationPolicy: Unsupported value: \"Maybe\"",
         ),
         delete("a precondition", MAP.to_owned(), "{\"preconditions\":{\"uid\":\"x\"}}", "409 Conflict | "),
-        delete("a dry run in the body that is none", MAP.to_owned(), "{\"dryRun\":[\"Some\"]}", "422 Invalid | "),
+        delete("an invalid dryRun in the body", MAP.to_owned(), "{\"dryRun\":[\"Some\"]}", "422 Invalid | "),
         delete(
-            "two ways to treat dependents",
+            "both orphanDependents and propagationPolicy",
             MAP.to_owned(),
             "{\"orphanDependents\":true,\"propagationPolicy\":\"Orphan\"}",
             "422 Invalid | ",
         ),
         delete(
-            "two graces",
+            "conflicting grace periods",
             format!("{MAP}?gracePeriodSeconds=1"),
             "{\"gracePeriodSeconds\":2}",
             "400 BadRequest | gracePeriodSeconds in the body differs",
         ),
         get("a very long path", format!("{MAPS}/{}", "a".repeat(60_000)), "404 NotFound | configmaps "),
-        get("a check that is none", "/livez/ping/../../x".to_owned(), "404 NotFound | "),
-        get("a list of all that are not stored", "/api/v1/bindings".to_owned(), "405 MethodNotAllowed | "),
+        get("an unknown health check", "/livez/ping/../../x".to_owned(), "404 NotFound | "),
+        get("a list of a create-only resource", "/api/v1/bindings".to_owned(), "405 MethodNotAllowed | "),
         delete(
-            "a dry run that is none",
+            "an invalid dryRun in the query",
             format!("{MAP}?dryRun=Some"),
             "",
             "422 Invalid | DeleteOptions.meta.k8s.io \"\" is invalid: dryRun: Unsupported value: [\"Some\"]: supported values: \"All\"",
         ),
-        delete("a grace without end", format!("{PODS}/p?gracePeriodSeconds=9223372036854775807"), "", "200 "),
+        delete("the maximum grace period", format!("{PODS}/p?gracePeriodSeconds=9223372036854775807"), "", "200 "),
     ]
 }
 
@@ -473,10 +473,10 @@ async fn bad_input_gets_the_answer_that_kubernetes_gives() {
         let line = format!("{code} {} | {}", text("reason"), text("message"));
         if !line.starts_with(says) {
             let line: String = line.chars().take(300).collect();
-            wrong.push(format!("{what}:\n  wanted {says}\n  got    {line}"));
+            wrong.push(format!("{what}:\n  want   {says}\n  got    {line}"));
         }
         if code >= 400 && (status["kind"] != "Status" || status["code"] != code || status["status"] != "Failure") {
-            wrong.push(format!("{what}: this is no Status: {status}"));
+            wrong.push(format!("{what}: not a Status: {status}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -519,7 +519,7 @@ async fn duplicate_fields_are_warned_of_unless_they_are_to_be_refused() {
         assert_eq!(warning.as_deref(), Some("299 - \"duplicate field \\\"data.k\\\"\""), "{kind}");
         let made: Value =
             serde_json::from_slice(&answer.into_body().collect().await.expect("a body").to_bytes()).expect("JSON");
-        assert_eq!(made["data"]["k"], "w", "the last one counts");
+        assert_eq!(made["data"]["k"], "w", "the last value wins");
     }
 }
 
@@ -536,7 +536,7 @@ async fn a_body_that_is_too_large_is_read_to_its_end_before_the_answer() {
         }));
         let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
         let answer =
-            api.server.service(Identity::admin()).oneshot(request.expect("a request")).await.expect("an answer");
+            api.server.service(Identity::admin()).oneshot(request.expect("a request")).await.expect("a response");
         assert_eq!((answer.status().as_u16(), taken.load(Ordering::Relaxed)), (413, read));
     }
 }
@@ -562,7 +562,7 @@ async fn a_forgotten_version_is_expired_for_lists_watches_and_tokens() {
     api.post(MAPS, &map("c")).await;
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
     let (_, event) = api.get(&format!("{MAPS}?watch=1&resourceVersion=1")).await;
-    assert_eq!(event["object"]["reason"], "Expired", "a watch says so in its first event: {event}");
+    assert_eq!(event["object"]["reason"], "Expired", "a watch reports expiry in its first event: {event}");
     for query in ["resourceVersion=1&resourceVersionMatch=Exact".to_owned(), format!("continue={token}")] {
         let (code, status) = api.get(&format!("{MAPS}?{query}")).await;
         assert_eq!((code, &status["reason"]), (410, &json!("Expired")), "{query}: {status}");
@@ -593,7 +593,7 @@ async fn credentials_of_another_cluster_are_no_credentials() {
         other.post("/api/v1/namespaces/default/serviceaccounts/default/token", &json!({"spec": {}})).await;
     let token = answer["status"]["token"].as_str().expect("a token");
     assert_eq!(tls.ask(None, Some(token)).await, "401", "a token of another cluster");
-    assert_eq!(tls.ask(None, Some("")).await, "403", "no token is anybody's");
+    assert_eq!(tls.ask(None, Some("")).await, "403", "an empty token is anonymous");
     for token in ["a.b.c", "é"] {
         assert_eq!(tls.ask(None, Some(token)).await, "401", "{token:?}");
     }
@@ -604,7 +604,7 @@ async fn a_version_that_never_comes_is_a_timeout_that_clients_know() {
     let api = furnished().await;
     let (code, status) = api.get(&format!("{MAPS}?resourceVersion=999999")).await;
     assert_eq!((code, &status["reason"]), (504, &json!("Timeout")));
-    assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge", "client-go lists anew by this");
+    assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge", "client-go relists on this cause");
 }
 
 #[tokio::test]
@@ -627,12 +627,12 @@ async fn a_pod_with_endless_grace_can_be_deleted() {
     assert_eq!(api.send(Method::POST, PODS, JSON, body).await.0, 201);
     let (code, marked) = api.delete(&format!("{PODS}/q")).await;
     assert_eq!((code, marked["metadata"]["deletionTimestamp"].is_string()), (200, true), "{marked}");
-    assert_eq!(api.delete(&format!("{PODS}/q?gracePeriodSeconds=5")).await.0, 200, "and made shorter");
+    assert_eq!(api.delete(&format!("{PODS}/q?gracePeriodSeconds=5")).await.0, 200, "the grace period can be shortened");
     let watch = Request::get(format!("{PODS}?watch=1&timeoutSeconds={}", i64::MAX)).body(Full::default());
-    assert_eq!(api.raw(Identity::admin(), watch.expect("a request")).await.status(), 200, "a watch without end");
+    assert_eq!(api.raw(Identity::admin(), watch.expect("a request")).await.status(), 200, "a watch with the maximum timeout");
 }
 
-/// Values that make trouble, wherever they are put.
+/// Generates edge-case values to substitute for any field.
 fn trouble() -> impl Strategy<Value = Value> {
     prop_oneof![
         Just(Value::Null),
@@ -651,7 +651,7 @@ fn trouble() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// Every place in a value.
+/// Collects the JSON pointers of `value` and all its descendants.
 fn places(value: &Value, at: &str, found: &mut Vec<String>) {
     found.push(at.to_owned());
     match value {
@@ -665,7 +665,7 @@ fn places(value: &Value, at: &str, found: &mut Vec<String>) {
     }
 }
 
-/// Objects with much in them.
+/// Returns sample objects with many fields set, each with its collection path and resource name.
 fn specimens() -> Vec<(&'static str, &'static str, Value)> {
     let template = json!({"metadata": {"labels": {"app": "web"}, "annotations": {"a": "b"}}, "spec": {
         "restartPolicy": "Always", "terminationGracePeriodSeconds": 30, "nodeName": "n", "activeDeadlineSeconds": 5,
@@ -783,7 +783,7 @@ const ACCEPTS: &[&str] = &[
     "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
 ];
 
-/// One request, as choices.
+/// The random choices that make up one request.
 #[derive(Clone, Debug)]
 struct Shot {
     specimen: prop::sample::Index,
@@ -835,7 +835,7 @@ fn request(shot: &Shot) -> Request<Full<bytes::Bytes>> {
         body[at] = *byte;
     }
     let method = METHODS[shot.method.index(METHODS.len())].clone();
-    // Half of the shots are plain, so that many come through to the rules of the kinds.
+    // Half of the cases use a valid path and content type, so that many reach per-kind validation.
     let (tail, kind) = match (shot.plain, &method) {
         (true, &Method::POST) => ("", JSON),
         (true, &Method::PATCH) => ("/x", [MERGE, STRATEGIC][shot.kind.index(2)]),
@@ -855,7 +855,7 @@ fn request(shot: &Shot) -> Request<Full<bytes::Bytes>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
-    /// A panic would be answered as a 500.
+    /// A panic would produce a 500 response.
     #[test]
     fn no_request_is_answered_as_the_servers_fault(shots in prop::collection::vec(shot(), 60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
@@ -867,14 +867,14 @@ proptest! {
                 let answer = api.raw(Identity::admin(), request).await;
                 let code = answer.status().as_u16();
                 let body = answer.into_body();
-                // Watches go on; the others can be read.
+                // The timeout ends watches; other bodies are read to completion.
                 let bytes = tokio::time::timeout(std::time::Duration::from_secs(1), body.collect()).await;
                 let text = bytes.ok().and_then(Result::ok).map(|all| String::from_utf8_lossy(&all.to_bytes()).into_owned());
-                // Behind a proxy somebody else may not answer.
+                // A proxy backend may be unavailable.
                 let fine = code < 500 || (code == 503 && what.contains("/proxy"));
                 prop_assert!(fine, "{what}: {code} {}", text.unwrap_or_default());
             }
-            // Whatever came through can be read back.
+            // Every accepted object can be read back.
             for (path, ..) in specimens() {
                 for accept in ACCEPTS {
                     let request = Request::get(path).header(header::ACCEPT, *accept).body(Full::default()).expect("a request");
@@ -894,7 +894,7 @@ async fn a_body_is_read_for_those_who_may_send_it_and_not_for_ever() {
         let start = tokio::time::Instant::now();
         let body = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
         let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
-        let answer = api.server.service(user).oneshot(request.expect("a request")).await.expect("an answer");
+        let answer = api.server.service(user).oneshot(request.expect("a request")).await.expect("a response");
         assert_eq!(answer.status().as_u16(), code);
         assert!(start.elapsed().as_secs() < most, "{code} after {:?}", start.elapsed());
     }
@@ -911,7 +911,7 @@ async fn little_is_read_of_a_body_that_nobody_wants() {
     }));
     let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
     let service = api.server.service(Identity::anonymous());
-    let answer = service.oneshot(request.expect("a request")).await.expect("an answer");
+    let answer = service.oneshot(request.expect("a request")).await.expect("a response");
     assert_eq!((answer.status().as_u16(), taken.load(Ordering::Relaxed)), (403, 5));
 }
 
@@ -931,7 +931,7 @@ async fn many_small_patches_do_not_make_a_giant() {
     let (code, answer) =
         api.send(Method::PATCH, &format!("{path}?dryRun=All"), "application/merge-patch+json", patch).await;
     assert_eq!((code, &answer["reason"]), (413, &json!("RequestEntityTooLarge")), "{answer}");
-    assert_eq!(api.get(path).await.1["message"].as_str().map(str::len), Some(1_500_000), "as it was");
+    assert_eq!(api.get(path).await.1["message"].as_str().map(str::len), Some(1_500_000), "the object is unchanged");
     assert_eq!(api.delete(path).await.0, 200);
 }
 

@@ -1,4 +1,4 @@
-//! Evictions and the budgets that they honour.
+//! Evictions and PodDisruptionBudgets.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 
-/// A server with a pod `p` that is ready (or not), on a node.
+/// Creates a server with a scheduled pod `p` whose Ready condition has the status `ready`.
 async fn with_pod(ready: &str) -> Api {
     let api = Api::new().await;
     api.post(&format!("{NAMESPACE}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
@@ -27,7 +27,7 @@ async fn patch(api: &Api, path: &str, patch: Value) {
     assert_eq!(code, 200, "{answer}");
 }
 
-/// A budget that its controller has looked at.
+/// Creates a PodDisruptionBudget with a reconciled status.
 async fn budget(api: &Api, name: &str, allowed: i64, more: Value) {
     let mut spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});
     spec.as_object_mut().expect("a map").extend(more.as_object().cloned().unwrap_or_default());
@@ -63,13 +63,13 @@ async fn a_budget_gives_what_it_has_and_no_more() {
     budget(&api, "b", 1, json!({})).await;
     let (code, _) = evict(&api, json!({"deleteOptions": {"dryRun": ["All"]}})).await;
     let path = format!("{BUDGETS}/b");
-    assert_eq!((code, &api.get(&path).await.1["status"]["disruptionsAllowed"]), (201, &json!(1)), "nothing happened");
+    assert_eq!((code, &api.get(&path).await.1["status"]["disruptionsAllowed"]), (201, &json!(1)), "a dry run does not consume the budget");
     assert_eq!(evict(&api, json!({})).await.0, 201);
     let status = api.get(&path).await.1["status"].clone();
     assert_eq!(status["disruptionsAllowed"], 0);
     assert!(status["disruptedPods"]["p"].is_string());
     assert_eq!(status["conditions"][0]["reason"], "InsufficientPods");
-    assert_eq!(evict(&api, json!({})).await.0, 201, "a pod that is ending goes on ending");
+    assert_eq!(evict(&api, json!({})).await.0, 201, "a terminating pod can be evicted again");
 
     let api = with_pod("True").await;
     budget(&api, "b", 0, json!({})).await;
@@ -89,7 +89,7 @@ async fn a_budget_gives_what_it_has_and_no_more() {
 async fn pods_that_are_not_ready_go_by_the_policy() {
     let api = with_pod("False").await;
     budget(&api, "b", 0, json!({})).await;
-    assert_eq!(evict(&api, json!({})).await.0, 201, "the others are healthy enough");
+    assert_eq!(evict(&api, json!({})).await.0, 201, "enough other pods are healthy");
     for (policy, code) in [("IfHealthyBudget", 429), ("AlwaysAllow", 201)] {
         let api = with_pod("False").await;
         budget(&api, "b", 0, json!({"unhealthyPodEvictionPolicy": policy})).await;
@@ -100,7 +100,7 @@ async fn pods_that_are_not_ready_go_by_the_policy() {
     budget(&api, "b", 0, json!({})).await;
     patch(&api, &format!("{BUDGETS}/b/status"), json!({"status": {"currentHealthy": 0}})).await;
     patch(&api, &format!("{NAMESPACE}/pods/p/status"), json!({"status": {"phase": "Pending"}})).await;
-    assert_eq!(evict(&api, json!({})).await.0, 201, "what never ran is no loss");
+    assert_eq!(evict(&api, json!({})).await.0, 201, "a pending pod ignores the budget");
 }
 
 #[tokio::test]
@@ -122,5 +122,5 @@ async fn an_evictions_options_are_those_of_a_deletion() {
     assert_eq!(code, 201, "{answer}");
     let (code, pod) = api.get(&format!("{NAMESPACE}/pods/p")).await;
     let grace = &pod["metadata"]["deletionGracePeriodSeconds"];
-    assert_eq!((code, grace), (200, &json!(1)), "less than none is a second, not force: {pod}");
+    assert_eq!((code, grace), (200, &json!(1)), "a negative grace period means one second, not force deletion: {pod}");
 }

@@ -1,4 +1,4 @@
-//! Flow control, as clients see it.
+//! API Priority and Fairness, as clients see it.
 
 #[expect(dead_code, reason = "not every suite needs everything")]
 mod common;
@@ -21,7 +21,7 @@ async fn uid(api: &Api, path: &str) -> Value {
     api.get(&format!("{GROUP}/{path}")).await.1["metadata"]["uid"].clone()
 }
 
-/// Waits until a look gives what is wanted.
+/// Polls until `condition` returns true.
 async fn eventually(mut look: impl AsyncFnMut() -> bool) {
     for _ in 0..500 {
         if look().await {
@@ -29,7 +29,7 @@ async fn eventually(mut look: impl AsyncFnMut() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("it does not come to that");
+    panic!("timed out waiting for the condition");
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn an_answer_says_which_schema_and_level_its_request_had_and_changes_hold_
     let level = uid(&api, "prioritylevelconfigurations/global-default").await;
     assert_eq!(header(&answer, "x-kubernetes-pf-prioritylevel-uid"), level);
 
-    // A level that answers nothing, for ann.
+    // A priority level that rejects every request, for the user `ann`.
     let limited = json!({"nominalConcurrencyShares": 0, "limitResponse": {"type": "Reject"}});
     let level = json!({"metadata": {"name": "closed"}, "spec": {"type": "Limited", "limited": limited}});
     let (code, answer) = api.post(&format!("{GROUP}/prioritylevelconfigurations"), &level).await;
@@ -61,7 +61,7 @@ async fn an_answer_says_which_schema_and_level_its_request_had_and_changes_hold_
     let answer = get_as(&api, ann(), "/api/v1/pods").await;
     assert_eq!(answer.headers()["retry-after"], "1");
     assert_eq!(header(&answer, "x-kubernetes-pf-flowschema-uid"), uid(&api, "flowschemas/ann").await);
-    assert_eq!(get_as(&api, Identity::new("bob", &[]), "/api/v1/pods").await.status(), 403, "others go on");
+    assert_eq!(get_as(&api, Identity::new("bob", &[]), "/api/v1/pods").await.status(), 403, "other users are not throttled");
     assert_eq!(get_as(&api, ann(), "/healthz").await.status(), 200, "probes are exempt");
     let metrics = get_as(&api, Identity::admin(), "/metrics").await.into_body().collect().await.expect("a body");
     let metrics = String::from_utf8_lossy(&metrics.to_bytes()).into_owned();

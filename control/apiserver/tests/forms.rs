@@ -1,4 +1,4 @@
-//! The forms of bodies: protobuf, YAML, pretty JSON, lists and errors in each.
+//! Body encodings (protobuf, YAML and pretty JSON) for objects, lists and errors.
 
 #[expect(dead_code, reason = "other tests of this crate use the rest")]
 mod common;
@@ -29,7 +29,7 @@ impl Client {
         Self { api: Api::new().await, protobuf: Protobuf::build(&Schema::build()) }
     }
 
-    /// Code, content type and body of an answer.
+    /// Sends a request and returns the response's status code, content type and body.
     async fn ask(&self, method: Method, path: &str, accept: &str, body: Vec<u8>) -> (u16, String, Bytes) {
         let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, PROTOBUF).header(ACCEPT, accept);
         let request = request.body(Full::new(body.into())).expect("a request");
@@ -39,7 +39,7 @@ impl Client {
         (code, kind, answer.into_body().collect().await.expect("a body").to_bytes())
     }
 
-    /// An answer in protobuf, as JSON.
+    /// Sends a protobuf request and decodes the protobuf response to JSON.
     async fn speak(&self, method: Method, path: &str, body: Vec<u8>) -> (u16, Value) {
         let (code, kind, bytes) = self.ask(method, path, PROTOBUF, body).await;
         assert_eq!(kind, PROTOBUF, "{path}: {}", String::from_utf8_lossy(&bytes));
@@ -84,7 +84,7 @@ async fn objects_are_written_and_read_in_protobuf() {
     assert_eq!((code, gone["status"].as_str()), (200, Some("Success")));
 }
 
-/// Makes a deployment as people write it, with fields that say nothing; as it is answered.
+/// Creates a Deployment with explicit zero-valued fields and returns the response.
 async fn deployment(api: &Api) -> Value {
     let amount = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
     let env = json!([{"name": "X", "value": ""}, {"name": "Y", "valueFrom": amount}]);
@@ -111,14 +111,14 @@ async fn fields_that_go_leaves_out_are_never_stored() {
     ] {
         assert_eq!(api.send(Method::PATCH, &one, kind, patch.to_string()).await, (200, made.clone()), "{kind}");
     }
-    // Who applies a field owns it all the same.
+    // A manager that applies a zero value still owns the field.
     let config = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"},
         "spec": {"paused": false}});
     let (path, kind) = (format!("{one}?fieldManager=a"), "application/apply-patch+yaml");
     let (code, applied) = api.send(Method::PATCH, &path, kind, config.to_string()).await;
     assert_eq!((code, &applied["spec"]), (200, &made["spec"]), "{applied}");
     assert!(applied["metadata"]["managedFields"].to_string().contains("f:paused"), "{applied}");
-    assert_eq!(api.send(Method::PATCH, &path, kind, config.to_string()).await, (200, applied), "nothing new");
+    assert_eq!(api.send(Method::PATCH, &path, kind, config.to_string()).await, (200, applied), "a repeated apply is a no-op");
 }
 
 #[tokio::test]
@@ -136,9 +136,9 @@ async fn fields_that_go_always_writes_are_always_there() {
         let one = format!("{path}/a");
         assert_eq!(client.speak(Method::GET, &one, vec![]).await, (200, made.clone()), "the same in protobuf");
         let again = client.api.send(Method::PUT, &one, "application/json", object.to_string()).await;
-        assert_eq!(again, (200, made), "to leave it out is no change");
+        assert_eq!(again, (200, made), "omitting the field is a no-op");
     }
-    // Controllers count on the parents of what they add.
+    // Controllers' JSON patches rely on the parent fields being present.
     let patch = json!([{"op": "add", "path": "/status/loadBalancer/ingress", "value": [{"ip": "10.0.0.1"}]}]);
     let path = format!("{ingresses}/a/status");
     let (code, told) = client.api.send(Method::PATCH, &path, "application/json-patch+json", patch.to_string()).await;
@@ -150,7 +150,7 @@ async fn what_an_earlier_version_stored_in_another_form_does_not_change() {
     let api = Api::new().await;
     let made = deployment(&api).await;
     let key = Bytes::from_static(b"/registry/deployments/default/d");
-    let stored = api.store.snapshot().get(&key).expect("it is there").value.clone();
+    let stored = api.store.snapshot().get(&key).expect("the stored object").value.clone();
     let stored = String::from_utf8(stored.to_vec()).expect("text");
     let earlier = stored.replacen(r#""containers":"#, r#""hostNetwork":false,"containers":"#, 1);
     let earlier = earlier.replacen(r#","divisor":"0""#, "", 1);
@@ -247,7 +247,7 @@ async fn tables_are_json_and_metadata_is_either() {
         let list = client.protobuf.decode(&bytes, None).expect("decodes").value;
         assert_eq!(list["apiVersion"], format!("meta.k8s.io/{version}"));
         let one = list["items"].as_array().expect("items").iter().find(|item| item["metadata"]["name"] == "one");
-        assert_eq!(one.expect("is there")["metadata"]["labels"], json!({"a": "b"}));
+        assert_eq!(one.expect("the listed item")["metadata"]["labels"], json!({"a": "b"}));
     }
 }
 
@@ -284,7 +284,7 @@ async fn people_get_lines_and_yaml() {
     assert!(kind == "application/yaml" && text.contains("kind: ConfigMapList"), "{text}");
 }
 
-/// Reads a watch until so many events have come; all of them as JSON.
+/// Reads at least `count` watch events and returns them as JSON.
 async fn watched(client: &Client, path: &str, accept: &str, count: usize) -> Vec<Value> {
     let request = Request::get(path).header(ACCEPT, accept).body(Full::default()).expect("a request");
     let answer = client.api.raw(Identity::admin(), request).await;
@@ -293,7 +293,7 @@ async fn watched(client: &Client, path: &str, accept: &str, count: usize) -> Vec
     let (mut pieces, mut bytes, mut events) = (Box::pin(answer.into_body().into_data_stream()), Vec::new(), Vec::new());
     while events.len() < count {
         let piece = tokio::time::timeout(Duration::from_secs(5), pieces.next()).await.expect("in time");
-        bytes.extend_from_slice(&piece.expect("a piece").expect("bytes"));
+        bytes.extend_from_slice(&piece.expect("a chunk").expect("bytes"));
         loop {
             let end = if binary {
                 bytes.get(..4).map(|length| 4 + u32::from_be_bytes(length.try_into().expect("four")) as usize)
@@ -312,7 +312,7 @@ async fn watched(client: &Client, path: &str, accept: &str, count: usize) -> Vec
     events
 }
 
-/// An event in protobuf, which has no envelope of its own.
+/// Decodes a protobuf watch event, adding the envelope that watch frames lack.
 fn event(client: &Client, frame: &[u8]) -> Value {
     let mut body = b"k8s\0\x0a\x10\x0a\x02v1\x12\x0aWatchEvent".to_vec();
     body.push(0x12);
@@ -337,7 +337,7 @@ async fn watches_say_the_same_in_every_form() {
     let told: Vec<String> =
         plain.iter().map(|e| format!("{} {}", e["type"], e["object"]["metadata"]["name"])).collect();
     assert_eq!(told, [r#""ADDED" "one""#, r#""ADDED" "two""#, r#""DELETED" "one""#]);
-    // Twice: made, and found made.
+    // The first pass encodes the events; the second reads the cached encodings.
     for _ in 0..2 {
         let binary = watched(&client, &path, PROTOBUF, 3).await;
         for (left, right) in plain.iter().zip(&binary) {
@@ -372,7 +372,7 @@ async fn a_large_state_comes_in_pieces_before_what_changes() {
     for accept in ["application/json", PROTOBUF] {
         let path =
             format!("{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true");
-        // The maps, the authority's certificate if it is there, and the bookmark.
+        // The ConfigMaps, the root CA ConfigMap if it exists, and the bookmark.
         let events = watched(&client, &path, accept, 301).await;
         let names: Vec<&str> = events.iter().filter_map(|e| e["object"]["metadata"]["name"].as_str()).collect();
         let ours = names.iter().filter(|name| name.starts_with('m')).count();

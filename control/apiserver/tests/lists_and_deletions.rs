@@ -77,7 +77,7 @@ async fn a_watch_begins_where_it_is_told() {
     assert_eq!(api.watched(&format!("{MAPS}?watch=1&resourceVersion=0"), 2).await, ["ADDED a", "ADDED b"]);
     assert_eq!(api.watched("/api/v1/watch/namespaces/default/configmaps/b", 1).await, ["ADDED b"]);
     let query = "watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan&timeoutSeconds=1";
-    assert_eq!(api.get(&format!("{MAPS}?{query}")).await.1, json!(""), "nothing happens after now");
+    assert_eq!(api.get(&format!("{MAPS}?{query}")).await.1, json!(""), "no initial events are sent");
     let path = "/api/v1/namespaces?watch=1&fieldSelector=metadata.name%3Ddefault";
     assert_eq!(api.watched(path, 1).await, ["ADDED default"]);
 }
@@ -91,7 +91,7 @@ async fn a_collection_is_deleted_as_its_list_shows_it() {
     assert_eq!(names(&api.delete(&format!("{MAPS}?dryRun=All")).await.1), ["b", "c"]);
     assert_eq!(names(&api.delete(MAPS).await.1), ["b", "c"]);
     assert_eq!(names(&api.get(MAPS).await.1), [""; 0]);
-    assert_eq!(api.delete("/api/v1/configmaps").await.0, 405, "of all namespaces");
+    assert_eq!(api.delete("/api/v1/configmaps").await.0, 405, "deleting across all namespaces is not allowed");
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn finalizers_say_what_becomes_of_dependents() {
     }
     let body = json!({"gracePeriodSeconds": 5}).to_string();
     let path = format!("{MAPS}/a?gracePeriodSeconds=6");
-    assert_eq!(api.send(Method::DELETE, &path, JSON, body).await.0, 400, "which of the two?");
+    assert_eq!(api.send(Method::DELETE, &path, JSON, body).await.0, 400, "conflicting grace periods");
 }
 
 #[tokio::test]
@@ -144,5 +144,5 @@ async fn a_dry_run_of_a_deletion_shows_the_mark() {
     let show = if shown["kind"] == "Status" { &Value::Null } else { &shown["metadata"] };
     assert!(show["deletionTimestamp"].is_string(), "{shown}");
     assert_eq!(show["resourceVersion"], made["metadata"]["resourceVersion"]);
-    assert_eq!(api.get(path).await.1["metadata"].get("deletionTimestamp"), None, "nothing happened");
+    assert_eq!(api.get(path).await.1["metadata"].get("deletionTimestamp"), None, "a dry run is not persisted");
 }

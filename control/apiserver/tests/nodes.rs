@@ -1,4 +1,4 @@
-//! What a node may do: what its own pods need, over HTTP in process.
+//! Node authorization and NodeRestriction admission, over in-process HTTP.
 
 #[expect(dead_code, reason = "not every suite needs everything")]
 mod common;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const MERGE: &str = "application/merge-patch+json";
 
-/// Sends a request as a node: code and message.
+/// Sends a request as `node` and returns the status code and message.
 async fn send(api: &Api, node: &str, method: Method, path: &str, body: &Value) -> String {
     let kind = if method == Method::PATCH { MERGE } else { "application/json" };
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, kind);
@@ -26,7 +26,7 @@ async fn send(api: &Api, node: &str, method: Method, path: &str, body: &Value) -
     let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
     let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let message = answer["message"].as_str().unwrap_or_default();
-    // Why is at the end; what comes before is the same for all.
+    // Keep only the reason at the end of the message; the prefix is boilerplate.
     let why = message.split_once("is forbidden: ").map_or(message, |(_, why)| why);
     let why = why.rsplit_once(": ").map_or(why, |(_, why)| if why.is_empty() { "" } else { why });
     format!("{code} {why}")
@@ -42,7 +42,7 @@ async fn made(api: &Api, path: &str, object: &Value) -> Value {
     answer
 }
 
-/// A pod `p` on node `n` with what it uses, and things that it does not use.
+/// Creates a pod `p` on node `n`, the objects that it references, and some that it does not.
 async fn furnished() -> Api {
     let api = Api::new().await;
     let namespace = "/api/v1/namespaces/default";
@@ -139,7 +139,7 @@ async fn a_node_reads_what_its_pods_use() {
         /api/v1/persistentvolumes/none 403 no relationship found between node 'n' and this object"#]]
     .assert_eq(&lines.join("\n"));
     api.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await;
-    assert!(get(&api, "n", &paths[0]).await.starts_with("403 "), "the pod that used it is gone");
+    assert!(get(&api, "n", &paths[0]).await.starts_with("403 "), "the referencing pod was deleted");
 }
 
 #[tokio::test]
@@ -380,7 +380,7 @@ async fn a_node_makes_pods_known_that_have_no_rights() {
         "ownerReferences": [owner]}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "x"}]}});
     let with = |path: &str, value: Value| {
         let mut pod = pod.clone();
-        *pod.pointer_mut(path).expect("a place") = value;
+        *pod.pointer_mut(path).expect("an existing field") = value;
         pod
     };
     let mounting = |volume: Value| {
@@ -424,9 +424,9 @@ async fn a_node_makes_pods_known_that_have_no_rights() {
     assert_eq!(
         (&stored["spec"]["serviceAccountName"], &stored["spec"]["volumes"]),
         (&Value::Null, &Value::Null),
-        "as it is"
+        "no ServiceAccount or token volume is injected"
     );
-    // Somebody else may give such a pod what it wants, and its node gets nothing by it.
+    // An administrator may create a mirror pod with such references, but they grant its node no access.
     let admins = mounting(json!({"name": "v", "configMap": {"name": "other"}}));
     api.delete(&format!("{PODS}/static-n?gracePeriodSeconds=0")).await;
     made(&api, PODS, &admins).await;
@@ -470,5 +470,5 @@ async fn nodes_of_an_older_cluster_lose_what_they_had() {
     assert_eq!(again.get(path).await.1["subjects"], json!([ann]));
     let revision = again.store.snapshot().revision();
     let third = Api::with(Some((api.store.clone(), std::sync::Arc::clone(&api.pki))), common::NoNodes).await;
-    assert_eq!(third.store.snapshot().revision(), revision, "once");
+    assert_eq!(third.store.snapshot().revision(), revision, "a second restart writes nothing");
 }

@@ -1,4 +1,4 @@
-//! Objects that the API server makes at its start, and subresources that kinds have rules for.
+//! Bootstrap objects that the API server creates at startup, and kind-specific subresources.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -80,10 +80,10 @@ async fn a_request_for_a_certificate_is_approved_at_its_path() {
     let kind = "application/merge-patch+json";
     let (code, answer) = api.send(Method::PATCH, &format!("{path}/a/approval"), kind, patch).await;
     assert_eq!((code, &answer["metadata"]["annotations"]), (200, &json!({"by": "ann"})), "{answer}");
-    assert_eq!(answer["metadata"].get("finalizers"), None, "who approves does not keep the request");
+    assert_eq!(answer["metadata"].get("finalizers"), None, "an approval cannot add finalizers");
 }
 
-/// Bytes as JSON has them.
+/// Encodes bytes as a base64 JSON string.
 fn encoded(bytes: &[u8]) -> Value {
     use base64::Engine;
     base64::engine::general_purpose::STANDARD.encode(bytes).into()

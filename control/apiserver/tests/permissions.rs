@@ -1,4 +1,4 @@
-//! Who may do what: roles, bindings, reviews, impersonation and tokens, over HTTP in process.
+//! RBAC, access reviews, impersonation and ServiceAccount tokens, over in-process HTTP.
 
 #[expect(dead_code, reason = "not every suite watches or needs a listening server")]
 mod common;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const CLUSTER_ADMIN: &str = "cluster-admin";
 
-/// Sends a request as somebody: the code and the answer.
+/// Sends a request as `user` and returns the status code and response body.
 async fn send(api: &Api, user: &Identity, method: Method, path: &str, body: &Value) -> (u16, Value) {
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
     let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -58,7 +58,7 @@ fn binding(kind: &str, name: &str, role: (&str, &str), user: &str) -> Value {
     )
 }
 
-/// Gives `user` a role of these rules in the whole cluster.
+/// Grants `rules` to `user` through a ClusterRole and ClusterRoleBinding.
 async fn give(api: &Api, user: &str, rules: &[Value]) {
     let name = format!("of-{user}");
     let role = object("ClusterRole", &name, &json!({"rules": rules}));
@@ -67,7 +67,7 @@ async fn give(api: &Api, user: &str, rules: &[Value]) {
     let binding = binding("ClusterRoleBinding", &name, ("ClusterRole", &name), user);
     let (code, answer) = api.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
     assert_eq!(code, 201, "{answer}");
-    assert_eq!(answer["subjects"][0]["apiGroup"], "rbac.authorization.k8s.io", "a default");
+    assert_eq!(answer["subjects"][0]["apiGroup"], "rbac.authorization.k8s.io", "apiGroup is defaulted");
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn a_binding_counts_from_its_commit_to_its_end() {
     let elsewhere = send(&api, &ann, Method::GET, "/api/v1/pods", &Value::Null).await;
     assert_eq!(elsewhere.0, 403);
     api.delete(&format!("{roles}/b")).await;
-    // What happened in between is forgotten: the policy is read anew.
+    // Compaction discards the intermediate changes, so the policy is reloaded.
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
     assert_eq!(list().await, refused);
 }
@@ -153,7 +153,7 @@ async fn nobody_gives_what_he_does_not_have() {
     );
     assert_eq!(bind("c", ("Role", "gone")).await, "404 role.rbac.authorization.k8s.io \"gone\" not found");
 
-    // The verbs `escalate` and `bind` lift the checks.
+    // The `escalate` and `bind` verbs bypass the checks.
     give(&api, "boss", &[all]).await;
     let boss = Identity::new("boss", &[]);
     assert_eq!(send(&api, &boss, Method::POST, &roles, &role("more", &["*"])).await.0, 201);
@@ -390,7 +390,7 @@ async fn tokens_live_as_long_as_what_they_are_bound_to() {
 
     let (_, answer) = token(&api, "robot", json!({"audiences": ["vault", "x"]})).await;
     let foreign = answer["status"]["token"].as_str().expect("a token").to_owned();
-    assert!(whose(&api, &foreign, &[]).await["error"].is_string(), "not for us");
+    assert!(whose(&api, &foreign, &[]).await["error"].is_string(), "not issued for the API server's audience");
     assert_eq!(whose(&api, &foreign, &["vault", "y"]).await["audiences"], json!(["vault"]));
 
     let wrong = [
@@ -446,7 +446,7 @@ async fn secrets_hold_tokens_without_end() {
     };
     assert_eq!((text("namespace").as_str(), text("ca.crt").as_str()), ("default", api.pki.ca_pem()));
     assert_eq!(whose(&api, &text("token"), &[]).await["user"]["username"], "system:serviceaccount:default:robot");
-    // The day of its last use is noted, in a while.
+    // The last-used date label is written asynchronously.
     let used = async || {
         let labels = api.get(&format!("{secrets}/s")).await.1["metadata"]["labels"].clone();
         labels["kubernetes.io/legacy-token-last-used"].as_str().map(str::len)
@@ -499,7 +499,7 @@ async fn the_default_policy_heals_and_keeps_what_was_added() {
     assert_eq!(again.get(&format!("{RBAC}/clusterrolebindings/system:basic-user")).await.0, 200);
     let revision = again.store.snapshot().revision();
     let third = Api::with(Some((api.store.clone(), Arc::clone(&api.pki))), common::NoNodes).await;
-    assert_eq!(third.store.snapshot().revision(), revision, "a start that finds all in place writes nothing");
+    assert_eq!(third.store.snapshot().revision(), revision, "a restart with nothing to reconcile writes nothing");
     let (_, view) = third.get(&format!("{RBAC}/clusterroles/view")).await;
     assert!(view["rules"].as_array().is_some_and(|rules| rules.len() > 5), "aggregated: {view}");
 }
@@ -609,7 +609,7 @@ async fn what_creates_by_another_verb_needs_create() {
     let applied = answer(&api, &ann, request.body(Full::new(role.to_string().into())).expect("a request")).await;
     assert_eq!(message(&applied), refused);
     assert_eq!(send(&api, &Identity::admin(), Method::PUT, &path, &role).await.0, 201);
-    assert_eq!(send(&api, &ann, Method::PUT, &path, &role).await.0, 200, "there it is");
+    assert_eq!(send(&api, &ann, Method::PUT, &path, &role).await.0, 200, "the role exists, so update is sufficient");
 }
 
 #[tokio::test]
@@ -646,7 +646,7 @@ async fn approving_a_certificate_needs_more_than_writing_the_approval() {
     assert_eq!((code, &approved["status"]["conditions"][0]["type"]), (200, &json!("Approved")), "{approved}");
 }
 
-/// Asks for a token as a node.
+/// Requests a ServiceAccount token as `node`.
 async fn node_token(api: &Api, node: &str, account: &str, spec: Value) -> String {
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     let path = format!("/api/v1/namespaces/default/serviceaccounts/{account}/token");
@@ -702,7 +702,7 @@ async fn a_request_for_a_token_is_for_the_account_at_its_path() {
         api.post(&format!("/api/v1/namespaces/default/serviceaccounts/robot/token{query}"), &body).await
     };
     let (code, answer) = ask("?dryRun=All", json!({"name": "robot"})).await;
-    assert_eq!((code, &answer["status"]["token"]), (201, &json!("")), "nobody gets a token by a dry run: {answer}");
+    assert_eq!((code, &answer["status"]["token"]), (201, &json!("")), "a dry run issues no token: {answer}");
     assert!(answer["status"]["expirationTimestamp"].is_string(), "{answer}");
     assert_eq!(ask("?dryRun=Some", json!({})).await.0, 422);
     for (metadata, code) in [
@@ -719,7 +719,7 @@ async fn a_request_for_a_token_is_for_the_account_at_its_path() {
 /// Makes a stored object unreadable.
 async fn damage(api: &Api, key: &'static str) {
     let (key, value) = (bytes::Bytes::from_static(key.as_bytes()), bytes::Bytes::from_static(b"{"));
-    assert!(api.store.snapshot().get(&key).is_some(), "nothing is there");
+    assert!(api.store.snapshot().get(&key).is_some(), "the key does not exist");
     let put = corten_store::Op::Put { key, value, stamp: None, lease: 0 };
     api.store.transact(corten_store::Txn { compare: vec![], then: vec![put] }).await.expect("written");
 }
@@ -737,15 +737,15 @@ async fn deleting_what_cannot_be_read_needs_a_verb_of_its_own() {
     let option = "ignoreStoreReadErrorWithClusterBreakingPotential=true";
     let delete =
         async |query: &str| message(&send(&api, &ann, Method::DELETE, &format!("{path}?{query}"), &Value::Null).await);
-    assert!(delete("").await.starts_with("500 "), "it is damaged");
+    assert!(delete("").await.starts_with("500 "), "the object is corrupt");
     expect_test::expect![[r#"403 services "s" is forbidden: User "ann" cannot unsafe-delete-ignore-read-errors resource "services" in API group "" in the namespace "default""#]]
         .assert_eq(&delete(option).await);
     let all = format!("/api/v1/namespaces/default/services?{option}");
-    assert_eq!(send(&api, &ann, Method::DELETE, &all, &Value::Null).await.0, 422, "one by one");
+    assert_eq!(send(&api, &ann, Method::DELETE, &all, &Value::Null).await.0, 422, "the option is invalid for deletecollection");
     let (code, answer) = api.delete(&format!("{path}?{option}")).await;
     assert_eq!(code, 200, "{answer}");
     let mut again = service;
     again["spec"]["clusterIP"] = address;
     let (code, answer) = api.post("/api/v1/namespaces/default/services", &again).await;
-    assert_eq!(code, 201, "its address is free again: {answer}");
+    assert_eq!(code, 201, "the cluster IP was released: {answer}");
 }

@@ -1,4 +1,4 @@
-//! `/proxy` of pods, services and nodes, against a server that tells what it was asked.
+//! The `/proxy` subresource of pods, services and nodes, against an echo server.
 
 #[expect(dead_code, reason = "not every suite needs everything")]
 mod common;
@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Everything is the same server, which answers with what it was asked and by which address it was reached.
+/// Dialer that connects to an in-memory server, which echoes the request and the dialed address.
 struct Echo;
 
 #[async_trait]
@@ -37,10 +37,10 @@ impl NodeDialer for Echo {
     }
 }
 
-/// The length of a page that is short as long as it is compressed.
+/// Decompressed size of the gzip bomb page's padding.
 const BOMB: usize = 16 << 20;
 
-/// A server that changes the protocol although nobody asked.
+/// Starts a server that switches protocols without an upgrade request.
 fn surprising() -> Box<dyn NodeStream> {
     let (client, mut server) = tokio::io::duplex(1 << 10);
     tokio::spawn(async move {
@@ -78,17 +78,17 @@ async fn echo(
         });
         let answer =
             Response::builder().status(101).header(header::UPGRADE, "echo").header(header::CONNECTION, "upgrade");
-        return Ok(answer.body(Full::default()).expect("an answer"));
+        return Ok(answer.body(Full::default()).expect("a response"));
     }
     let (parts, body) = request.into_parts();
     if parts.uri.path() == "/moved" {
         let answer = Response::builder().status(302).header(header::LOCATION, "/there");
-        return Ok(answer.body(Full::default()).expect("an answer"));
+        return Ok(answer.body(Full::default()).expect("a response"));
     }
     if parts.uri.path() == "/page" {
         let answer = Response::builder().header(header::CONTENT_TYPE, "text/html; charset=utf-8");
         let answer = answer.header("access-control-allow-origin", "*");
-        return Ok(answer.body(Full::new("<a href=\"/rewriteme\">test</a>".into())).expect("an answer"));
+        return Ok(answer.body(Full::new("<a href=\"/rewriteme\">test</a>".into())).expect("a response"));
     }
     if parts.uri.path() == "/bomb" {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -96,7 +96,7 @@ async fn echo(
         let page = encoder.finish().expect("compressed");
         let answer = Response::builder().header(header::CONTENT_TYPE, "text/html");
         let answer = answer.header(header::CONTENT_ENCODING, "gzip");
-        return Ok(answer.body(Full::new(page.into())).expect("an answer"));
+        return Ok(answer.body(Full::new(page.into())).expect("a response"));
     }
     let headers: serde_json::Map<String, Value> = parts
         .headers
@@ -110,7 +110,7 @@ async fn echo(
     });
     let answer =
         Response::builder().header("x-own", "yes").header(header::CONNECTION, "x-secret").header("x-secret", "1");
-    Ok(answer.body(Full::new(told.to_string().into())).expect("an answer"))
+    Ok(answer.body(Full::new(told.to_string().into())).expect("a response"))
 }
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -190,7 +190,7 @@ async fn everything_but_secrets_is_handed_on() {
         let request = request.header("connection", "x-hop").header("x-hop", "1");
         let answer = api.raw(Identity::admin(), request.body(Full::new("text".into())).expect("a request")).await;
         assert_eq!((answer.status().as_u16(), answer.headers()["x-own"].as_bytes()), (200, &b"yes"[..]), "{method}");
-        assert!(!answer.headers().contains_key("x-secret"), "about one connection");
+        assert!(!answer.headers().contains_key("x-secret"), "hop-by-hop headers are stripped");
         let told = answer.into_body().collect().await.expect("a body").to_bytes();
         let told: Value = serde_json::from_slice(&told).expect("JSON");
         assert_eq!((&told["method"], &told["body"]), (&json!(method.as_str()), &json!("text")));
@@ -215,7 +215,7 @@ async fn redirects_stay_below_the_proxy() {
     assert_eq!(ask(&format!("{PODS}/p/proxy?x=1")).await, (301, format!("{PODS}/p/proxy/?x=1")));
     assert_eq!(ask(&format!("{PODS}/p/proxy/moved")).await, (302, format!("{PODS}/p/proxy/there")));
     let (code, told) = api.post(&format!("{PODS}/p/proxy"), &json!({})).await;
-    assert_eq!((code, &told["uri"]), (200, &json!("/")), "only what can be asked again is sent elsewhere");
+    assert_eq!((code, &told["uri"]), (200, &json!("/")), "a POST is proxied, not redirected");
 }
 
 #[tokio::test]
@@ -303,9 +303,9 @@ async fn a_path_whose_end_is_unclear_leads_nowhere() {
     ] {
         assert_eq!(api.get(path).await.0, 404, "{path}");
     }
-    assert_eq!(api.get(&format!("{PODS}/p/proxy/a%2Fb")).await.1["uri"], "/a%2Fb", "below, it is as it is");
+    assert_eq!(api.get(&format!("{PODS}/p/proxy/a%2Fb")).await.1["uri"], "/a%2Fb", "the path after /proxy is passed unchanged");
     let (code, answer) =
         api.post("/api/v1/watch/namespaces/default/configmaps", &json!({"metadata": {"name": "a"}})).await;
-    assert_eq!(code, 405, "only watched there: {answer}");
+    assert_eq!(code, 405, "/watch paths allow only GET: {answer}");
     assert_eq!(api.delete("/api/v1/watch/namespaces/default/pods/p").await.0, 405);
 }

@@ -1,4 +1,4 @@
-//! Kinds that are served in other ways than the plain one: views of a hub, kinds that are not stored, PUT that creates.
+//! Kinds with special handling: views of a hub version, virtual (unstored) kinds, and create on PUT.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -49,7 +49,7 @@ async fn one_event_has_two_shapes() {
     assert_eq!((&list["apiVersion"], &list["kind"]), (&json!("events.k8s.io/v1"), &json!("EventList")));
     let notes: Vec<&Value> = list["items"].as_array().expect("items").iter().map(|item| &item["note"]).collect();
     assert_eq!(notes, ["patched"]);
-    assert_eq!(api.get(&format!("{CORE}?fieldSelector=regarding.name%3Db")).await.0, 400, "the hub has other names");
+    assert_eq!(api.get(&format!("{CORE}?fieldSelector=regarding.name%3Db")).await.0, 400, "the core group uses different field names");
     assert_eq!(api.watched(&format!("{GROUPED}?watch=1"), 2).await, ["ADDED a", "ADDED b"]);
     let (code, _) = api.delete(&path).await;
     assert_eq!((code, api.get(&format!("{CORE}/b")).await.0), (200, 404));
@@ -114,13 +114,13 @@ async fn a_put_creates_where_upstream_allows_it() {
     known["metadata"]["uid"] = "11111111-2222-3333-4444-555555555555".into();
     known["metadata"]["name"] = "gone".into();
     let gone = "/apis/coordination.k8s.io/v1/namespaces/default/leases/gone";
-    assert_eq!(api.send(Method::PUT, gone, JSON, known.to_string()).await.0, 409, "that one is not there any more");
+    assert_eq!(api.send(Method::PUT, gone, JSON, known.to_string()).await.0, 409, "a PUT with a UID does not create");
     assert_eq!(api.send(Method::PUT, &other, JSON, lease.to_string()).await.0, 400, "another name");
     let map = json!({"metadata": {"name": "m"}});
     assert_eq!(api.send(Method::PUT, "/api/v1/namespaces/default/configmaps/m", JSON, map.to_string()).await.0, 404);
 }
 
-/// Nodes that know what they and their pods use, and one that says nothing.
+/// Dialer for fake kubelets that report node and pod usage. The node `silent` is unreachable.
 struct Measuring;
 
 #[async_trait]
@@ -138,7 +138,7 @@ impl NodeDialer for Measuring {
                 if request.uri().path() == "/stats/usage/node" {
                     answer["usage"] = json!({"cpu": "250000000n", "memory": "2048Ki"});
                 } else {
-                    // It speaks of every pod that there is, although only some are its own.
+                    // Reports every pod, including those on other nodes.
                     let usage = json!({"cpu": "1500000n", "memory": "1024Ki"});
                     let pod = |uid: &String| {
                         let mut pod = measured.clone();
@@ -146,7 +146,7 @@ impl NodeDialer for Measuring {
                         pod["containers"] = json!([{"name": "a", "usage": usage}, {"name": "b", "usage": usage}]);
                         pod
                     };
-                    let uids = UIDS.lock().expect("sound").clone();
+                    let uids = UIDS.lock().expect("not poisoned").clone();
                     answer = json!({"items": uids.iter().map(pod).collect::<Vec<_>>()});
                 }
                 let body = http_body_util::Full::<bytes::Bytes>::new(answer.to_string().into());
@@ -159,7 +159,7 @@ impl NodeDialer for Measuring {
     }
 }
 
-/// Of the pods that nodes speak of.
+/// UIDs of the pods that the fake kubelets report.
 static UIDS: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn what_nodes_and_pods_use_is_asked_of_the_nodes() {
             "spec": {"nodeName": node, "containers": [{"name": "a", "image": "web:1"}, {"name": "b", "image": "web:1"}]}});
         let (code, made) = api.post("/api/v1/namespaces/default/pods", &pod).await;
         assert_eq!(code, 201, "{made}");
-        UIDS.lock().expect("sound").push(made["metadata"]["uid"].as_str().expect("a UID").to_owned());
+        UIDS.lock().expect("not poisoned").push(made["metadata"]["uid"].as_str().expect("a UID").to_owned());
     }
     let (code, nodes) = api.get(&format!("{METRICS}/nodes")).await;
     assert_eq!(
@@ -192,7 +192,7 @@ async fn what_nodes_and_pods_use_is_asked_of_the_nodes() {
         let items = list["items"].as_array().cloned().unwrap_or_default();
         items.iter().filter_map(|item| item["metadata"]["name"].as_str().map(str::to_owned)).collect::<Vec<_>>()
     };
-    // `loud` may not speak of a pod of `silent`.
+    // Metrics that `loud` reports for a pod on `silent` are ignored.
     assert_eq!(names("pods").await, ["web"]);
     assert_eq!(names("namespaces/default/pods?labelSelector=app%3Dweb").await, ["web"]);
     assert_eq!(names("namespaces/default/pods?labelSelector=app%3Dother").await, [""; 0]);

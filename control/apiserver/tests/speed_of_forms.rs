@@ -1,5 +1,5 @@
-//! How long lists and watches take in each form. Run with
-//! `cargo nextest run --release -p corten-apiserver --test speed_of_forms --run-ignored all --no-capture`.
+//! List and watch benchmarks for each encoding. Run with `cargo nextest run --release -p corten-apiserver --test
+//! speed_of_forms --run-ignored all --no-capture`.
 
 #[expect(dead_code, reason = "other tests of this crate use the rest")]
 mod common;
@@ -24,7 +24,7 @@ const FORMS: [(&str, &str); 6] = [
     ("YAML", "application/yaml"),
 ];
 
-#[expect(clippy::print_stdout, reason = "it is for people")]
+#[expect(clippy::print_stdout, reason = "benchmark output")]
 fn tell(what: &str, figure: &str) {
     println!("{what:<44} {figure}");
 }
@@ -38,7 +38,7 @@ async fn fill(api: &Api, count: usize) {
 }
 
 #[tokio::test]
-#[ignore = "measures"]
+#[ignore = "benchmark"]
 async fn lists() {
     let api = Api::new().await;
     fill(&api, 5000).await;
@@ -65,7 +65,7 @@ async fn lists() {
 }
 
 #[tokio::test]
-#[ignore = "measures"]
+#[ignore = "benchmark"]
 async fn watches() {
     const UPDATES: usize = 500;
     for (name, accept) in &FORMS[..3] {
@@ -94,7 +94,7 @@ async fn watches() {
             let all = futures::future::join_all(all);
             tokio::time::timeout(Duration::from_secs(100), all).await.expect("in time");
             let (events, taken) = (watchers * UPDATES, start.elapsed());
-            #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+            #[expect(clippy::cast_precision_loss, reason = "an approximate rate")]
             let rate = events as f64 / taken.as_secs_f64();
             tell(&format!("{watchers} watchers x {UPDATES} as {name}"), &format!("{taken:?}, {rate:.0} events/s"));
         }

@@ -1,4 +1,4 @@
-//! What is no object: discovery, documents, health, metrics.
+//! Non-resource endpoints: discovery, OpenAPI, health checks and metrics.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -27,7 +27,7 @@ async fn resources_are_listed_by_name_with_what_is_stored() {
         let all = list["resources"].as_array().into_iter().flatten();
         all.into_iter().find(|resource| resource["name"] == name).cloned().unwrap_or_default()
     };
-    assert_eq!(find(&core, "configmaps")["storageVersionHash"], "qFsyl6wFWjQ=", "upstream's own");
+    assert_eq!(find(&core, "configmaps")["storageVersionHash"], "qFsyl6wFWjQ=", "matches upstream's hash");
     let (_, grouped) = api.get("/apis/events.k8s.io/v1").await;
     assert_eq!(
         find(&grouped, "events")["storageVersionHash"],
@@ -104,7 +104,7 @@ async fn health_is_told_check_by_check() {
     let (code, refused) = text(&api, "/readyz").await;
     assert_eq!(code, 500);
     assert!(refused.contains("[-]shutdown failed: reason withheld\n") && refused.ends_with("readyz check failed\n"));
-    assert_eq!(text(&api, "/livez").await.0, 200, "it lives until it is gone");
+    assert_eq!(text(&api, "/livez").await.0, 200, "liveness passes during shutdown");
     let (_, indicators) = text(&api, "/metrics/slis").await;
     assert!(indicators.contains("kubernetes_healthcheck{name=\"shutdown\",type=\"readyz\"} 0"), "{indicators}");
 }
@@ -132,10 +132,10 @@ async fn requests_are_counted_by_what_they_are() {
     assert_eq!(line(total, &[of, "verb=\"GET\"", "code=\"404\""]), "1");
     assert_eq!(line("apiserver_longrunning_requests{", &[of, "verb=\"WATCH\""]), "1");
     assert_eq!(line("apiserver_watch_events_total{", &[of]), "1");
-    // With the one that tells since when tokens are tracked.
+    // Includes the ConfigMap that records when legacy token tracking started.
     assert_eq!(line("apiserver_storage_objects{", &[of]), "2");
     assert_eq!(line("apiserver_request_duration_seconds_count{", &[of, "verb=\"GET\""]), "2");
     assert_ne!(line("process_resident_memory_bytes", &[]), "none");
     drop(open);
-    assert!(text(&api, "/metrics").await.1.contains("verb=\"WATCH\",version=\"v1\"} 0"), "it is over");
+    assert!(text(&api, "/metrics").await.1.contains("verb=\"WATCH\",version=\"v1\"} 0"), "the watch has ended");
 }

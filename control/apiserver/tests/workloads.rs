@@ -1,4 +1,4 @@
-//! Kinds that run pods, as clients see them.
+//! Workload kinds, as clients see them.
 
 #[expect(dead_code, reason = "not every suite needs a listening server")]
 mod common;
@@ -39,7 +39,7 @@ async fn an_autoscaler_is_one_object_in_two_versions() {
     assert_eq!(code, 200, "{answer}");
     let (_, new) = api.get(&format!("{V2}/b")).await;
     assert_eq!((&new["spec"]["maxReplicas"], &new["spec"]["metrics"]), (&json!(9), &json!([metric])));
-    assert_eq!(new["metadata"].get("annotations"), None, "version 2 needs none");
+    assert_eq!(new["metadata"].get("annotations"), None, "v2 needs no conversion annotations");
 
     let (_, group) = api.get("/apis/autoscaling").await;
     assert_eq!(group["preferredVersion"]["version"], "v2");

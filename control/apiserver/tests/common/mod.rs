@@ -1,4 +1,4 @@
-//! A server in memory, and requests to it in process.
+//! In-memory API server and in-process request helpers.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,7 +23,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-/// Nothing is reached.
+/// Dialer that always fails.
 pub(crate) struct NoNodes;
 
 #[async_trait]
@@ -33,7 +33,7 @@ impl NodeDialer for NoNodes {
     }
 }
 
-/// An empty store and new keys.
+/// Creates an empty store and a new PKI.
 async fn fresh() -> (Store, Arc<Pki>) {
     let clock = Clock::system();
     let options =
@@ -48,7 +48,7 @@ async fn fresh() -> (Store, Arc<Pki>) {
     (store, Arc::new(Pki::ephemeral(&options, clock.now()).expect("keys")))
 }
 
-/// A server without nodes.
+/// In-memory API server under test, without nodes by default.
 pub(crate) struct Api {
     pub(crate) server: Arc<Server>,
     pub(crate) store: Store,
@@ -60,7 +60,7 @@ impl Api {
         Self::with(None, NoNodes).await
     }
 
-    /// A server that reaches nodes and pods by this dialer, over a store that may hold a cluster already.
+    /// Creates a server that uses `dialer` to reach nodes and pods. `cluster` supplies an existing store and PKI.
     pub(crate) async fn with(cluster: Option<(Store, Arc<Pki>)>, dialer: impl NodeDialer) -> Self {
         let (store, pki) = match cluster {
             Some(cluster) => cluster,
@@ -112,7 +112,7 @@ impl Api {
         self.send(Method::DELETE, path, "application/json", "").await
     }
 
-    /// The first lines of a watch, as `TYPE name`.
+    /// Returns the first watch events (at least `count`), each as `TYPE name`.
     pub(crate) async fn watched(&self, path: &str, count: usize) -> Vec<String> {
         let request = Request::get(path).body(Full::default()).expect("a request");
         let body = self.raw(Identity::admin(), request).await.into_body().into_data_stream();
@@ -120,7 +120,7 @@ impl Api {
         let mut pieces = Box::pin(body);
         while text.lines().count() < count {
             let piece = tokio::time::timeout(Duration::from_secs(5), pieces.next()).await.expect("in time");
-            text.push_str(&String::from_utf8_lossy(&piece.expect("a piece").expect("bytes")));
+            text.push_str(&String::from_utf8_lossy(&piece.expect("a chunk").expect("bytes")));
         }
         let show = |line: &str| {
             let event: Value = serde_json::from_str(line).expect("JSON");
@@ -134,7 +134,7 @@ impl Api {
     }
 }
 
-/// A server that listens, with the CA by which clients know it.
+/// Handle to a server listening over TLS, with the CA certificate that clients trust.
 pub(crate) struct Listening {
     address: std::net::SocketAddr,
     ca: String,
@@ -148,7 +148,7 @@ impl Drop for Listening {
 }
 
 impl Api {
-    /// Listens on a port of its own until the answer is dropped.
+    /// Serves TLS on an ephemeral port until the returned handle is dropped.
     pub(crate) async fn listening(&self) -> Listening {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -159,7 +159,7 @@ impl Api {
 }
 
 impl Listening {
-    /// A connection as whoever the credentials are of.
+    /// Opens a TLS connection, with `credentials` as the client certificate if given.
     pub(crate) async fn connect(&self, credentials: Option<&Credentials>) -> TlsStream<tokio::net::TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes()).expect("a certificate")).expect("added");
@@ -180,7 +180,7 @@ impl Listening {
         tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("TLS")
     }
 
-    /// The code with which a list of nodes is answered; empty if the handshake was refused.
+    /// Lists nodes and returns the HTTP status code, or an empty string if the handshake was rejected.
     pub(crate) async fn ask(&self, credentials: Option<&Credentials>, token: Option<&str>) -> String {
         let mut stream = self.connect(credentials).await;
         let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();

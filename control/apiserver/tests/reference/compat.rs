@@ -1,9 +1,9 @@
-//! The table of docs/compat.md.
+//! Parser for the table of known differences in docs/compat.md.
 
 use std::fs;
 use std::path::Path;
 
-/// Patterns of facts that may differ, each with its reason.
+/// Patterns of API property keys that may differ, each with its reason.
 pub(crate) struct Compat {
     rows: Vec<(String, String)>,
 }
@@ -15,7 +15,7 @@ impl Compat {
         Self::parse(&text)
     }
 
-    /// Every table row whose first cell holds patterns in backquotes.
+    /// Parses every table row whose first cell contains patterns in backquotes.
     fn parse(text: &str) -> Self {
         let mut rows = Vec::new();
         for line in text.lines().filter(|line| line.starts_with("| `")) {
@@ -38,7 +38,7 @@ impl Compat {
     }
 }
 
-/// Whether a pattern, in which `*` stands for any text, matches all of a fact.
+/// Returns whether `pattern`, in which `*` matches any text, matches the whole key.
 fn matches(pattern: &str, fact: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else { return pattern == fact };
     let Some(mut left) = fact.strip_prefix(head) else { return false };

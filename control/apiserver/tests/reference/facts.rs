@@ -1,16 +1,17 @@
-//! A server's description as small facts, a line each, so that two of them can be held side by side.
+//! Flattens an API description into one-line keys and values, so that two descriptions can be compared.
 //!
-//! `GET /api/v1/pods` and what it takes (` ?limit`, ` body`) and answers; `io.k8s.api.core.v1.Pod` and its properties
-//! (`.spec`) with what is known of each (` list-type`); `apps/v1 deployments/scale patch` as discovery tells it.
+//! Keys name an operation (`GET /api/v1/pods`) with its inputs (` ?limit`, ` body`) and responses; a definition
+//! (`io.k8s.api.core.v1.Pod`) with its properties (`.spec`) and their extensions (` list-type`); or a discovery entry
+//! (`apps/v1 deployments/scale patch`).
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Facts and their values.
+/// API property keys and their values.
 pub(crate) type Facts = BTreeMap<String, String>;
 
-/// What an OpenAPI v2 document says.
+/// Adds the operations and definitions of an OpenAPI v2 document.
 pub(crate) fn described(document: &Value, facts: &mut Facts) {
     for (path, item) in entries(&document["paths"]) {
         for (method, operation) in operations(item) {
@@ -48,12 +49,13 @@ pub(crate) fn described(document: &Value, facts: &mut Facts) {
     }
 }
 
-/// The operation or definition that a fact is a detail of.
+/// Returns the key of the operation or definition that `key` is a detail of.
 pub(crate) fn holder(fact: &str) -> Option<&str> {
     let mut spaces = fact.match_indices(' ').map(|(at, _)| at);
     if fact.starts_with("io.") {
         let name = &fact[..spaces.next().unwrap_or(fact.len())];
-        // Definitions are named `…v1.Pod`, their properties `…v1.Pod.spec`: the last capital begins the name.
+        // Definitions are named `…v1.Pod` and their properties `…v1.Pod.spec`: the last capitalized segment is the type
+        // name.
         let parts: Vec<&str> = name.split('.').collect();
         let own = parts.iter().rposition(|part| part.starts_with(char::is_uppercase))?;
         let holder = &name[..parts[..=own].join(".").len()];
@@ -63,7 +65,7 @@ pub(crate) fn holder(fact: &str) -> Option<&str> {
     fact[..detail].contains('/').then(|| &fact[..detail]).filter(|holder| holder.contains(" /"))
 }
 
-/// The extensions of a definition or property.
+/// Adds the `x-kubernetes-*` extensions of a definition or property.
 fn marks(key: &str, schema: &Value, facts: &mut Facts) {
     for (name, value) in entries(schema) {
         if let Some(name) = name.strip_prefix("x-kubernetes-") {
@@ -78,7 +80,7 @@ fn marks(key: &str, schema: &Value, facts: &mut Facts) {
     }
 }
 
-/// The value with the fields of its objects in order, which means nothing in JSON.
+/// Returns `value` with object keys sorted, since their order is not significant in JSON.
 fn canonical(value: Value) -> Value {
     match value {
         Value::Array(items) => items.into_iter().map(canonical).collect(),
@@ -91,7 +93,7 @@ fn canonical(value: Value) -> Value {
     }
 }
 
-/// What discovery should say, read from a document's paths.
+/// Adds the discovery entries implied by a document's paths.
 pub(crate) fn discoverable(document: &Value, facts: &mut Facts) {
     for (path, item) in entries(&document["paths"]) {
         let Some((group_version, resource)) = resource(path) else { continue };
@@ -111,7 +113,8 @@ pub(crate) fn discoverable(document: &Value, facts: &mut Facts) {
     }
 }
 
-/// `apps/v1` and `deployments/scale` of a path; none for paths that name no resource.
+/// Returns the group version and resource of a path (`apps/v1`, `deployments/scale`), or `None` for a non-resource
+/// path.
 fn resource(path: &str) -> Option<(String, String)> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (group_version, mut rest) = match parts.as_slice() {
@@ -132,7 +135,7 @@ fn resource(path: &str) -> Option<(String, String)> {
     }
 }
 
-/// What an `APIResourceList` says.
+/// Adds the discovery entries of an `APIResourceList`.
 pub(crate) fn discovered(list: &Value, facts: &mut Facts) {
     let group_version = text(&list["groupVersion"]);
     for resource in list["resources"].as_array().into_iter().flatten() {
@@ -145,7 +148,7 @@ pub(crate) fn discovered(list: &Value, facts: &mut Facts) {
     }
 }
 
-/// The defaults that an OpenAPI v3 document names, but those that every string and object has.
+/// Adds the defaults of an OpenAPI v3 document, except zero values and objects.
 pub(crate) fn defaulted(document: &Value, facts: &mut Facts) {
     for (name, definition) in entries(&document["components"]["schemas"]) {
         for (property, schema) in entries(&definition["properties"]) {
@@ -157,7 +160,7 @@ pub(crate) fn defaulted(document: &Value, facts: &mut Facts) {
     }
 }
 
-/// The defaults that the field table declares for definitions of the document.
+/// Adds the defaults that the field table declares for the document's definitions.
 pub(crate) fn declared_defaults(table: &str, document: &Value, facts: &mut Facts) {
     for row in table.lines().skip(1) {
         let cells: Vec<&str> = row.split('\t').collect();
@@ -177,7 +180,7 @@ pub(crate) fn declared_defaults(table: &str, document: &Value, facts: &mut Facts
     }
 }
 
-/// `array of string`, `Pod`, `integer int32`: the shape of a schema, definitions by their names.
+/// Describes a schema's type, such as `array of string` or `integer int32`. References appear as definition names.
 fn kind_of(schema: &Value) -> String {
     if let Some(reference) = schema["$ref"].as_str() {
         return reference.trim_start_matches("#/definitions/").to_owned();

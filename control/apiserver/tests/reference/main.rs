@@ -1,7 +1,7 @@
-//! Walks the reference OpenAPI document of v1.36 beside what we serve: every path, operation, definition, property,
-//! list type, merge key and default is served and equal, or docs/compat.md says why not.
+//! Compares the served API with the reference OpenAPI document of v1.36. Every path, operation, definition, property,
+//! list type, merge key and default must match, or docs/compat.md must explain the difference.
 //!
-//! The reference is at hand where the project's shared folder is; elsewhere the walk says that it is skipped.
+//! The reference data is in the project's shared directory; without it, the test reports that it is skipped.
 
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "other tests use more of it")]
@@ -20,10 +20,10 @@ use compat::Compat;
 use facts::Facts;
 use serde_json::Value;
 
-/// As many differences as a person reads; the file named in the failure has all.
+/// Maximum number of differences in the failure message; the file that it names lists all of them.
 const SHOWN: usize = 80;
 
-/// The shared folder beside the project, or beside the project that this is a worktree of.
+/// Returns `$CORTEN_SHARED`, or the shared directory next to the project or to the main checkout of this worktree.
 fn shared() -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2)?;
     let beside = root.ancestors().skip(1).take(2).map(|folder| folder.join("shared"));
@@ -47,7 +47,7 @@ async fn document(api: &Api, path: &str) -> Value {
     value
 }
 
-/// What our server tells of itself.
+/// Collects API properties from the server's OpenAPI and discovery documents.
 async fn served() -> Facts {
     let api = Api::new().await;
     let mut served = Facts::default();
@@ -65,7 +65,7 @@ async fn served() -> Facts {
     served
 }
 
-/// What the reference tells.
+/// Collects API properties from the reference data.
 fn reference(data: &Path) -> Facts {
     let text = unpacked(&data.join("kubernetes-1.36-openapi-v2.json.gz"));
     let document = serde_json::from_str(&text).expect("JSON");
@@ -76,7 +76,7 @@ fn reference(data: &Path) -> Facts {
     reference
 }
 
-/// How the two differ: the fact, and a line that says how. Of an operation or a definition that is not there, that alone.
+/// Maps each differing key to a description. A missing operation or definition is reported once, without its details.
 fn differences(reference: &Facts, served: &Facts) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for (fact, wanted) in reference {
