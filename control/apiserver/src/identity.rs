@@ -1,4 +1,4 @@
-//! Who asks.
+//! User identities.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use corten_kinds::Requester;
 pub struct Identity {
     /// User name, such as `kubernetes-admin`.
     pub name: String,
-    /// What tells users of the same name apart; may be empty.
+    /// Distinguishes users with the same name; may be empty.
     pub uid: String,
     /// Groups, such as `system:masters`.
     pub groups: Vec<String>,
-    /// What else the credentials say.
+    /// Extra attributes from the authenticator.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
@@ -30,20 +30,20 @@ impl Identity {
         Self { name: name.into(), groups, ..Self::default() }
     }
 
-    /// Somebody without credentials.
+    /// The unauthenticated user.
     #[must_use]
     pub fn anonymous() -> Self {
         let groups = vec!["system:unauthenticated".to_owned()];
         Self { name: "system:anonymous".to_owned(), groups, ..Self::default() }
     }
 
-    /// The administrator.
+    /// The cluster administrator.
     #[must_use]
     pub fn admin() -> Self {
         Self::new("kubernetes-admin", &["system:masters"])
     }
 
-    /// The controllers.
+    /// The controller manager.
     #[must_use]
     pub fn controller_manager() -> Self {
         Self::new("system:kube-controller-manager", &[])
@@ -55,13 +55,13 @@ impl Identity {
         Self::new("system:kube-scheduler", &[])
     }
 
-    /// The service rules and the cluster's DNS of a node.
+    /// The service proxy and cluster DNS of a node.
     #[must_use]
     pub fn proxy() -> Self {
         Self::new("system:kube-proxy", &[])
     }
 
-    /// The agent of a node.
+    /// The kubelet of a node.
     #[must_use]
     pub fn node(name: &str) -> Self {
         Self::new(format!("system:node:{name}"), &["system:nodes"])
@@ -74,7 +74,7 @@ impl Identity {
         Self::new(account_name(namespace, name), &[&all, &own])
     }
 
-    /// As kinds that record who wrote an object see the user.
+    /// Returns the user info for kinds that record the requesting user.
     pub(crate) fn requester(&self) -> Requester<'_> {
         Requester { name: &self.name, uid: &self.uid, groups: &self.groups, extra: &self.extra }
     }
@@ -85,7 +85,7 @@ impl Identity {
         self.groups.iter().any(|own| own == group)
     }
 
-    /// As reviews show it.
+    /// Returns the identity as `UserInfo` JSON.
     pub(crate) fn to_json(&self) -> Value {
         let mut info = json!({"username": self.name});
         if !self.uid.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn account_groups(namespace: &str) -> [String; 2] {
     [ACCOUNTS.to_owned(), format!("{ACCOUNTS}:{namespace}")]
 }
 
-/// Namespace and name of the service account that a user name means, if it means one.
+/// Parses a service account user name into namespace and name.
 pub(crate) fn account_of(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix(ACCOUNT)?.split_once(':')?;
     let is_name = |text: &str| {

@@ -19,13 +19,13 @@ pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> NodeStream for T {}
 
-/// Reaches kubelets.
+/// Opens connections to kubelets.
 #[async_trait]
 pub trait NodeDialer: Send + Sync + 'static {
     /// A TLS connection to the kubelet of that node, ready for HTTP/1.1.
     async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>>;
 
-    /// A TCP connection to an address of the cluster: a pod's, or another port of a node.
+    /// Opens a TCP connection to a cluster address: a pod, or another port of a node.
     async fn dial_address(&self, address: SocketAddr) -> io::Result<Box<dyn NodeStream>> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("{address} cannot be reached from here")))
     }

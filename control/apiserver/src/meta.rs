@@ -3,7 +3,7 @@
 use corten_base::Timestamp;
 use serde_json::{Map, Value, json};
 
-/// The metadata of an object, made if it is missing.
+/// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     if !object.is_object() {
         *object = json!({});
@@ -18,7 +18,7 @@ pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     }
 }
 
-/// A moment as metadata holds it: to the second.
+/// Formats a timestamp for metadata, truncated to seconds.
 pub(crate) fn time(at: Timestamp) -> Value {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string().into()
 }

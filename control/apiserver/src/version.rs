@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 /// The Kubernetes version that is served.
 pub const KUBERNETES_VERSION: &str = "v1.36.0+corten";
-/// The oldest minor version that components beside this one may have.
+/// The minimum compatibility minor version.
 const COMPATIBLE_MINOR: &str = "35";
 
-/// What is served, and what built it.
+/// Returns the version and build information.
 pub(crate) fn version() -> Value {
     let mut parts = KUBERNETES_VERSION.trim_start_matches('v').split('.');
     let (major, minor) = (parts.next(), parts.next());
@@ -20,7 +20,7 @@ pub(crate) fn version() -> Value {
     })
 }
 
-/// Such as `linux/amd64`, in Go's words.
+/// Returns the platform as `GOOS/GOARCH`, such as `linux/amd64`.
 pub(crate) fn platform() -> String {
     let machine = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,4 +1,4 @@
-//! The objects that every cluster has.
+//! Bootstrap objects, created in every cluster at startup.
 
 mod rbac;
 pub(crate) mod system_objects;
@@ -20,7 +20,7 @@ use crate::write::{Pipeline, Write};
 const LOCAL_PATH: &str = "local-path";
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
-/// The steps of a start that health checks ask for by upstream's names.
+/// Upstream's post-start hook names, as reported by health checks.
 const NAMESPACES_MADE: &str = "start-system-namespaces-controller";
 const POLICY_MADE: &str = "rbac/bootstrap-roles";
 const SERVICE_MADE: &str = "bootstrap-controller";
@@ -36,7 +36,7 @@ pub(crate) struct Addresses {
     pub(crate) dns: Option<Ipv4Addr>,
 }
 
-/// Which steps of the start are done.
+/// The post-start hooks that have finished.
 #[derive(Default)]
 pub(crate) struct Started(Mutex<BTreeSet<&'static str>>);
 
@@ -45,14 +45,14 @@ impl Started {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(step);
     }
 
-    /// Whether a step is done.
+    /// Returns an error if the hook has not finished.
     pub(crate) fn check(&self, step: &str) -> Result<(), String> {
         let done = self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(step);
         if done { Ok(()) } else { Err("not finished".to_owned()) }
     }
 }
 
-/// Creates what is missing, and keeps the addresses of the `kubernetes` service true.
+/// Creates missing bootstrap objects and reconciles the addresses of the `kubernetes` Service.
 pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Started) -> Result<(), Status> {
     let storage = pipeline.storage();
     for name in NAMESPACES {
@@ -72,7 +72,7 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &St
     started.done(POLICY_MADE);
     system_objects::ensure(storage, addresses).await?;
     if addresses.second_service_range.is_some() {
-        // The cluster may have begun without it.
+        // The cluster may have been created without the second range.
         ensure(pipeline, "ServiceCIDR", None, "kubernetes", system_objects::service_range(addresses), true).await?;
     }
     let address = first_address(addresses.service_range).to_string();
@@ -108,7 +108,7 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &St
     ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns(address), false).await
 }
 
-/// The class of the built-in provisioner: folders of the node on which a claim is first used.
+/// The StorageClass of the built-in provisioner, which uses directories on the node of a claim's first consumer.
 fn local_path() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
@@ -120,7 +120,7 @@ fn local_path() -> Value {
     })
 }
 
-/// Under this name clients look for the cluster's DNS. It has no endpoints: each node answers at the address itself.
+/// The Service by which clients find the cluster DNS. It has no endpoints: each node serves the address locally.
 fn dns(address: Ipv4Addr) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
@@ -173,7 +173,7 @@ async fn ensure(
             result => return result.map(|_| ()),
         }
     }
-    // What is there is not judged by today's rules: a range of addresses may be about to go, for example.
+    // Skip existing objects, which may no longer pass validation: their service range may be terminating, for example.
     if pipeline.storage().snapshot().get(&storage::key(kind.storage(), namespace, name)).is_some() {
         return Ok(());
     }

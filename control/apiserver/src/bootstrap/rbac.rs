@@ -1,7 +1,7 @@
-//! The default policy: roles and bindings that every cluster has, kept true at every start.
+//! Default RBAC roles and bindings, reconciled at every startup.
 //!
-//! As upstream: what is missing is made; what is there gains what it lacks and keeps what was added, unless its
-//! annotation `rbac.authorization.kubernetes.io/autoupdate` is `false`.
+//! As upstream: missing objects are created. Existing ones gain missing rules and subjects and keep added ones, unless
+//! their annotation `rbac.authorization.kubernetes.io/autoupdate` is `false`.
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -16,10 +16,10 @@ use crate::storage::{self, Storage};
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const VERSION: &str = "rbac.authorization.k8s.io/v1";
-/// How often a start decides anew because another process wrote meanwhile.
+/// Maximum attempts when the transaction conflicts with another writer.
 const ATTEMPTS: u32 = 8;
 
-/// Writes what is missing, all at once; nothing if nothing is.
+/// Writes all missing policy in one transaction, if there is any.
 pub(crate) async fn reconcile(storage: &Storage) -> Result<(), Status> {
     let presets = presets();
     for _ in 0..ATTEMPTS {
@@ -31,7 +31,7 @@ pub(crate) async fn reconcile(storage: &Storage) -> Result<(), Status> {
             return Ok(());
         }
     }
-    Err(Status::internal("the default policy changes again and again while it is written"))
+    Err(Status::internal("cannot reconcile the default RBAC policy: too many write conflicts"))
 }
 
 fn plan(storage: &Storage, snapshot: &Snapshot, presets: &[Preset]) -> Result<Txn, Status> {
@@ -50,7 +50,7 @@ fn plan(storage: &Storage, snapshot: &Snapshot, presets: &[Preset]) -> Result<Tx
     Ok(txn)
 }
 
-/// The object as it is made.
+/// Builds a new object from a preset.
 fn created(storage: &Storage, preset: &Preset, presets: &[Preset]) -> Value {
     let uid = storage.new_uid();
     let mut metadata = json!({
@@ -69,7 +69,7 @@ fn created(storage: &Storage, preset: &Preset, presets: &[Preset]) -> Value {
             object["rules"] = json!(rules);
             if !from.is_empty() {
                 object["aggregationRule"] = selectors(from);
-                // What the controller will find; so it holds from the first moment on.
+                // Precompute the aggregated rules, so that they apply before the controller runs.
                 object["rules"] = json!(aggregated(from, presets));
             }
         }
@@ -108,7 +108,7 @@ fn aggregated(from: &[String], presets: &[Preset]) -> Vec<Rule> {
     all
 }
 
-/// The object with what it lacks; `None` if it lacks nothing.
+/// Adds the preset's missing content to an object; returns `None` if nothing changes.
 fn updated(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Value> {
     if object["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
@@ -132,7 +132,7 @@ fn updated(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Valu
             }
         }
         Entry::Binding { role, subjects } => {
-            // A binding cannot be changed to another role: it is made anew.
+            // `roleRef` is immutable, so the binding is recreated.
             if object["roleRef"] != json!(role) {
                 return Some(created(storage, preset, &[]));
             }

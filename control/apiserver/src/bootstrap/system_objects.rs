@@ -1,8 +1,8 @@
-//! Objects that stand for what the API server itself is and does: an APIService for each group and version, the
-//! flow schemas and priority levels that upstream suggests, and the range of service addresses.
+//! Objects that describe the API server itself: an APIService for each group version, upstream's default FlowSchemas
+//! and PriorityLevelConfigurations, and the default ServiceCIDR.
 //!
-//! Made where they are missing, all in one write. What is there is left as it is, but for flow schemas and levels that
-//! nobody made his own.
+//! Missing objects are created in one transaction. Existing ones are left unchanged, except for auto-updated
+//! FlowSchemas and PriorityLevelConfigurations.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +21,10 @@ use crate::storage::claims::{self, FreeIn};
 use crate::storage::{self, Storage};
 use crate::write::managed_fields;
 
-/// How often a start decides anew because another process wrote meanwhile.
+/// Maximum attempts when the transaction conflicts with another writer.
 const ATTEMPTS: u32 = 8;
 
-/// Writes what is missing; nothing if nothing is.
+/// Writes missing and outdated objects, if there are any.
 pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(), Status> {
     for _ in 0..ATTEMPTS {
         let txn = plan(storage, addresses, &storage.snapshot())?;
@@ -35,7 +35,7 @@ pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(
             return Ok(());
         }
     }
-    Err(Status::internal("the objects of the API server change again and again while they are written"))
+    Err(Status::internal("cannot write the API server's bootstrap objects: too many write conflicts"))
 }
 
 fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result<Txn, Status> {
@@ -62,7 +62,7 @@ fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result
     Ok(txn)
 }
 
-/// A stored object with the spec of today, if it is one that follows it and has another.
+/// Returns the stored object with the default spec, if it is auto-updated and its spec differs.
 fn renewed(
     storage: &Storage,
     snapshot: &Snapshot,
@@ -87,7 +87,7 @@ fn renewed(
     Ok(differs.then_some(new))
 }
 
-/// The object as it is stored: through its kind's rules, as any other, and with the status that it has at once.
+/// Builds the object to store: applies its kind's defaulting and validation, and sets its initial status condition.
 fn created(
     storage: &Storage,
     snapshot: &Snapshot,
@@ -109,7 +109,7 @@ fn created(
     Ok(object)
 }
 
-/// The objects, each with the condition that its status has, or null.
+/// Returns the objects, each with its initial status condition or null.
 fn objects(storage: &Storage, addresses: &Addresses) -> Vec<(Value, Value)> {
     let mut all: Vec<(Value, Value)> = api_services().into_iter().map(|service| (service, Value::Null)).collect();
     all.extend(defaults::levels().into_iter().map(|level| (level, Value::Null)));
@@ -119,7 +119,7 @@ fn objects(storage: &Storage, addresses: &Addresses) -> Vec<(Value, Value)> {
     }));
     let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready"});
     all.push((service_range(addresses), ready));
-    // Since when uses of tokens without end are noted.
+    // Records when tracking of legacy service account token usage began.
     let tracking = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"},

@@ -18,7 +18,7 @@ use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::subresource_name;
 
-/// How far in front a group is when clients look for a resource, as upstream ranks them.
+/// Discovery priority of each group, as upstream. Higher values are listed first.
 const GROUPS: &[(&str, i32)] = &[
     ("", 18_000),
     ("apiregistration.k8s.io", 17_900),
@@ -43,10 +43,10 @@ const GROUPS: &[(&str, i32)] = &[
     ("resource.k8s.io", 15_900),
     ("metrics.k8s.io", 100),
 ];
-/// Groups that are not named above follow.
+/// Priority of groups that are not listed above.
 const OTHERS: i32 = 15_000;
 
-/// How far in front a group is.
+/// Returns the discovery priority of a group.
 pub(crate) fn group_priority(group: &str) -> i32 {
     GROUPS.iter().find(|(own, _)| *own == group).map_or(OTHERS, |(_, priority)| *priority)
 }
@@ -85,7 +85,7 @@ pub(crate) fn serve(address: SocketAddr, request: &Request, parts: &[&str]) -> R
     }
 }
 
-/// A document with its hash, so that clients fetch it once. `make` also says whether it is an aggregated one.
+/// Responds with a document and its ETag. `make` also returns whether the document is aggregated discovery.
 fn document(request: &Request, make: impl FnOnce(Form) -> (Value, bool)) -> Result<Response, Status> {
     let form = negotiate::accept(request.header(ACCEPT))?;
     let (value, is_aggregated) = make(form);
@@ -117,7 +117,7 @@ fn groups() -> Vec<&'static str> {
     groups
 }
 
-/// Group versions: groups in their order, versions of one in the order of the kinds.
+/// Returns the group versions by group priority, and within a group in the order of `KINDS`.
 pub(crate) fn group_versions() -> Vec<(&'static str, &'static str)> {
     let mut all = Vec::new();
     for kind in KINDS {
@@ -130,7 +130,7 @@ pub(crate) fn group_versions() -> Vec<(&'static str, &'static str)> {
     all
 }
 
-/// Kinds of a group version, by the name of their resource.
+/// Returns the kinds of a group version, sorted by resource name.
 fn served(group: &str, version: &str) -> impl Iterator<Item = &'static dyn AnyKind> {
     let own = |kind: &&dyn AnyKind| kind.names().group == group && kind.names().version == version;
     let mut kinds: Vec<&'static dyn AnyKind> = KINDS.iter().copied().filter(own).collect();
@@ -138,7 +138,7 @@ fn served(group: &str, version: &str) -> impl Iterator<Item = &'static dyn AnyKi
     kinds.into_iter()
 }
 
-/// Subresources of a kind, by their names.
+/// Returns the subresources of a kind, sorted by name.
 fn subresources(kind: &dyn AnyKind) -> Vec<Subresource> {
     let mut all = kind.subresources().to_vec();
     all.sort_by_key(|subresource| subresource_name(*subresource));
@@ -164,7 +164,7 @@ fn legacy_versions(address: SocketAddr) -> Value {
     })
 }
 
-/// What a subresource's objects are: group, version, kind; and what can be done to them.
+/// Returns the group, version and kind of a subresource, and its verbs.
 pub(crate) fn spoken(
     kind: &dyn AnyKind,
     subresource: Subresource,
@@ -230,14 +230,14 @@ fn resources(group: &str, version: &str) -> Value {
     }
     let group_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     let mut document = json!({"kind": "APIResourceList", "groupVersion": group_version, "resources": list});
-    // As upstream: the core group's list is older than the field.
+    // As upstream, the core group's list has no `apiVersion`.
     if !group.is_empty() {
         document["apiVersion"] = "v1".into();
     }
     document
 }
 
-/// Tells clients which resources are views of the same objects, and when the stored version changes.
+/// Returns the hash by which clients detect resources that share storage, and changes of the storage version.
 fn storage_version_hash(kind: &dyn AnyKind) -> String {
     use base64::Engine;
     let stored = kind.stored();
@@ -245,7 +245,7 @@ fn storage_version_hash(kind: &dyn AnyKind) -> String {
     base64::engine::general_purpose::STANDARD.encode(&Sha256::digest(text)[..8])
 }
 
-/// All groups in one document, of `/api` or of `/apis`.
+/// Returns the aggregated discovery document of `/api` (`core`) or `/apis`.
 fn aggregated(version: &str, core: bool) -> Value {
     let groups = if core { vec![""] } else { groups() };
     let items: Vec<Value> = groups

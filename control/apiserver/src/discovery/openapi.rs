@@ -1,4 +1,5 @@
-//! `/openapi/v2` and `/openapi/v3`. Made when first asked for, then kept compressed: they are large and rarely read.
+//! `/openapi/v2` and `/openapi/v3`. The documents are large and rarely read, so they are built on first use and cached
+//! compressed.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -20,9 +21,10 @@ use crate::http::response::{self, Response};
 use crate::http::route::subresource_name;
 use crate::version::KUBERNETES_VERSION;
 
-/// How both names of the protobuf form begin: old clients ask for `…@v1.0+protobuf`, newer ones for [`PROTOBUF`].
+/// Common prefix of both protobuf media types: old clients request `…@v1.0+protobuf`, newer ones [`PROTOBUF`].
 const PROTOBUF_STEM: &str = "application/com.github.proto-openapi.spec.v2";
-/// What all are answered: the parser of Go's clients refuses a type with `@` in it, which they ask for nevertheless.
+/// The content type of all protobuf responses: Go clients cannot parse a media type with `@`, even though they request
+/// it.
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// The documents, built on the first request. Only requests for them wait for that.
@@ -90,7 +92,7 @@ impl OpenApi {
     }
 }
 
-/// All kinds as documents need them, for as long as the process lives.
+/// OpenAPI descriptions of all kinds, for the lifetime of the process.
 static SERVED: LazyLock<Vec<Served>> = LazyLock::new(|| KINDS.iter().map(|kind| served(*kind)).collect());
 
 fn served(kind: &'static dyn AnyKind) -> Served {
@@ -134,7 +136,7 @@ pub(crate) async fn serve(cache: &Cache, request: &Request, path: &[&str]) -> Re
             let document = documents.v3.get(&name).ok_or_else(Status::no_such_path)?;
             match request.query.get("hash") {
                 None => document.answer(request, "application/json"),
-                // What has its hash in its address never changes there.
+                // A URL that contains the hash is immutable.
                 Some(hash) if hash == document.hash => {
                     let mut answer = document.answer(request, "application/json")?;
                     let forever = HeaderValue::from_static("public, immutable, max-age=31536000");
@@ -148,7 +150,7 @@ pub(crate) async fn serve(cache: &Cache, request: &Request, path: &[&str]) -> Re
     }
 }
 
-/// A client has an old address of a document.
+/// Redirects a request with a stale hash.
 fn moved(to: &str) -> Result<Response, Status> {
     let mut answer = response::text(StatusCode::MOVED_PERMANENTLY, "");
     answer.headers_mut().insert(LOCATION, HeaderValue::from_str(to).map_err(Status::internal)?);

@@ -1,4 +1,4 @@
-//! What others need to check the tokens that this cluster issues: OpenID discovery.
+//! OpenID discovery, which lets relying parties verify this cluster's service account tokens.
 //!
 //! Spec: <https://kubernetes.io/docs/tasks/configure-pod-container/configure-service-account/#service-account-issuer-discovery>
 
@@ -12,7 +12,7 @@ use crate::authn::jwt::{self, Tokens};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 
-/// Answers a request for one of the documents; `None` for any other path.
+/// Serves the discovery document or the key set; returns `None` for any other path.
 pub(crate) fn serve(tokens: &Tokens, address: SocketAddr, request: &Request) -> Option<Result<Response, Status>> {
     let (kind, document) = match request.path.trim_end_matches('/') {
         "/.well-known/openid-configuration" => ("application/json", jwt::configuration(&address.to_string())),

@@ -13,7 +13,7 @@ use crate::http::negotiate::MEDIA_TYPES;
 use crate::http::request::{Query, Request};
 use crate::http::warnings::Warnings;
 
-/// How unknown and duplicate fields are met.
+/// The `fieldValidation` parameter: how unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FieldValidation {
     Strict,
@@ -29,11 +29,11 @@ fn field_validation(query: &Query) -> FieldValidation {
     }
 }
 
-/// Parses a body by its content type. `names` are what a body in protobuf is that does not say what it is.
+/// Parses a body by its content type. `names` are the default API version and kind for a protobuf body.
 pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Findings), Status> {
     let kind = request.header(CONTENT_TYPE).unwrap_or("application/json");
     let result = match kind.split(';').next().unwrap_or_default().trim() {
-        // Some clients send JSON without saying so.
+        // Some clients send JSON without a content type.
         "application/json" | "" | "*/*" => codec::json(&request.body),
         "application/yaml" | "application/x-yaml" | "text/yaml" => codec::yaml(&request.body),
         protobuf::MEDIA_TYPE => {
@@ -49,7 +49,7 @@ pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Fi
     result.map_err(|error| Status::bad_request(format!("{error} ({})", summary(&request.body))))
 }
 
-/// The beginning of a body, for messages.
+/// Returns the start of a body, for error messages.
 fn summary(body: &[u8]) -> String {
     const MOST: usize = 30;
     let (start, more) = (&body[..body.len().min(MOST)], if body.len() > MOST { " ..." } else { "" });
@@ -60,7 +60,7 @@ fn summary(body: &[u8]) -> String {
     }
 }
 
-/// The object in a body, held against the schema of its kind.
+/// Decodes the object in a body and validates it against the schema of its kind.
 pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
     let (mut value, findings) = parse(request, (&names.api_version(), names.kind)).map_err(|mut status| {
         if status.code == 400 {
@@ -70,7 +70,7 @@ pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warning
         }
         status
     })?;
-    // What the body leaves out, the path says.
+    // Default `apiVersion` and `kind` from the request path.
     if let Some(map) = value.as_object_mut() {
         for (field, default) in [("apiVersion", names.api_version()), ("kind", names.kind.to_owned())] {
             if map.get(field).is_none_or(|given| given.is_null() || given.as_str() == Some("")) {
@@ -81,13 +81,13 @@ pub(crate) fn object(request: &Request, names: &Names) -> Result<(Value, Warning
     conform(&request.query, names, value, findings)
 }
 
-/// The object in a body, held against the schema of its kind, as it is stored.
+/// Like [`object`], and converts the result to the storage version.
 pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<(Value, Warnings), Status> {
     let (value, warnings) = object(request, kind.names())?;
     Ok((kind.to_stored(value)?, warnings))
 }
 
-/// Holds an object against the schema of its kind.
+/// Validates an object against the schema of its kind.
 pub(crate) fn conform(
     query: &Query,
     names: &Names,
@@ -120,20 +120,21 @@ pub(crate) fn conform(
     Ok((value, warnings))
 }
 
-/// Leaves out of an object in its stored version what Go's types cannot tell from nothing: `args: []` is not there, and
-/// `restartPolicy: ""` gets its default if this comes before.
+/// Applies Go's `omitempty` to an object in its storage version: `args: []` is removed, and so is `restartPolicy: ""`,
+/// which later defaulting then fills in.
 pub(crate) fn omit_empty(kind: &dyn AnyKind, object: &mut Value) {
     let names = kind.stored();
     Protobuf::shared().omit_empty(&names.api_version(), names.kind, object);
 }
 
-/// The same, and adds what Go's types always have, such as `status: {}`: so an object is stored.
+/// Like [`omit_empty`], and adds the fields that Go always serializes, such as `status: {}`. Objects are stored in this
+/// form.
 pub(crate) fn settle_empty(kind: &dyn AnyKind, object: &mut Value) {
     let names = kind.stored();
     Protobuf::shared().settle_empty(&names.api_version(), names.kind, object);
 }
 
-/// What is said of findings: nothing, warnings, or the refusal that `cannot` makes of them.
+/// Applies `fieldValidation` to the findings: ignores them, returns warnings, or fails with `strict_error`.
 pub(crate) fn field_warnings(
     query: &Query,
     findings: &Findings,

@@ -19,7 +19,7 @@ use crate::http::route::Target;
 use crate::http::warnings::{self, Warnings};
 use crate::storage::layout;
 
-/// Answers with stored objects as a list.
+/// Responds with a list of stored objects.
 pub(crate) fn list(
     clock: &Clock,
     request: &Request,
@@ -51,7 +51,7 @@ pub(crate) fn list(
             return Ok(Bytes::from(partial).slice(1..));
         }
         let item = served(target.kind, item)?;
-        // In a list of one kind, items need not say what they are; without their opening brace they go on in the list.
+        // List items omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
         let start = layout::body(&item).unwrap_or(1);
         Ok(item.slice(start.min(item.len())..))
     };
@@ -67,7 +67,7 @@ fn in_protobuf(
     (version, kind): (&str, &str),
 ) -> Result<Response, Status> {
     let converted: Vec<Bytes>;
-    // The metadata of an object is read from the object itself.
+    // Metadata-only responses need no conversion.
     let items = if target.kind.is_view() && form.shape == Shape::Object {
         converted = items.iter().map(|item| served(target.kind, item)).collect::<Result<_, _>>()?;
         converted.as_slice()
@@ -115,18 +115,18 @@ fn one(
     }
 }
 
-/// A stored object's bytes as the kind is served.
+/// Converts a stored object to the served version of `kind`.
 pub(crate) fn served(kind: &dyn AnyKind, bytes: &Bytes) -> Result<Bytes, Status> {
     if !kind.is_view() {
         return Ok(bytes.clone());
     }
     let object = serde_json::from_slice(bytes).map_err(Status::internal)?;
-    // The order that stored objects have: what they are first.
+    // Fields keep the order of stored objects: `apiVersion` and `kind` first.
     let object = kind.to_served(object)?;
     Ok(object.to_string().into())
 }
 
-/// Writes a stored object's metadata alone, as JSON.
+/// Writes a stored object as `PartialObjectMetadata` JSON.
 pub(crate) fn write_partial(form: Form, object: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
     out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/");
     out.extend_from_slice(form.version.as_bytes());

@@ -1,4 +1,4 @@
-//! What was made of recent events, for all who watch them: each is encoded once a form, and parsed once.
+//! Cache of recent events, shared by all watchers: each event is encoded once per format and parsed once.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -6,8 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use corten_store::Revision;
 
-/// Values made of objects, by the object's key and revision and by what they are (`W`). Only the newest are kept:
-/// watchers that are further behind make them anew.
+/// Values derived from objects, by object key, revision and variant (`W`). The oldest are evicted, so watchers that lag
+/// further behind recompute them.
 pub(crate) struct Recent<W, V> {
     most_bytes: usize,
     inner: Mutex<Inner<W, V>>,
@@ -15,7 +15,7 @@ pub(crate) struct Recent<W, V> {
 
 struct Inner<W, V> {
     made: HashMap<Revision, Vec<Made<W, V>>>,
-    /// Oldest first, with the bytes that hang on each.
+    /// Revisions, oldest first, with the bytes cached for each.
     order: VecDeque<(Revision, usize)>,
     bytes: usize,
 }
@@ -33,17 +33,17 @@ impl<W, V> Default for Inner<W, V> {
 }
 
 impl<W: PartialEq, V: Clone> Recent<W, V> {
-    /// Keeps so many bytes.
+    /// Creates a cache of at most `max_bytes`.
     pub(crate) fn new(most_bytes: usize) -> Self {
         Self { most_bytes, inner: Mutex::default() }
     }
 
-    /// Forgets everything.
+    /// Removes all entries.
     pub(crate) fn clear(&self) {
         *self.inner.lock().unwrap_or_else(PoisonError::into_inner) = Inner::default();
     }
 
-    /// The value, made now if nobody has made it. `size` is roughly what it holds in memory.
+    /// Returns the cached value, computing it on a miss. `size` estimates its memory use.
     pub(crate) fn get_or_make<E>(
         &self,
         revision: Revision,
@@ -59,7 +59,7 @@ impl<W: PartialEq, V: Clone> Recent<W, V> {
         if let Some(value) = find(&self.inner.lock().unwrap_or_else(PoisonError::into_inner), &what) {
             return Ok(value);
         }
-        // Not under the lock: two watchers may both make it, and nobody waits.
+        // Computed outside the lock: two watchers may duplicate the work, but neither blocks.
         let value = make()?;
         let size = size(&value) + 128;
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,11 +118,11 @@ mod tests {
         for revision in 3..2000 {
             get(revision, b"a", 1);
         }
-        let inner = recent.inner.lock().expect("whole");
+        let inner = recent.inner.lock().expect("not poisoned");
         let kept = (100 << 10) / (1024 + 128);
         assert_eq!((inner.made.len(), inner.order.len(), inner.bytes), (kept, kept, kept * (1024 + 128)));
         drop(inner);
         recent.clear();
-        assert!(recent.inner.lock().expect("whole").made.is_empty());
+        assert!(recent.inner.lock().expect("not poisoned").made.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Objects as rows, for `kubectl get`.
+//! `Table` responses, for `kubectl get`.
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -30,7 +30,7 @@ pub(crate) fn of(
     write(clock, form, kind, objects, metadata, include, &columns.into())
 }
 
-/// A `Table` of one stored object whose columns the client knows already.
+/// Encodes a `Table` of one stored object, without column definitions.
 pub(crate) fn row(
     clock: &Clock,
     form: Form,
@@ -72,7 +72,7 @@ fn write(
             out.push(b',');
         }
         serde_json::to_writer(&mut out, &kind.row(bytes, now)?).map_err(Status::internal)?;
-        // The row goes on.
+        // Reopen the row to append `object`.
         out.pop();
         out.extend_from_slice(b",\"object\":");
         match include {

@@ -1,7 +1,7 @@
-//! The last stage: an answer in the syntax that the client asked for.
+//! The last response stage: transcodes JSON to the negotiated encoding.
 //!
-//! Handlers answer in JSON, which is what the store holds. What is large or lasts (lists, watches) they write in the
-//! wanted syntax themselves.
+//! Handlers respond in JSON, the storage encoding. Lists and watches are large or long-running, so their handlers write
+//! the negotiated encoding directly.
 
 use corten_api::protobuf::{self, Protobuf};
 use http::HeaderValue;
@@ -16,7 +16,7 @@ use crate::http::response::{self, Object, Response};
 const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
 pub(crate) const PROTOBUF: HeaderValue = HeaderValue::from_static(protobuf::MEDIA_TYPE);
 
-/// What an object is, from its JSON.
+/// The API version and kind of an object.
 #[derive(Deserialize)]
 struct TypeMeta<'a> {
     #[serde(rename = "apiVersion", borrow, default)]
@@ -25,7 +25,7 @@ struct TypeMeta<'a> {
     kind: std::borrow::Cow<'a, str>,
 }
 
-/// Rewrites an object's JSON in the wanted syntax; other answers, and objects that have no such form, stay as they are.
+/// Transcodes an object response. Other responses, and objects that cannot be transcoded, are returned unchanged.
 pub(crate) async fn transcode(format: OutputFormat, mut answer: Response) -> Response {
     if (format.syntax == Syntax::Json && !format.pretty) || answer.extensions_mut().remove::<Object>().is_none() {
         return answer;
@@ -59,7 +59,7 @@ fn in_protobuf(json: &[u8]) -> Option<Vec<u8>> {
         Ok(bytes) => Some(bytes),
         Err(error) => {
             let error = corten_base::chain(&error);
-            tracing::warn!(error, kind = &*names.kind, "answering in JSON what was asked for in protobuf");
+            tracing::warn!(error, kind = &*names.kind, "cannot encode response as protobuf; falling back to JSON");
             None
         }
     }

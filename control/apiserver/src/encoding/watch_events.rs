@@ -1,7 +1,7 @@
-//! Events of watches in the form that the client wants.
+//! Encoding of watch events in the negotiated format.
 //!
-//! JSON events are stored bytes between a head and a brace: writing them is copying. Any other form is made once for all
-//! who watch, as long as they are near each other.
+//! JSON events wrap the stored bytes without re-encoding. Other formats are encoded once and shared between watchers at
+//! nearby revisions.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -25,13 +25,13 @@ use crate::storage;
 use crate::storage::filter::Facts;
 
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-/// So many bytes are sent at a time, or what there is.
+/// The buffer is flushed when it reaches this size.
 const PIECE: usize = 32 << 10;
 
-/// What was made of recent changes.
+/// Encodings and filter attributes of recent events.
 pub(crate) struct EventCache {
     forms: Recent<FormOf, Bytes>,
-    /// Watches that want forms. When the last has gone, so do they.
+    /// Number of watches that use `encodings`, which is cleared when the last one ends.
     users: AtomicUsize,
     facts: Recent<&'static Names, Arc<Facts>>,
 }
@@ -42,32 +42,32 @@ impl Default for EventCache {
     }
 }
 
-/// What tells apart the forms of an object at one revision.
+/// Distinguishes the encodings of an object at one revision.
 #[derive(PartialEq)]
 struct FormOf {
     kind: &'static Names,
     form: Form,
     include: Option<String>,
-    /// The object as it was before this revision took it away.
+    /// Whether this is the object's state before this revision.
     last: bool,
 }
 
 /// An object in an event.
 pub(crate) enum Seen<'a> {
-    /// As the event left it.
+    /// The state after the event.
     Now(&'a Entry),
-    /// As it was before it went, or went out of sight.
+    /// The state before it was deleted or stopped matching the selector.
     Last(&'a Entry),
 }
 
-/// Writes events one after another.
+/// Encodes the events of one watch into a buffer.
 pub(crate) struct Events {
     cache: Arc<EventCache>,
     clock: Clock,
     kind: &'static dyn AnyKind,
     form: Form,
     include: Option<String>,
-    /// Counts what is sent.
+    /// Counter of sent events.
     sent: Arc<AtomicU64>,
     /// Whether the columns of a table have been sent.
     headed: bool,
@@ -108,22 +108,22 @@ impl Events {
         events
     }
 
-    /// Whether there is enough to be sent.
+    /// Whether the buffer should be flushed.
     pub(crate) fn is_full(&self) -> bool {
         self.buffer.len() >= PIECE
     }
 
-    /// Whether there is nothing to be sent.
+    /// Whether the buffer is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// What has been written.
+    /// Takes the buffered bytes.
     pub(crate) fn take(&mut self) -> Option<Bytes> {
         (!self.buffer.is_empty()).then(|| self.buffer.split().freeze())
     }
 
-    /// What filters need to know of an object.
+    /// Returns the attributes of an object that selectors match on.
     pub(crate) fn facts(&self, key: &Bytes, entry: &Entry) -> Arc<Facts> {
         let make = || Ok::<_, Infallible>(Arc::new(Facts::of(&entry.value)));
         let facts = &self.cache.facts;
@@ -133,7 +133,7 @@ impl Events {
         }
     }
 
-    /// Writes an object of the state with which a watch begins.
+    /// Writes an initial event.
     pub(crate) fn object(&mut self, event: &str, object: &Bytes) -> Result<(), Status> {
         let body = if self.is_plain() { object.clone() } else { self.make(object)? };
         self.write(event, &body);
@@ -146,7 +146,7 @@ impl Events {
             Seen::Now(entry) => Cow::Borrowed(&entry.value),
             Seen::Last(entry) => Cow::Owned(storage::restamped(entry, change.revision)),
         };
-        // The first row of a table comes with its columns: that is for this client alone.
+        // The first table row carries the column definitions, so it is not shared.
         if self.is_plain() || (self.form.shape == Shape::Table && !self.headed) {
             return self.object(event, &object);
         }
@@ -189,16 +189,16 @@ impl Events {
         let text = Bytes::from(status.to_json().to_string());
         match self.syntax("v1", "Status", text) {
             Ok(body) => self.write("ERROR", &body),
-            Err(status) => tracing::error!(status = status.message, "cannot tell a watcher why its watch ends"),
+            Err(status) => tracing::error!(status = status.message, "cannot encode watch error event"),
         }
     }
 
-    /// Whether stored bytes are what the client wants.
+    /// Whether the stored bytes can be sent unchanged.
     fn is_plain(&self) -> bool {
         self.form.syntax == Syntax::Json && self.form.shape == Shape::Object && !self.kind.is_view()
     }
 
-    /// A stored object in the wanted form.
+    /// Encodes a stored object in the negotiated format.
     fn make(&mut self, object: &Bytes) -> Result<Bytes, Status> {
         let names = self.kind.names();
         let meta = || format!("meta.k8s.io/{}", self.form.version);
@@ -227,7 +227,7 @@ impl Events {
         }
     }
 
-    /// JSON in the wanted syntax.
+    /// Transcodes JSON to the negotiated encoding.
     fn syntax(&self, api_version: &str, kind: &str, json: Bytes) -> Result<Bytes, Status> {
         if self.form.syntax != Syntax::Protobuf {
             return Ok(json);
@@ -236,7 +236,7 @@ impl Events {
         encoded.map(Bytes::from).map_err(|error| Status::internal(corten_base::chain(&error)))
     }
 
-    /// Writes an event around an object in the wanted form.
+    /// Writes an event frame around an encoded object.
     fn write(&mut self, event: &str, body: &[u8]) {
         self.sent.fetch_add(1, Ordering::Relaxed);
         if self.form.syntax == Syntax::Protobuf {

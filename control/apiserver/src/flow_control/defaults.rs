@@ -1,11 +1,11 @@
-//! The flow schemas and priority levels that upstream demands or suggests.
+//! Upstream's mandatory and suggested flow schemas and priority levels.
 //!
 //! Source: k8s.io/apiserver/pkg/apis/flowcontrol/bootstrap/default.go.
 
 use serde_json::{Value, json};
 
 const FLOW: &str = "flowcontrol.apiserver.k8s.io/v1";
-/// On objects that are to be what is written here.
+/// Annotation on objects whose spec is reset to the default.
 const FOLLOWS: &str = "apf.kubernetes.io/autoupdate-spec";
 
 pub(crate) fn levels() -> Vec<Value> {
@@ -16,7 +16,7 @@ pub(crate) fn schemas() -> Vec<Value> {
     FLOWS.iter().map(flow_schema).collect()
 }
 
-/// The condition of a flow schema whose level is there.
+/// Returns the `Dangling=False` condition of a flow schema whose priority level exists.
 pub(crate) fn found(schema: &Value) -> Value {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let message =
@@ -24,16 +24,16 @@ pub(crate) fn found(schema: &Value) -> Value {
     json!({"type": "Dangling", "status": "False", "reason": "Found", "message": message})
 }
 
-/// Whether a stored object is to be what is written here: the two that everything rests on are, whatever they say. How
-/// much the exempt level lends is the administrator's.
+/// Whether an object's spec is reset to the default. The mandatory `catch-all` and `exempt` objects always are, except
+/// the `exempt` priority level, which the administrator may configure.
 pub(crate) fn is_kept(object: &Value) -> bool {
     let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
     let is_flow = object["apiVersion"] == FLOW && !(kind == "PriorityLevelConfiguration" && name == "exempt");
     is_flow && (name == "catch-all" || name == "exempt" || object["metadata"]["annotations"][FOLLOWS] == "true")
 }
 
-/// Name, shares, percent that may be lent, queues and size of a hand. No queues: what is too much is refused.
-/// No shares: nothing is ever held up.
+/// Name, shares, lendable percent, queues and hand size. Without queues, excess requests are rejected. Without shares,
+/// the level is exempt.
 type Level = (&'static str, i32, i32, i32, i32);
 
 const LEVELS: &[Level] = &[
@@ -65,17 +65,17 @@ fn metadata(name: &str) -> Value {
     json!({"name": name, "annotations": {FOLLOWS: "true"}})
 }
 
-/// A flow schema in short.
+/// Compact definition of a flow schema.
 struct Flow {
     name: &'static str,
     precedence: i32,
     level: &'static str,
-    /// `ByUser`, `ByNamespace` or nothing.
+    /// `ByUser`, `ByNamespace` or empty.
     method: &'static str,
     /// `g:group`, `u:user` or `a:namespace/account`.
     subjects: &'static [&'static str],
-    /// `verbs group resources namespaces`, lists with commas, `core` for the core group, `-` for none; `cluster`
-    /// among the namespaces stands for what has none. Or `verbs /path,/path`.
+    /// `verbs group resources namespaces` or `verbs /path,/path`. Lists are comma-separated, `core` is the core group,
+    /// and the namespace `cluster` means cluster scope.
     rules: &'static [&'static str],
 }
 

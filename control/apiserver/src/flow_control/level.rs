@@ -1,10 +1,11 @@
-//! The seats of a priority level, and who waits for one.
+//! Seats and queues of a priority level.
 //!
-//! Requests of one flow share a hand of queues, dealt by the flow's hash, and wait in its shortest one: a flow that floods
-//! fills its own queues, and others rarely have all of theirs among them (shuffle sharding). Queues take turns.
+//! Shuffle sharding: a flow's hash deals it a hand of queues, and its requests join the shortest. A flooding flow fills
+//! only its own queues, which rarely cover another flow's whole hand. Queues are served round-robin.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/>, KEP-1040.
-//! Invariant: a seat that is free while somebody waits is given away at once, and none is lost with a client that left.
+//!
+//! Invariant: a free seat goes to a queued request immediately, and a disconnected client never leaks a seat.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,22 +13,22 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// As upstream: a quarter of the time that a request may take.
+/// As upstream: a quarter of the request timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// How many requests a level runs, and how many wait.
+/// Concurrency and queuing limits of a level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Requests at a time; `None` for an exempt level.
+    /// Concurrency limit; `None` for an exempt level.
     pub(super) seats: Option<usize>,
-    /// No queues: what finds no seat is refused.
+    /// If zero, a request that finds no free seat is rejected.
     pub(super) queues: usize,
-    /// How many queues a flow has.
+    /// Number of queues dealt to each flow.
     pub(super) hand: usize,
     pub(super) queue_length: usize,
 }
 
-/// Why a request is not answered now, by upstream's names.
+/// Why a request is rejected, with upstream's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     ConcurrencyLimit,
@@ -45,18 +46,18 @@ struct State {
     running: usize,
     waiting: usize,
     queues: Vec<VecDeque<Waiting>>,
-    /// The queue whose turn is next.
+    /// The next queue in round-robin order.
     next: usize,
 }
 
 #[derive(Debug)]
 struct Waiting {
-    /// Of its flow.
+    /// Hash of the request's flow.
     hash: u64,
     seat: oneshot::Sender<Seat>,
 }
 
-/// The right to be answered now; dropped, it goes to who waits.
+/// One unit of concurrency. When dropped, it passes to a queued request.
 #[derive(Debug)]
 pub(crate) struct Seat(Option<Arc<Level>>);
 
@@ -74,7 +75,7 @@ impl Drop for Seat {
 }
 
 impl Level {
-    /// Changes the limits; who waits goes on waiting.
+    /// Changes the limits; queued requests stay queued.
     pub(super) fn set(self: &Arc<Self>, limits: Limits) {
         let mut state = self.state();
         if state.limits == limits {
@@ -90,7 +91,7 @@ impl Level {
         self.hand_out(&mut state);
     }
 
-    /// A seat that is free.
+    /// Takes a free seat without waiting.
     pub(super) fn free_seat(self: &Arc<Self>) -> Option<Seat> {
         self.take(&mut self.state())
     }
@@ -104,7 +105,7 @@ impl Level {
         })
     }
 
-    /// A seat for a request of the flow with this hash, as soon as it has its turn.
+    /// Acquires a seat, queuing by flow hash if none is free.
     pub(super) async fn seat(self: &Arc<Self>, hash: u64) -> Result<Seat, Refusal> {
         let receiver = {
             let mut state = self.state();
@@ -116,14 +117,14 @@ impl Level {
             }
             state.wait(hash)?
         };
-        // Left behind, the place is passed over when its turn comes.
+        // An abandoned queue entry is skipped at dispatch.
         match tokio::time::timeout(PATIENCE, receiver).await {
             Ok(Ok(seat)) => Ok(seat),
             _ => Err(Refusal::TimeOut),
         }
     }
 
-    /// How many requests run and wait, and how many could run.
+    /// Returns the executing requests, queued requests and seat limit.
     pub(super) fn load(&self) -> (usize, usize, Option<usize>) {
         let state = self.state();
         (state.running, state.waiting, state.limits.seats)
@@ -137,13 +138,13 @@ impl Level {
         }
     }
 
-    /// Gives free seats to those whose turn it is.
+    /// Assigns free seats to queued requests.
     fn hand_out(self: &Arc<Self>, state: &mut State) {
         while state.limits.seats.is_none_or(|seats| state.running < seats) {
             let Some(waiting) = state.take_next() else { return };
             match waiting.seat.send(Seat(Some(Arc::clone(self)))) {
                 Ok(()) => state.running += 1,
-                // Its client left. To drop the seat would lock the level once more.
+                // The client disconnected. Disarm the seat: dropping it would lock the level again.
                 Err(mut seat) => seat.0 = None,
             }
         }
@@ -189,13 +190,13 @@ impl State {
     }
 }
 
-/// So many different queues, as the hash has it.
+/// Deals `hand` distinct queue indices from the hash.
 fn deal(mut hash: u64, queues: usize, hand: usize) -> Vec<usize> {
     let mut dealt: Vec<usize> = Vec::with_capacity(hand);
     for left in (1..=u64::try_from(queues).unwrap_or(1)).rev().take(hand.max(1)) {
         let mut card = usize::try_from(hash % left).unwrap_or(0);
         hash /= left;
-        // The card is counted among those that are left.
+        // `card` indexes the queues that have not been dealt yet.
         for taken in &dealt {
             card += usize::from(*taken <= card);
         }
@@ -271,7 +272,7 @@ mod tests {
         assert_eq!(level.seat(0).await.err(), Some(Refusal::QueueFull));
         drop(left);
         drop(seat);
-        let seat = waits.await.expect("the seat, past the one who left");
+        let seat = waits.await.expect("the cancelled request is skipped");
         assert_eq!(level.seat(0).await.err(), Some(Refusal::TimeOut));
         drop(seat);
         assert!(level.seat(0).await.is_ok());

@@ -1,4 +1,4 @@
-//! What flow control did. Names: k8s.io/apiserver/pkg/util/flowcontrol/metrics.
+//! API Priority and Fairness metrics. Names: k8s.io/apiserver/pkg/util/flowcontrol/metrics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use super::{Flow, Flows, WAITS};
 use crate::metrics::text::{head, histogram};
 
-/// In the order in which refusals are counted.
+/// In the order of `RejectReason`.
 const REASONS: [&str; 3] = ["concurrency-limit", "queue-full", "time-out"];
 
 pub(crate) fn write(out: &mut String, flows: &Flows) {
@@ -20,17 +20,17 @@ pub(crate) fn write(out: &mut String, flows: &Flows) {
             let _ = writeln!(out, "{name}{{{}}} {}", labels(flow), number(flow));
         }
     };
-    each("apiserver_flowcontrol_dispatched_requests_total", "counter", "Requests that had their turn", |flow| {
+    each("apiserver_flowcontrol_dispatched_requests_total", "counter", "Number of dispatched requests", |flow| {
         flow.tally.dispatched.load(Ordering::Relaxed).into()
     });
-    each("apiserver_flowcontrol_current_executing_requests", "gauge", "Requests that have their turn", |flow| {
+    each("apiserver_flowcontrol_current_executing_requests", "gauge", "Number of executing requests", |flow| {
         flow.tally.running.load(Ordering::Relaxed).into()
     });
-    each("apiserver_flowcontrol_current_inqueue_requests", "gauge", "Requests that wait for their turn", |flow| {
+    each("apiserver_flowcontrol_current_inqueue_requests", "gauge", "Number of queued requests", |flow| {
         flow.tally.waiting.load(Ordering::Relaxed).into()
     });
     let name = "apiserver_flowcontrol_rejected_requests_total";
-    head(out, name, "counter", "Requests that were refused with 429");
+    head(out, name, "counter", "Number of requests rejected with 429");
     for flow in &flows {
         for (reason, count) in REASONS.iter().zip(&flow.tally.refused) {
             let count = count.load(Ordering::Relaxed);
@@ -40,7 +40,7 @@ pub(crate) fn write(out: &mut String, flows: &Flows) {
         }
     }
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
-    head(out, name, "histogram", "How long those waited that found no free seat");
+    head(out, name, "histogram", "Time that queued requests waited for a seat");
     for flow in &flows {
         let waits = flow.tally.waits.lock().unwrap_or_else(PoisonError::into_inner).clone();
         histogram(out, name, &labels(flow), &WAITS, &waits);
@@ -53,8 +53,8 @@ pub(crate) fn write(out: &mut String, flows: &Flows) {
         }
     }
     for (name, help) in [
-        ("apiserver_flowcontrol_nominal_limit_seats", "Requests that a priority level answers at a time"),
-        ("apiserver_flowcontrol_current_executing_seats", "Requests that a priority level answers now"),
+        ("apiserver_flowcontrol_nominal_limit_seats", "Nominal number of seats of a priority level"),
+        ("apiserver_flowcontrol_current_executing_seats", "Number of occupied seats of a priority level"),
     ] {
         head(out, name, "gauge", help);
         for (level, (seats, running)) in &limited {

@@ -1,10 +1,12 @@
-//! Flow control (API priority and fairness): no kind of client takes the server from the others.
+//! API Priority and Fairness: keeps one class of clients from starving the others.
 //!
-//! Each request belongs to a flow schema (`rules`), which says to which priority level it goes. A level has so many seats
-//! and queues (`level`); what finds neither is answered with 429. It is all decided on the head of a request.
+//! Each request matches a flow schema (`rules`), which assigns it a priority level. A level has a limited number of
+//! seats and queues (`level`); a request that gets neither is rejected with 429. Classification does not read the
+//! request body.
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/>
-//! Invariant: a request that finds a free seat costs a look at a table, one short lock and a few additions.
+//!
+//! Invariant: a request that finds a free seat costs one table lookup, one short lock and a few counter updates.
 
 pub(crate) mod defaults;
 mod level;
@@ -34,22 +36,22 @@ use level::{Level, Limits, Seat};
 
 pub(crate) const SCHEMAS: &str = "flowschemas";
 pub(crate) const LEVELS: &str = "prioritylevelconfigurations";
-/// Requests that are answered at a time, over all levels: upstream's 400 that read and 200 that write.
+/// Total concurrency limit of all levels: upstream's 400 read-only plus 200 mutating requests.
 const SEATS: i64 = 600;
-/// Subresources behind which streams or other servers are: they last as long as they last.
+/// Long-running subresources: streams and proxies.
 const LONG: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 
 const OF_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const OF_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// Upper bounds of the buckets of waiting times, in seconds.
+/// Bucket upper bounds of the queue wait histogram, in seconds.
 pub(crate) const WAITS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
-/// All flow schemas, as requests look at them: replaced as a whole when an object changes.
+/// The active flow schemas, replaced as a whole when the configuration changes.
 #[derive(Default)]
 pub(crate) struct Flows(RwLock<Arc<Table>>);
 
-/// By precedence. The last one takes what nobody else does.
+/// Flow schemas by precedence. The last one is the fallback.
 #[derive(Default)]
 struct Table(Vec<Arc<Flow>>);
 
@@ -64,19 +66,19 @@ pub(crate) struct Flow {
     pub(crate) tally: Arc<Tally>,
 }
 
-/// What became of a flow schema's requests.
+/// Request statistics of a flow schema.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) dispatched: AtomicU64,
     pub(crate) running: AtomicI64,
     pub(crate) waiting: AtomicI64,
-    /// By `Refusal`.
+    /// Indexed by `RejectReason`.
     pub(crate) refused: [AtomicU64; 3],
-    /// Times of those that had to wait.
+    /// Wait times of queued requests.
     pub(crate) waits: Mutex<Histogram<{ WAITS.len() }>>,
 }
 
-/// Counts one up for as long as it lives.
+/// Increments a gauge until dropped.
 struct Counted(Arc<Tally>, fn(&Tally) -> &AtomicI64);
 
 impl Counted {
@@ -92,14 +94,14 @@ impl Drop for Counted {
     }
 }
 
-/// A request's turn: it lasts until this is dropped.
+/// Permission for a request to execute; releases its seat when dropped.
 pub(crate) struct Turn {
     _seat: Seat,
     _counted: Counted,
 }
 
 impl Flow {
-    /// Returns when the request may go on, or why it may not.
+    /// Waits for a seat, or fails with 429.
     pub(crate) async fn turn(&self, user: &Identity, asked: &Attributes<'_>) -> Result<Turn, Status> {
         let seat = match if is_long(asked) { Some(Seat::FREE) } else { self.seats.free_seat() } {
             Some(seat) => seat,
@@ -121,7 +123,7 @@ impl Flow {
         })
     }
 
-    /// What tells one flow of a schema from another.
+    /// Hashes the schema name and the flow distinguisher.
     fn hash(&self, user: &Identity, asked: &Attributes<'_>) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.schema.hash(&mut hasher);
@@ -133,26 +135,26 @@ impl Flow {
         hasher.finish()
     }
 
-    /// Tells the client where its request belonged.
+    /// Adds the flow schema and priority level UID headers to a response.
     pub(crate) fn mark(&self, answer: &mut Response) {
         let headers = answer.headers_mut();
         headers.insert(OF_SCHEMA, self.schema_uid.clone());
         headers.insert(OF_LEVEL, self.level_uid.clone());
     }
 
-    /// How many requests of the whole level run and wait, and how many could run.
+    /// Returns the executing requests, queued requests and seat limit of the priority level.
     pub(crate) fn load_of_level(&self) -> (usize, usize, Option<usize>) {
         self.seats.load()
     }
 }
 
-/// A watch has its turn until it begins; streams would hold a seat for hours.
+/// Streams are exempt because they would hold a seat for hours. A watch holds one only until it starts.
 fn is_long(asked: &Attributes<'_>) -> bool {
     matches!(&asked.what, What::Resource(resource) if LONG.contains(&resource.subresource))
 }
 
 impl Flows {
-    /// The flow schema of a request.
+    /// Returns the flow schema that matches a request.
     pub(crate) fn of(&self, user: &Identity, asked: &Attributes<'_>) -> Option<Arc<Flow>> {
         let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let found = table.0.iter().find(|flow| rules::matches(&flow.spec, user, asked));
@@ -164,7 +166,7 @@ impl Flows {
         self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// Takes over what is stored. Who runs or waits goes on under the new limits.
+    /// Reloads the configuration from the store. Executing and queued requests continue under the new limits.
     pub(crate) fn renew(&self, snapshot: &Snapshot) {
         let before = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner));
         let table = Arc::new(Table::build(&stored(snapshot, SCHEMAS), &stored(snapshot, LEVELS), &before));
@@ -188,7 +190,7 @@ impl Table {
         for schema in schemas {
             let Some(spec) = schema.spec.clone() else { continue };
             let name = &spec.priority_level_configuration.name;
-            // One without its level is as if it were not there.
+            // Ignore a schema whose priority level does not exist.
             let Some(level) = levels.iter().find(|level| level.metadata.name.as_ref() == Some(name)) else { continue };
             let mut known = table.0.iter().chain(&before.0).filter(|flow| flow.level == *name);
             let seats = known.next().map(|flow| Arc::clone(&flow.seats)).unwrap_or_default();
@@ -213,7 +215,7 @@ impl Table {
     }
 }
 
-/// The shares of a level that has limits.
+/// Returns the nominal concurrency shares of a `Limited` level.
 fn shares(spec: &PriorityLevelConfigurationSpec) -> Option<i64> {
     let limited = spec.limited.as_ref().filter(|_| spec.type_ == "Limited")?;
     Some(limited.nominal_concurrency_shares.unwrap_or(30).into())

@@ -1,4 +1,4 @@
-//! Which flow schema a request belongs to.
+//! Matching of requests against flow schemas.
 //!
 //! Behaviour: `matchesFlowSchema` in k8s.io/apiserver/pkg/util/flowcontrol/rule.go.
 
@@ -9,7 +9,7 @@ use corten_api::api::flowcontrol::v1::{
 use crate::authz::{Attributes, Resource, What};
 use crate::identity::{Identity, account_of};
 
-/// Whether one of a schema's rules is about this request of this user.
+/// Whether any rule of the schema matches the user and the request.
 pub(super) fn matches(schema: &FlowSchemaSpec, user: &Identity, asked: &Attributes<'_>) -> bool {
     schema
         .rules

@@ -1,21 +1,21 @@
-//! The parts of the control plane, and whether they are well: what componentstatuses and readiness tell.
+//! Health of control plane components, for componentstatuses and readiness checks.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_store::Store;
 
-/// How long the store may take to answer.
+/// Timeout of the store health check.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Says what is wrong with a part, if anything is.
+/// A health check; returns the reason on failure.
 type Check = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Parts that run beside the server and told it how to ask them.
+/// Registered health checks of components that run alongside the API server.
 #[derive(Default)]
 pub(crate) struct Components(Mutex<Vec<(&'static str, Check)>>);
 
-/// What a check found.
+/// The result of a health check.
 pub(crate) struct Checked {
     pub(crate) name: &'static str,
     pub(crate) failure: Option<String>,
@@ -41,11 +41,11 @@ impl Components {
     }
 }
 
-/// Whether the store answers a read that waits for all that was acknowledged.
+/// Checks that the store serves a linearizable read.
 pub(crate) async fn store(store: &Store) -> Result<(), String> {
     match tokio::time::timeout(PATIENCE, store.read()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(corten_base::chain(&error)),
-        Err(_) => Err("the store does not answer in time".to_owned()),
+        Err(_) => Err("store health check timed out".to_owned()),
     }
 }

@@ -1,6 +1,6 @@
-//! What parts of the control plane know and tell, below `/corten/v1/NAME`: no objects, for reading only.
+//! Read-only status documents of control plane components, served under `/corten/v1/NAME`.
 //!
-//! Who may read them is decided as for all paths that are no resources.
+//! They are authorized like any other non-resource path.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::http::response::{self, Response};
 
-/// Makes the document of a path, given by its parts; `None` if there is none.
+/// Returns the document for the given path segments, if there is one.
 type Source = Box<dyn Fn(&[&str]) -> Option<Value> + Send + Sync>;
 
-/// Parts that have something to tell.
+/// Registered document sources.
 #[derive(Default)]
 pub(crate) struct Documents(Mutex<Vec<(&'static str, Source)>>);
 

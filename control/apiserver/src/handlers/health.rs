@@ -1,6 +1,6 @@
-//! `/healthz`, `/livez`, `/readyz`: named checks, one by one or all together.
+//! `/healthz`, `/livez`, `/readyz`: named health checks, run individually or together.
 //!
-//! Words and parameters: k8s.io/apiserver/pkg/server/healthz.
+//! Output and parameters: k8s.io/apiserver/pkg/server/healthz.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,7 +21,7 @@ const HEALTHZ: &str = "healthz";
 const LIVEZ: &str = "livez";
 const READYZ: &str = "readyz";
 
-/// What can be checked, and by which endpoints it is.
+/// Each check, with the endpoints that include it.
 const CHECKS: &[(&str, &[&str])] = &[
     ("ping", &[HEALTHZ, LIVEZ, READYZ]),
     ("log", &[HEALTHZ, LIVEZ, READYZ]),
@@ -33,7 +33,7 @@ const CHECKS: &[(&str, &[&str])] = &[
     ("shutdown", &[READYZ]),
 ];
 
-/// How long the log may take for a line, as upstream has it.
+/// How long a log write may block, as upstream.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The inputs of the health checks, and their results so far.
@@ -63,21 +63,21 @@ async fn check(health: &Health, name: &str) -> Result<(), String> {
         "etcd" | "etcd-readiness" => components::store(&health.store).await,
         "log" => log(corten_base::log_stuck_for()),
         "shutdown" if health.stopping.is_cancelled() => Err("process is shutting down".to_owned()),
-        // That it answers is all that the first asks, and nobody would answer the last otherwise.
+        // `ping` always passes, and so does `shutdown` while the server is running.
         "ping" | "shutdown" => Ok(()),
         hook => health.started.check(hook.trim_start_matches("poststarthook/")),
     }
 }
 
-/// A log that takes no lines will soon stop whoever writes one.
+/// Fails if logging is blocked, which will soon block every task that logs.
 fn log(stuck: Option<Duration>) -> Result<(), String> {
     match stuck.filter(|time| *time >= PATIENCE) {
-        Some(time) => Err(format!("the log has taken no line for {} seconds", time.as_secs())),
+        Some(time) => Err(format!("logging has been blocked for {} seconds", time.as_secs())),
         None => Ok(()),
     }
 }
 
-/// Answers `/ENDPOINT` and `/ENDPOINT/CHECK`.
+/// Serves `/ENDPOINT` and `/ENDPOINT/CHECK`.
 pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) -> Result<Response, Status> {
     let Some((endpoint, rest)) = parts.split_first() else { return Err(Status::no_such_path()) };
     let all: Vec<(&'static str, &'static str)> = CHECKS
@@ -102,9 +102,9 @@ pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) ->
         }
         match tallied(health, endpoint, name).await {
             Ok(()) => drop(writeln!(lines, "[+]{name} ok")),
-            // Why is for the log: who may ask for health may be anybody.
+            // The reason is only logged, because health endpoints allow anonymous access.
             Err(why) => {
-                tracing::warn!(check = name, why, "a health check failed");
+                tracing::warn!(check = name, why, "health check failed");
                 failed = true;
                 let _ = writeln!(lines, "[-]{name} failed: reason withheld");
             }
@@ -136,13 +136,13 @@ fn text(code: StatusCode, text: String) -> Response {
     answer
 }
 
-/// Paths below which checks can be asked for one by one.
+/// Returns the paths of all endpoints and individual checks.
 pub(crate) fn paths() -> Vec<String> {
     let each = CHECKS.iter().flat_map(|(name, endpoints)| endpoints.iter().map(move |own| format!("/{own}/{name}")));
     [HEALTHZ, LIVEZ, READYZ].iter().map(|own| format!("/{own}")).chain(each).collect()
 }
 
-/// `/metrics/slis`: every check once, and how often each ended how.
+/// Serves `/metrics/slis`: runs every check and reports the result counts.
 pub(crate) async fn indicators(health: &Health) -> String {
     let mut text = String::from(
         "# HELP kubernetes_healthcheck [STABLE] Result of a health check\n# TYPE kubernetes_healthcheck gauge\n",
@@ -173,6 +173,6 @@ mod tests {
     fn a_log_may_be_slow_but_not_stuck() {
         assert_eq!(log(None), Ok(()));
         assert_eq!(log(Some(Duration::from_secs(119))), Ok(()));
-        assert_eq!(log(Some(Duration::from_secs(121))), Err("the log has taken no line for 121 seconds".to_owned()));
+        assert_eq!(log(Some(Duration::from_secs(121))), Err("logging has been blocked for 121 seconds".to_owned()));
     }
 }

@@ -129,11 +129,11 @@ impl Handlers {
     }
 }
 
-/// Kubernetes' verb for a request on objects.
+/// Returns the Kubernetes verb of a resource request.
 pub(crate) fn verb(request: &Request, target: &Target) -> Result<&'static str, Status> {
     let watched = target.watch || request.query.flag("watch");
     Ok(match (&request.method, &target.name, target.subresource) {
-        // The old form is for watching alone.
+        // The legacy `/watch/` paths accept only GET.
         (method, ..) if target.watch && method != Method::GET => return Err(Status::method_not_allowed()),
         (&Method::HEAD, _, Some(Subresource::Proxy)) => "get",
         (&Method::OPTIONS, _, Some(Subresource::Proxy)) => "options",

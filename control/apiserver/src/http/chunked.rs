@@ -1,4 +1,4 @@
-//! Bodies that are made while they are sent: a large answer is never in memory a second time.
+//! Bodies that are generated while they are sent, so that a large response is not copied in memory.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -12,13 +12,13 @@ use http_body::{Frame, SizeHint};
 
 use crate::http::response::Body;
 
-/// Bytes that are handed over at a time: enough that a frame costs little, few enough that memory does not matter.
+/// Target frame size, balancing per-frame overhead against memory.
 const PIECE: usize = 64 << 10;
 
-/// A list in JSON: a head, objects between braces and commas, and `]}`.
+/// A JSON list body: a head, comma-separated items, and `]}`.
 pub(crate) struct JsonList {
     head: Option<Bytes>,
-    /// Each without the brace that opens it.
+    /// Items without their opening brace.
     items: std::vec::IntoIter<Bytes>,
     left: usize,
     first: bool,
@@ -27,7 +27,7 @@ pub(crate) struct JsonList {
 impl JsonList {
     /// `head` ends before the bracket that opens the list.
     pub(crate) fn new(head: Bytes, items: Vec<Bytes>) -> Self {
-        // Brackets, the last brace, and for each item a brace and, but for the first, a comma.
+        // Two brackets, the closing brace, an opening brace per item, and the commas between items.
         let around = 3 + 2 * items.len() - usize::from(!items.is_empty());
         let left = head.len() + items.iter().map(Bytes::len).sum::<usize>() + around;
         Self { head: Some(head), items: items.into_iter(), left, first: true }
@@ -68,10 +68,10 @@ impl http_body::Body for JsonList {
     }
 }
 
-/// A body, compressed on its way.
+/// A body that is gzip-compressed as it streams.
 pub(crate) struct Gzip {
     body: Body,
-    /// `None` once it is over.
+    /// `None` once finished.
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
 

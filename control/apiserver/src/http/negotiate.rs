@@ -1,4 +1,4 @@
-//! In which form the client wants its answer.
+//! Content negotiation.
 
 use corten_api::protobuf;
 use corten_api::status::Status;
@@ -7,20 +7,20 @@ use http::{HeaderMap, header};
 
 use crate::http::request::Query;
 
-/// How objects are shown.
+/// The representation of objects in a response (the `as` parameter).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Shape {
-    /// As they are.
+    /// Whole objects.
     Object,
-    /// As rows.
+    /// A `Table`.
     Table,
-    /// Their metadata alone.
+    /// `PartialObjectMetadata`.
     Metadata,
     /// Aggregated discovery of this version.
     Discovery(&'static str),
 }
 
-/// How answers are written.
+/// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Syntax {
     Json,
@@ -28,7 +28,7 @@ pub(crate) enum Syntax {
     Protobuf,
 }
 
-/// Syntax and shape of an answer.
+/// The negotiated encoding and representation of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Form {
     pub(crate) shape: Shape,
@@ -41,19 +41,19 @@ impl Form {
     pub(crate) const JSON: Self = Self { shape: Shape::Object, syntax: Syntax::Json, version: "v1" };
 }
 
-/// The media types of bodies, as refusals name them.
+/// The supported media types, for error messages.
 pub(crate) const MEDIA_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
-/// What a request says about how its answer is to be written.
+/// The encoding and pretty-printing that a request asks for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutputFormat {
     pub(crate) syntax: Syntax,
-    /// For people to read.
+    /// Whether to indent JSON.
     pub(crate) pretty: bool,
 }
 
 impl OutputFormat {
-    /// Of a request's headers and parameters. A form that cannot be had is refused elsewhere, in JSON.
+    /// Reads the format from headers and query. Falls back to JSON if none is acceptable; the handler returns the 406.
     pub(crate) fn of(headers: &HeaderMap, query: &Query) -> Self {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let syntax = accept(text(header::ACCEPT)).map_or(Syntax::Json, |form| form.syntax);
@@ -66,7 +66,7 @@ impl OutputFormat {
     }
 }
 
-/// Whether a client takes compressed answers.
+/// Whether the client accepts gzip.
 pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
     let weight = |wanted: &str| {
         let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
@@ -80,19 +80,19 @@ pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
     weight("gzip").or_else(|| weight("*")).is_some_and(|weight| weight > 0.0)
 }
 
-/// The best form of an Accept header that can be served.
+/// Returns the best supported format in an Accept header.
 pub(crate) fn accept(header: Option<&str>) -> Result<Form, Status> {
     best(header, form)
 }
 
-/// The best form for what is never shown as rows: answers to questions.
+/// Like [`accept`], for kinds that have no `Table` representation, such as reviews.
 pub(crate) fn accept_no_table(header: Option<&str>) -> Result<Form, Status> {
     best(header, |range| form(range).filter(|form| form.shape != Shape::Table))
 }
 
 fn best(header: Option<&str>, form: impl Fn(&str) -> Option<Form>) -> Result<Form, Status> {
     let Some(header) = header.filter(|header| !header.trim().is_empty()) else { return Ok(Form::JSON) };
-    // Most clients name one type, or all with the same weight in the order they like.
+    // Fast path: most clients list types in order of preference, without weights.
     if !header.contains(";q=") && !header.contains("; q=") && !header.contains('*') {
         return header.split(',').find_map(form).ok_or_else(not_acceptable);
     }
@@ -106,7 +106,7 @@ fn not_acceptable() -> Status {
     refusal(MEDIA_TYPES)
 }
 
-/// The refusal of a form in which there are no watches.
+/// Returns the error for a media type that cannot be streamed.
 pub(crate) fn not_streamed() -> Status {
     refusal("application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch")
 }
@@ -151,7 +151,7 @@ fn form(range: &str) -> Option<Form> {
         ("APIGroupDiscoveryList", "apidiscovery.k8s.io") if version.starts_with("v2") => Shape::Discovery(version),
         _ => return None,
     };
-    // Tables have cells of any type, for which there is no protobuf.
+    // Table cells are untyped, so they have no protobuf encoding.
     if syntax == Syntax::Protobuf && matches!(shape, Shape::Table | Shape::Discovery(_)) {
         return None;
     }

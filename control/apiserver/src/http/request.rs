@@ -1,4 +1,4 @@
-//! A request as the stages see it.
+//! The parsed request, its query and its body.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,31 +13,31 @@ use percent_encoding::percent_decode_str;
 
 use crate::identity::Identity;
 
-/// Most bytes of a request's body, as upstream.
+/// Maximum request body size, as upstream.
 const MOST_BODY: usize = 3 << 20;
-/// So much of a body that is too large is read all the same: clients that are still sending take an answer for a broken
-/// stream. Who sends more than this gets just that.
+/// An oversized body is drained up to this size, because clients that are still sending see an early response as a
+/// broken stream.
 const MOST_DROPPED: usize = 64 << 20;
 
-/// A body that is handed on as it comes.
+/// An unbuffered request body.
 pub(crate) type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Clients that take longer to send a body than this are not waited for.
+/// Timeout for reading a request body.
 const LONGEST_READ: Duration = Duration::from_secs(60);
-/// So much of the body of a request that is refused by its head is read, for so long: small requests are answered to
-/// clients that only listen once they have sent all, and nobody unknown keeps us reading.
+/// Limits for draining the body of a request that was rejected by its headers. Clients that read only after sending
+/// still get the response to a small request, and unauthenticated clients cannot keep the server reading.
 const MOST_REFUSED: usize = 256 << 10;
 const LONGEST_REFUSED: Duration = Duration::from_secs(1);
 
-/// Reads a body in time, or says why not.
+/// Reads a body within the read timeout.
 pub(crate) async fn read_in_time(body: Incoming) -> Result<Bytes, Status> {
     tokio::time::timeout(LONGEST_READ, read_body(body)).await.unwrap_or_else(|_| {
-        let message = "Timeout: request did not complete within requested timeout - the body did not come to its end";
+        let message = "Timeout: request did not complete within requested timeout - the request body is incomplete";
         Err(Status::failure(504, "Timeout", message))
     })
 }
 
-/// Reads a little of a body that nobody wants.
+/// Drains a limited amount of a rejected request's body.
 pub(crate) async fn drop_body(mut body: Incoming) {
     let read = async {
         let mut length = 0;
@@ -48,11 +48,11 @@ pub(crate) async fn drop_body(mut body: Incoming) {
             }
         }
     };
-    // Either way the answer is on its way then.
+    // The response is sent whether or not this times out.
     let _ = tokio::time::timeout(LONGEST_REFUSED, read).await;
 }
 
-/// Reads a body, or says why not.
+/// Reads a body, up to the size limit.
 async fn read_body<B>(body: B) -> Result<Bytes, Status>
 where
     B: http_body::Body<Data = Bytes>,
@@ -65,7 +65,7 @@ where
             let error: Box<dyn std::error::Error + Send + Sync> = error.into();
             Status::bad_request(format!("cannot read the request: {error}"))
         })?;
-        // Trailers say nothing that matters here.
+        // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length <= MOST_BODY {
@@ -83,11 +83,11 @@ where
     Ok(bytes.freeze())
 }
 
-/// The address that a request came from, among the request's extensions.
+/// Request extension with the client's IP address.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerAddress(pub(crate) IpAddr);
 
-/// A request. Its body is read once its head is found good.
+/// A parsed request. Its body is read after authorization.
 pub(crate) struct Request {
     pub(crate) method: Method,
     /// Decoded path.
@@ -96,13 +96,12 @@ pub(crate) struct Request {
     pub(crate) query: Query,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// The body while it has not been read; that of a proxied request is the backend's to read. Bodies are not `Sync`;
-    /// the lock makes it so.
+    /// The unread body; that of a proxied request is streamed to the backend. The mutex makes it `Sync`.
     pub(crate) incoming: std::sync::Mutex<Option<Incoming>>,
     pub(crate) user: Identity,
-    /// The address that it came from; none in process.
+    /// The client's IP address; `None` for in-process clients.
     pub(crate) peer: Option<IpAddr>,
-    /// For requests that become streams.
+    /// Set if the request asks for a protocol upgrade.
     pub(crate) upgrade: Option<hyper::upgrade::OnUpgrade>,
 }
 
@@ -129,7 +128,7 @@ impl Request {
     }
 }
 
-/// Query parameters; of one that appears twice the first counts, `all` has all.
+/// Query parameters. For a repeated one, `get` returns the first value and `all` every value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query(HashMap<String, Vec<String>>);
 
@@ -143,12 +142,12 @@ impl Query {
         Self(map)
     }
 
-    /// A parameter that is there and not empty.
+    /// Returns a parameter's value, unless it is missing or empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).and_then(|values| values.first()).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Whether a parameter is there, with or without a value.
+    /// Whether a parameter is present, with or without a value.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
@@ -157,13 +156,13 @@ impl Query {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a flag is set. As upstream reads them, only its absence, `0` and `false` are no.
+    /// Whether a boolean parameter is set. As upstream, any value but `0` and `false` is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
         let value = self.0.get(name).and_then(|values| values.first());
         value.is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
-    /// A number.
+    /// Parses an integer parameter.
     pub(crate) fn number(&self, name: &str) -> Result<Option<i64>, Status> {
         self.get(name)
             .map(|text| {

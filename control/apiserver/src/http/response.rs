@@ -1,4 +1,4 @@
-//! Bodies of answers: whole, or streamed.
+//! Constructors of responses and their bodies.
 
 use std::convert::Infallible;
 
@@ -11,30 +11,30 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use serde_json::Value;
 
-/// Body of an answer.
+/// A response body.
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// An answer.
+/// An HTTP response.
 pub(crate) type Response = http::Response<Body>;
 
-/// Marks an answer whose body is the JSON of one object: it may be rewritten in another syntax.
+/// Response extension that marks the body as one JSON object, which may be transcoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Object;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// A body that is there as a whole.
+/// Creates a buffered body.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).boxed_unsync()
 }
 
-/// A body that comes in pieces.
+/// Creates a streaming body.
 pub(crate) fn stream(pieces: impl Stream<Item = Bytes> + Send + 'static) -> Body {
     use futures::StreamExt;
     StreamBody::new(pieces.map(|piece| Ok(Frame::data(piece)))).boxed_unsync()
 }
 
-/// An answer with a type.
+/// Creates a response with a content type.
 pub(crate) fn new(code: StatusCode, kind: HeaderValue, body: Body) -> Response {
     let mut answer = Response::new(body);
     *answer.status_mut() = code;
@@ -42,24 +42,24 @@ pub(crate) fn new(code: StatusCode, kind: HeaderValue, body: Body) -> Response {
     answer
 }
 
-/// A JSON answer.
+/// Creates a transcodable JSON response from bytes.
 pub(crate) fn json(code: StatusCode, bytes: impl Into<Bytes>) -> Response {
     object(code, full(bytes))
 }
 
-/// A JSON answer, of which the client may want another form.
+/// Creates a transcodable JSON response from a body.
 pub(crate) fn object(code: StatusCode, body: Body) -> Response {
     let mut answer = new(code, JSON, body);
     answer.extensions_mut().insert(Object);
     answer
 }
 
-/// A JSON answer from a value.
+/// Creates a transcodable JSON response from a value.
 pub(crate) fn value(code: StatusCode, value: &Value) -> Response {
     json(code, value.to_string())
 }
 
-/// JSON for people and programs that is no object of the API, and is had in no other form.
+/// Creates an indented JSON response that is not an API object and is never transcoded.
 pub(crate) fn plain(value: &Value) -> Response {
     new(StatusCode::OK, JSON, full(format!("{value:#}")))
 }
@@ -69,7 +69,7 @@ pub(crate) fn text(code: StatusCode, text: impl Into<Bytes>) -> Response {
     new(code, HeaderValue::from_static("text/plain; charset=utf-8"), full(text))
 }
 
-/// The client has the document already. Without a type: caches put what comes with it over what they keep.
+/// Creates a 304 response. It has no content type, because caches overwrite stored headers with those of a 304.
 pub(crate) fn not_modified(etag: &str) -> Response {
     let mut answer = Response::new(full(Bytes::new()));
     *answer.status_mut() = StatusCode::NOT_MODIFIED;
@@ -79,11 +79,11 @@ pub(crate) fn not_modified(etag: &str) -> Response {
     answer
 }
 
-/// A refusal, as clients read it.
+/// Creates an error response from a `Status`.
 pub(crate) fn status(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut answer = value(code, &status.to_json());
-    // A refusal with details says itself when to come back, or that waiting will not help.
+    // If the status has details, they alone determine `Retry-After`.
     let seconds = match &status.details {
         Some(details) => details["retryAfterSeconds"].as_u64(),
         None => (status.code == 429 || status.code == 503).then_some(1),

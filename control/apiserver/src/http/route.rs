@@ -1,26 +1,26 @@
-//! What a path means.
+//! Parsing of request paths.
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS, Subresource};
 
-/// What is asked for.
+/// A parsed request path.
 #[derive(Clone)]
 pub(crate) enum Route {
-    /// Objects of a kind.
+    /// A resource path.
     Resource(Target),
-    /// Anything else, by its path.
+    /// A non-resource path.
     Other,
 }
 
 impl Route {
-    /// Whether the request is somebody else's to read and to answer.
+    /// Whether the request is for the `proxy` subresource.
     pub(crate) fn is_proxy(&self) -> bool {
         matches!(self, Self::Resource(Target { subresource: Some(Subresource::Proxy), .. }))
     }
 }
 
-/// A place in the tree of objects.
+/// The collection, object or subresource that a request addresses.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) kind: &'static dyn AnyKind,
@@ -28,7 +28,7 @@ pub(crate) struct Target {
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) subresource: Option<Subresource>,
-    /// Reached by the old form `/api/v1/watch/...`.
+    /// Whether the legacy path `/api/v1/watch/...` was used.
     pub(crate) watch: bool,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn subresource_name(subresource: Subresource) -> &'static str {
     }
 }
 
-/// Finds what a path means; 404 for a resource that is not served.
+/// Parses a path; returns 404 for a resource that is not served.
 pub(crate) fn route(path: &str) -> Result<Route, Status> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (group, version, mut rest) = match parts.as_slice() {
@@ -93,7 +93,7 @@ pub(crate) fn route(path: &str) -> Result<Route, Status> {
         [plural] => (*plural, None, None),
         [plural, name] => (*plural, Some(*name), None),
         [plural, name, subresource] => (*plural, Some(*name), Some(*subresource)),
-        // Below a proxy is the world of somebody else's server.
+        // The rest of a proxy path belongs to the backend.
         [plural, name, "proxy", ..] => (*plural, Some(*name), Some("proxy")),
         _ => return Err(Status::no_such_path()),
     };
@@ -103,7 +103,7 @@ pub(crate) fn route(path: &str) -> Result<Route, Status> {
         // Objects of namespaced kinds have a namespace; only lists span all of them.
         Scope::Namespaced => namespace.is_some() || name.is_none(),
     };
-    // Objects are watched, not what hangs on them.
+    // Subresources cannot be watched.
     if !scoped || (watch && subresource.is_some()) {
         return Err(Status::no_such_path());
     }

@@ -5,16 +5,16 @@ use http::header::WARNING;
 
 use crate::http::response::Response;
 
-/// What a client is told besides the answer.
+/// Warnings returned to the client with a response.
 pub(crate) type Warnings = Vec<String>;
 
-/// More bytes of warnings than this are too much for the head of an answer: each is cut, and what is over is left out.
+/// Maximum total size of warnings. Above it, each is truncated and the excess is dropped.
 const MOST_WARNED: usize = 4 << 10;
 
-/// What each warning is cut to then.
+/// Length of a truncated warning.
 const LONGEST_WARNING: usize = 256;
 
-/// The warnings of which an answer tells.
+/// Returns the warnings, truncated to the size limit.
 fn truncated(warnings: &[String]) -> impl Iterator<Item = &str> {
     let all: usize = warnings.iter().map(String::len).sum();
     let longest = if all > MOST_WARNED { LONGEST_WARNING } else { usize::MAX };
@@ -27,7 +27,7 @@ fn truncated(warnings: &[String]) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Adds warnings, as RFC 7234 has them.
+/// Adds `Warning` headers (RFC 7234).
 pub(crate) fn attach(mut answer: Response, warnings: &Warnings) -> Response {
     for warning in truncated(warnings) {
         let text = warning.replace('\\', "\\\\").replace('"', "\\\"");

@@ -1,4 +1,4 @@
-//! What the server did, in numbers: `/metrics`.
+//! Request metrics, served at `/metrics`.
 //!
 //! Names and labels: k8s.io/apiserver/pkg/endpoints/metrics. A request costs one lock and a few additions.
 
@@ -22,18 +22,18 @@ use crate::http::request::Request;
 use crate::http::response::{Body, Response};
 use crate::http::route::{Target, subresource_name};
 
-/// Upper bounds of the buckets of durations, in seconds.
+/// Bucket upper bounds of request durations, in seconds.
 const SECONDS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
-/// Upper bounds of the buckets of sizes, in bytes.
+/// Bucket upper bounds of response sizes, in bytes.
 const BYTES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
 /// Group, version and plural of a kind.
 type Resource = (&'static str, &'static str, &'static str);
 
-/// What requests are told apart by.
+/// Labels of request metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Labels {
     pub(crate) verb: &'static str,
@@ -46,7 +46,7 @@ pub(crate) struct Labels {
 }
 
 impl Labels {
-    /// Of a request on objects.
+    /// Returns the labels of a resource request.
     pub(crate) fn of(verb: &'static str, request: &Request, target: &Target) -> Self {
         let names = target.kind.names();
         let subresource = target.subresource.map_or("", subresource_name);
@@ -78,7 +78,7 @@ impl Labels {
         }
     }
 
-    /// Of any other request. Paths that are not known are one series, however many there are.
+    /// Returns the labels of a non-resource request. Unknown paths share one series.
     pub(crate) fn of_path(request: &Request) -> Self {
         const KNOWN: [&str; 8] = ["/api", "/apis", "/healthz", "/livez", "/metrics", "/openapi", "/readyz", "/version"];
         let top = KNOWN.iter().rev().find(|known| request.path.starts_with(**known));
@@ -98,7 +98,7 @@ impl Labels {
         !matches!(self.verb, "GET" | "LIST" | "WATCH" | "CONNECT" | "other")
     }
 
-    /// Requests that last as long as somebody listens.
+    /// Whether the request is a watch or a stream.
     fn is_long(&self) -> bool {
         matches!(self.verb, "WATCH" | "CONNECT") || self.subresource == "log"
     }
@@ -106,11 +106,11 @@ impl Labels {
 
 #[derive(Clone, Default)]
 struct Series {
-    /// How many were answered with which code.
+    /// Request counts by status code.
     codes: Vec<(u16, u64)>,
     seconds: Histogram<{ SECONDS.len() }>,
     bytes: Histogram<{ BYTES.len() }>,
-    /// How many are under way, if they are long.
+    /// Number of open long-running requests.
     running: i64,
 }
 
@@ -137,7 +137,7 @@ impl<const N: usize> Histogram<N> {
     }
 }
 
-/// All numbers.
+/// All request metrics.
 #[derive(Default)]
 pub(crate) struct Metrics {
     series: Mutex<HashMap<Labels, Series>>,
@@ -148,7 +148,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// A request begins.
+    /// Starts measuring a request.
     pub(crate) fn begin(self: &Arc<Self>, labels: Labels) -> Measured {
         if labels.is_long() {
             self.change(labels, |series| series.running += 1);
@@ -173,18 +173,18 @@ impl Metrics {
     }
 }
 
-/// A request that is being measured, until it is dropped.
+/// Measures a request until dropped.
 pub(crate) struct Measured {
     metrics: Arc<Metrics>,
     labels: Labels,
     began: Instant,
-    /// 0 until there is an answer.
+    /// 0 until there is a response.
     code: u16,
     bytes: Option<u64>,
 }
 
 impl Measured {
-    /// The request is answered; a long one goes on as long as its body is read.
+    /// Records the response. A long-running request is measured until its body is dropped.
     pub(crate) fn answered(mut self, answer: Response) -> Response {
         self.code = answer.status().as_u16();
         self.bytes = answer.body().size_hint().exact();
@@ -208,7 +208,7 @@ impl Drop for Measured {
             if long {
                 series.running -= 1;
             }
-            // Without a code nobody waited for the answer any more.
+            // The client disconnected before the response.
             if code == 0 {
                 return;
             }
@@ -218,14 +218,14 @@ impl Drop for Measured {
             }
             series.seconds.observe(&SECONDS, seconds);
             if let Some(bytes) = bytes {
-                #[expect(clippy::cast_precision_loss, reason = "sizes of answers are far below 2^52")]
+                #[expect(clippy::cast_precision_loss, reason = "response sizes are far below 2^52")]
                 series.bytes.observe(&BYTES, bytes as f64);
             }
         });
     }
 }
 
-/// A body that ends its request's measuring.
+/// A body that ends its request's measurement when dropped.
 struct Guarded {
     body: Body,
     _measured: Measured,

@@ -1,4 +1,4 @@
-//! The numbers in Prometheus' text form, version 0.0.4.
+//! The Prometheus text format, version 0.0.4.
 
 use std::fmt::Write;
 use std::sync::PoisonError;
@@ -10,7 +10,7 @@ use super::{BYTES, Histogram, Labels, Metrics, SECONDS, Series};
 use crate::storage::{self, Storage};
 use crate::version::{self, KUBERNETES_VERSION};
 
-/// Everything, ready to be sent.
+/// Renders all metrics.
 pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
     let series = metrics.series.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let mut series: Vec<(Labels, Series)> = series.into_iter().collect();
@@ -18,12 +18,12 @@ pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
     let mut out = String::with_capacity(64 << 10);
     requests(&mut out, &series);
 
-    head(&mut out, "apiserver_current_inflight_requests", "gauge", "Requests that are being answered");
+    head(&mut out, "apiserver_current_inflight_requests", "gauge", "Number of requests in flight");
     for (kind, number) in [("mutating", &metrics.mutating), ("readOnly", &metrics.reading)] {
         let number = number.load(Ordering::Relaxed).max(0);
         let _ = writeln!(out, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {number}");
     }
-    head(&mut out, "apiserver_watch_events_total", "counter", "Events that watches sent");
+    head(&mut out, "apiserver_watch_events_total", "counter", "Number of watch events sent");
     let events = metrics.watch_events.lock().unwrap_or_else(PoisonError::into_inner);
     let mut events: Vec<_> = events.iter().map(|(names, count)| (*names, count.load(Ordering::Relaxed))).collect();
     events.sort_unstable();
@@ -48,7 +48,7 @@ pub(crate) fn head(out: &mut String, name: &str, kind: &str, help: &str) {
 
 fn requests(out: &mut String, series: &[(Labels, Series)]) {
     let answered = || series.iter().filter(|(_, series)| series.seconds.count > 0);
-    head(out, "apiserver_request_total", "counter", "Requests, by what they were and how they were answered");
+    head(out, "apiserver_request_total", "counter", "Number of requests by verb, resource and response code");
     for (labels, series) in answered() {
         for (code, count) in &series.codes {
             let (labels, dry_run) = (common(labels), dry_run(labels));
@@ -56,18 +56,18 @@ fn requests(out: &mut String, series: &[(Labels, Series)]) {
         }
     }
     let name = "apiserver_request_duration_seconds";
-    head(out, name, "histogram", "Time from a request's head to the end of its answer");
+    head(out, name, "histogram", "Time from the request headers to the end of the response");
     for (labels, series) in answered() {
         let labels = format!("{},{}", dry_run(labels), common(labels));
         histogram(out, name, &labels, &SECONDS, &series.seconds);
     }
     let name = "apiserver_response_sizes";
-    head(out, name, "histogram", "Bytes of answers that were whole when they were sent");
+    head(out, name, "histogram", "Size in bytes of non-streaming responses");
     for (labels, series) in series.iter().filter(|(_, series)| series.bytes.count > 0) {
         histogram(out, name, &common(labels), &BYTES, &series.bytes);
     }
     let name = "apiserver_longrunning_requests";
-    head(out, name, "gauge", "Watches and streams that are open");
+    head(out, name, "gauge", "Number of open watches and streams");
     for (labels, series) in series.iter().filter(|(labels, _)| labels.is_long()) {
         let _ = writeln!(out, "{name}{{{}}} {}", common(labels), series.running);
     }
@@ -101,7 +101,7 @@ pub(crate) fn histogram<const N: usize>(
     let _ = writeln!(out, "{name}_count{{{labels}}} {}", of.count);
 }
 
-/// Counted when asked for: nobody pays for it else.
+/// Counts stored objects at scrape time, so that writes pay nothing.
 fn objects(out: &mut String, storage: &Storage) {
     head(out, "apiserver_storage_objects", "gauge", "Stored objects, by kind");
     let snapshot = storage.snapshot();

@@ -24,7 +24,7 @@ use crate::http::response::Response;
 use crate::identity::AUTHENTICATED;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bodies of at least so many bytes are compressed for those who can read that, as upstream does.
+/// Minimum body size for gzip compression, as upstream.
 const COMPRESS_FROM: u64 = 128 << 10;
 
 impl Server {
@@ -78,7 +78,7 @@ impl Server {
         tokio::select! {
             _ = connection.as_mut() => {}
             () = cancel.cancelled() => {
-                // Requests under way may end; watches end by themselves, since the server stops.
+                // Let in-flight requests finish; watches end because the server is stopping.
                 connection.as_mut().graceful_shutdown();
                 let _ = tokio::time::timeout(Duration::from_secs(1), connection).await;
             }
@@ -86,7 +86,7 @@ impl Server {
     }
 }
 
-/// Compresses a large answer whose size is known: watches go out as they come.
+/// Compresses a large response of known size. Streams such as watches are not compressed.
 fn compressed(answer: Response) -> Response {
     let large = answer.body().size_hint().exact().is_some_and(|size| size >= COMPRESS_FROM);
     if !large || answer.headers().contains_key(CONTENT_ENCODING) {

@@ -39,27 +39,27 @@ pub use service::Service;
 /// How many uses of legacy tokens can wait for their Secret's last-used label to be written.
 const MAX_PENDING_TOKEN_USES: usize = 64;
 
-/// What a server is made of.
+/// Configuration of a [`Server`].
 pub struct Config {
-    /// Where objects live.
+    /// The object store.
     pub store: Store,
-    /// Time of day.
+    /// The wall clock.
     pub clock: Clock,
-    /// Names, UIDs, addresses.
+    /// Source of generated names, UIDs and allocated addresses.
     pub random: Random,
-    /// Cluster IPs; the first is that of the `kubernetes` service.
+    /// The cluster IP range; its first address is that of the `kubernetes` Service.
     pub service_range: (Ipv4Addr, u8),
-    /// IPv6 cluster IPs, for services that ask for them; `None` if the cluster's network speaks IPv4 alone.
+    /// The IPv6 cluster IP range; `None` if the cluster is IPv4-only.
     pub second_service_range: Option<(Ipv6Addr, u8)>,
-    /// Cluster IP of the cluster's DNS, which the `kube-dns` service keeps; `None` if the cluster has no DNS.
+    /// Cluster IP of the `kube-dns` Service; `None` if the cluster has no DNS.
     pub dns_address: Option<Ipv4Addr>,
-    /// Address at which this server is reached, published behind the `kubernetes` service.
+    /// The advertise address, published as the endpoint of the `kubernetes` Service.
     pub node_address: IpAddr,
     /// Port at which this server is reached.
     pub port: u16,
     /// Keys and certificates.
     pub pki: Arc<Pki>,
-    /// Reaches the kubelets.
+    /// Opens connections to kubelets.
     pub dialer: Arc<dyn NodeDialer>,
 }
 
@@ -73,11 +73,11 @@ pub struct Server {
 /// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Keys do not make a server.
+    /// The cluster's keys or certificates are unusable.
     #[error("cannot use the cluster's keys")]
     Pki(#[from] PkiError),
-    /// What every cluster has cannot be written.
-    #[error("cannot write the objects that every cluster has")]
+    /// The bootstrap objects cannot be written.
+    #[error("cannot write bootstrap objects")]
     Bootstrap(#[source] Status),
 }
 

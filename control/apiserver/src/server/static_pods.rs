@@ -1,4 +1,4 @@
-//! Manifests of pods that a node runs by itself, read as those of clients are.
+//! Decoding of static pod manifests, with the same defaulting and validation as API requests.
 
 use corten_api::api::core::v1::Pod;
 use corten_api::status::Status;
@@ -14,8 +14,8 @@ use crate::storage::Storage;
 use crate::storage::claims::FreeIn;
 
 impl Server {
-    /// The pod in a YAML or JSON text, with all defaults, and what is odd about it. Unknown fields are ignored, as
-    /// upstream's nodes do. An error says why it cannot be a static pod, which may use nothing of the API.
+    /// Decodes a YAML or JSON manifest into a defaulted pod and its warnings. Unknown fields are ignored, as in
+    /// upstream's kubelet. Fails if the pod is invalid or references API objects.
     pub fn static_pod(&self, manifest: &[u8]) -> Result<(Pod, Vec<String>), String> {
         read(self.handlers.pipeline.storage(), manifest).map_err(|status| status.message)
     }

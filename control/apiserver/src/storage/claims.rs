@@ -1,7 +1,8 @@
-//! What an object holds that no other may: each claim is a key that only one write can make.
+//! Allocations of unique values, such as cluster IPs and node ports. Each claim is a key that only one write can
+//! create.
 //!
-//! An address of the cluster is claimed by the IPAddress of its name, which comes and goes in the transaction of its
-//! service; anything else by a bare key that names its holder.
+//! A cluster IP is claimed by the IPAddress of that name, which is created and deleted in its Service's transaction.
+//! Any other value is claimed by a bare key whose value is the holder's key.
 
 use std::net::IpAddr;
 
@@ -17,7 +18,7 @@ use crate::storage::{self, Storage};
 
 const ADDRESSES: &str = "ipaddresses";
 const SERVICES: &str = "services/specs";
-/// What claims of addresses begin with. Older versions kept them as bare keys, too.
+/// Prefix of cluster IP claims. Older versions stored these as bare keys too.
 const ADDRESS: &str = "clusterip/";
 
 /// Key of a claim.
@@ -28,12 +29,12 @@ pub(crate) fn key(claim: &str) -> Bytes {
     }
 }
 
-/// What the keys of all claims begin with that are no objects.
+/// Returns the key of a claim that is not stored as an API object.
 pub(crate) fn bare_key(claim: &str) -> Bytes {
     Bytes::from(format!("/registry/claims/{claim}"))
 }
 
-/// Writes a claim of the object at a key.
+/// Returns the operation that allocates a claim to the object at key `holder`.
 pub(crate) fn hold(storage: &Storage, claim: &str, holder: &Bytes, object: &Value) -> Result<Op, Status> {
     let Some(address) = claim.strip_prefix(ADDRESS) else {
         return Ok(Op::Put { key: key(claim), value: holder.clone(), stamp: None, lease: 0 });
@@ -43,7 +44,7 @@ pub(crate) fn hold(storage: &Storage, claim: &str, holder: &Bytes, object: &Valu
     put_address(storage, address, text("namespace"), text("name"))
 }
 
-/// Keys of all claims of an object that cannot be asked for them.
+/// Returns the keys of all claims of an object by scanning, for objects that cannot be decoded.
 pub(crate) fn held_by(snapshot: &Snapshot, holder: &Bytes) -> Vec<Bytes> {
     let (claims, addresses) = (bare_key(""), storage::prefix(ADDRESSES, None));
     let bare = snapshot.prefix(&claims).filter(|(_, entry)| entry.value == *holder);
@@ -51,7 +52,7 @@ pub(crate) fn held_by(snapshot: &Snapshot, holder: &Bytes) -> Vec<Bytes> {
     bare.chain(own).map(|(key, _)| key.clone()).collect()
 }
 
-/// Whether a claim is this object's: who deletes an IPAddress by hand may have given the address to another service.
+/// Whether `holder` still holds a claim. After an IPAddress is deleted manually, another Service may have the address.
 pub(crate) fn is_held(snapshot: &Snapshot, claim: &str, holder: &Bytes) -> bool {
     let entry = snapshot.get(&key(claim));
     entry.is_some_and(|own| if claim.starts_with(ADDRESS) { is_address_of(own, holder) } else { own.value == *holder })
@@ -70,7 +71,7 @@ fn put_address(storage: &Storage, address: &str, namespace: &str, name: &str) ->
     Ok(Op::Put { key: storage::key(ADDRESSES, None, address), value, stamp: Some(stamp), lease: 0 })
 }
 
-/// The IPAddress of a service, as upstream's allocator makes them.
+/// Builds the IPAddress of a Service, as upstream's allocator does.
 fn ip_address(address: &str, namespace: &str, name: &str, uid: &str, now: Timestamp) -> Value {
     let family = if address.contains(':') { "IPv6" } else { "IPv4" };
     json!({
@@ -86,7 +87,7 @@ fn ip_address(address: &str, namespace: &str, name: &str, uid: &str, now: Timest
     })
 }
 
-/// Makes IPAddresses of the bare keys by which older versions claimed addresses.
+/// Migrates the bare cluster IP keys of older versions to IPAddress objects.
 pub(crate) fn renew(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Result<(), Status> {
     let prefix = bare_key(ADDRESS);
     for (old, entry) in snapshot.prefix(&prefix) {
@@ -104,7 +105,7 @@ pub(crate) fn renew(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Re
     Ok(())
 }
 
-/// What is free, according to one snapshot.
+/// Looks up free values in one snapshot.
 pub(crate) struct FreeIn<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) storage: &'a Storage,

@@ -14,35 +14,35 @@ use super::{Storage, check_size, claims, encode, unavailable};
 pub(crate) struct Commit<'a> {
     pub(crate) kind: &'a dyn AnyKind,
     pub(crate) key: Bytes,
-    /// What was there when the write was decided.
+    /// The stored object and revision that the write is based on.
     pub(crate) old: Option<(&'a Value, Revision)>,
-    /// What is to be there; `None` deletes.
+    /// The new object; `None` deletes.
     pub(crate) new: Option<&'a Value>,
     pub(crate) lease: LeaseId,
-    /// What it does to quotas.
+    /// Quota updates to write in the same transaction.
     pub(crate) charges: &'a Charges,
 }
 
-/// What became of a write.
+/// The result of a commit.
 pub(crate) enum Committed {
-    /// It is done: the new entry, or for a deletion its revision.
+    /// Committed: the new entry (`None` for a deletion) and the revision.
     Done(Option<Entry>, Revision),
-    /// The object is not what it was when the write was decided.
+    /// The object changed concurrently.
     Changed,
     /// Another object holds one of its claims.
     Claimed(String),
-    /// A quota is not what it was when the write was decided.
+    /// A quota changed concurrently.
     Charged,
 }
 
-/// A quota that a write charges or relieves: written with it, and only if it is still what it was.
+/// A quota usage update, committed with the write only if the quota is still at `revision`.
 pub(crate) struct Charge {
     pub(crate) key: Bytes,
     pub(crate) revision: Revision,
     pub(crate) quota: Value,
 }
 
-/// All that a write does to quotas.
+/// All quota updates of a write.
 #[derive(Default)]
 pub(crate) struct Charges {
     pub(crate) list: Vec<Charge>,
@@ -50,12 +50,13 @@ pub(crate) struct Charges {
     pub(crate) fence: Option<Fence>,
 }
 
-/// A key that is written whenever a quota of its namespace bounds something new.
+/// A key that is written whenever a quota of its namespace starts to limit something new, so that concurrent writes
+/// conflict.
 pub(crate) struct Fence {
     pub(crate) key: Bytes,
-    /// Where it was when the write was decided.
+    /// The key's revision when the charges were computed.
     pub(crate) revision: Revision,
-    /// Whether this write moves it.
+    /// Whether this write updates the key.
     pub(crate) moves: bool,
 }
 
@@ -67,7 +68,7 @@ impl Fence {
     }
 }
 
-/// Carries out a write, with the claims of the object.
+/// Commits a write together with the object's claims and quota charges.
 pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Committed, Status> {
     let Commit { kind, key, old, new, lease, charges } = commit;
     let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
@@ -90,7 +91,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         txn.then.push(claims::hold(storage, claim, &key, new.unwrap_or(&Value::Null))?);
     }
     for claim in before.difference(&after) {
-        // Few writes come here, and none should hold a snapshot while the store changes.
+        // Releasing a claim is rare. The snapshot is short-lived, so that it is not held during the transaction.
         if claims::is_held(&storage.snapshot(), claim, &key) {
             txn.then.push(Op::Delete { key: claims::key(claim) });
         }
@@ -123,7 +124,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
     }
 }
 
-/// Removes what cannot be read, with the claims that it holds: those that name its key. `None` if it changed.
+/// Removes an undecodable object and the claims that name its key. Returns `None` on conflict.
 pub(crate) async fn remove(
     store: &Store,
     snapshot: &Snapshot,

@@ -1,4 +1,4 @@
-//! Which objects of a kind a request asks for.
+//! Label and field selectors of list and watch requests.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -14,16 +14,16 @@ use serde_json::Value;
 use crate::http::request::Query;
 use crate::storage::layout;
 
-/// Which objects of a kind are asked for.
+/// The selectors of a request.
 pub(crate) struct Filter {
     kind: &'static dyn AnyKind,
     labels: Labels,
     fields: Fields,
-    /// Whether the fields are more than name and namespace.
+    /// Whether the field selector uses more than name and namespace.
     deep: bool,
 }
 
-/// What filters read of an object's metadata.
+/// The metadata fields that selectors read.
 #[derive(Default, Deserialize)]
 struct Meta<'a> {
     #[serde(borrow, default)]
@@ -60,7 +60,7 @@ impl<'a> Meta<'a> {
     }
 }
 
-/// What filters read of an object, kept for the next who asks.
+/// The selectable attributes of an object, cached across watchers.
 pub(crate) struct Facts {
     meta: Option<OwnMeta>,
     fields: OnceLock<Vec<(&'static str, String)>>,
@@ -93,7 +93,7 @@ impl Facts {
         self.meta.as_ref()?.label(key)
     }
 
-    /// Bytes that hang on this, roughly.
+    /// Returns the approximate memory use in bytes.
     pub(crate) fn size(&self) -> usize {
         let labels = self.meta.iter().flat_map(|meta| &meta.labels);
         512 + labels.map(|(key, value)| key.len() + value.len() + 64).sum::<usize>()
@@ -107,7 +107,7 @@ impl Filter {
         let text = query.get("fieldSelector").unwrap_or_default();
         let fields = Fields::parse(text).map_err(|error| Status::bad_request(error.0))?;
         let own = kind.field_names();
-        // As upstream, where a kind with fields of its own names the shared ones itself.
+        // As upstream: a cluster-scoped kind with its own selectable fields does not support `metadata.namespace`.
         let has_namespace = kind.scope() == Scope::Namespaced || own.is_empty();
         let known = |name: &str| own.contains(&name) || is_shallow(name) && (has_namespace || name == "metadata.name");
         if let Some((name, ..)) = fields.terms.iter().find(|(name, ..)| !known(name)) {
@@ -136,7 +136,7 @@ impl Filter {
         self.fields.exact("metadata.namespace")
     }
 
-    /// Whether an object is asked for. Reads no more of it than it must.
+    /// Whether an object matches. Parses only as much as the selectors need.
     pub(crate) fn matches(&self, object: &[u8]) -> bool {
         if self.is_empty() {
             return true;
@@ -148,7 +148,7 @@ impl Filter {
         }
         let plain = |text: &'_ Option<Text<'_>>| text.as_ref().map(|text| text.0.clone().into_owned());
         let of_meta = |name: &str| plain(if name == "metadata.name" { &meta.name } else { &meta.namespace });
-        // Most objects that a selector leaves out are left out by their name.
+        // Check name and namespace first: they reject most objects without a full parse.
         let shallow = self.fields.terms.iter().filter(|(name, ..)| is_shallow(name));
         if shallow.into_iter().any(|(name, value, equal)| (of_meta(name).unwrap_or_default() == *value) != *equal) {
             return false;
@@ -156,7 +156,7 @@ impl Filter {
         !self.deep || self.deep_match(&self.fields_of(object), of_meta)
     }
 
-    /// Whether an object is asked for of which some facts are known already.
+    /// Like [`Self::matches`], with cached attributes.
     pub(crate) fn matches_facts(&self, facts: &Facts, object: &[u8]) -> bool {
         let Some(meta) = &facts.meta else { return false };
         if !self.labels.matches_by(|key| meta.label(key)) {
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(
             filter.is_empty() || filter.matches_facts(&facts, object.as_bytes()),
             expected,
-            "{query} {object} by facts"
+            "{query} {object} with cached attributes"
         );
     }
 

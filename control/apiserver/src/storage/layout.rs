@@ -1,7 +1,7 @@
-//! The layout of stored objects, by which their parts are found without parsing them.
+//! Locates fields in stored objects without parsing them.
 //!
-//! `storage::encode` writes what an object is, then its metadata with the version first, then the rest. An object that
-//! is laid out otherwise (one that was converted) has no such parts, and is parsed.
+//! `storage::encode` writes `apiVersion` and `kind`, then `metadata` with `resourceVersion` first, then the rest. For
+//! any other layout, such as a converted object, these functions return `None` and callers parse the JSON.
 
 use std::ops::Range;
 
@@ -12,13 +12,13 @@ pub(crate) fn body(object: &[u8]) -> Option<usize> {
     object.get(at..)?.starts_with(b"\"metadata\":{").then_some(at)
 }
 
-/// The metadata, as JSON.
+/// Returns the byte range of the metadata object.
 pub(crate) fn metadata(object: &[u8]) -> Option<Range<usize>> {
     let start = body(object)? + b"\"metadata\":".len();
     Some(start..object_end(object, start)?)
 }
 
-/// The version, of which metadata has nothing before it.
+/// Returns the resourceVersion, which must be the first metadata field.
 pub(crate) fn resource_version(object: &[u8]) -> Option<&str> {
     const HEAD: &[u8] = b"{\"resourceVersion\":\"";
     let start = body(object)? + b"\"metadata\":".len();
@@ -27,7 +27,7 @@ pub(crate) fn resource_version(object: &[u8]) -> Option<&str> {
     str::from_utf8(&rest[..digits]).ok()
 }
 
-/// The place after a string that `before` leads to.
+/// Returns the offset after the string value that follows `before` at `at`.
 fn text(object: &[u8], at: usize, before: &[u8]) -> Option<usize> {
     let start = at + before.len();
     object.get(at..)?.starts_with(before).then_some(())?;
@@ -35,7 +35,7 @@ fn text(object: &[u8], at: usize, before: &[u8]) -> Option<usize> {
     (!object[start..start + length].contains(&b'\\')).then_some(start + length + 1)
 }
 
-/// The place after the object that begins at `start`.
+/// Returns the offset after the JSON object that begins at `start`.
 fn object_end(json: &[u8], start: usize) -> Option<usize> {
     let (mut at, mut depth) = (start, 0_usize);
     loop {

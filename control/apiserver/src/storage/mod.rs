@@ -1,4 +1,4 @@
-//! Objects in the store: their keys, their bytes, and the one path by which they are written.
+//! Object storage: keys, encoding and the commit transaction.
 
 pub(crate) mod claims;
 pub(crate) mod commit;
@@ -90,7 +90,7 @@ pub(crate) fn key(storage: &str, namespace: Option<&str>, name: &str) -> Bytes {
     }
 }
 
-/// What the keys of a kind begin with, in one namespace or in all.
+/// Returns the key prefix of a kind, in one namespace or in all.
 pub(crate) fn prefix(storage: &str, namespace: Option<&str>) -> Bytes {
     match namespace {
         Some(namespace) => Bytes::from(format!("/registry/{storage}/{namespace}/")),
@@ -125,7 +125,7 @@ pub(crate) fn encode(object: &Value) -> Result<(Bytes, u32), Status> {
         }
     }
     text.push(b'}');
-    // It stays for as long as the object does: no more than it needs.
+    // The buffer lives as long as the stored object.
     text.shrink_to_fit();
     let offset = u32::try_from(offset).map_err(Status::internal)?;
     Ok((Bytes::from(text), offset))
@@ -138,7 +138,7 @@ fn push(text: &mut Vec<u8>, name: &str, value: &Value) -> Result<(), Status> {
     serde_json::to_writer(&mut *text, value).map_err(Status::internal)
 }
 
-/// The bytes of an object as if it were stored with this resourceVersion: what a dry run shows.
+/// Encodes an object with the given resourceVersion, for a dry run response.
 pub(crate) fn shown(object: &Value, revision: Revision) -> Result<Bytes, Status> {
     let (bytes, at) = encode(object)?;
     check_size(object, bytes.len())?;
@@ -146,7 +146,7 @@ pub(crate) fn shown(object: &Value, revision: Revision) -> Result<Bytes, Status>
     Ok([&bytes[..at], revision.to_string().as_bytes(), &bytes[at..]].concat().into())
 }
 
-/// An object from its bytes.
+/// Decodes a stored object.
 pub(crate) fn decode(entry: &Entry) -> Result<Value, Status> {
     parse(&entry.value)
 }
@@ -155,7 +155,7 @@ fn parse<T: Typed>(bytes: &[u8]) -> Result<T, Status> {
     T::from_json(bytes).map_err(|error| Status::internal(format!("a stored object is damaged: {error}")))
 }
 
-/// An object in the store, if it is there.
+/// Reads and decodes an object, if it exists.
 pub(crate) fn find<T: Typed>(
     snapshot: &Snapshot,
     storage: &str,
@@ -165,7 +165,7 @@ pub(crate) fn find<T: Typed>(
     snapshot.get(&key(storage, namespace, name)).map(|entry| parse(&entry.value)).transpose()
 }
 
-/// The bytes of an object as it was, with another resourceVersion: what a deletion shows.
+/// Returns a stored object's bytes with another resourceVersion, as reported for a deletion.
 pub(crate) fn restamped(entry: &Entry, revision: Revision) -> Bytes {
     let Some(at) = entry.stamp.and_then(|at| usize::try_from(at).ok()).filter(|&at| at <= entry.value.len()) else {
         return entry.value.clone();
@@ -174,12 +174,12 @@ pub(crate) fn restamped(entry: &Entry, revision: Revision) -> Bytes {
     [&entry.value[..at], revision.to_string().as_bytes(), &entry.value[at + digits..]].concat().into()
 }
 
-/// Most bytes of a stored object: upstream's limit of a request to etcd.
+/// Maximum size of a stored object: upstream's etcd request limit.
 const MOST_OBJECT: usize = 3 << 19;
-/// What is on its way out may grow a little more: marks and conditions must not fail to find room.
+/// Terminating objects may be larger, so that deletion metadata and conditions always fit.
 const MOST_LEAVING: usize = 2 * MOST_OBJECT;
 
-/// Refuses an object that is too large. Each request is bounded; what many of them add up to is bounded here.
+/// Rejects an oversized object. The request body limit alone does not stop growth over many patches.
 pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
     let most = if object["metadata"]["deletionTimestamp"].is_null() { MOST_OBJECT } else { MOST_LEAVING };
     if length <= most {
@@ -189,7 +189,7 @@ pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
     Err(Status::failure(413, "RequestEntityTooLarge", message))
 }
 
-/// A store that cannot write is not the client's fault, and may be able to in a while.
+/// Converts a store error to a retryable 503.
 pub(crate) fn unavailable(error: WriteError) -> Status {
     Status::failure(503, "ServiceUnavailable", format!("the store cannot write now: {}", corten_base::chain(&error)))
 }

@@ -143,7 +143,7 @@ fn dry_run(change: &Change, entry: Option<&Entry>) -> Result<Outcome, Status> {
     Ok(Outcome::Done { object, removed: !matches!(change, Change::Put(_)) })
 }
 
-/// The refusal for a value that another object holds.
+/// Returns the error for a cluster IP or node port that is already allocated.
 fn already_allocated(kind: &dyn AnyKind, name: &str, claim: &str) -> Status {
     let mut errs = corten_api::field::FieldErrors::default();
     let value = claim.rsplit('/').next().unwrap_or_default();

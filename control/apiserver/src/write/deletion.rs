@@ -9,10 +9,10 @@ use crate::meta;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// Longer periods than a century are as good as one, and can be added to any moment.
+/// Caps the grace period at a century, so that the deletion timestamp cannot overflow.
 const MOST_GRACE: i64 = 100 * 365 * 86_400;
 
-/// How to delete: the body of the request and its parameters.
+/// Delete options, from the request body and query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeleteOptions {
     pub(crate) grace: Option<i64>,
@@ -21,9 +21,9 @@ pub(crate) struct DeleteOptions {
     pub(crate) uid: Option<String>,
     pub(crate) version: Option<String>,
     pub(crate) dry_run: bool,
-    /// Whether an object that cannot be read goes all the same.
+    /// Whether to delete the object even if it cannot be decoded.
     pub(crate) unreadable: bool,
-    /// Whether the client said `orphanDependents=false`, which is answered in its own way.
+    /// Whether the client set `orphanDependents=false`, which makes a pending deletion return 202.
     pub(crate) deletes_dependents: bool,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn check_preconditions(
     Ok(())
 }
 
-/// The object with its deletion mark; `None` if nothing holds it.
+/// Returns the object marked for deletion, or `None` if it can be removed immediately.
 pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Value> {
     let mut new = old.clone();
     let was_marked = old["metadata"]["deletionTimestamp"].is_string();
@@ -55,7 +55,7 @@ pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, n
         Deletion::Graceful { seconds } => seconds.clamp(0, MOST_GRACE),
     };
     let before = old["metadata"]["deletionGracePeriodSeconds"].as_i64();
-    // A second deletion may shorten the time that is left, never lengthen it, and changes nothing else meanwhile.
+    // During the grace period, a repeated delete can only shorten it.
     let shortens = options.grace.is_some() && before.is_some_and(|before| grace < before);
     if was_marked && before.is_some_and(|before| before > 0) && !shortens {
         return Some(new);
@@ -107,7 +107,7 @@ pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, n
     Some(new)
 }
 
-/// The end of a grace period that is made shorter.
+/// Returns the `deletionTimestamp` for a shortened grace period.
 fn shortened(metadata: &Value, before: i64, grace: i64) -> Value {
     let end: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
     let moved =
@@ -115,7 +115,7 @@ fn shortened(metadata: &Value, before: i64, grace: i64) -> Value {
     moved.map_or_else(|| metadata["deletionTimestamp"].clone(), meta::time)
 }
 
-/// Whether nothing keeps a deleted object any more.
+/// Whether a terminating object has no finalizers or grace period left.
 pub(super) fn is_released(kind: &dyn AnyKind, object: &Value) -> bool {
     let metadata = &object["metadata"];
     metadata["deletionTimestamp"].is_string()

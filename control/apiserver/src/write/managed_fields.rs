@@ -1,6 +1,6 @@
-//! Who writes: from requests to the entries of `metadata.managedFields`.
+//! Field managers and `metadata.managedFields`.
 //!
-//! The rules are `corten_api::apply`'s. Here they meet kinds, versions and the clock.
+//! The merge rules are in `corten_api::apply`; this module supplies kinds, versions and timestamps.
 
 use corten_api::apply::{Author, Managers, Operation, Reset, Typed, Versions, update};
 use corten_api::schema::{Schema, TypeRef};
@@ -14,24 +14,24 @@ use crate::http::request::Request;
 use crate::http::route::{Target, subresource_name};
 use crate::meta;
 
-/// Longest name of a manager.
+/// Maximum length of a field manager name.
 pub(crate) const LONGEST: usize = 128;
 
-/// Who writes.
+/// The field manager of a write.
 #[derive(Clone, Debug)]
 pub(crate) struct FieldManager {
     pub(crate) manager: String,
     pub(crate) subresource: &'static str,
 }
 
-/// Whether a write is recorded.
+/// How a write affects `managedFields`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tracking<'a> {
-    /// No: what is recorded stays.
+    /// They stay unchanged.
     Unseen,
-    /// What the writer changes becomes its own.
+    /// The manager takes ownership of the fields that it changes.
     Update(&'a FieldManager),
-    /// The new object says who owns what.
+    /// They are taken from the new object, as computed by apply.
     Given,
 }
 
@@ -41,13 +41,13 @@ impl FieldManager {
         Self { manager: "kube-apiserver".to_owned(), subresource: "" }
     }
 
-    /// The one who sends a request: `fieldManager`, else the first part of the user agent.
+    /// Returns the manager of a request: `fieldManager`, or else the first part of the user agent.
     pub(crate) fn of(request: &Request, target: &Target) -> Self {
         let manager = request.query.get("fieldManager").map_or_else(|| unnamed(request), str::to_owned);
         Self { manager, subresource: target.subresource.map_or("", subresource_name) }
     }
 
-    /// What the entries of this writer say now.
+    /// Returns the identity and timestamp for this manager's `managedFields` entry.
     pub(crate) fn author(&self, clock: &Clock, kind: &dyn AnyKind, operation: Operation) -> Author {
         let time = meta::time(clock.now());
         Author {
@@ -60,8 +60,7 @@ impl FieldManager {
     }
 }
 
-/// The name of a client that gives itself none. Clients inside this process have no user agent, but their users have
-/// names.
+/// Returns the default manager name. In-process clients have no user agent, so theirs is derived from the user name.
 fn unnamed(request: &Request) -> String {
     let agent = request.header(USER_AGENT).unwrap_or_default();
     let mut name = String::new();
@@ -85,7 +84,7 @@ fn unnamed(request: &Request) -> String {
     }
 }
 
-/// The versions of a kind that is stored once.
+/// Converts between the served versions of one stored kind.
 pub(crate) struct Served<'a> {
     schema: &'a Schema,
     kind: &'a dyn AnyKind,
@@ -121,7 +120,7 @@ pub(crate) fn with_type<T>(kind: &dyn AnyKind, run: impl FnOnce(Typed<'_>) -> Re
     run(Typed { schema, root, versions: &Served { schema, kind } })
 }
 
-/// Which fields a write of this part cannot own.
+/// Returns the reset fields, which a write to this resource or subresource cannot own.
 pub(crate) fn reset(kind: &dyn AnyKind, subresource: Option<Subresource>) -> Reset {
     match subresource {
         Some(Subresource::Status) => Reset::AllButStatus,
@@ -130,19 +129,20 @@ pub(crate) fn reset(kind: &dyn AnyKind, subresource: Option<Subresource>) -> Res
     }
 }
 
-/// Takes the managers out of an object.
+/// Removes and returns an object's `managedFields`.
 pub(crate) fn take(object: &mut Value) -> Option<Value> {
     object.get_mut("metadata")?.as_object_mut()?.shift_remove("managedFields")
 }
 
-/// Puts managers into an object.
+/// Sets an object's `managedFields`.
 pub(crate) fn put(object: &mut Value, managers: Option<Value>) {
     if let Some(managers) = managers {
         meta::metadata(object).insert("managedFields".to_owned(), managers);
     }
 }
 
-/// The managers of a new object that was `given` some. `object` is what the client sent, with its defaults.
+/// Returns the `managedFields` of a created object. `given` are those that the client sent, and `object` is its
+/// defaulted object.
 pub(crate) fn created(
     clock: &Clock,
     kind: &dyn AnyKind,
@@ -156,8 +156,8 @@ pub(crate) fn created(
     record(kind, managers, &author, None, object)
 }
 
-/// The managers of an object that was changed, and whether they are others now. `before` are those of the old object,
-/// `given` those of the new one as the client left them; neither object has any.
+/// Returns the `managedFields` after an update, and whether they changed. `before` are those of the old object, and
+/// `given` those that the client sent; both objects have had theirs removed.
 pub(crate) fn changed(
     clock: &Clock,
     kind: &dyn AnyKind,
@@ -168,7 +168,7 @@ pub(crate) fn changed(
 ) -> (Option<Value>, bool) {
     let writer = match tracking {
         Tracking::Unseen => return (before, false),
-        // What differs in nothing but the time is no change.
+        // A difference only in timestamps is not a change.
         Tracking::Given if Managers::same(before.as_ref(), given.as_ref()) => return (before, false),
         Tracking::Given => return (given, true),
         Tracking::Update(writer) => writer,
@@ -178,11 +178,11 @@ pub(crate) fn changed(
         let gone = before.is_some();
         return (None, gone);
     }
-    // Who does not understand managers, or breaks them, does not lose them.
+    // If a client drops or corrupts `managedFields`, the stored ones are kept.
     let edited = given.and_then(|given| Managers::parse(&given).ok()).filter(|managers| !managers.is_empty());
     let managers = match edited {
         Some(managers) => managers,
-        // Nobody is recorded until somebody applies.
+        // An object without `managedFields` is not tracked until its first apply.
         None if before.is_none() || old == new => return (before, false),
         None => {
             let author = writer.author(clock, kind, Operation::Update);
@@ -195,12 +195,12 @@ pub(crate) fn changed(
     (after, differ)
 }
 
-/// Ownership after a write, in the version in which the author sees the object.
+/// Computes field ownership after a write, in the author's API version.
 fn record(kind: &dyn AnyKind, managers: Managers, author: &Author, old: Option<&Value>, new: &Value) -> Option<Value> {
     let (names, schema) = (kind.names(), Schema::shared());
     let Some(root) = schema.find(names.group, names.version, names.kind) else { return managers.encode() };
     let typed = Typed { schema, root, versions: &Served { schema, kind } };
-    // Through subresources only what they are about changes; the rest needs no rule.
+    // A subresource write changes only its own fields, so nothing needs resetting.
     let reset = if author.subresource.is_empty() { reset(kind, None) } else { Reset::Nothing };
     if !kind.is_view() {
         return update(typed, reset, managers, author, old, new).encode();

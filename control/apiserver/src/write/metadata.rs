@@ -9,7 +9,7 @@ use crate::http::route::Target;
 use crate::meta;
 use crate::storage::Storage;
 
-/// A new object with the metadata that the server decides on.
+/// Sets the server-owned metadata of a new object.
 pub(super) fn for_create(
     storage: &Storage,
     kind: &dyn AnyKind,
@@ -34,7 +34,7 @@ pub(super) fn for_create(
     }
     let generate = metadata.get("generateName").and_then(Value::as_str).unwrap_or_default().to_owned();
     if metadata.get("name").and_then(Value::as_str).is_none_or(str::is_empty) && !generate.is_empty() {
-        // Names have at most 63 bytes; five of them are drawn.
+        // Names have at most 63 bytes, five of which are random.
         let stem: String = generate.chars().take(58).collect();
         metadata.insert("name".to_owned(), format!("{stem}{}", storage.random().suffix(5)).into());
     }
@@ -46,7 +46,7 @@ pub(super) fn for_create(
     Ok(object)
 }
 
-/// Gives the new object the metadata that clients may not change, and refuses to change its identity.
+/// Copies server-owned metadata to the new object, and rejects a change of its identity.
 pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Result<(), Status> {
     let kind = target.kind;
     let names = kind.names();
@@ -85,7 +85,7 @@ pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Resul
     Ok(())
 }
 
-/// Refuses an object that says it is another than the one at the path.
+/// Rejects an object whose name or namespace differs from the request path.
 pub(crate) fn check_identity(target: &Target, object: &Value) -> Result<(), Status> {
     let name = target.name.as_deref().unwrap_or_default();
     let metadata = &object["metadata"];

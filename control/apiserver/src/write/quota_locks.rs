@@ -1,18 +1,18 @@
-//! QuotaLocks of those who write with a charge: who would lose the race for a quota waits instead.
+//! Per-namespace locks that serialize writes that charge a quota, which would otherwise conflict.
 //!
-//! Quotas are of a namespace, so nobody waits for the writes of another one.
+//! Quotas are namespaced, so writes in different namespaces never wait for each other.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-/// A lock for each namespace in which somebody holds or awaits one.
+/// One lock for each namespace that has a holder or waiter.
 #[derive(Default)]
 pub(crate) struct QuotaLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
 impl QuotaLocks {
-    /// Waits for the turn in this namespace, which lasts until the answer is dropped.
+    /// Locks a namespace until the guard is dropped.
     pub(crate) async fn take(&self, namespace: &str) -> OwnedMutexGuard<()> {
         self.lock_of(namespace).lock_owned().await
     }
@@ -22,7 +22,7 @@ impl QuotaLocks {
         if let Some(lock) = all.get(namespace).and_then(Weak::upgrade) {
             return lock;
         }
-        // Those that nobody holds or awaits are forgotten.
+        // Remove unused locks.
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = Arc::default();
         all.insert(namespace.to_owned(), Arc::downgrade(&lock));
@@ -40,13 +40,13 @@ mod tests {
     async fn only_those_of_one_namespace_wait_for_each_other() {
         let turns = QuotaLocks::default();
         let own = turns.take("a").await;
-        assert!(turns.take("a").now_or_never().is_none(), "it is somebody's turn");
-        let other = turns.take("b").now_or_never().expect("nobody's turn");
+        assert!(turns.take("a").now_or_never().is_none(), "the namespace is locked");
+        let other = turns.take("b").now_or_never().expect("another namespace is not locked");
         drop(own);
         assert!(turns.take("a").now_or_never().is_some());
         let _third = turns.take("c").await;
-        let known = || turns.0.lock().expect("whole").keys().cloned().collect::<std::collections::BTreeSet<_>>();
-        assert_eq!(known(), ["b", "c"].map(str::to_owned).into(), "what is idle is forgotten");
+        let known = || turns.0.lock().expect("not poisoned").keys().cloned().collect::<std::collections::BTreeSet<_>>();
+        assert_eq!(known(), ["b", "c"].map(str::to_owned).into(), "unused locks are removed");
         drop(other);
     }
 }

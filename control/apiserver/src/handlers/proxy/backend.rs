@@ -1,4 +1,4 @@
-//! Which server is behind a pod, a service or a node.
+//! Resolution of a pod, service or node to a proxy backend.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,11 +11,11 @@ use corten_kinds::Proxied;
 use crate::http::route::Target;
 use crate::storage::{self, Storage};
 
-/// A server that requests are handed to.
+/// The server that a request is forwarded to.
 pub(super) enum Backend {
     /// An address, with TLS or without.
     Address { address: SocketAddr, tls: bool },
-    /// A node's kubelet, which the dialer knows.
+    /// A node's kubelet, reached through the dialer.
     Kubelet(Box<Node>),
 }
 
@@ -45,7 +45,7 @@ impl<'a> Reference<'a> {
         Ok(Backend::Address { address: SocketAddr::new(address, port), tls: self.scheme == "https" })
     }
 
-    /// The port as a number; that of the scheme if none is named.
+    /// Returns the port number, defaulting to that of the scheme.
     fn number(&self) -> Option<u16> {
         match (self.port, self.scheme) {
             ("", "https") => Some(443),
@@ -55,7 +55,7 @@ impl<'a> Reference<'a> {
     }
 }
 
-/// Whether an address is somebody else's: not this machine's own, nor one that only its link knows.
+/// Whether an address may be proxied to: not loopback, link-local, unspecified or multicast.
 fn is_reachable(address: IpAddr) -> bool {
     let local = match address.to_canonical() {
         IpAddr::V4(address) => address.is_link_local(),
@@ -65,7 +65,7 @@ fn is_reachable(address: IpAddr) -> bool {
     !local && !address.is_loopback() && !address.is_unspecified() && !address.is_multicast()
 }
 
-/// The server that a request is for.
+/// Resolves the backend of a request.
 pub(super) fn find(storage: &Storage, target: &Target) -> Result<Backend, Status> {
     let text = target.name.as_deref().unwrap_or_default();
     let names = target.kind.names();
@@ -120,7 +120,7 @@ fn node(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result
 fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result<Backend, Status> {
     let unavailable = |message: String| Status::failure(503, "ServiceUnavailable", message);
     let service: Service = read(storage, target, reference.name)?;
-    // A number means the service's port; endpoints know ports by name.
+    // A number refers to a service port; EndpointSlices identify ports by name.
     let port = match reference.port.parse::<i32>() {
         Err(_) => reference.port.to_owned(),
         Ok(number) => {
@@ -140,7 +140,7 @@ fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Res
     reference.backend(address, port)
 }
 
-/// Where pods of a service listen that are ready.
+/// Returns the addresses of a service's ready pods.
 fn ready(storage: &Storage, target: &Target, name: &str, port: &str) -> Vec<(IpAddr, u16)> {
     const SERVICE: &str = "kubernetes.io/service-name";
     let snapshot = storage.snapshot();
@@ -154,7 +154,7 @@ fn ready(storage: &Storage, target: &Target, name: &str, port: &str) -> Vec<(IpA
         let own = slice.ports.iter().flatten().find(|own| own.name.as_deref().unwrap_or_default() == port);
         let Some(number) = own.and_then(|own| own.port).and_then(|port| u16::try_from(port).ok()) else { continue };
         for endpoint in slice.endpoints.iter().flatten().filter(|endpoint| is_ready(endpoint)) {
-            // Only pods are reached this way: an endpoint that somebody wrote by hand may point anywhere.
+            // Proxy only to pods: a manually written endpoint may point anywhere.
             let Some(pod) = endpoint.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod")) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Hands a request to a backend and its answer back, or joins both connections if they become a stream.
+//! Forwards a request to a backend and relays its response, or connects both sides after a protocol upgrade.
 
 use std::io;
 
@@ -22,21 +22,21 @@ use crate::http::request::{Incoming, Request};
 use crate::http::response::{self, Response};
 use crate::kubelet::{NodeDialer, NodeStream};
 
-/// Headers that are about one connection.
+/// Hop-by-hop headers, which are not forwarded.
 const HOP_BY_HOP: [HeaderName; 7] =
     [CONNECTION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
 
-/// What a backend says of who may read its answers.
+/// CORS headers, which are removed from backend responses.
 const CORS: [HeaderName; 4] = [
     ACCESS_CONTROL_ALLOW_CREDENTIALS,
     ACCESS_CONTROL_ALLOW_HEADERS,
     ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
-/// Addresses of all by whom a request came, the client's first.
+/// Addresses that a request passed through, starting with the client's.
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// `own` is our path up to the backend's root, `below` the path there.
+/// `prefix` is the proxy path up to the backend's root, `suffix` the path on the backend.
 pub(super) async fn forward(
     dialer: &dyn NodeDialer,
     mut request: Request,
@@ -57,7 +57,7 @@ pub(super) async fn forward(
     let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let uri: Uri = format!("{below}{query}")
         .parse()
-        .map_err(|error: http::uri::InvalidUri| Status::bad_request(format!("{below:?} is no path: {error}")))?;
+        .map_err(|error: http::uri::InvalidUri| Status::bad_request(format!("{below:?} is not a valid path: {error}")))?;
     let upgrade = request.upgrade.take();
     let body = request.take_incoming().unwrap_or_else(empty);
     let mut outgoing = http::Request::new(body);
@@ -66,7 +66,7 @@ pub(super) async fn forward(
     *outgoing.headers_mut() = headers_for(&request, &host, own, below, upgrade.is_some());
     let mut response = sender.send_request(outgoing).await.map_err(|error| unreachable(&error))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let unasked = || Status::failure(502, "", "the backend changed the protocol, which nobody had asked for");
+        let unasked = || Status::failure(502, "", "the backend switched protocols without an upgrade request");
         return Ok(joined(upgrade.ok_or_else(unasked)?, &mut response));
     }
     let asked = asked_host(&request).and_then(|host| host.to_str().ok().map(str::to_owned));
@@ -74,13 +74,13 @@ pub(super) async fn forward(
     Ok(answered(response, place))
 }
 
-/// The backend's answer, with its links as our clients can follow them.
+/// Converts the backend's response, rewriting its links to go through the proxy.
 fn answered(response: http::Response<hyper::body::Incoming>, place: Place) -> Response {
     let (mut parts, incoming) = response.into_parts();
     let headers = &mut parts.headers;
-    // It is framed anew by the server that sends it on.
+    // This server frames the body again.
     strip(headers, &[]);
-    // Whom the backend lets read its answers is not who may read ours.
+    // The backend's CORS policy must not apply to the API server.
     CORS.iter().for_each(|name| drop(headers.remove(name)));
     let location = headers.get(LOCATION).and_then(|location| place.link(location.to_str().ok()?));
     if let Some(location) = location.and_then(|location| HeaderValue::from_str(&location).ok()) {
@@ -91,7 +91,7 @@ fn answered(response: http::Response<hyper::body::Incoming>, place: Place) -> Re
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
     }
-    // What the backend sends ends where its connection does; there is no way to say more once the head is sent.
+    // A read error ends the body: it cannot be reported once the headers are sent.
     let pieces = BodyStream::new(incoming)
         .take_while(|frame| std::future::ready(frame.is_ok()))
         .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())));
@@ -108,8 +108,8 @@ fn answered(response: http::Response<hyper::body::Incoming>, place: Place) -> Re
     Response::from_parts(parts, body)
 }
 
-/// A piece in slices of at most this length. Each is a piece of its own to whoever reads the answer: the next one is
-/// decompressed when there is room for what comes of it.
+/// Splits a chunk into slices of at most `max_len` bytes. Each becomes its own frame, so decompression is subject to
+/// backpressure.
 fn slices(mut piece: Bytes, most: usize) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let length = piece.len().min(most);
@@ -117,14 +117,14 @@ fn slices(mut piece: Bytes, most: usize) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// The page that an answer is, if it is one whose links can be rewritten.
+/// Returns a rewriter if the response is HTML in a supported content encoding.
 fn page(headers: &HeaderMap, place: Place) -> Option<Page> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let kind = text(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     (kind == "text/html").then(|| Page::new(text(CONTENT_ENCODING), place)).flatten()
 }
 
-/// By which host the client asked.
+/// Returns the host that the client requested.
 fn asked_host(request: &Request) -> Option<HeaderValue> {
     let authority = || request.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
     request.headers.get(HOST).cloned().or_else(authority)
@@ -152,7 +152,7 @@ async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<
     }
 }
 
-/// The client's headers as the backend gets them.
+/// Builds the headers of the backend request.
 fn headers_for(request: &Request, host: &str, own: &str, below: &str, upgrades: bool) -> HeaderMap {
     let mut headers = request.headers.clone();
     let asked = asked_host(request);
@@ -183,7 +183,7 @@ fn headers_for(request: &Request, host: &str, own: &str, below: &str, upgrades: 
     headers
 }
 
-/// Takes away what is about one connection, save what is named.
+/// Removes hop-by-hop headers, except those in `keep`.
 fn strip(headers: &mut HeaderMap, kept: &[HeaderName]) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
@@ -198,19 +198,19 @@ fn strip(headers: &mut HeaderMap, kept: &[HeaderName]) {
     }
 }
 
-/// Both ends have agreed on another protocol: their bytes go through.
+/// Copies bytes in both directions after a protocol upgrade.
 fn joined(upgrade: hyper::upgrade::OnUpgrade, response: &mut http::Response<hyper::body::Incoming>) -> Response {
     let from_backend = hyper::upgrade::on(&mut *response);
     tokio::spawn(async move {
         let (client, backend) = match tokio::try_join!(upgrade, from_backend) {
             Ok(both) => both,
             Err(error) => {
-                tracing::debug!(error = corten_base::chain(&error), "a proxied stream was not upgraded");
+                tracing::debug!(error = corten_base::chain(&error), "cannot upgrade proxied connection");
                 return;
             }
         };
         let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-        // Either end may go away at any time; that ends the other.
+        // Either side may disconnect at any time, which closes the other.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
     });
     let mut answer = Response::new(response::full(Bytes::new()));

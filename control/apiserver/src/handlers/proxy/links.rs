@@ -1,6 +1,6 @@
-//! Links of a backend's pages, led back through the proxy: what says `/x` there is `.../proxy/x` here.
+//! Rewrites links in proxied HTML to go through the proxy: `/x` becomes `.../proxy/x`.
 //!
-//! Which attributes are links: k8s.io/apimachinery/pkg/util/proxy/transport.go of Kubernetes.
+//! The list of link attributes follows k8s.io/apimachinery/pkg/util/proxy/transport.go.
 
 use flate2::write::{GzDecoder, ZlibDecoder};
 use std::io::Write;
@@ -33,24 +33,24 @@ const LINKS: &[(&str, &[&str])] = &[
     ("source", &["src"]),
     ("video", &["poster", "src"]),
 ];
-/// Elements that hold text in which nothing is a tag but their own end.
+/// Raw text elements, in which only their own end tag is markup.
 const RAW: &[&str] = &["script", "style", "textarea", "title", "xmp", "noembed", "noframes", "plaintext"];
-/// A tag that is longer than this is none.
+/// Maximum tag length; anything longer is treated as text.
 const MOST_TAG: usize = 64 << 10;
-/// As much is decompressed at once; a thousand times that may come of it.
+/// Maximum compressed bytes decoded at once. They can expand a thousandfold.
 const MOST_COMPRESSED: usize = 4 << 10;
 
-/// Where a backend is, and where it is seen.
+/// Maps backend URLs to proxy URLs.
 #[derive(Clone)]
 pub(super) struct Place {
-    /// Host and port of the backend, and those by which the client asked.
+    /// The backend's host and port, and the host that the client requested.
     pub(super) hosts: Vec<String>,
-    /// Our path up to the backend's root.
+    /// The proxy path up to the backend's root.
     pub(super) own: String,
 }
 
 impl Place {
-    /// A link as our clients can follow it; `None` if it is good as it is.
+    /// Returns the rewritten link, or `None` if it needs no change.
     pub(super) fn link(&self, link: &str) -> Option<String> {
         let absolute = ["http://", "https://", "//"].iter().find_map(|start| link.strip_prefix(start));
         let path = match absolute {
@@ -70,13 +70,13 @@ impl Place {
     }
 }
 
-/// A page on its way.
+/// Streaming link rewriter for one HTML page.
 pub(super) struct Page {
     decoder: Decoder,
     links: Links,
 }
 
-/// Undoes what a page is compressed by.
+/// Decoder of the page's content encoding.
 enum Decoder {
     Plain,
     Gzip(GzDecoder<Vec<u8>>),
@@ -84,7 +84,7 @@ enum Decoder {
 }
 
 impl Page {
-    /// A page of this content encoding; `None` if it cannot be read.
+    /// Returns `None` if the content encoding is not supported.
     pub(super) fn new(encoding: &str, place: Place) -> Option<Self> {
         let decoder = match encoding {
             "" | "identity" => Decoder::Plain,
@@ -95,7 +95,7 @@ impl Page {
         Some(Self { decoder, links: Links { place, state: State::Text, pending: Vec::new(), begun: None } })
     }
 
-    /// How long a piece may be, so that what comes of it is not more than can be kept.
+    /// Returns the maximum input chunk length, which bounds the decompressed output.
     pub(super) fn most(&self) -> usize {
         match self.decoder {
             Decoder::Plain => usize::MAX,
@@ -103,7 +103,8 @@ impl Page {
         }
     }
 
-    /// The next piece; the last one is `None`. What cannot be decompressed ends the page, as it would at the client.
+    /// Rewrites the next chunk; `None` marks the end. A decompression error truncates the page, as it would at the
+    /// client.
     pub(super) fn piece(&mut self, piece: Option<&[u8]>) -> Vec<u8> {
         let plain = self.decoder.decode(piece.unwrap_or_default());
         let mut out = Vec::with_capacity(plain.len() + 256);
@@ -132,20 +133,20 @@ impl Decoder {
     }
 }
 
-/// Where in a page we are.
+/// Tokenizer state.
 enum State {
     Text,
     Comment,
-    /// In an element that ends with its own tag alone.
+    /// Inside a raw text element.
     Raw(&'static str),
 }
 
 struct Links {
     place: Place,
     state: State,
-    /// Not decided yet: the beginning of a tag, mostly.
+    /// Unprocessed input, usually the start of a tag.
     pending: Vec<u8>,
-    /// The tag that `pending` is the beginning of, as far as it has been read.
+    /// The partially parsed tag at the start of `pending`.
     begun: Option<Tag>,
 }
 
@@ -153,25 +154,25 @@ struct Links {
 #[derive(Default)]
 struct Tag {
     name: String,
-    /// Name and place of the value.
+    /// Name and byte range of the value.
     attributes: Vec<(String, std::ops::Range<usize>)>,
-    /// Of a tag that is not complete, where its last complete attribute ends.
+    /// For an incomplete tag, the end of its last complete attribute.
     end: usize,
-    /// Before this has come, a tag that is not complete need not be read again.
+    /// The byte that must arrive before an incomplete tag is worth parsing again.
     awaited: u8,
 }
 
 impl Links {
     fn push(&mut self, plain: &[u8], out: &mut Vec<u8>) {
         self.pending.extend_from_slice(plain);
-        // Whoever sends a long tag byte by byte must not make us read it from its beginning for each.
+        // Avoids quadratic parsing of a long tag that arrives byte by byte.
         let is_worth = self.begun.as_ref().is_none_or(|tag| plain.contains(&tag.awaited));
         if is_worth || self.pending.len() >= MOST_TAG {
             self.advance(out);
         }
     }
 
-    /// Hands on all that is decided.
+    /// Emits all input that can be processed.
     fn advance(&mut self, out: &mut Vec<u8>) {
         let mut pending = std::mem::take(&mut self.pending);
         let mut rest = pending.as_slice();
@@ -180,12 +181,12 @@ impl Links {
         }
         let decided = pending.len() - rest.len();
         pending.drain(..decided);
-        // The room that a large piece took is not kept for the beginning of a tag.
+        // Release the capacity that a large chunk needed.
         pending.shrink_to(4 * MOST_TAG);
         self.pending = pending;
     }
 
-    /// Hands on one piece of text or one tag; what is left, or `None` if more must come first.
+    /// Emits one run of text or one tag. Returns the remaining input, or `None` if more is needed.
     fn step<'a>(&mut self, rest: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
         let hand_on = |out: &mut Vec<u8>, count: usize| {
             out.extend_from_slice(&rest[..count]);
@@ -204,7 +205,7 @@ impl Links {
                     self.state = State::Text;
                     hand_on(out, at)
                 }
-                // The end tag may be cut in two.
+                // The end tag may be split across chunks.
                 None => hand_on(out, rest.len().saturating_sub(name.len() + 2)),
             },
             State::Text => match rest.iter().position(|byte| *byte == b'<') {
@@ -215,7 +216,7 @@ impl Links {
         }
     }
 
-    /// What begins with `<`.
+    /// Processes input that starts with `<`.
     fn tag<'a>(&mut self, rest: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
         const COMMENT: &[u8] = b"<!--";
         if rest.len() < COMMENT.len() && COMMENT.starts_with(rest) {
@@ -240,7 +241,7 @@ impl Links {
                 self.begun = Some(tag);
                 return None;
             }
-            // All of it: another tag may seem to begin at each of its bytes, and each would be read as far.
+            // Skip all of it: rescanning from each `<` inside would be quadratic.
             out.extend_from_slice(head);
             return Some(after);
         }
@@ -264,8 +265,8 @@ impl Links {
 }
 
 impl Tag {
-    /// Reads the opening tag at the beginning of `text` from where its last complete attribute ends; `None` if the tag
-    /// is not complete. `text` begins with what it was before.
+    /// Resumes parsing the opening tag at the start of `text` after its last complete attribute; returns `None` if the
+    /// tag is incomplete. `text` must extend the text of the previous call.
     fn read_on(&mut self, text: &[u8]) -> Option<()> {
         let until = |from: usize, ends: &dyn Fn(u8) -> bool| {
             text[from..].iter().position(|byte| ends(*byte)).map(|count| from + count)
@@ -283,7 +284,7 @@ impl Tag {
                 self.end = at + 1;
                 return Some(());
             }
-            // A sign that stands where a name begins is part of the name.
+            // A leading `=` is part of the attribute name.
             let name_end = until(at + 1, &|byte| is_space(byte) || [b'/', b'>', b'='].contains(&byte))?;
             let name = lower(at..name_end);
             at = until(name_end, &|byte| !is_space(byte))?;
@@ -310,7 +311,7 @@ fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
     text.windows(wanted.len()).position(|window| window == wanted)
 }
 
-/// Where the tag is that ends an element.
+/// Returns the offset of an element's end tag.
 fn end_of(text: &[u8], name: &str) -> Option<usize> {
     let ends = |window: &[u8]| window.starts_with(b"</") && window[2..].eq_ignore_ascii_case(name.as_bytes());
     text.windows(name.len() + 2).position(ends)
@@ -326,7 +327,7 @@ mod tests {
         Place { hosts: vec!["10.42.0.5:8080".to_owned(), "cluster".to_owned()], own: "/p/proxy".to_owned() }
     }
 
-    /// A page that comes in pieces of this size.
+    /// Rewrites a page in chunks of `size` bytes.
     fn page(text: &[u8], size: usize) -> Vec<u8> {
         let mut page = Page::new("", place()).expect("plain");
         let mut out: Vec<u8> = text.chunks(size).flat_map(|piece| page.piece(Some(piece))).collect();
@@ -378,7 +379,7 @@ mod tests {
         ];
         for (text, expected) in cases {
             for size in 1..=text.len().max(1) {
-                assert_eq!(String::from_utf8_lossy(&page(text.as_bytes(), size)), expected, "in pieces of {size}");
+                assert_eq!(String::from_utf8_lossy(&page(text.as_bytes(), size)), expected, "in chunks of {size}");
             }
         }
     }
@@ -406,7 +407,7 @@ mod tests {
         let never_ends = format!("<a title='{}", "<b ".repeat(MOST_TAG / 2));
         let (before, after) = (never_ends.clone() + ">" + &link("/x"), never_ends + ">" + &link("/p/proxy/x"));
         for size in [before.len(), 1000, 7] {
-            assert!(page(before.as_bytes(), size) == after.as_bytes(), "in pieces of {size}");
+            assert!(page(before.as_bytes(), size) == after.as_bytes(), "in chunks of {size}");
         }
     }
 
@@ -428,7 +429,7 @@ mod tests {
         let pieces: Vec<usize> = gzip.chunks(page.most()).map(|piece| page.piece(Some(piece)).len()).collect();
         assert_eq!(pieces.iter().sum::<usize>(), 8 << 20);
         assert!(pieces.iter().all(|length| *length <= 1100 * MOST_COMPRESSED), "{pieces:?}");
-        assert!(page.links.pending.capacity() <= 4 * MOST_TAG, "nothing is left of it");
+        assert!(page.links.pending.capacity() <= 4 * MOST_TAG, "the buffer is released");
     }
 
     #[test]

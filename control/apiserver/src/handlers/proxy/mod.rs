@@ -1,8 +1,8 @@
-//! `/proxy` of pods, services and nodes: HTTP to the servers behind them, as the API server reaches them.
+//! The `proxy` subresource of pods, services and nodes.
 //!
 //! Behaviour: <https://kubernetes.io/docs/tasks/access-application-cluster/access-cluster-services/>
-//! Invariant: nobody is led to this machine itself or to its link (loopback, link-local), and what proves who the
-//! client is stays here.
+//!
+//! Invariant: requests are never proxied to loopback or link-local addresses, and client credentials are not forwarded.
 
 mod backend;
 mod forward;
@@ -26,12 +26,12 @@ pub(crate) async fn run(
     target: &Target,
 ) -> Result<Response, Status> {
     let (own, below) = split(request.uri.path(), own_parts(target));
-    // The path was understood with its escapes undone. Where ours ends would not be clear if one of them was a slash.
+    // Routing used the decoded path, so an escaped slash would make the end of the prefix ambiguous.
     if own.to_ascii_lowercase().contains("%2f") {
         return Err(Status::no_such_path());
     }
     let wants_upgrade = request.upgrade.is_some();
-    // Relative links of a page need a place that ends with a slash.
+    // Relative links need a base URL with a trailing slash.
     if below.is_empty() && [Method::GET, Method::HEAD].contains(&request.method) && !wants_upgrade {
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let mut answer = response::text(StatusCode::MOVED_PERMANENTLY, "");
@@ -44,13 +44,13 @@ pub(crate) async fn run(
     forward::forward(dialer, request, &backend, &own, &below).await
 }
 
-/// How many parts a path has up to `/proxy`: group and version, namespace, plural, name, and `proxy` itself.
+/// Returns the number of path segments up to `/proxy`: group and version, namespace, plural, name, and `proxy` itself.
 fn own_parts(target: &Target) -> usize {
     let version = if target.kind.names().group.is_empty() { 2 } else { 3 };
     version + if target.namespace.is_some() { 2 } else { 0 } + 3
 }
 
-/// A path in what is ours, which is its first parts, and what is below, as it was written.
+/// Splits a raw path after its first `parts` non-empty segments.
 fn split(path: &str, parts: usize) -> (&str, &str) {
     let (mut seen, mut end) = (0, 0);
     for part in path.split('/') {
@@ -60,7 +60,7 @@ fn split(path: &str, parts: usize) -> (&str, &str) {
         seen += usize::from(!part.is_empty());
         end += part.len() + 1;
     }
-    // One slash less than there are parts, the first of which is empty.
+    // There is one slash fewer than segments, the first of which is empty.
     path.split_at_checked(end.saturating_sub(1)).unwrap_or((path, ""))
 }
 

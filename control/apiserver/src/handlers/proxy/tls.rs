@@ -1,4 +1,4 @@
-//! TLS to servers that nobody vouches for: a pod's certificate is whatever its image brought.
+//! TLS to proxy backends, without certificate verification: pods bring their own certificates.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 
-/// Accepts any certificate, as upstream's proxy does: the connection is encrypted, the server is not proven.
+/// Accepts any certificate, as upstream's proxy does: the connection is encrypted, but the server is not authenticated.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 
@@ -47,7 +47,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// Connects to anybody.
+/// Returns a connector that accepts any server certificate.
 pub(super) fn connector() -> Result<TlsConnector, Error> {
     let provider = Arc::new(ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))

@@ -16,7 +16,7 @@ use crate::write::{Pipeline, Write};
 
 pub(super) static BINDING: Names = names("", "v1", "Binding");
 
-/// Puts a pod on a node.
+/// Binds a pod to a node.
 pub(crate) async fn bind(
     pipeline: &Pipeline,
     request: &Request,

@@ -1,8 +1,9 @@
-//! Evictions: deletions of pods that honour disruption budgets.
+//! The `eviction` subresource: pod deletion that respects PodDisruptionBudgets.
 //!
 //! Behaviour and wording: pkg/registry/core/pod/storage/eviction.go of Kubernetes v1.36.
-//! Invariant: a pod that counts as healthy is deleted only after its budget's `disruptionsAllowed` was taken down by one,
-//! in one write that fails if the budget changed.
+//!
+//! Invariant: a healthy pod is deleted only after its budget's `disruptionsAllowed` was decremented, in a write that
+//! fails if the budget changed.
 
 use corten_api::names::Names;
 use corten_api::selector::Labels;
@@ -23,32 +24,32 @@ use crate::storage::{self, Storage};
 use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{DeleteOptions, Pipeline, Write};
 
-/// More evictions than the budget's controller can have missed: something is wrong.
+/// Maximum size of `disruptedPods`. More means that the disruption controller is not confirming evictions.
 const MOST_DISRUPTED: usize = 2000;
-/// Seconds until a budget is likely to have been looked at.
+/// Retry delay for a budget that the controller has not observed yet.
 const RETRY: i64 = 10;
-/// What older clients send; it reads the same.
+/// The API version that older clients send; its schema is the same.
 const BETA: &str = "policy/v1beta1";
 
 static EVICTION: Names =
     Names { group: "policy", version: "v1", kind: "Eviction", plural: "", singular: "", short: &[], categories: &[] };
 
-/// How often an eviction is decided anew because the pod changed meanwhile.
+/// Maximum attempts when the pod changes concurrently.
 const ATTEMPTS: u32 = 20;
 
-/// Why a pod may go.
+/// Why a pod may be evicted.
 enum Leave {
-    /// No budget asks for it, whatever becomes of it.
+    /// No budget applies, even if the pod changes.
     Free,
-    /// It does not run yet. Once it does, its budget is to be asked.
+    /// The pod is pending. Its budget applies once it runs.
     Pending,
-    /// This budget does not count it as healthy. Once it is, the budget is to be asked.
+    /// The named budget does not count the pod as healthy. It applies once the pod is.
     Unhealthy(String),
-    /// This budget gives it away.
+    /// The eviction must be charged to this budget.
     Budgeted(Value),
 }
 
-/// Deletes a pod on somebody's request, if its budget allows it.
+/// Evicts a pod if its budget allows it.
 pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let storage = pipeline.storage();
     let eviction = read(request)?;
@@ -73,7 +74,7 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
         }
         match (delete(pipeline, user, target, &pod, options).await, leave) {
             (Ok(()), _) => return Ok(warnings::attach(success(), &warnings)),
-            // What the client did not demand is no conflict to it.
+            // The client did not set this precondition, so it does not see the conflict.
             (Err(status), Leave::Pending) if status.code == 409 && asked.version.is_none() => {}
             (Err(status), Leave::Unhealthy(budget)) if status.code == 409 && asked.version.is_none() => {
                 return Err(unprocessed(&budget));
@@ -103,7 +104,7 @@ fn leave(storage: &Storage, target: &Target, pod: &Value) -> Result<Leave, Statu
     Ok(Leave::Budgeted(budget))
 }
 
-/// Tells the pod's owner that it does not end by itself, and deletes it.
+/// Sets the `DisruptionTarget` condition and deletes the pod.
 async fn delete(
     pipeline: &Pipeline,
     user: &Identity,
@@ -133,7 +134,7 @@ fn read(request: &Request) -> Result<Value, Status> {
 }
 
 fn options(request: &Request, eviction: &Value) -> Result<DeleteOptions, Status> {
-    // Only the body says how; the request's parameters are those of a creation.
+    // Delete options come only from the body; the query parameters are create options.
     let options = parse_options(&Query::default(), &eviction["deleteOptions"])?;
     Ok(DeleteOptions { dry_run: request.is_dry_run() || options.dry_run, unreadable: false, ..options })
 }
@@ -143,7 +144,7 @@ fn is_unhealthy(pod: &Value) -> bool {
     !conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// Whether a budget lets go of pods that are not ready, which do not count for it.
+/// Whether a budget allows evicting unready pods without charging them.
 fn may_go_unhealthy(budget: &Value) -> bool {
     let status = &budget["status"];
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
@@ -156,7 +157,7 @@ fn budget_kind() -> Result<&'static dyn AnyKind, Status> {
     kind.ok_or_else(|| Status::internal("disruption budgets are not served"))
 }
 
-/// The budgets that select a pod. One that demands nothing selects nothing.
+/// Returns the budgets that select a pod. An empty selector selects nothing.
 fn budgets(storage: &Storage, namespace: Option<&str>, pod: &Value) -> Result<Vec<Value>, Status> {
     let kind = budget_kind()?;
     let snapshot = storage.snapshot();
@@ -173,7 +174,7 @@ fn budgets(storage: &Storage, namespace: Option<&str>, pod: &Value) -> Result<Ve
     Ok(found)
 }
 
-/// Takes one disruption from a budget, or says why not.
+/// Charges one disruption to a budget, or fails if it allows none.
 async fn take(
     pipeline: &Pipeline,
     user: &Identity,
@@ -196,7 +197,7 @@ async fn take(
     Ok(())
 }
 
-/// A budget after one more disruption.
+/// Returns the budget after one more disruption.
 fn taken(budget: &Value, pod: &str, now: &Value) -> Result<Value, Status> {
     let names = budget_kind()?.names();
     let name = budget["metadata"]["name"].as_str().unwrap_or_default();
@@ -253,7 +254,7 @@ fn why_none(name: &str, status: &Value) -> String {
     }
 }
 
-/// Puts a condition in the place of the one of its type.
+/// Adds a condition, or replaces the one of the same type.
 fn set_condition(status: &mut Value, mut condition: Value) {
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
     match conditions.iter_mut().find(|own| own["type"] == condition["type"]) {
@@ -272,12 +273,12 @@ fn unprocessed(budget: &str) -> Status {
     refused(&format!("The disruption budget {budget} is still being processed by the server."), Some(RETRY))
 }
 
-/// Statuses are written by the server here.
+/// The field manager of the server's status writes.
 fn writer() -> FieldManager {
     FieldManager { subresource: "status", ..FieldManager::server() }
 }
 
-/// 429: not now. Clients that evict many pods try again.
+/// Returns the 429 error that clients retry when draining a node.
 fn refused(why: &str, retry: Option<i64>) -> Status {
     let message = "Cannot evict pod as it would violate the pod's disruption budget.";
     let mut status = Status::failure(429, "TooManyRequests", message);
@@ -289,7 +290,7 @@ fn refused(why: &str, retry: Option<i64>) -> Status {
     status
 }
 
-/// Puts the reason of its end into the pod's status; returns its new version.
+/// Sets the pod's `DisruptionTarget` condition; returns its new resourceVersion.
 async fn mark(
     pipeline: &Pipeline,
     user: &Identity,

@@ -35,7 +35,7 @@ pub(super) fn get(storage: &Storage, request: &Request, target: &Target) -> Resu
     show_scale(storage.clock(), request, form, target.kind, &storage.get_bytes(target)?)
 }
 
-/// Answers with the scale of a stored object in the form the client wants.
+/// Responds with the Scale of a stored object, in the negotiated format.
 fn show_scale(
     clock: &Clock,
     request: &Request,

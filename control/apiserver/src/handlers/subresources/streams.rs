@@ -1,4 +1,4 @@
-//! Logs, exec, attach and port-forward: the API server finds the node and hands the bytes through.
+//! Logs, exec, attach and port-forward, proxied to the kubelet of the pod's node.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::http::route::Target;
 use crate::kubelet::{self, NodeDialer};
 use crate::storage::{self, Storage};
 
-/// The kind that the parameters of a request for a log are.
+/// The kind of a log request's query parameters.
 static LOG_OPTIONS: Names =
     Names { group: "", version: "v1", kind: "PodLogOptions", plural: "", singular: "", short: &[], categories: &[] };
 
@@ -59,7 +59,7 @@ pub(crate) async fn logs(
             incoming.collect().await.map(|body| body.to_bytes()).unwrap_or_default().as_ref(),
         ));
     }
-    // The stream ends where the kubelet's ends, also if that is early: there is no way to say more in a log.
+    // The stream ends with the kubelet's, even on error: a log stream cannot report one.
     let pieces = http_body_util::BodyStream::new(incoming)
         .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())));
     Ok(response::new(StatusCode::OK, HeaderValue::from_static("text/plain"), response::stream(pieces)))
@@ -92,7 +92,7 @@ pub(crate) async fn stream(
     connect(dialer, request, &node, &path).await
 }
 
-/// Lets a client and a node's kubelet speak with each other.
+/// Proxies an upgraded connection to a node's kubelet.
 async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &str) -> Result<Response, Status> {
     let Some(upgrade) = request.upgrade else {
         return Err(Status::bad_request(
@@ -110,12 +110,12 @@ async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &
         let (client, node) = match tokio::try_join!(upgrade, from_node) {
             Ok(both) => both,
             Err(error) => {
-                tracing::debug!(error = corten_base::chain(&error), "a stream to a node was not upgraded");
+                tracing::debug!(error = corten_base::chain(&error), "cannot upgrade kubelet connection");
                 return;
             }
         };
         let (mut client, mut node) = (TokioIo::new(client), TokioIo::new(node));
-        // Either end may go away at any time; that ends the other.
+        // Either side may disconnect at any time, which closes the other.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut node).await;
     });
     let mut answer = http::Response::new(response::full(Bytes::new()));
@@ -131,7 +131,7 @@ fn path_of(pod: &Pod) -> String {
     format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
 }
 
-/// The container that is meant: the named one, the annotated default, or the only one.
+/// Selects the container: the requested one, the annotated default, or the only one.
 fn container(pod: &Pod, asked: Option<&str>) -> Result<String, Status> {
     const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
     let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -165,7 +165,7 @@ fn container(pod: &Pod, asked: Option<&str>) -> Result<String, Status> {
     }
 }
 
-/// The node a pod is on; or what it waits for.
+/// Returns the pod's node, or the condition that it is waiting for.
 fn placed(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
     if node.is_empty() {
@@ -180,14 +180,14 @@ fn placed(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status
     Ok((Some(found), String::new()))
 }
 
-/// The request's parameters, as the kubelet takes them; the container is in the path already.
+/// Returns the query string for the kubelet, without `container`, which is in the path.
 fn query(request: &Request) -> String {
     let pairs = request.uri.query().unwrap_or_default().split('&');
     let kept: Vec<&str> = pairs.filter(|pair| !pair.is_empty() && !pair.starts_with("container=")).collect();
     if kept.is_empty() { String::new() } else { format!("?{}", kept.join("&")) }
 }
 
-/// What a kubelet said no with, as the API says it.
+/// Converts a kubelet error response to a `Status`.
 fn refusal(code: StatusCode, body: &[u8]) -> Status {
     let message = String::from_utf8_lossy(body).trim().to_owned();
     match code.as_u16() {

@@ -1,4 +1,4 @@
-//! TokenRequest: a token for a service account, on request.
+//! The `token` subresource of ServiceAccounts (TokenRequest).
 
 use std::time::Duration;
 
@@ -20,7 +20,6 @@ use crate::meta;
 use crate::storage::{self, Storage};
 use crate::write::Pipeline;
 
-/// Names of the kind.
 static TOKEN_REQUEST: Names = Names {
     group: "authentication.k8s.io",
     version: "v1",
@@ -44,8 +43,8 @@ static ACCOUNTS: Names = Names {
 const DEFAULT_SECONDS: i64 = 3600;
 const LEAST_SECONDS: i64 = 600;
 const MOST_SECONDS: i64 = 1 << 32;
-/// Kubelets ask for tokens of just this life for pods. Programs that never read their token again are common enough
-/// that such tokens go on to be good for a year, as upstream, unless the pod ends before.
+/// The lifetime that kubelets request for pod tokens. As upstream, such tokens are extended to a year, because many
+/// programs never reload theirs. They still expire with the pod.
 const POD_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 86_400;
 
@@ -64,8 +63,8 @@ pub(super) async fn create(
     Ok(warnings::attach(response::value(StatusCode::CREATED, &issued), &warnings))
 }
 
-/// Answers a request: `asked` with its defaults and its status, as the account `name` in `namespace`. A dry
-/// run answers all but the token.
+/// Issues a token for the account `name` in `namespace`, and returns `token_request` with defaults and status. A dry
+/// run returns an empty token.
 fn issue(
     storage: &Storage,
     tokens: &Tokens,
@@ -123,7 +122,7 @@ fn issue(
     Ok(asked)
 }
 
-/// Refuses a request that says it is for another account than the one at the path.
+/// Rejects a request whose metadata names a different account than the path.
 fn is_for(metadata: &Value, namespace: &str, name: &str, account: &Value) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
     for (field, here) in [("name", name), ("namespace", namespace)] {
@@ -154,7 +153,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Binds a token to an object, which must be there.
+/// Binds a token to an object, which must exist.
 fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(), Status> {
     let (name, kind) = (text(&reference["name"]), text(&reference["kind"]));
     let own = Some(subject.namespace.as_str());
@@ -190,7 +189,7 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
                 );
                 return Err(Status::bad_request(why));
             }
-            // The node is told along; that it is not there (any more) is no reason to refuse.
+            // The node claim is informational, so a missing node is not an error.
             if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
                 let found: Option<Value> = storage::find(&snapshot, "minions", None, node)?;
                 let uid = found.map(|node| text(&node["metadata"]["uid"]));

@@ -1,4 +1,4 @@
-//! Server-side apply: PATCH with a configuration instead of a change.
+//! Server-side apply.
 
 use bytes::Bytes;
 use corten_api::apply::{Applied, Managers, Operation, Problem, conflicts};
@@ -21,7 +21,7 @@ use crate::meta;
 use crate::write::managed_fields::{self, FieldManager, Tracking};
 use crate::write::{Pipeline, Write, Written, check_identity};
 
-/// How often an object that comes and goes is met anew.
+/// Maximum attempts when the object is created or deleted concurrently.
 const ATTEMPTS: u32 = 8;
 
 /// Applies the configuration in the body to an object or one of its subresources.
@@ -38,7 +38,7 @@ pub(super) async fn apply(
     encode::object(pipeline.storage().clock(), request, form, target.kind, &written.object, code, &warnings)
 }
 
-/// Applies a Scale: to the replicas of the object that is scaled.
+/// Applies a Scale to the replicas of its parent object.
 pub(crate) async fn apply_scale(
     pipeline: &Pipeline,
     authorizer: &Authorizer,
@@ -67,12 +67,12 @@ pub(crate) async fn apply_scale(
     write(pipeline, authorizer, request, target, &config).await.map(|(_, written)| written.object)
 }
 
-/// The configuration in a body, and what is to be said of it.
+/// Decodes the apply configuration in a body, with its warnings.
 fn configuration(request: &Request, names: &Names) -> Result<(Value, Warnings), Status> {
     let (mut config, findings) =
         codec::yaml(&request.body).map_err(|error| Status::bad_request(format!("error decoding YAML: {error}")))?;
     let Value::Object(map) = &mut config else {
-        return Err(Status::bad_request("error decoding YAML: the configuration is no object"));
+        return Err(Status::bad_request("error decoding YAML: the configuration is not an object"));
     };
     let text = |name: &str| map.get(name).and_then(Value::as_str).unwrap_or_default();
     let (version, kind) = (text("apiVersion").to_owned(), text("kind").to_owned());
@@ -102,14 +102,14 @@ fn configuration(request: &Request, names: &Names) -> Result<(Value, Warnings), 
     if let Some(Value::Object(metadata)) = map.get_mut("metadata") {
         metadata.shift_remove("managedFields");
     }
-    // Unknown fields are refused by every apply; keys that appear twice are the request's to judge.
+    // Apply always rejects unknown fields; duplicate keys follow `fieldValidation`.
     let warnings = decode::field_warnings(&request.query, &findings, |why| {
         Status::bad_request(format!("error strict decoding YAML: {why}"))
     })?;
     Ok((config, warnings))
 }
 
-/// Applies to the object if it is there, and creates it if it is not.
+/// Applies to the object, creating it if it does not exist.
 async fn write(
     pipeline: &Pipeline,
     authorizer: &Authorizer,
@@ -151,7 +151,7 @@ async fn write(
         let object = finish(request, target, object, managers)?;
         match pipeline.create(&write, object).await {
             Ok(written) => return Ok((StatusCode::CREATED, written)),
-            // Somebody else was faster: then there is something to apply to.
+            // Created concurrently: retry as an update.
             Err(status) if status.reason == "AlreadyExists" => {}
             Err(status) => return Err(status),
         }
@@ -159,7 +159,7 @@ async fn write(
     Err(Status::modified(kind.names(), target.name.as_deref().unwrap_or_default()))
 }
 
-/// The merged object as it is stored, with its managers.
+/// Validates the merged object, converts it to the storage version and sets its `managedFields`.
 fn finish(request: &Request, target: &Target, object: Value, managers: Managers) -> Result<Value, Status> {
     let (object, _) = decode::conform(&request.query, target.kind.names(), object, Findings::default())?;
     let mut object = target.kind.to_stored(object)?;

@@ -1,4 +1,4 @@
-//! delete and deletecollection.
+//! The `delete` and `deletecollection` verbs.
 
 use corten_api::codec;
 use corten_api::field::FieldErrors;
@@ -18,8 +18,8 @@ use crate::http::route::Target;
 use crate::http::warnings::{self, Warnings};
 use crate::write::{DeleteOptions, Pipeline};
 
-/// The option of those who delete what cannot be read, and the verb that they need for it: nothing that would hold such
-/// an object, such as its finalizers, is known.
+/// The option that deletes a corrupt object, and the extra verb that it requires, because finalizers and other
+/// constraints cannot be read.
 const UNREADABLE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 const UNSAFE: &str = "unsafe-delete-ignore-read-errors";
 
@@ -30,7 +30,7 @@ fn request_options(request: &Request) -> Result<DeleteOptions, Status> {
     Ok(DeleteOptions { dry_run: options.dry_run || request.is_dry_run(), ..options })
 }
 
-/// What parameters and a `DeleteOptions` say together; whether the request itself is a dry run is not looked at.
+/// Merges query parameters and a `DeleteOptions` body. Ignores the `dryRun` query parameter.
 pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions, Status> {
     let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     let flag = |name: &str| query.has(name).then(|| query.flag(name));
@@ -68,7 +68,7 @@ pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions
     })
 }
 
-/// What the parameters and the body say of one option. They may both say it, but not differ.
+/// Merges one option from the query and the body, which must agree if both set it.
 fn one<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Option<T>, Status> {
     match (query, body) {
         (Some(query), Some(body)) if query != body => {
@@ -78,7 +78,7 @@ fn one<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Op
     }
 }
 
-/// The options in a body. They have no version of their own: clients send that of the group they delete in.
+/// Decodes the `DeleteOptions` in a body. Any API version is accepted: clients send that of the resource's group.
 fn given(request: &Request) -> Result<Value, Status> {
     let (mut value, mut findings) = decode::parse(request, ("v1", "DeleteOptions"))?;
     let cannot = |kind: &str, why: &str| {
@@ -86,7 +86,7 @@ fn given(request: &Request) -> Result<Value, Status> {
     };
     match value["kind"].as_str() {
         None | Some("" | "DeleteOptions") => {}
-        Some(other) => return Err(cannot(other, "it is no DeleteOptions")),
+        Some(other) => return Err(cannot(other, "unexpected kind")),
     }
     let root = Schema::shared().find("", "v1", "DeleteOptions").ok_or_else(Status::no_such_path)?;
     codec::conform(Schema::shared(), root, &mut value, &mut findings)
@@ -131,7 +131,7 @@ pub(crate) async fn delete(
     Ok(warnings::attach(response::value(StatusCode::OK, &status), &warnings))
 }
 
-/// Deletes all that is selected, as the list of it that is answered shows it. With a limit, so many at most.
+/// Deletes the selected objects, up to `limit`, and responds with their list.
 pub(crate) async fn delete_collection(
     pipeline: &Pipeline,
     request: &Request,
@@ -159,7 +159,7 @@ pub(crate) async fn delete_collection(
     Ok(warnings::attach(answer, &orphan_warnings(target, &options)))
 }
 
-/// What is said of dependents that stay because the client did not say what is to become of them.
+/// Returns the warning that dependents are orphaned because no propagation policy was set.
 fn orphan_warnings(target: &Target, options: &DeleteOptions) -> Warnings {
     let warning = target.kind.orphan_warning().filter(|_| options.propagation.is_none());
     warning.into_iter().map(str::to_owned).collect()

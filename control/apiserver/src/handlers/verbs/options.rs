@@ -1,4 +1,4 @@
-//! Which parameters requests may have, and which of them go together.
+//! Validation of request options (query parameters).
 //!
 //! Wording: k8s.io/apimachinery/pkg/apis/meta/internalversion/validation.
 

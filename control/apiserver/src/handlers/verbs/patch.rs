@@ -41,7 +41,7 @@ pub(crate) async fn patch(
     encode::object(clock, request, form, target.kind, &written.object, StatusCode::OK, &written.warnings)
 }
 
-/// A patch and how it is meant.
+/// A patch, by type.
 pub(crate) enum Patch {
     Json(Value),
     Merge(Value, Findings),
@@ -55,7 +55,7 @@ impl Patch {
         let kind = request.header(CONTENT_TYPE).unwrap_or_default();
         match kind.split(';').next().unwrap_or_default().trim() {
             "application/json-patch+json" => Ok(Self::Json(parse()?.0)),
-            // The Python client sends a list with the merge patch's type now and then.
+            // The Python client sometimes sends a JSON patch with the merge patch content type.
             "application/merge-patch+json" => {
                 let (value, findings) = parse()?;
                 Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.settled()) })
@@ -70,7 +70,7 @@ impl Patch {
         }
     }
 
-    /// The patched object, held against its schema.
+    /// Returns the patched object, validated against its schema.
     pub(crate) fn apply(
         &self,
         request: &Request,
@@ -84,7 +84,7 @@ impl Patch {
         Ok((kind.to_stored(new)?, warnings))
     }
 
-    /// Something patched that is no object of a served kind, such as a Scale.
+    /// Patches an object that is not of a served kind, such as a Scale.
     pub(crate) fn apply_to(&self, request: &Request, names: &Names, old: &Value) -> Result<Value, Status> {
         self.patched(request, names, old).map(|(new, _)| new)
     }
@@ -95,7 +95,7 @@ impl Patch {
         let findings = match self {
             Self::Json(patch) => {
                 json_patch(&mut new, patch).map_err(|error| refused(&error))?;
-                // A version that the patch left alone is no precondition.
+                // A resourceVersion that the patch did not change is not a precondition.
                 if new["metadata"].get("resourceVersion") == old["metadata"].get("resourceVersion") {
                     meta::metadata(&mut new).shift_remove("resourceVersion");
                 }
@@ -105,7 +105,7 @@ impl Patch {
                 if !patch.is_object() {
                     return Err(Status::bad_request("a merge patch must be an object"));
                 }
-                // The version in a patch is a precondition, the one in the object is not.
+                // Only a resourceVersion in the patch is a precondition.
                 meta::metadata(&mut new).shift_remove("resourceVersion");
                 merge_patch(&mut new, patch);
                 findings.clone()

@@ -1,4 +1,4 @@
-//! get and list.
+//! The `get` and `list` verbs.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -32,19 +32,19 @@ pub(crate) async fn get(storage: &Storage, request: &Request, target: &Target) -
     encode::object(storage.clock(), request, form, target.kind, &entry.value, StatusCode::OK, &Vec::new())
 }
 
-/// Where a list in pieces goes on.
+/// The continue token of a chunked list.
 #[derive(Serialize, Deserialize)]
 struct Continue {
-    /// Revision of the list; 0 for the newest one, whatever that is by then.
+    /// Revision of the list; 0 for the latest.
     rv: u64,
-    /// The first key of the rest, without what all keys of the list begin with.
+    /// The first remaining key, without the list's key prefix.
     start: String,
-    /// How many objects the rest has, where that is known.
+    /// Number of remaining objects, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     left: Option<usize>,
 }
 
-/// A list, or a piece of it.
+/// A list, or one chunk of it.
 pub(super) struct Page {
     pub(super) items: Vec<Bytes>,
     pub(super) metadata: Value,
@@ -57,7 +57,7 @@ pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) 
         Err(status) => {
             let from = request.query.get("continue").filter(|_| status.code == 410).map(parse_continue).transpose()?;
             let Some(from) = from else { return Err(status) };
-            // The refusal has a token with which to go on in the newest state.
+            // The error carries a token that continues at the latest revision.
             let mut refusal = status.to_json();
             refusal["metadata"]["continue"] = token(&Continue { rv: 0, start: from.start, left: None })?.into();
             return Ok(response::value(StatusCode::GONE, &refusal));
@@ -66,7 +66,7 @@ pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) 
     encode::list(storage.clock(), request, form, target, &page.items, &page.metadata)
 }
 
-/// The objects that a request selects.
+/// Returns the objects that a request selects.
 pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) -> Result<Page, Status> {
     let filter = Filter::parse(target.kind, &request.query)?;
     let limit = usize::try_from(request.query.number("limit")?.unwrap_or(0).max(0)).unwrap_or(0);
@@ -75,7 +75,7 @@ pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) 
     let from = request.query.get("continue").map(parse_continue).transpose()?;
     let snapshot = snapshot(storage, request, from.as_ref(), limit > 0).await?;
     let metadata = json!({"resourceVersion": snapshot.revision().to_string()});
-    // One object needs no walk.
+    // A single object needs no range scan.
     if let (Some(name), true) = (filter.name(), prefix.is_one_place) {
         let key = [&*prefix.bytes, name.as_bytes()].concat();
         let found = snapshot.get(&key).map(|entry| entry.value.clone()).filter(|value| filter.matches(value));
@@ -97,7 +97,7 @@ pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) 
         items.push(entry.value.clone());
     }
     if let Some(start) = next {
-        // Of what a selector leaves out nobody knows how many come.
+        // With a selector, the remaining count is unknown.
         let left = filter.is_empty().then(|| match known_left {
             Some(left) => left.saturating_sub(items.len()),
             None => 1 + rest.count(),
@@ -111,15 +111,15 @@ pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) 
     Ok(Page { items, metadata })
 }
 
-/// Where the objects of a request are.
+/// The key range of a list or watch.
 pub(super) struct Place {
-    /// What all their keys begin with.
+    /// The common prefix of all keys.
     pub(super) bytes: Bytes,
-    /// Whether a name names one object there.
+    /// Whether the prefix plus a name is the key of one object.
     pub(super) is_one_place: bool,
 }
 
-/// The smallest place in the store that holds all that can match.
+/// Returns the narrowest key prefix that covers all possible matches.
 pub(super) fn place(target: &Target, filter: &Filter) -> Place {
     let namespace = target.namespace.as_deref().or_else(|| filter.namespace());
     let is_one_place = target.kind.scope() == Scope::Cluster || namespace.is_some();
@@ -127,7 +127,7 @@ pub(super) fn place(target: &Target, filter: &Filter) -> Place {
     Place { bytes: storage::prefix(target.kind.storage(), namespace), is_one_place }
 }
 
-/// The state to list: now, or the one that the client names.
+/// Returns the snapshot to list: the latest, or the one that the client requests.
 async fn snapshot(
     storage: &Storage,
     request: &Request,
@@ -140,7 +140,7 @@ async fn snapshot(
         Some(from) => return store.snapshot_at(from.rv).map_err(|error| lost(&error)),
         None => {}
     }
-    // A version with a limit means that very version, unless the client says otherwise.
+    // With a limit, `resourceVersionMatch` defaults to `Exact`.
     let exact = match request.query.get("resourceVersionMatch") {
         Some(wanted) => wanted == "Exact",
         None => limited,
@@ -164,7 +164,7 @@ async fn snapshot(
     }
 }
 
-/// The refusal to go on with a list whose revision is forgotten.
+/// Returns the error for a continue token whose revision is unavailable.
 fn lost(error: &RevisionError) -> Status {
     if !matches!(error, RevisionError::Compacted { .. }) {
         return Status::bad_request("continue key is not valid");
@@ -181,7 +181,7 @@ fn token(place: &Continue) -> Result<String, Status> {
     Ok(URL_SAFE_NO_PAD.encode(serde_json::to_string(place).map_err(Status::internal)?))
 }
 
-/// The resourceVersion of a request; `None` if it names none.
+/// Parses the `resourceVersion` parameter.
 pub(super) fn revision(request: &Request) -> Result<Option<u64>, Status> {
     let parse = |text: &str| {
         text.parse::<u64>()
@@ -190,13 +190,13 @@ pub(super) fn revision(request: &Request) -> Result<Option<u64>, Status> {
     request.query.get("resourceVersion").map(parse).transpose()
 }
 
-/// Waits a little for a version that is not here yet.
+/// Waits up to three seconds for the store to reach a revision.
 pub(super) async fn reached(storage: &Storage, version: u64) -> Result<(), Status> {
     let wait = tokio::time::timeout(std::time::Duration::from_secs(3), storage.store().reached(version));
     wait.await.map_err(|_| too_large(version, storage.snapshot().revision()))
 }
 
-/// The refusal for a version that is not here in time. Clients know it by its cause, and list anew.
+/// Returns the error for a future revision. Clients recognize its cause and relist.
 fn too_large(asked: u64, current: u64) -> Status {
     let message = format!("Too large resource version: {asked}, current: {current}");
     let mut status = Status::failure(504, "Timeout", format!("Timeout: {message}"));
@@ -205,7 +205,7 @@ fn too_large(asked: u64, current: u64) -> Status {
     status
 }
 
-/// The refusal for a version that is gone or not there yet.
+/// Returns the error for a compacted or future revision.
 pub(super) fn unreadable(error: &RevisionError) -> Status {
     match error {
         RevisionError::Compacted { asked, oldest } => {

@@ -59,7 +59,7 @@ fn with_finalizers(old: &Value, given: &Value) -> Value {
     new
 }
 
-/// Refuses an object that says not which version of the stored one it replaces, if its kind demands that.
+/// Rejects an update without a resourceVersion, if the kind requires one.
 fn check_version(kind: &dyn AnyKind, object: &Value) -> Result<(), Status> {
     let metadata = &object["metadata"];
     let is_named = metadata["resourceVersion"].as_str().is_some_and(|version| !version.is_empty() && version != "0");
@@ -69,7 +69,7 @@ fn check_version(kind: &dyn AnyKind, object: &Value) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
     let why = Problem::Invalid("0".to_owned(), "must be specified for an update".to_owned());
     errs.push("metadata.resourceVersion", why);
-    // As upstream, the resource stands where the kind is in other refusals.
+    // As upstream, this error names the resource instead of the kind.
     let names = Names { kind: kind.names().plural, ..*kind.names() };
     Err(Status::invalid(&names, metadata["name"].as_str().unwrap_or_default(), &errs))
 }

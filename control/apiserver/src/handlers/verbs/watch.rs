@@ -1,4 +1,4 @@
-//! watch.
+//! The `watch` verb.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use crate::metrics::Metrics;
 use crate::storage::filter::Filter;
 use crate::storage::{self, Storage};
 
-/// How often a quiet watch says how far it is, as upstream.
+/// Interval between bookmarks on an idle watch, as upstream.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-/// How long a watch lasts at least if the client does not say; up to twice that, as upstream.
+/// Default watch timeout; jittered up to twice this, as upstream.
 const LEAST_TIME: u64 = 1800;
-/// Objects of the state that are looked up at a time.
+/// Number of objects read at a time for initial events.
 const FOUND: usize = 256;
-/// The least time that is waited.
+/// Timer resolution.
 const TICK: Duration = Duration::from_millis(1);
-/// Longer times than a year are as good as a year, and can be added to any moment.
+/// Caps `timeoutSeconds` at a year, so that the deadline cannot overflow.
 const MOST_TIME: u64 = 365 * 86_400;
 
 /// The state that all watches share.
@@ -76,7 +76,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         _ => place.bytes,
     };
     let from_now = initial || version == 0;
-    // Without a word on it, a watch from now begins with what is there.
+    // By default, a watch without a resourceVersion starts with initial events.
     let shows_state = initial || !asked;
     let sent_events = watches.metrics.watch_events(target.kind.names());
     let mut stream = Stream {
@@ -104,7 +104,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         if version > 0 {
             reached(storage, version).await?;
         }
-        // Any state will do for version 0; without a version it is the newest.
+        // resourceVersion 0 accepts any revision; an unset one requires the latest.
         let snapshot = match revision(request)? {
             None => storage.store().read().await.map_err(storage::unavailable)?,
             Some(_) => storage.snapshot(),
@@ -112,7 +112,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
         stream.state = Some(State {
             revision: snapshot.revision(),
             prefix: prefix.clone(),
-            // Without objects to show there is nothing to walk.
+            // Without initial events there is nothing to scan.
             next: shows_state.then(|| prefix.clone()),
             found: VecDeque::new(),
             tells_end: initial && stream.bookmarks,
@@ -123,7 +123,7 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     };
     match storage.store().watch(prefix, after) {
         Ok(watch) => stream.watch = Some(watch),
-        // As upstream: the watch begins, and says why it ends.
+        // As upstream, the watch starts and then sends an ERROR event.
         Err(error) => stream.error(&unreadable(&error)),
     }
     let pieces = futures::stream::unfold(stream, |mut stream| async move {
@@ -138,8 +138,8 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     Ok(response::new(StatusCode::OK, HeaderValue::from_static(kind), response::stream(pieces)))
 }
 
-/// A watch of one client. It is pulled: a client that does not read falls behind in the store's ring, and once the ring
-/// has passed it, it is told so. Nothing waits for it in memory but one piece.
+/// One client's watch. It is pull-based and buffers at most one chunk: a slow client falls behind in the store's ring
+/// buffer, and gets an error once its position is overwritten.
 struct Stream {
     watches: Arc<Watches>,
     events: Events,
@@ -147,28 +147,28 @@ struct Stream {
     bookmarks: bool,
     next_bookmark: Instant,
     end: Instant,
-    /// When the last piece was; `None` until the state has been shown.
+    /// When the last chunk was sent; `None` until the initial events are done.
     sent: Option<Instant>,
     fed: Fed,
-    /// Whether the client is in this process: what it is told costs next to nothing, and others wait for what it does.
+    /// In-process clients are not batched: sending is cheap, and their latency affects others.
     in_process: bool,
     stopping: CancellationToken,
-    /// What is to be shown before the first change.
+    /// Initial events that remain to be sent.
     state: Option<State>,
-    /// `None` once it is over.
+    /// `None` once the watch has ended.
     watch: Option<Watch>,
 }
 
-/// The objects of one revision, of which a piece is shown at a time. The snapshot is not held in between: it is found
-/// again in the store's history, or it is too old.
+/// Cursor over the objects of one revision, sent a chunk at a time. The snapshot is not held between chunks, so the
+/// watch fails if the revision is compacted.
 struct State {
     revision: Revision,
     prefix: Bytes,
-    /// The first key of the rest; `None` at the end.
+    /// The next key to read; `None` at the end.
     next: Option<Bytes>,
-    /// What comes before the rest: finding a revision again costs something.
+    /// Objects read ahead, because reopening a revision is costly.
     found: VecDeque<Bytes>,
-    /// Whether a bookmark says where the state ends.
+    /// Whether to send the `initial-events-end` bookmark.
     tells_end: bool,
 }
 
@@ -179,7 +179,7 @@ enum Turn {
 }
 
 impl Stream {
-    /// What to send next; `None` at the end.
+    /// Returns the next chunk; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             self.show_state();
@@ -209,7 +209,7 @@ impl Stream {
         }
     }
 
-    /// Waits until the next piece may be sent, and takes what has come by then.
+    /// Waits for the batching delay, then adds the events that arrived meanwhile.
     async fn wait_for_more(&mut self) {
         if self.in_process || self.state.is_some() {
             return;
@@ -218,7 +218,7 @@ impl Stream {
         let due = self.sent.map(|sent| sent + batching.apart());
         batching.note(&mut self.fed);
         if let Some(due) = due
-            // Timers count milliseconds: they are no good for less.
+            // Timers have millisecond resolution.
             && due.saturating_duration_since(Instant::now()) >= TICK
             && !self.events.is_full()
         {
@@ -228,7 +228,7 @@ impl Stream {
         self.sent = Some(Instant::now());
     }
 
-    /// Takes what is there without waiting, up to a piece.
+    /// Buffers the events that are ready, up to one chunk.
     fn gather(&mut self) {
         while self.state.is_none() && !self.events.is_full() {
             if self.stopping.is_cancelled() || Instant::now() >= self.end {
@@ -243,7 +243,7 @@ impl Stream {
         }
     }
 
-    /// Shows a piece of the state.
+    /// Buffers one chunk of initial events.
     fn show_state(&mut self) {
         let shown = self.state.take().map(|state| self.show(state));
         match shown {
@@ -253,7 +253,7 @@ impl Stream {
         }
     }
 
-    /// Shows a piece of the state, and tells the rest.
+    /// Buffers one chunk of initial events and returns the cursor if more remain.
     fn show(&mut self, mut state: State) -> Result<Option<State>, Status> {
         while !self.events.is_full() {
             if let Some(object) = state.found.pop_front() {
@@ -303,7 +303,7 @@ impl Stream {
         }
     }
 
-    /// Tells why the watch ends, and ends it.
+    /// Sends an ERROR event and ends the watch.
     fn error(&mut self, status: &Status) {
         self.events.error(status);
         self.state = None;

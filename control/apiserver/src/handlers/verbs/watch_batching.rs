@@ -1,22 +1,21 @@
-//! How many watches are being fed, and what that means for each.
+//! Adaptive batching of watch events.
 //!
-//! A piece of a watch has its price however little is in it, and all who watch the same objects are woken together. So
-//! while many are fed, each lets changes gather for as long as the others take; after a quiet time the first change goes
-//! out at once.
+//! Each chunk has a fixed cost, and all watchers of the same objects wake together. So the delay between a watch's
+//! chunks grows with the number of active watches. After an idle period, the first event is sent immediately.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A watch that was fed counts for so long at least.
+/// A watch counts as active for at least this long after a send.
 const PERIOD: Duration = Duration::from_millis(250);
-/// What a piece costs the processors on its way to a client, and about as much that is left to others.
+/// Delay per active watch: about twice the CPU cost of sending a chunk, to leave time for other work.
 const PIECE: Duration = Duration::from_micros(200);
-/// Nobody is kept waiting for longer.
+/// Upper bound of the batching delay.
 const MOST: Duration = Duration::from_millis(100);
 
-/// Counts the watches that are being fed.
+/// Counts active watches.
 pub(crate) struct WatchBatching {
     start: Instant,
     counted: Mutex<Counted>,
@@ -24,13 +23,13 @@ pub(crate) struct WatchBatching {
 
 #[derive(Clone, Copy, Default)]
 struct Counted {
-    /// The number of the period that goes on.
+    /// Index of the current period.
     period: u128,
     fed: u32,
     fed_before: u32,
 }
 
-/// When a watch was counted last.
+/// The period in which a watch was last counted.
 #[derive(Default)]
 pub(crate) struct Fed(Option<u128>);
 
@@ -41,7 +40,7 @@ impl Default for WatchBatching {
 }
 
 impl WatchBatching {
-    /// Notes that a watch is sent something.
+    /// Records a send on a watch.
     pub(crate) fn note(&self, watch: &mut Fed) {
         let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         *counted = self.renewed(*counted);
@@ -50,7 +49,7 @@ impl WatchBatching {
         }
     }
 
-    /// Least time between two pieces of a watch.
+    /// Returns the minimum delay between two chunks of a watch.
     pub(crate) fn apart(&self) -> Duration {
         let counted = self.renewed(*self.counted.lock().unwrap_or_else(PoisonError::into_inner));
         PIECE.saturating_mul(counted.fed.max(counted.fed_before)).min(MOST)
@@ -78,11 +77,11 @@ mod tests {
         assert_eq!(crowd.apart(), Duration::ZERO);
         feed(1);
         feed(1);
-        assert_eq!(crowd.apart(), PIECE, "one that is fed often is one");
+        assert_eq!(crowd.apart(), PIECE, "a watch counts once per period");
         feed(50);
         assert_eq!(crowd.apart(), PIECE * 50);
         tokio::time::advance(PERIOD).await;
-        assert_eq!(crowd.apart(), PIECE * 50, "they may be fed again soon");
+        assert_eq!(crowd.apart(), PIECE * 50, "the previous period still counts");
         feed(1000);
         assert_eq!(crowd.apart(), MOST);
         tokio::time::advance(2 * PERIOD).await;

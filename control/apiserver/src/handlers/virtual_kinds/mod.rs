@@ -1,4 +1,4 @@
-//! Requests for kinds of which nothing is stored (`VirtualKind` in control/kinds): each is answered here.
+//! Handlers of kinds that are not stored (`VirtualKind` in control/kinds).
 
 mod resource_metrics;
 mod reviews;
@@ -46,7 +46,7 @@ pub(super) async fn route(
     }
 }
 
-/// Answers a question about who somebody is or what they may do: the object that was sent, with its status.
+/// Handles an authentication or authorization review: returns the request object with its status.
 fn review(
     authenticator: &Authenticator,
     authorizer: &Authorizer,
@@ -61,7 +61,7 @@ fn review(
     encode::object(authenticator.storage.clock(), request, form, target.kind, &bytes, StatusCode::CREATED, &warnings)
 }
 
-/// The old way to bind a pod: the binding names it.
+/// The legacy `bindings` resource, where the Binding names the pod.
 async fn bind(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let (body, _) = decode::object(request, target.kind.names())?;
     let name = body["metadata"]["name"].as_str().unwrap_or_default();

@@ -1,6 +1,6 @@
-//! metrics.k8s.io: what nodes and pods use, as the nodes tell when they are asked. Nothing is kept here.
+//! metrics.k8s.io: node and pod resource usage, fetched from kubelets on each request and not cached.
 //!
-//! Behaviour: metrics-server. A node that does not answer has no metrics, and neither have its pods.
+//! Behaviour: metrics-server. An unreachable node has no metrics, and neither do its pods.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -28,12 +28,12 @@ use crate::storage::filter::Filter;
 use crate::storage::{self, Storage};
 
 pub(crate) const GROUP: &str = "metrics.k8s.io";
-/// A node gets so long to answer: it may have to measure twice.
+/// Timeout of a kubelet request, which may have to take two samples.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// More than a node with all its pods has to say.
+/// Maximum size of a kubelet response.
 const MOST_BYTES: usize = 16 << 20;
 
-/// What refusals call the two resources.
+/// Resource names for error messages.
 static NODE_METRICS: Names = named("nodemetrics");
 static POD_METRICS: Names = named("podmetrics");
 
@@ -41,7 +41,7 @@ const fn named(plural: &'static str) -> Names {
     Names { group: GROUP, version: "v1beta1", kind: "", plural, singular: "", short: &[], categories: &[] }
 }
 
-/// What is read of a stored node or pod.
+/// The fields that are needed of a stored node or pod.
 #[derive(Deserialize)]
 struct Stored {
     metadata: Metadata,
@@ -67,7 +67,7 @@ struct Spec {
     node_name: Option<String>,
 }
 
-/// get and list of both kinds.
+/// Handles get and list of both kinds.
 pub(crate) async fn serve(
     storage: &Storage,
     dialer: &dyn NodeDialer,
@@ -88,7 +88,7 @@ pub(crate) async fn serve(
     encode::object(storage.clock(), request, form, target.kind, item, StatusCode::OK, &Vec::new())
 }
 
-/// The nodes or pods that are asked about.
+/// Returns the stored nodes or pods that the request selects.
 fn stored(storage: &Storage, request: &Request, target: &Target, place: &str) -> Result<Vec<Bytes>, Status> {
     let (snapshot, namespace) = (storage.snapshot(), target.namespace.as_deref());
     if let Some(name) = &target.name {
@@ -130,7 +130,7 @@ async fn pods(
         .map(|(name, value)| value.as_ref().map_or_else(String::new, |value| format!("{name}={}&", encoded(value))));
     let path = format!("/stats/usage/pods?{}", narrow.concat());
     let answers = join_all(asked.iter().map(|node| ask(dialer, node, &path))).await;
-    // A node may speak of the pods that are on it, and of no others.
+    // Keyed by node, so that a node can report only on its own pods.
     let mut told: HashMap<(String, String), Value> = HashMap::new();
     for (node, answer) in asked.iter().zip(answers) {
         let Some(Value::Array(items)) = answer.map(|mut answer| answer["items"].take()) else { continue };
@@ -145,7 +145,7 @@ async fn pods(
     Ok(measured.collect())
 }
 
-/// The object: what the node told, under the name and labels of what it is about.
+/// Builds a metrics object from reported usage and the metadata of its node or pod.
 fn item(storage: &Storage, kind: &str, of: Metadata, mut told: Value, what: &str) -> Bytes {
     let mut metadata =
         BTreeMap::from([("name", Value::from(of.name)), ("creationTimestamp", meta::time(storage.clock().now()))]);
@@ -158,7 +158,7 @@ fn item(storage: &Storage, kind: &str, of: Metadata, mut told: Value, what: &str
     object.to_string().into()
 }
 
-/// What a node answers; `None` if it does not, which the log says.
+/// Fetches usage from a kubelet. Logs failures and returns `None`.
 async fn ask(dialer: &dyn NodeDialer, node: &Node, path: &str) -> Option<Value> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let answer = async {
@@ -173,14 +173,14 @@ async fn ask(dialer: &dyn NodeDialer, node: &Node, path: &str) -> Option<Value> 
         serde_json::from_slice::<Value>(&bytes).map_err(|error| error.to_string())
     };
     match tokio::time::timeout(PATIENCE, answer).await {
-        // A node that cannot tell yet says null.
+        // A kubelet that has no samples yet returns null.
         Ok(Ok(value)) => Some(value).filter(|value| !value.is_null()),
         Ok(Err(error)) => {
-            tracing::warn!(node = name, error, "cannot ask a node what it uses");
+            tracing::warn!(node = name, error, "cannot fetch resource usage from kubelet");
             None
         }
         Err(_) => {
-            tracing::warn!(node = name, "a node does not tell in time what it uses");
+            tracing::warn!(node = name, "timed out fetching resource usage from kubelet");
             None
         }
     }

@@ -1,4 +1,4 @@
-//! Reviews: questions of who somebody is and what they may do. The answer is the question with a status.
+//! Authentication and authorization reviews. The response is the request object with a status.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/kubernetes-api/authorization-resources/>
 
@@ -16,7 +16,7 @@ use crate::authz::{Attributes, Authorizer, KEEPER_LABEL, NODE_FIELD, Node, Resou
 use crate::identity::Identity;
 use crate::meta;
 
-/// Answers a review that conforms to its schema.
+/// Evaluates a review that conforms to its schema.
 pub(crate) fn review(
     authenticator: &Authenticator,
     authorizer: &Authorizer,
@@ -58,7 +58,7 @@ fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|own| own.as_str().map(str::to_owned)).collect()
 }
 
-/// The user whom a review asks about: exactly as named, without groups that real ones are in anyway.
+/// Returns the subject of a review exactly as given, without implicit groups.
 fn subject(spec: &Value) -> Identity {
     let extra: BTreeMap<String, Vec<String>> = spec["extra"]
         .as_object()
@@ -98,12 +98,12 @@ fn access(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Value {
     status
 }
 
-/// The node whose objects alone are asked about: by the same selectors as in a request for them.
+/// Returns the node that the review's selectors restrict it to, as in an actual request.
 fn selected_node(of: &Value) -> Option<String> {
     let of_volumes = (text(&of["group"]), text(&of["resource"])) == ("", "persistentvolumes");
     let (selector, key) =
         if of_volumes { (&of["labelSelector"], KEEPER_LABEL) } else { (&of["fieldSelector"], NODE_FIELD) };
-    // Of two values, the objects may be of either node.
+    // Only a single value restricts the request to one node.
     let demanded = |own: &Value| match own["values"].as_array().map(Vec::as_slice) {
         Some([Value::String(node)]) if own["key"] == key && own["operator"] == "In" => Some(node.clone()),
         _ => None,
@@ -137,7 +137,8 @@ fn validate(names: &Names, asked: &Value, namespace: Option<&str>, of_others: bo
     if of_others && text(&spec["user"]).is_empty() && texts(&spec["groups"]).is_empty() {
         errs.invalid("spec.user", text(&spec["user"]), "at least one of user or group must be specified");
     }
-    // What a client sends along unasked does no harm; a name or labels mean that it expects something to be kept.
+    // Ignore fields that clients add automatically; a name or labels suggest that the client expects the review to be
+    // stored.
     let harmless = ["managedFields", "creationTimestamp", "namespace"];
     let metadata = asked["metadata"].as_object().into_iter().flatten();
     let mut given = metadata.filter(|(key, value)| !value.is_null() && !harmless.contains(&key.as_str()));
@@ -167,7 +168,7 @@ fn validate(names: &Names, asked: &Value, namespace: Option<&str>, of_others: bo
     if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, "", &errs)) }
 }
 
-/// All that a user may do in a namespace.
+/// Returns the rules that apply to a user in a namespace.
 fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value, Status> {
     let namespace = text(&spec["namespace"]);
     if namespace.is_empty() {
@@ -189,7 +190,7 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
     Ok(status)
 }
 
-/// Whose a token is.
+/// Authenticates the token of a TokenReview.
 fn token(authenticator: &Authenticator, spec: &Value) -> Result<Value, Status> {
     let token = text(&spec["token"]);
     if token.is_empty() {
