@@ -6,8 +6,8 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
     let Some((first, body)) = input.split_first() else { return };
-    let (version, own, _) = kind(*first);
-    let Ok(decoded) = PROTOBUF.decode(body, Some((version, own))) else { return };
+    let (version, kind_name, _) = kind(*first);
+    let Ok(decoded) = PROTOBUF.decode(body, Some((version, kind_name))) else { return };
     let text = |name: &str| decoded.value[name].as_str().unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
     let json = decoded.value.to_string();

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::{find, has, run, target};
+use crate::run::{find, is_on_path, run, target};
 
 /// Python packages that the tests import.
 const PYTHON_PACKAGES: &[&str] = &["kubernetes==37.0.2", "schemathesis==4.32.5"];
@@ -23,7 +23,7 @@ pub(crate) struct Client {
     /// Name of the environment variable.
     pub(crate) variable: &'static str,
     /// Description for messages.
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
     /// The tests that need it: a test binary of corten-e2e (or `package::binary`) and a regular expression of test
     /// names.
     pub(crate) tests: &'static [(&'static str, &'static str)],
@@ -35,49 +35,49 @@ pub(crate) const CLIENTS: &[Client] = &[
     Client {
         // It supports only SPDY.
         variable: "CORTEN_KUBECTL_OLD",
-        what: "kubectl 1.20, the oldest that Debian has",
-        tests: &[("old_kubectl", "^"), ("kubectl", "^the_oldest_kubectl$")],
+        description: "kubectl 1.20, the oldest that Debian has",
+        tests: &[("old_kubectl", "^"), ("kubectl", "^sessions_with_oldest_kubectl$")],
         fetch: || debian("kubernetes-client", "bookworm", "usr/bin/kubectl"),
     },
     Client {
         variable: "CORTEN_KUBECTL_STABLE",
-        what: "kubectl 1.32 of Debian 13",
-        tests: &[("kubectl", "^the_kubectl_of_a_stable_distribution$")],
+        description: "kubectl 1.32 of Debian 13",
+        tests: &[("kubectl", "^sessions_with_stable_kubectl$")],
         fetch: stable_kubectl,
     },
     Client {
         variable: "CORTEN_KUBECTL_NEW",
-        what: "the newest kubectl that Debian has",
-        tests: &[("kubectl", "^the_newest_kubectl$")],
+        description: "the newest kubectl that Debian has",
+        tests: &[("kubectl", "^sessions_with_newest_kubectl$")],
         fetch: || debian("kubectl", "sid", "usr/bin/kubectl"),
     },
     Client {
         variable: "CORTEN_CONTAINERD",
-        what: "containerd",
+        description: "containerd",
         tests: &[("container_runtime", "^containerd_"), ("images", "::containerd_")],
         fetch: containerd,
     },
     Client {
         variable: "CORTEN_REGISTRY",
-        what: "docker-registry",
+        description: "docker-registry",
         tests: &[("images", "^distribution::")],
         fetch: || debian("docker-registry", "bookworm", "usr/bin/docker-registry"),
     },
     Client {
         variable: "CORTEN_PYTHON",
-        what: "Kubernetes' Python client and schemathesis",
+        description: "Kubernetes' Python client and schemathesis",
         tests: &[("python", "^"), ("schemathesis", "^")],
         fetch: python,
     },
     Client {
         variable: "CORTEN_NODE",
-        what: "Kubernetes' JavaScript client",
+        description: "Kubernetes' JavaScript client",
         tests: &[("javascript", "^")],
         fetch: javascript,
     },
     Client {
         variable: "CORTEN_FIREWALLS",
-        what: "iptables, ufw and firewalld of Debian 13",
+        description: "iptables, ufw and firewalld of Debian 13",
         tests: &[("corten-network::firewalls", "^")],
         fetch: firewalls,
     },
@@ -86,7 +86,7 @@ pub(crate) const CLIENTS: &[Client] = &[
 impl Client {
     /// Returns the client's path, fetching it if necessary. Prints the error and returns `None` on failure.
     pub(crate) fn find(&self) -> Option<PathBuf> {
-        (self.fetch)().inspect_err(|error| eprintln!("cannot get {}: {error:#}", self.what)).ok()
+        (self.fetch)().inspect_err(|error| eprintln!("cannot get {}: {error:#}", self.description)).ok()
     }
 }
 
@@ -102,36 +102,36 @@ pub(crate) fn stable_kubectl() -> Result<PathBuf> {
 
 /// Fetches the runtimes that the runtime benchmark compares against, and returns their environment variables.
 pub(crate) fn runtimes() -> Result<[(&'static str, PathBuf); 4]> {
-    let of = |package, path| debian(package, "bookworm", path);
+    let fetch = |package, path| debian(package, "bookworm", path);
     Ok([
-        ("CORTEN_RUNC", of("runc", "usr/sbin/runc")?),
-        ("CORTEN_CRUN", of("crun", "usr/bin/crun")?),
-        ("CORTEN_SECCOMP", of("golang-github-containers-common", "usr/share/containers/seccomp.json")?),
+        ("CORTEN_RUNC", fetch("runc", "usr/sbin/runc")?),
+        ("CORTEN_CRUN", fetch("crun", "usr/bin/crun")?),
+        ("CORTEN_SECCOMP", fetch("golang-github-containers-common", "usr/share/containers/seccomp.json")?),
         // Needed by crun.
-        ("LD_LIBRARY_PATH", of("libyajl2", "usr/lib/x86_64-linux-gnu")?),
+        ("LD_LIBRARY_PATH", fetch("libyajl2", "usr/lib/x86_64-linux-gnu")?),
     ])
 }
 
 /// Returns the interpreter of a virtual environment with [`PYTHON_PACKAGES`].
 fn python() -> Result<PathBuf> {
-    let folder = target().join("clients/python");
-    let program = folder.join("bin/python");
-    let mark = folder.join("packages");
-    let wanted = PYTHON_PACKAGES.join(" ");
-    if fs::read_to_string(&mark).is_ok_and(|there| there == wanted) {
+    let dir = target().join("clients/python");
+    let program = dir.join("bin/python");
+    let stamp = dir.join("packages");
+    let packages = PYTHON_PACKAGES.join(" ");
+    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == packages) {
         return Ok(program);
     }
-    run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+    run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
     run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(PYTHON_PACKAGES))?;
-    fs::write(&mark, wanted)?;
+    fs::write(&stamp, packages)?;
     Ok(program)
 }
 
 /// Returns a directory with containerd and its helpers in `bin`, and its CNI plugins in `cni`.
 fn containerd() -> Result<PathBuf> {
     const SUITE: &str = "bookworm";
-    let folder = target().join("clients/containerd");
-    for (package, program, place) in [
+    let dir = target().join("clients/containerd");
+    for (package, program, subdir) in [
         ("containerd", "usr/bin/containerd", "bin"),
         ("containerd", "usr/bin/containerd-shim-runc-v2", "bin"),
         ("containerd", "usr/bin/ctr", "bin"),
@@ -140,36 +140,36 @@ fn containerd() -> Result<PathBuf> {
         ("containernetworking-plugins", "usr/lib/cni/loopback", "cni"),
     ] {
         let program = debian(package, SUITE, program)?;
-        let link = folder.join(place).join(program.file_name().context("a program has a name")?);
-        fs::create_dir_all(folder.join(place))?;
+        let link = dir.join(subdir).join(program.file_name().context("a program has a name")?);
+        fs::create_dir_all(dir.join(subdir))?;
         let _ = fs::remove_file(&link);
         std::os::unix::fs::symlink(&program, &link).with_context(|| format!("cannot create {}", link.display()))?;
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 /// Returns a directory whose node_modules contains [`NODE_PACKAGE`].
 fn javascript() -> Result<PathBuf> {
-    let folder = target().join("clients/node");
-    let mark = folder.join("package");
-    if fs::read_to_string(&mark).is_ok_and(|there| there == NODE_PACKAGE) {
-        return Ok(folder);
+    let dir = target().join("clients/node");
+    let stamp = dir.join("package");
+    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == NODE_PACKAGE) {
+        return Ok(dir);
     }
-    if !has("node") || !has("npm") {
+    if !is_on_path("node") || !is_on_path("npm") {
         let install = ["install", "-q", "-y", "--no-install-recommends", "nodejs", "npm"];
         run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install))?;
     }
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&dir)?;
     let quiet = ["--no-audit", "--no-fund", "--no-save", "--ignore-scripts"];
-    run(Command::new("npm").args(["install", "--prefix"]).arg(&folder).args(quiet).arg(NODE_PACKAGE))?;
-    fs::write(&mark, NODE_PACKAGE)?;
-    Ok(folder)
+    run(Command::new("npm").args(["install", "--prefix"]).arg(&dir).args(quiet).arg(NODE_PACKAGE))?;
+    fs::write(&stamp, NODE_PACKAGE)?;
+    Ok(dir)
 }
 
 /// Unpacks a Debian package of `suite` and returns the path of `program` in it.
 pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBuf> {
-    let folder = target().join("clients").join(format!("{package}-{suite}"));
-    let path = folder.join(program);
+    let dir = target().join("clients").join(format!("{package}-{suite}"));
+    let path = dir.join(program);
     if path.exists() {
         return Ok(path);
     }
@@ -191,7 +191,7 @@ pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBu
         let deb = entry?.path();
         let name = deb.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
         if name.starts_with(&format!("{package}_")) {
-            run(Command::new("dpkg-deb").arg("-x").arg(&deb).arg(&folder))?;
+            run(Command::new("dpkg-deb").arg("-x").arg(&deb).arg(&dir))?;
         }
     }
     if !path.exists() {
@@ -204,8 +204,8 @@ pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBu
 fn firewalls() -> Result<PathBuf> {
     const PACKAGES: [&str; 8] = ["coreutils", "dash", "firewalld", "iproute2", "iptables", "nftables", "sed", "ufw"];
     let directory = target().join("clients/firewalls");
-    let (root, apt, mark) = (directory.join("root"), directory.join("apt"), directory.join("packages"));
-    if fs::read_to_string(&mark).is_ok_and(|unpacked| unpacked == PACKAGES.join(" ")) {
+    let (root, apt, stamp) = (directory.join("root"), directory.join("apt"), directory.join("packages"));
+    if fs::read_to_string(&stamp).is_ok_and(|unpacked| unpacked == PACKAGES.join(" ")) {
         return Ok(root);
     }
     let options = configure(&apt, "trixie")?;
@@ -220,19 +220,19 @@ fn firewalls() -> Result<PathBuf> {
         }
     }
     fs::remove_dir_all(&apt)?;
-    fs::write(&mark, PACKAGES.join(" "))?;
+    fs::write(&stamp, PACKAGES.join(" "))?;
     Ok(root)
 }
 
 /// Prepares a private apt state in `dir` and returns the options that select it.
-fn configure(folder: &Path, suite: &str) -> Result<Vec<String>> {
+fn configure(dir: &Path, suite: &str) -> Result<Vec<String>> {
     for part in ["lists/partial", "cache/archives/partial", "etc"] {
-        fs::create_dir_all(folder.join(part))?;
+        fs::create_dir_all(dir.join(part))?;
     }
-    let sources = folder.join("etc/sources.list");
+    let sources = dir.join("etc/sources.list");
     fs::write(&sources, format!("deb [trusted=yes] {} {suite} main\n", mirror()?))?;
-    fs::write(folder.join("status"), "")?;
-    let at = |key: &str, path: &str| format!("{key}={}", folder.join(path).display());
+    fs::write(dir.join("status"), "")?;
+    let at = |key: &str, path: &str| format!("{key}={}", dir.join(path).display());
     Ok(vec![
         at("Dir::State::lists", "lists"),
         at("Dir::State::status", "status"),

@@ -3,7 +3,7 @@
 mod clients;
 mod dist;
 mod fuzz;
-mod needs;
+mod requirements;
 mod run;
 mod setup;
 mod test;

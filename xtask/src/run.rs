@@ -70,14 +70,14 @@ impl Drop for Background {
 }
 
 /// Whether a program is on the PATH.
-pub(crate) fn has(program: &str) -> bool {
+pub(crate) fn is_on_path(program: &str) -> bool {
     find(program).is_some()
 }
 
 /// Searches the PATH for a program.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 /// A cargo command.
@@ -89,9 +89,9 @@ impl Cargo {
         command.arg(verb);
         // Remove the variables that `cargo run` set for xtask itself. ring's build script tracks them, so otherwise
         // cargo would rebuild ring and its dependents each time they appear or disappear.
-        let own = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_CRATE_", "CARGO_BIN_"];
+        let prefixes = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_CRATE_", "CARGO_BIN_"];
         for (name, _) in std::env::vars_os() {
-            if own.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+            if prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
                 command.env_remove(name);
             }
         }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Result;
 
-use crate::run::{Cargo, has, run};
+use crate::run::{Cargo, is_on_path, run};
 
 /// Programs that builds and tests run, and the Debian packages that provide them.
 const PROGRAMS: [(&str, &str); 9] = [
@@ -26,7 +26,7 @@ const PYTHON: (&str, &str) = ("python3", "python3-venv");
 
 /// Installs any missing Debian packages.
 pub(crate) fn machine() -> Result<()> {
-    let programs = PROGRAMS.iter().filter(|(program, _)| !has(program));
+    let programs = PROGRAMS.iter().filter(|(program, _)| !is_on_path(program));
     let files = FILES.iter().filter(|(file, _)| !Path::new(file).exists());
     let python = (!has_venv()).then_some(&PYTHON);
     install(programs.chain(files).chain(python).map(|&(_, package)| package).collect())
@@ -39,7 +39,7 @@ pub(crate) fn compiler() -> Result<()> {
 
 /// Installs the Debian package of each program that is missing.
 pub(crate) fn programs(needed: &[(&str, &str)]) -> Result<()> {
-    install(needed.iter().filter(|(program, _)| !has(program)).map(|&(_, package)| package).collect())
+    install(needed.iter().filter(|(program, _)| !is_on_path(program)).map(|&(_, package)| package).collect())
 }
 
 fn install(missing: Vec<&str>) -> Result<()> {
@@ -60,7 +60,7 @@ fn has_venv() -> bool {
 
 /// Installs a cargo subcommand that is missing.
 pub(crate) fn cargo_tool(program: &str) -> Result<()> {
-    if has(program) {
+    if is_on_path(program) {
         return Ok(());
     }
     Cargo::new("install").args(["--locked", program]).run()

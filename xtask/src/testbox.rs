@@ -29,23 +29,23 @@ pub(crate) fn build() -> Result<()> {
         .env("RUSTFLAGS", "-C target-feature=+crt-static")
         .run()?;
     let binary = fs::read(build.join(TARGET).join("release/testbox")).context("the testbox binary is missing")?;
-    let folder = target().join("testbox");
-    fs::create_dir_all(&folder)?;
+    let dir = target().join("testbox");
+    fs::create_dir_all(&dir)?;
     // Tests also run it outside containers.
-    fs::copy(build.join(TARGET).join("release/testbox"), folder.join("testbox"))?;
+    fs::copy(build.join(TARGET).join("release/testbox"), dir.join("testbox"))?;
     for (name, version, command) in IMAGES {
-        let path = folder.join(format!("{name}-{version}.tar"));
+        let path = dir.join(format!("{name}-{version}.tar"));
         let bytes = archive(&binary, (name, version), command)?;
-        if fs::read(&path).is_ok_and(|there| there == bytes) {
+        if fs::read(&path).is_ok_and(|existing| existing == bytes) {
             continue;
         }
-        write_through(&path, &bytes)?;
+        write_atomically(&path, &bytes)?;
         println!("{}", path.display());
     }
     Ok(())
 }
 
-fn write_through(path: &Path, bytes: &[u8]) -> Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     let temporary = path.with_extension("tmp");
     fs::write(&temporary, bytes)?;
     fs::rename(&temporary, path).with_context(|| format!("cannot write {}", path.display()))
@@ -54,19 +54,19 @@ fn write_through(path: &Path, bytes: &[u8]) -> Result<()> {
 /// An entry of a tar archive.
 enum Item<'a> {
     File(&'a str, &'a [u8], u32),
-    Folder(&'a str, u32),
+    Dir(&'a str, u32),
     /// A symlink: name and target.
     Link(&'a str, &'a str),
 }
 
 fn archive(binary: &[u8], (name, version): (&str, &str), command: &[&str]) -> Result<Vec<u8>> {
     let layer = pack(&[
-        Item::Folder("etc/", 0o755),
+        Item::Dir("etc/", 0o755),
         Item::File("etc/passwd", b"root:x:0:0:root:/:/testbox\napp:x:1000:1000:app:/:/testbox\n", 0o644),
         Item::File("etc/group", b"root:x:0:\napp:x:1000:\nextra:x:2000:app\n", 0o644),
         Item::File("testbox", binary, 0o755),
         Item::Link("tar", "testbox"),
-        Item::Folder("tmp/", 0o1777),
+        Item::Dir("tmp/", 0o1777),
     ])?;
     let config = json!({
         "architecture": "amd64",
@@ -100,7 +100,7 @@ fn pack(items: &[Item<'_>]) -> Result<Vec<u8>> {
     for item in items {
         let (name, bytes, mode, kind) = match item {
             Item::File(name, bytes, mode) => (name, *bytes, mode, tar::EntryType::Regular),
-            Item::Folder(name, mode) => (name, &[][..], mode, tar::EntryType::Directory),
+            Item::Dir(name, mode) => (name, &[][..], mode, tar::EntryType::Directory),
             Item::Link(name, _) => (name, &[][..], &0o777, tar::EntryType::Symlink),
         };
         let mut header = tar::Header::new_ustar();

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::run::root;
 
 /// The workspace crates that each crate may depend on, in addition to `corten-base`.
-const MAY_USE: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-base", &[]),
     ("corten-api", &[]),
     ("corten-grpc", &[]),
@@ -30,7 +30,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 /// Crates that wire up or test the others, and may depend on any of them.
-const MAY_USE_ALL: &[&str] = &["corten", "corten-testkit", "corten-e2e", "corten-simulation"];
+const UNRESTRICTED: &[&str] = &["corten", "corten-testkit", "corten-e2e", "corten-simulation"];
 
 /// Fails if any dependency is not allowed by the table. Dev and build dependencies are not checked.
 pub(crate) fn check() -> Result<()> {
@@ -40,27 +40,27 @@ pub(crate) fn check() -> Result<()> {
         .output()
         .context("cannot run cargo metadata")?;
     let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata printed no JSON")?;
-    let allowed: BTreeMap<&str, &[&str]> = MAY_USE.iter().copied().collect();
-    let mut wrong = Vec::new();
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
-        if MAY_USE_ALL.contains(&name) {
+        if UNRESTRICTED.contains(&name) {
             continue;
         }
         let Some(may_use) = allowed.get(name) else {
-            wrong.push(format!("{name} is not in the layering table of xtask/src/tidy.rs"));
+            violations.push(format!("{name} is not in the layering table of xtask/src/tidy.rs"));
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let used = dependency["name"].as_str().unwrap_or_default();
-            let ours = allowed.contains_key(used) || MAY_USE_ALL.contains(&used);
-            if ours && dependency["kind"].is_null() && used != "corten-base" && !may_use.contains(&used) {
-                wrong.push(format!("{name} may not use {used}"));
+            let is_internal = allowed.contains_key(used) || UNRESTRICTED.contains(&used);
+            if is_internal && dependency["kind"].is_null() && used != "corten-base" && !may_use.contains(&used) {
+                violations.push(format!("{name} may not use {used}"));
             }
         }
     }
-    if wrong.is_empty() {
+    if violations.is_empty() {
         return Ok(());
     }
-    bail!("the layering is broken:\n  {}", wrong.join("\n  "))
+    bail!("the layering is broken:\n  {}", violations.join("\n  "))
 }

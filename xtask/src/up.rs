@@ -5,17 +5,17 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::run::{has, run};
-use crate::{clients, dist, needs, setup};
+use crate::run::{is_on_path, run};
+use crate::{clients, dist, requirements, setup};
 
 const BIN: &str = "/usr/local/bin";
 
 /// Installs corten, and kubectl if it is missing, then starts a cluster with these options.
 pub(crate) fn start(options: &[&str]) -> Result<()> {
-    ensure!(needs::has_root(), "a cluster needs root: run this command as root");
+    ensure!(requirements::is_root(), "a cluster needs root: run this command as root");
     setup::programs(&[("update-ca-certificates", "ca-certificates")])?;
     let install = |program: &Path| run(Command::new("install").args(["-D", "-t", BIN]).arg(program));
-    if !has("kubectl") {
+    if !is_on_path("kubectl") {
         // The cluster is useful without it, so this is not worth a failure.
         if let Err(error) = clients::kubectl().and_then(|kubectl| install(&kubectl)) {
             eprintln!("warning: kubectl was not installed: {error:#}");

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{Cargo, run, target};
-use crate::{clients, needs, setup, testbox};
+use crate::{clients, requirements, setup, testbox};
 
 /// The commit of release 0.1.0.
 const RELEASE: &str = "12b0b6e";
@@ -24,7 +24,7 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
         .env("CORTEN_KUBECTL", clients::kubectl()?)
-        .env(needs::MUST_RUN, "1")
+        .env(requirements::MUST_RUN, "1")
         .run()
 }
 

@@ -23,7 +23,10 @@ struct Candidates {
 impl Candidates {
     fn read(ranges: &Ranges) -> Self {
         let usable = |address: &Ipv4Addr| is_global(*address, ranges);
-        Self { routed: of_default_route().filter(usable), all: local_addresses().into_iter().filter(usable).collect() }
+        Self {
+            routed: default_route_source().filter(usable),
+            all: local_addresses().into_iter().filter(usable).collect(),
+        }
     }
 
     /// A host without any address keeps the previous one, so that the cluster starts before the network does.
@@ -63,7 +66,7 @@ pub(crate) fn is_local(address: Ipv4Addr) -> bool {
 }
 
 fn local_addresses() -> BTreeSet<Ipv4Addr> {
-    local(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default())
+    parse_local_addresses(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default())
 }
 
 /// Returns the node IP: the default route's source address, else the previous address, else the first global one.
@@ -80,7 +83,7 @@ pub(crate) fn node_ip(ranges: &Ranges, previous: Option<Ipv4Addr>) -> anyhow::Re
 }
 
 /// Returns the source address of the default route. Nothing is sent: connecting a UDP socket only looks up the route.
-fn of_default_route() -> Option<Ipv4Addr> {
+fn default_route_source() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
     match socket.local_addr().ok()?.ip() {
@@ -91,11 +94,11 @@ fn of_default_route() -> Option<Ipv4Addr> {
 
 /// Whether other hosts can reach the address. Cluster addresses are excluded: the host has some once a cluster has run.
 fn is_global(address: Ipv4Addr, ranges: &Ranges) -> bool {
-    !(address.is_loopback() || address.is_link_local() || address.is_unspecified() || ranges.has(address))
+    !(address.is_loopback() || address.is_link_local() || address.is_unspecified() || ranges.contains(address))
 }
 
 /// Parses the host's local addresses from `/proc/net/fib_trie`.
-fn local(table: &str) -> BTreeSet<Ipv4Addr> {
+fn parse_local_addresses(table: &str) -> BTreeSet<Ipv4Addr> {
     let mut found = BTreeSet::new();
     let mut last: Option<Ipv4Addr> = None;
     for line in table.lines() {
@@ -156,15 +159,15 @@ Local:
 ";
 
     #[test]
-    fn own_addresses_are_told_from_others() {
-        let all = local(TABLE);
+    fn finds_local_and_global_addresses() {
+        let all = parse_local_addresses(TABLE);
         assert_eq!(all.len(), 3);
         let global: Vec<_> = all.into_iter().filter(|address| is_global(*address, &Ranges::default())).collect();
         assert_eq!(global, [Ipv4Addr::new(172, 30, 1, 1)]);
     }
 
     #[test]
-    fn the_node_moves_only_when_it_must() {
+    fn node_ip_changes_only_when_necessary() {
         let ip = |last| Ipv4Addr::new(192, 0, 2, last);
         for (case, routed, all, was_routed, expected) in [
             ("new lease", Some(6), &[1, 6][..], true, Some(6)),

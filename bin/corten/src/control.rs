@@ -20,7 +20,7 @@ pub(crate) fn socket(run_dir: &Path) -> PathBuf {
 /// Binds a socket that only its owner can use, replacing a stale one.
 pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     use std::os::unix::fs::PermissionsExt;
-    clear(path)?;
+    remove_stale_socket(path)?;
     let listener = UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
         .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
@@ -28,7 +28,7 @@ pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
 }
 
 /// Removes a stale socket. Fails if the path is a live socket or another type of file.
-pub(crate) fn clear(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_stale_socket(path: &Path) -> anyhow::Result<()> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).with_context(|| format!("cannot stat {}", path.display())),
@@ -88,20 +88,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sockets_without_a_program_make_room() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let place = |name: &str| folder.path().join(name);
-        let live = std::os::unix::net::UnixListener::bind(place("live")).expect("a socket");
-        drop(std::os::unix::net::UnixListener::bind(place("left")).expect("a socket"));
-        std::fs::write(place("file"), "text").expect("written");
-        std::fs::create_dir(place("folder")).expect("made");
-        std::os::unix::fs::symlink(place("left"), place("link")).expect("linked");
-        for name in ["live", "file", "folder", "link"] {
-            assert!(clear(&place(name)).is_err() && place(name).exists(), "{name}");
+    fn only_stale_sockets_are_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
+        let live = std::os::unix::net::UnixListener::bind(path("live")).expect("a socket");
+        drop(std::os::unix::net::UnixListener::bind(path("left")).expect("a socket"));
+        std::fs::write(path("file"), "text").expect("written");
+        std::fs::create_dir(path("directory")).expect("created");
+        std::os::unix::fs::symlink(path("left"), path("link")).expect("linked");
+        for name in ["live", "file", "directory", "link"] {
+            assert!(remove_stale_socket(&path(name)).is_err() && path(name).exists(), "{name}");
         }
         for name in ["left", "nothing"] {
-            clear(&place(name)).expect(name);
-            assert!(!place(name).exists(), "{name}");
+            remove_stale_socket(&path(name)).expect(name);
+            assert!(!path(name).exists(), "{name}");
         }
         drop(live);
     }

@@ -22,7 +22,7 @@ use crate::settings::Settings;
 const PID_FILE: &str = "corten.pid";
 const LOCK_FILE: &str = "corten.lock";
 /// Time allowed for a killed process to exit.
-const DYING: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that the process gets to exit after each signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -39,14 +39,14 @@ pub(crate) struct DataLock {
 
 impl Lock {
     /// Locks both directories. The error names the current holder.
-    pub(crate) fn take(settings: &Settings) -> anyhow::Result<Self> {
-        DataLock::take(settings)?.with_run(settings)
+    pub(crate) fn acquire(settings: &Settings) -> anyhow::Result<Self> {
+        DataLock::acquire(settings)?.with_run(settings)
     }
 }
 
 impl DataLock {
     /// Locks the data directory. The error names the current holder.
-    pub(crate) fn take(settings: &Settings) -> anyhow::Result<Self> {
+    pub(crate) fn acquire(settings: &Settings) -> anyhow::Result<Self> {
         Ok(Self { _file: lock("--data-dir", &settings.data_dir, LOCK_FILE)? })
     }
 
@@ -62,7 +62,7 @@ fn lock(option: &str, dir: &Path, name: &str) -> anyhow::Result<File> {
     // The run directory is gone after a reboot.
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("cannot create {option} {}", dir.display()))?;
-    let mut file = try_lock(&path).with_context(|| in_use(option, dir, &path))?;
+    let mut file = try_lock(&path).with_context(|| in_use_message(option, dir, &path))?;
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| writeln!(file, "{}", std::process::id()))
@@ -79,33 +79,33 @@ fn try_lock(path: &Path) -> anyhow::Result<File> {
     let file = open(path).with_context(|| format!("cannot open {}", path.display()))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => bail!("stop it first (`corten down`), or choose another folder"),
+        Err(TryLockError::WouldBlock) => bail!("stop it first (`corten down`), or choose another directory"),
         Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
     }
 }
 
-fn in_use(option: &str, dir: &Path, file: &Path) -> String {
+fn in_use_message(option: &str, dir: &Path, file: &Path) -> String {
     let holder = std::fs::read_to_string(file).unwrap_or_default();
     let holder = holder.trim().parse::<u32>().map_or("another process".to_owned(), |pid| format!("process {pid}"));
     format!("{option} {} is in use by {holder}", dir.display())
 }
 
 /// A running cluster process.
-pub(crate) struct Running {
+pub(crate) struct ClusterProcess {
     /// Process ID.
     pub(crate) pid: i32,
     pidfd: OwnedFd,
 }
 
 /// Returns the cluster process that holds the lock in `run_dir`, if any.
-pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<Running>> {
+pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<ClusterProcess>> {
     let path: PathBuf = run_dir.join(PID_FILE);
     let mut file = match OpenOptions::new().read(true).write(true).open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
     };
-    if is_free(&file) {
+    if is_unlocked(&file) {
         return Ok(None);
     }
     let mut text = String::new();
@@ -114,25 +114,25 @@ pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<Running>> {
         bail!("{} is locked but contains no process ID: try again", path.display());
     };
     let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else { return Ok(None) };
-    let running = Running { pid: pid.as_raw_nonzero().get(), pidfd };
+    let running = ClusterProcess { pid: pid.as_raw_nonzero().get(), pidfd };
     // A killed process holds its locks and ports until its last thread exits, but no longer responds.
-    if running.is_ending() && running.ended(DYING)? {
+    if running.is_exiting() && running.wait_for_exit(EXIT_TIMEOUT)? {
         return Ok(None);
     }
     // Check the lock again after opening the pidfd, to rule out PID reuse.
-    if is_free(&file) {
+    if is_unlocked(&file) {
         return Ok(None);
     }
     Ok(Some(running))
 }
 
-fn is_free(file: &File) -> bool {
+fn is_unlocked(file: &File) -> bool {
     file.try_lock().is_ok_and(|()| file.unlock().is_ok())
 }
 
 /// Whether `/proc/PID/stat` and `/proc/PID/status` show that the main thread has exited or is exiting, or that SIGKILL
 /// is pending.
-fn is_ending(stat: &str, status: &str) -> bool {
+fn is_exiting(stat: &str, status: &str) -> bool {
     const EXITING: u64 = 0x4;
     const KILL: u64 = 1 << 8;
     let Some((_, fields)) = stat.rsplit_once(')') else { return true };
@@ -143,17 +143,18 @@ fn is_ending(stat: &str, status: &str) -> bool {
     matches!(fields.first(), None | Some(&("Z" | "X"))) || flags & EXITING != 0 || killed
 }
 
-impl Running {
+impl ClusterProcess {
     /// Wraps a cluster process that is a child of this one.
-    pub(crate) fn of_child(child: &std::process::Child) -> anyhow::Result<Self> {
+    pub(crate) fn from_child(child: &std::process::Child) -> anyhow::Result<Self> {
         let pid = Pid::from_child(child);
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).context("cannot open the child process")?;
         Ok(Self { pid: pid.as_raw_nonzero().get(), pidfd })
     }
 
     /// False if the process keeps running while this data directory is unlocked.
-    pub(crate) fn uses(&self, data_dir: &Path) -> bool {
-        !File::open(data_dir.join(LOCK_FILE)).is_ok_and(|file| is_free(&file)) || self.ended(DYING).unwrap_or(false)
+    pub(crate) fn uses_data_dir(&self, data_dir: &Path) -> bool {
+        !File::open(data_dir.join(LOCK_FILE)).is_ok_and(|file| is_unlocked(&file))
+            || self.wait_for_exit(EXIT_TIMEOUT).unwrap_or(false)
     }
 
     /// Sends a request without waiting.
@@ -169,7 +170,7 @@ impl Running {
                 Err(rustix::io::Errno::SRCH) => return Ok(()),
                 Err(error) => return Err(error).with_context(|| format!("cannot signal process {}", self.pid)),
             }
-            if self.ended(STOP_TIMEOUT)? {
+            if self.wait_for_exit(STOP_TIMEOUT)? {
                 return Ok(());
             }
         }
@@ -184,16 +185,16 @@ impl Running {
     }
 
     /// Whether the process is exiting or has been killed.
-    fn is_ending(&self) -> bool {
+    fn is_exiting(&self) -> bool {
         let read = |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
-        is_ending(&read("stat"), &read("status"))
+        is_exiting(&read("stat"), &read("status"))
     }
 
     /// Opens the process's network namespace; `None` if the process has exited.
     pub(crate) fn network_namespace(&self) -> anyhow::Result<Option<File>> {
-        match network_namespace::of(self.pid) {
+        match network_namespace::open(self.pid) {
             Ok(namespace) => Ok(Some(namespace)),
-            Err(error) if self.ended(DYING)? => {
+            Err(error) if self.wait_for_exit(EXIT_TIMEOUT)? => {
                 tracing::debug!("process {} has exited: {error:#}", self.pid);
                 Ok(None)
             }
@@ -202,7 +203,7 @@ impl Running {
     }
 
     /// Waits for the process to exit; false on timeout.
-    pub(crate) fn ended(&self, timeout: Duration) -> anyhow::Result<bool> {
+    pub(crate) fn wait_for_exit(&self, timeout: Duration) -> anyhow::Result<bool> {
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
         let timeout = Timespec::try_from(timeout).context("the timeout is too long")?;
         Ok(poll(&mut fds, Some(&timeout)).context("cannot wait for the process")? > 0)
@@ -214,30 +215,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_was_killed_is_on_its_way_out() {
+    fn a_killed_process_counts_as_exiting() {
         let stat = |state: &str, flags: u32| format!("7 (a) b) {state} 1 7 7 0 -1 {flags} 100 0 0 0");
-        let status = |own: &str, all: &str| format!("Name:\ta\nSigPnd:\t{own}\nShdPnd:\t{all}\nSigBlk:\t0\n");
+        let status =
+            |thread: &str, shared: &str| format!("Name:\ta\nSigPnd:\t{thread}\nShdPnd:\t{shared}\nSigBlk:\t0\n");
         let quiet = status("0000000000000000", "0000000000004000");
-        assert!(!is_ending(&stat("S", 0x40_0100), &quiet));
-        assert!(is_ending(&stat("R", 0x40_0104), &quiet), "PF_EXITING is set");
-        assert!(is_ending(&stat("Z", 0x40_0100), &quiet), "a zombie");
-        assert!(is_ending(&stat("S", 0), &status("0000000000000100", "0000000000000000")), "SIGKILL is pending");
-        assert!(is_ending("", ""), "gone");
-        let own = |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).expect("readable");
-        assert!(!is_ending(&own("stat"), &own("status")), "the test process");
+        assert!(!is_exiting(&stat("S", 0x40_0100), &quiet));
+        assert!(is_exiting(&stat("R", 0x40_0104), &quiet), "PF_EXITING is set");
+        assert!(is_exiting(&stat("Z", 0x40_0100), &quiet), "a zombie");
+        assert!(is_exiting(&stat("S", 0), &status("0000000000000100", "0000000000000000")), "SIGKILL is pending");
+        assert!(is_exiting("", ""), "gone");
+        let read_self = |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).expect("readable");
+        assert!(!is_exiting(&read_self("stat"), &read_self("status")), "the test process");
     }
 
     #[test]
     fn a_cluster_is_found_by_its_lock_only() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let settings = Settings::assumed(folder.path(), folder.path());
-        assert!(find(folder.path()).expect("looked").is_none());
-        let held = Lock::take(&settings).expect("taken");
-        let own = i32::try_from(std::process::id()).expect("a pid");
-        assert_eq!(find(folder.path()).expect("looked").map(|running| running.pid), Some(own));
-        let error = Lock::take(&settings).err().map(|error| format!("{error:#}")).unwrap_or_default();
-        assert!(error.contains(&format!("is in use by process {own}: stop it first")), "{error}");
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = Settings::with_dirs(dir.path(), dir.path());
+        assert!(find(dir.path()).expect("looked").is_none());
+        let held = Lock::acquire(&settings).expect("taken");
+        let pid = i32::try_from(std::process::id()).expect("a pid");
+        assert_eq!(find(dir.path()).expect("looked").map(|running| running.pid), Some(pid));
+        let error = Lock::acquire(&settings).err().map(|error| format!("{error:#}")).unwrap_or_default();
+        assert!(error.contains(&format!("is in use by process {pid}: stop it first")), "{error}");
         drop(held);
-        assert!(find(folder.path()).expect("looked").is_none());
+        assert!(find(dir.path()).expect("looked").is_none());
     }
 }

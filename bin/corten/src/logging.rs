@@ -31,7 +31,7 @@ pub(crate) fn start(filter_text: &str, file: Option<PathBuf>) -> anyhow::Result<
     let file: Option<Arc<Path>> = file.map(Arc::from);
     tracing_subscriber::fmt()
         .with_env_filter(filter(filter_text)?)
-        .with_writer(move || corten_base::Pulsing(Log { file: file.clone() }))
+        .with_writer(move || corten_base::MonitoredWriter(Log { file: file.clone() }))
         .with_ansi(io::stderr().is_terminal())
         .init();
     Ok(())

@@ -49,12 +49,12 @@ fn main() -> ExitCode {
     if std::env::args_os().next().is_some_and(|name| name == corten_network::DNS_PROGRAM) {
         return corten_network::dns_main();
     }
-    let done = if commands::oci::is_called(std::env::args_os().next().as_deref()) {
+    let result = if commands::oci::is_invoked_as_runc(std::env::args_os().next().as_deref()) {
         commands::oci::run(commands::oci::Arguments::parse())
     } else {
         commands::Cli::parse().run()
     };
-    match done {
+    match result {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error:#}");

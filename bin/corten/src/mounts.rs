@@ -12,31 +12,31 @@ use rustix::mount::{
 
 /// Makes `dir` a shared mount, so that mounts below it propagate between the host and containers that request it. With
 /// systemd all mounts are already shared; otherwise the directory is bind-mounted onto itself.
-pub(crate) fn share(folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn make_shared(dir: &Path) -> anyhow::Result<()> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
-    let folder = folder.canonicalize().with_context(|| format!("cannot find {}", folder.display()))?;
-    if is_shared(&table, &folder) {
+    let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
+    if is_shared(&table, &dir) {
         return Ok(());
     }
-    let failed = || format!("cannot share the mounts below {}", folder.display());
+    let failed = || format!("cannot share the mounts below {}", dir.display());
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
-    let copy = open_tree(CWD, &folder, flags).with_context(failed)?;
+    let copy = open_tree(CWD, &dir, flags).with_context(failed)?;
     // The clone contains the mounts of running pods. The originals would be hidden below it and could never be
     // unmounted.
-    unmount_below(std::slice::from_ref(&folder))?;
-    move_mount(&copy, "", CWD, &folder, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
-        .and_then(|()| mount_change(&folder, MountPropagationFlags::SHARED))
+    unmount_below(std::slice::from_ref(&dir))?;
+    move_mount(&copy, "", CWD, &dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
+        .and_then(|()| mount_change(&dir, MountPropagationFlags::SHARED))
         .with_context(failed)
 }
 
 /// Undoes [`make_shared`]. A separate file system mounted there is left alone.
-pub(crate) fn unshare(folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn undo_make_shared(dir: &Path) -> anyhow::Result<()> {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
-    let Ok(folder) = folder.canonicalize() else { return Ok(()) };
-    let is_mount = parse(&table).any(|mount| mount.path == folder);
-    if is_mount && device(&folder) == folder.parent().and_then(device) {
-        unmount(&folder, UnmountFlags::DETACH).with_context(|| format!("cannot unmount {}", folder.display()))?;
+    let Ok(dir) = dir.canonicalize() else { return Ok(()) };
+    let is_mount = parse(&table).any(|mount| mount.path == dir);
+    if is_mount && device(&dir) == dir.parent().and_then(device) {
+        unmount(&dir, UnmountFlags::DETACH).with_context(|| format!("cannot unmount {}", dir.display()))?;
     }
     Ok(())
 }
@@ -63,28 +63,29 @@ pub(crate) fn parse(table: &str) -> impl Iterator<Item = Mount<'_>> {
 }
 
 /// Returns the mount that contains a canonical path. Of several on one mount point, the last one wins.
-pub(crate) fn holding<'a>(table: &'a str, path: &Path) -> Option<Mount<'a>> {
+pub(crate) fn containing<'a>(table: &'a str, path: &Path) -> Option<Mount<'a>> {
     parse(table).filter(|mount| path.starts_with(&mount.path)).max_by_key(|mount| mount.path.components().count())
 }
 
 fn is_shared(table: &str, path: &Path) -> bool {
-    holding(table, path).is_some_and(|mount| mount.shared)
+    containing(table, path).is_some_and(|mount| mount.shared)
 }
 
 /// Unmounts everything strictly below these directories, newest first.
-pub(crate) fn unmount_below(folders: &[PathBuf]) -> anyhow::Result<()> {
+pub(crate) fn unmount_below(dirs: &[PathBuf]) -> anyhow::Result<()> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
-    let folders: Vec<PathBuf> = folders.iter().filter_map(|folder| folder.canonicalize().ok()).collect();
-    for place in below(&table, &folders) {
-        unmount(&place, UnmountFlags::DETACH).with_context(|| format!("cannot unmount {}", place.display()))?;
+    let dirs: Vec<PathBuf> = dirs.iter().filter_map(|dir| dir.canonicalize().ok()).collect();
+    for mount_point in mounts_below(&table, &dirs) {
+        unmount(&mount_point, UnmountFlags::DETACH)
+            .with_context(|| format!("cannot unmount {}", mount_point.display()))?;
     }
     Ok(())
 }
 
-fn below(table: &str, folders: &[PathBuf]) -> Vec<PathBuf> {
-    let places = parse(table).map(|mount| mount.path);
-    let ours = |place: &Path| folders.iter().any(|folder| place != folder && place.starts_with(folder));
-    let mut found: Vec<PathBuf> = places.filter(|place| ours(place)).collect();
+fn mounts_below(table: &str, dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let mount_points = parse(table).map(|mount| mount.path);
+    let is_below = |mount_point: &Path| dirs.iter().any(|dir| mount_point != dir && mount_point.starts_with(dir));
+    let mut found: Vec<PathBuf> = mount_points.filter(|mount_point| is_below(mount_point)).collect();
     found.reverse();
     found
 }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_says_whether_it_is_shared() {
+    fn propagation_comes_from_the_nearest_mount() {
         let table = "\
 21 1 0:20 / / rw shared:1 - ext4 /dev/x rw
 22 21 0:21 / /data rw - ext4 /dev/y rw
@@ -106,29 +107,29 @@ mod tests {
     }
 
     #[test]
-    fn what_was_mounted_before_can_be_unmounted_after_it_is_shared() {
+    fn existing_mounts_can_be_unmounted_after_sharing() {
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: needs root");
             return;
         }
-        let dir = tempfile::tempdir().expect("a folder");
-        let place = dir.path().join("memory");
-        std::fs::create_dir(&place).expect("made");
-        rustix::mount::mount("tmpfs", &place, "tmpfs", rustix::mount::MountFlags::empty(), c"size=1m")
+        let dir = tempfile::tempdir().expect("a directory");
+        let mount_point = dir.path().join("memory");
+        std::fs::create_dir(&mount_point).expect("created");
+        rustix::mount::mount("tmpfs", &mount_point, "tmpfs", rustix::mount::MountFlags::empty(), c"size=1m")
             .expect("mounted");
-        std::fs::write(place.join("kept"), "x").expect("written");
-        let shared = share(dir.path()).and_then(|()| share(dir.path()));
-        let is_there = place.join("kept").exists();
-        let unmounted = unmount_below(&[dir.path().to_owned()]).and_then(|()| unshare(dir.path()));
+        std::fs::write(mount_point.join("kept"), "x").expect("written");
+        let shared = make_shared(dir.path()).and_then(|()| make_shared(dir.path()));
+        let survived = mount_point.join("kept").exists();
+        let unmounted = unmount_below(&[dir.path().to_owned()]).and_then(|()| undo_make_shared(dir.path()));
         shared.expect("shared");
         unmounted.expect("unmounted");
-        assert!(is_there && !place.join("kept").exists());
+        assert!(survived && !mount_point.join("kept").exists());
         let table = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
         assert!(!table.contains(&*dir.path().to_string_lossy()), "{table}");
     }
 
     #[test]
-    fn only_mounts_below_count() {
+    fn finds_only_mounts_strictly_below() {
         let table = "\
 21 1 0:20 / / rw - ext4 /dev/x rw
 22 21 0:21 / /data rw - ext4 /dev/y rw
@@ -136,7 +137,7 @@ mod tests {
 24 23 0:23 / /data/pods/a\\040b/c rw - tmpfs tmpfs rw
 25 21 0:24 / /data2 rw - tmpfs tmpfs rw
 ";
-        let found = below(table, &[PathBuf::from("/data")]);
+        let found = mounts_below(table, &[PathBuf::from("/data")]);
         assert_eq!(found, [PathBuf::from("/data/pods/a b/c"), PathBuf::from("/data/pods/a b")]);
     }
 }

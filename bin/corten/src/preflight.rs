@@ -12,9 +12,9 @@ use crate::settings::Settings;
 use crate::{control, kubeconfig};
 
 /// The store preallocates its log, and images need space as well.
-const LEAST_FREE_BYTES: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 const MAX_SOCKET_PATH_BYTES: usize = 107;
-const NEEDED: [(&str, CapabilitySet); 2] =
+const REQUIRED_CAPABILITIES: [(&str, CapabilitySet); 2] =
     [("CAP_SYS_ADMIN", CapabilitySet::SYS_ADMIN), ("CAP_NET_ADMIN", CapabilitySet::NET_ADMIN)];
 
 /// Validates the settings.
@@ -37,7 +37,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     if control::socket(&settings.run_dir).as_os_str().len() > MAX_SOCKET_PATH_BYTES {
         bail!("--run-dir {} is too long for the sockets in it: choose a shorter path", settings.run_dir.display());
     }
-    if let Some(runtime) = settings.foreign_runtime.as_ref().filter(|own| !own.socket.exists()) {
+    if let Some(runtime) = settings.foreign_runtime.as_ref().filter(|runtime| !runtime.socket.exists()) {
         bail!("socket {} does not exist: start the container runtime first", runtime.socket.display());
     }
     if let (Some(socket), Some(runtime)) = (&settings.cri_socket, &settings.foreign_runtime)
@@ -50,10 +50,13 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Fails if this process lacks the capabilities to create containers.
-pub(crate) fn privileges() -> anyhow::Result<()> {
-    let own = rustix::thread::capabilities(None).context("cannot read this process's capabilities")?;
-    let missing: Vec<&str> =
-        NEEDED.iter().filter(|(_, needed)| !own.effective.contains(*needed)).map(|(name, _)| *name).collect();
+pub(crate) fn check_privileges() -> anyhow::Result<()> {
+    let capabilities = rustix::thread::capabilities(None).context("cannot read this process's capabilities")?;
+    let missing: Vec<&str> = REQUIRED_CAPABILITIES
+        .iter()
+        .filter(|(_, needed)| !capabilities.effective.contains(*needed))
+        .map(|(name, _)| *name)
+        .collect();
     if !missing.is_empty() {
         bail!("corten needs to run as root to create containers; this process lacks {}", missing.join(" and "));
     }
@@ -61,17 +64,17 @@ pub(crate) fn privileges() -> anyhow::Result<()> {
 }
 
 /// Fails if the machine's capacity is too small for the node settings.
-pub(crate) fn room(settings: &Settings) -> anyhow::Result<()> {
-    let machine = corten_agent::Machine::look(&settings.agent_dir());
-    settings.node.check_room(&machine).map_err(anyhow::Error::msg)
+pub(crate) fn check_capacity(settings: &Settings) -> anyhow::Result<()> {
+    let machine = corten_agent::Machine::detect(&settings.agent_dir());
+    settings.node.check_capacity(&machine).map_err(anyhow::Error::msg)
 }
 
 /// Creates `dir` and the subdirectories that hold Secrets with mode 0700. If `dir` exists it keeps its mode, since it
 /// may be shared with other programs.
-fn make_private(folder: &Path, own: &[std::path::PathBuf]) -> std::io::Result<()> {
+fn create_private(dir: &Path, subdirs: &[std::path::PathBuf]) -> std::io::Result<()> {
     let private = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    private(folder)?;
-    for path in own {
+    private(dir)?;
+    for path in subdirs {
         private(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
     }
@@ -79,48 +82,49 @@ fn make_private(folder: &Path, own: &[std::path::PathBuf]) -> std::io::Result<()
 }
 
 /// Creates a directory and its private subdirectories, and checks that it is writable.
-fn make(option: &str, folder: &Path, settings: &Settings) -> anyhow::Result<()> {
+fn create_dir(option: &str, dir: &Path, settings: &Settings) -> anyhow::Result<()> {
     let attempt = || -> std::io::Result<()> {
-        make_private(folder, &settings.own_folders(folder))?;
-        let probe = folder.join(".writable");
+        create_private(dir, &settings.private_dirs(dir))?;
+        let probe = dir.join(".writable");
         fs::write(&probe, "x")?;
         fs::remove_file(&probe)
     };
-    attempt().with_context(|| format!("{option} {} is not writable", folder.display()))
+    attempt().with_context(|| format!("{option} {} is not writable", dir.display()))
 }
 
 /// Creates the run directory. Called last, so that a failed check leaves none behind.
-pub(crate) fn run_folder(settings: &Settings) -> anyhow::Result<()> {
-    make("--run-dir", &settings.run_dir, settings)
+pub(crate) fn create_run_dir(settings: &Settings) -> anyhow::Result<()> {
+    create_dir("--run-dir", &settings.run_dir, settings)
 }
 
 /// Checks the CRI socket path and the free disk space, then creates the data directory. A failed check creates nothing.
-pub(crate) fn data_folder(settings: &Settings) -> anyhow::Result<()> {
+pub(crate) fn create_data_dir(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.data_dir;
     if let Some(socket) = &settings.cri_socket {
         let option = || format!("--cri-socket {} cannot be used", socket.display());
-        let is_made = |folder: &Path| folder == settings.run_dir || folder == settings.data_dir;
-        if !socket.parent().is_some_and(|parent| parent.is_dir() || is_made(parent)) {
+        let will_be_created = |dir: &Path| dir == settings.run_dir || dir == settings.data_dir;
+        if !socket.parent().is_some_and(|parent| parent.is_dir() || will_be_created(parent)) {
             return Err(anyhow::anyhow!("its directory does not exist")).with_context(option);
         }
-        control::clear(socket).with_context(option)?;
+        control::remove_stale_socket(socket).with_context(option)?;
     }
-    free_space(settings)?;
-    make("--data-dir", dir, settings)
+    check_free_space(settings)?;
+    create_dir("--data-dir", dir, settings)
 }
 
 /// Fails if the disk of the data directory is nearly full.
-pub(crate) fn free_space(settings: &Settings) -> anyhow::Result<()> {
+pub(crate) fn check_free_space(settings: &Settings) -> anyhow::Result<()> {
     let dir = &settings.data_dir;
-    let above = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
-    let disk = rustix::fs::statvfs(above).with_context(|| format!("cannot stat the file system of {}", dir.display()))?;
+    let ancestor = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
+    let disk =
+        rustix::fs::statvfs(ancestor).with_context(|| format!("cannot stat the file system of {}", dir.display()))?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free < LEAST_FREE_BYTES {
+    if free < MIN_FREE_BYTES {
         bail!(
-            "the disk of --data-dir {} has {} MiB free, and at least {} MiB are needed: free some, or choose another folder",
+            "the disk of --data-dir {} has {} MiB free, and at least {} MiB are needed: free some, or choose another directory",
             dir.display(),
             free >> 20,
-            LEAST_FREE_BYTES >> 20
+            MIN_FREE_BYTES >> 20
         );
     }
     Ok(())
@@ -131,13 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_holds_secrets_is_for_root_alone() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (data, run) = (folder.path().join("data"), folder.path().join("run"));
+    fn directories_with_secrets_are_root_only() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (data, run) = (dir.path().join("data"), dir.path().join("run"));
         fs::create_dir_all(data.join("store")).expect("made by an earlier version");
         fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).expect("set");
-        let settings = Settings::assumed(&data, &run);
-        data_folder(&settings).and_then(|()| run_folder(&settings)).expect("made");
+        let settings = Settings::with_dirs(&data, &run);
+        create_data_dir(&settings).and_then(|()| create_run_dir(&settings)).expect("created");
         let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode() & 0o777;
         assert_eq!([mode(&data), mode(&run)], [0o755, 0o700], "an existing directory keeps its mode");
         for name in ["store", "images", "agent", "runtime"] {
@@ -147,21 +151,21 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_are_no_place_for_a_socket() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn cri_socket_never_replaces_other_files() {
+        let dir = tempfile::tempdir().expect("a directory");
         let with = |socket: &str| {
-            let mut settings = Settings::assumed(&folder.path().join("data"), &folder.path().join("run"));
-            settings.cri_socket = Some(folder.path().join(socket));
-            data_folder(&settings)
+            let mut settings = Settings::with_dirs(&dir.path().join("data"), &dir.path().join("run"));
+            settings.cri_socket = Some(dir.path().join(socket));
+            create_data_dir(&settings)
         };
         let refused = |socket: &str| {
             let why = with(socket).expect_err(socket).to_string();
             assert!(why.contains("--cri-socket"), "{why}");
         };
         refused("missing/cri.sock");
-        assert!(!folder.path().join("data").exists(), "a failed check creates no directory");
+        assert!(!dir.path().join("data").exists(), "a failed check creates no directory");
         with("run/cri.sock").expect("the path is free");
         refused("data/store");
-        assert!(folder.path().join("data/store").is_dir());
+        assert!(dir.path().join("data/store").is_dir());
     }
 }

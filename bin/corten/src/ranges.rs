@@ -34,19 +34,19 @@ impl Ranges {
     pub(crate) fn choose(
         cluster_cidr: Option<Ipv4Net>,
         service_cidr: Option<Ipv4Net>,
-        own: Option<Self>,
+        existing: Option<Self>,
     ) -> anyhow::Result<Self> {
-        let usual = own.unwrap_or_default();
+        let defaults = existing.unwrap_or_default();
         let ranges = Self {
-            cluster_cidr: cluster_cidr.unwrap_or(usual.cluster_cidr),
-            service_cidr: service_cidr.unwrap_or(usual.service_cidr),
+            cluster_cidr: cluster_cidr.unwrap_or(defaults.cluster_cidr),
+            service_cidr: service_cidr.unwrap_or(defaults.service_cidr),
         };
-        if let Some(own) = own.filter(|own| *own != ranges) {
+        if let Some(existing) = existing.filter(|existing| *existing != ranges) {
             bail!(
                 "the cluster has --cluster-cidr {} and --service-cidr {}, which cannot change: omit these options, \
                  or create a new cluster after `corten reset`",
-                own.cluster_cidr,
-                own.service_cidr
+                existing.cluster_cidr,
+                existing.service_cidr
             );
         }
         Ok(ranges)
@@ -68,7 +68,7 @@ impl Ranges {
         if cluster_cidr.prefix_len() > node_prefix {
             bail!("--cluster-cidr {cluster_cidr} is smaller than a node's pod CIDR (/{node_prefix})");
         }
-        if self.has(node_ip) {
+        if self.contains(node_ip) {
             bail!(
                 "the node's address {node_ip} is inside the pod or service CIDR: choose other ranges with --cluster-cidr and --service-cidr"
             );
@@ -77,32 +77,32 @@ impl Ranges {
     }
 
     /// Whether the address is in the pod or service CIDR.
-    pub(crate) fn has(&self, address: Ipv4Addr) -> bool {
+    pub(crate) fn contains(&self, address: Ipv4Addr) -> bool {
         self.cluster_cidr.contains(&address) || self.service_cidr.contains(&address)
     }
 
     /// Returns the cluster IP of the `kubernetes` service: the first address, as upstream.
     pub(crate) fn api_address(&self) -> Ipv4Addr {
-        self.service(1)
+        self.service_address(1)
     }
 
     /// Returns the cluster DNS address: the tenth, by convention.
     pub(crate) fn dns_address(&self) -> Ipv4Addr {
-        self.service(10)
+        self.service_address(10)
     }
 
-    fn service(&self, number: u32) -> Ipv4Addr {
+    fn service_address(&self, number: u32) -> Ipv4Addr {
         (u32::from(self.service_cidr.network()) + number).into()
     }
 }
 
 /// Splits a CIDR into network address and prefix length, as the other crates expect.
-pub(crate) fn parts(range: Ipv4Net) -> (Ipv4Addr, u8) {
+pub(crate) fn split_cidr(range: Ipv4Net) -> (Ipv4Addr, u8) {
     (range.network(), range.prefix_len())
 }
 
 /// Parses a CIDR of private or shared addresses, such as `10.42.0.0/16`.
-pub(crate) fn cidr(text: &str) -> Result<Ipv4Net, String> {
+pub(crate) fn parse_cidr(text: &str) -> Result<Ipv4Net, String> {
     let range: Ipv4Net = text.parse().map_err(|_| "it must be an IPv4 CIDR, such as 10.42.0.0/16")?;
     if range.trunc() != range {
         return Err(format!("host bits are set: use {}", range.trunc()));
@@ -110,7 +110,8 @@ pub(crate) fn cidr(text: &str) -> Result<Ipv4Net, String> {
     let network = range.network();
     if range.prefix_len() < 8 || network.is_loopback() || network.is_link_local() || network.octets()[0] >= 224 {
         return Err(
-            "this range includes reserved addresses: choose one within 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16".into()
+            "this range includes reserved addresses: choose one within 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16"
+                .into(),
         );
     }
     Ok(range)
@@ -121,24 +122,28 @@ mod tests {
     use super::*;
 
     fn ranges(cluster: &str, service: &str) -> Ranges {
-        Ranges { cluster_cidr: cidr(cluster).expect("a range"), service_cidr: cidr(service).expect("a range") }
+        Ranges {
+            cluster_cidr: parse_cidr(cluster).expect("a range"),
+            service_cidr: parse_cidr(service).expect("a range"),
+        }
     }
 
     #[test]
     fn a_cluster_keeps_its_ranges() {
-        let own = ranges("10.64.0.0/12", "10.96.0.0/16");
-        let choose =
-            |cluster: Option<&str>, own| Ranges::choose(cluster.map(|text| cidr(text).expect("a range")), None, own);
+        let existing = ranges("10.64.0.0/12", "10.96.0.0/16");
+        let choose = |cluster: Option<&str>, existing| {
+            Ranges::choose(cluster.map(|text| parse_cidr(text).expect("a range")), None, existing)
+        };
         assert_eq!(choose(None, None).expect("the usual"), Ranges::default());
-        assert_eq!(choose(Some("10.64.0.0/12"), None).expect("new").cluster_cidr, own.cluster_cidr);
-        assert_eq!(choose(None, Some(own)).expect("as before"), own);
-        assert_eq!(choose(Some("10.64.0.0/12"), Some(own)).expect("as before"), own);
-        let why = choose(Some("10.42.0.0/16"), Some(own)).expect_err("another").to_string();
+        assert_eq!(choose(Some("10.64.0.0/12"), None).expect("new").cluster_cidr, existing.cluster_cidr);
+        assert_eq!(choose(None, Some(existing)).expect("as before"), existing);
+        assert_eq!(choose(Some("10.64.0.0/12"), Some(existing)).expect("as before"), existing);
+        let why = choose(Some("10.42.0.0/16"), Some(existing)).expect_err("another").to_string();
         assert!(why.contains("--cluster-cidr 10.64.0.0/12") && why.contains("corten reset"), "{why}");
     }
 
     #[test]
-    fn ranges_that_cannot_work_are_refused() {
+    fn invalid_ranges_are_rejected() {
         let node = Ipv4Addr::new(192, 0, 2, 1);
         ranges("10.0.0.0/9", "10.128.0.0/12").check(node, 24).expect("good");
         for (cluster, service, why) in [
@@ -154,12 +159,12 @@ mod tests {
         for wrong in
             ["", "10.42.0.0", "10.42.0.1/16", "fd00::/64", "10.0.0.0/7", "127.0.0.0/8", "224.0.0.0/16", "10.0.0.0/33"]
         {
-            assert!(cidr(wrong).is_err(), "{wrong}");
+            assert!(parse_cidr(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn services_of_the_cluster_itself_have_the_usual_numbers() {
+    fn api_and_dns_use_the_conventional_addresses() {
         let ranges = ranges("10.42.0.0/16", "172.20.0.0/16");
         assert_eq!(
             [ranges.api_address(), ranges.dns_address()],

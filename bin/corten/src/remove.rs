@@ -6,20 +6,20 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 use crate::files::remove;
-use crate::instance::{Lock, Running};
+use crate::instance::{ClusterProcess, Lock};
 use crate::settings::Settings;
 use crate::{control, instance, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
-const DATA: [&str; 9] =
+const DATA_DIR_ENTRIES: [&str; 9] =
     ["store", "pki", "images", "agent", "runtime", "corten.json", "corten.tmp", "corten.lock", ".writable"];
-const RUN: [&str; 9] =
+const RUN_DIR_ENTRIES: [&str; 9] =
     ["runtime", "agent", "api.sock", "cni.sock", "corten.log", "corten.log.1", "corten.pid", "corten.tmp", ".writable"];
 
 /// An existing cluster, running or not.
-pub(crate) struct Found {
+pub(crate) struct ExistingCluster {
     pub(crate) settings: Settings,
-    pub(crate) running: Option<Running>,
+    pub(crate) running: Option<ClusterProcess>,
     /// Number of pods that run although the cluster process is gone.
     pub(crate) orphans: usize,
     /// The network namespace with its links and rules; `None` if this process cannot reach it.
@@ -27,7 +27,7 @@ pub(crate) struct Found {
 }
 
 /// A stopped cluster, locked against a new start.
-pub(crate) struct Remains {
+pub(crate) struct StoppedCluster {
     settings: Settings,
     namespace: Option<File>,
     _lock: Lock,
@@ -35,7 +35,7 @@ pub(crate) struct Remains {
 
 /// Finds the cluster; `None` if the data directory never had one. Without saved settings ownership is unknown, so
 /// neither directories with matching names nor a cgroup that another cluster may use are touched.
-pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Found>> {
+pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<ExistingCluster>> {
     let Some(settings) = Settings::load(data_dir)? else {
         if let Some(running) = instance::find(run_dir)? {
             bail!(
@@ -56,20 +56,20 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Fou
     }
     let mut running = instance::find(run_dir)?;
     let mut namespace = None;
-    if let Some(own) = running.take() {
-        namespace = own.network_namespace()?;
+    if let Some(process) = running.take() {
+        namespace = process.network_namespace()?;
         // A process that exits during this check counts as not running.
-        running = namespace.is_some().then_some(own);
+        running = namespace.is_some().then_some(process);
     }
     let namespace = match &running {
         Some(_) => namespace,
         // Without a running process, only the current namespace is reachable, and only usable if it is the cluster's.
-        None if settings.network_namespace == network_namespace::own()? => {
+        None if settings.network_namespace == network_namespace::current_id()? => {
             Some(File::open("/proc/self/ns/net").context("cannot open this process's network namespace")?)
         }
         None => None,
     };
-    if let Some(running) = running.as_ref().filter(|running| !running.uses(data_dir)) {
+    if let Some(running) = running.as_ref().filter(|running| !running.uses_data_dir(data_dir)) {
         bail!(
             "process {} runs in --run-dir {} with another data directory than {}: pass its --data-dir",
             running.pid,
@@ -77,83 +77,83 @@ pub(crate) fn find(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Option<Fou
             data_dir.display()
         );
     }
-    let orphans = if running.is_some() { 0 } else { orphans(&settings).unwrap_or(0) };
-    Ok(Some(Found { settings, running, orphans, namespace }))
+    let orphans = if running.is_some() { 0 } else { count_orphans(&settings).unwrap_or(0) };
+    Ok(Some(ExistingCluster { settings, running, orphans, namespace }))
 }
 
-impl Found {
+impl ExistingCluster {
     /// A notice about orphaned pods, if there are any.
-    pub(crate) fn report(&self) -> Option<String> {
+    pub(crate) fn orphan_notice(&self) -> Option<String> {
         (self.orphans > 0)
             .then(|| format!("The cluster's process was gone already; {}: ending them.", still_running(self.orphans)))
     }
 
     /// Stops the cluster process, if there is one.
-    pub(crate) fn stop(self) -> anyhow::Result<Remains> {
+    pub(crate) fn stop(self) -> anyhow::Result<StoppedCluster> {
         if let Some(running) = &self.running {
             running.stop()?;
         }
-        let lock = Lock::take(&self.settings)?;
-        Ok(Remains { settings: self.settings, namespace: self.namespace, _lock: lock })
+        let lock = Lock::acquire(&self.settings)?;
+        Ok(StoppedCluster { settings: self.settings, namespace: self.namespace, _lock: lock })
     }
 }
 
 /// Counts the pods that still run without a cluster process.
-pub(crate) fn orphans(settings: &Settings) -> anyhow::Result<usize> {
+pub(crate) fn count_orphans(settings: &Settings) -> anyhow::Result<usize> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match &settings.foreign_runtime {
-            Some(own) => corten_cri::running_pods(&own.socket, &settings.owner())
+            Some(external) => corten_cri::running_pods(&external.socket, &settings.owner())
                 .await
-                .with_context(|| format!("cannot list the cluster's running pods at {}", own.socket.display())),
+                .with_context(|| format!("cannot list the cluster's running pods at {}", external.socket.display())),
             None => {
-                let made = corten_runtime::running_pods(&settings.made_engine()).await;
-                Ok(made + corten_runtime::running_pods(&settings.engine()).await)
+                let cri_pods = corten_runtime::running_pods(&settings.cri_engine()).await;
+                Ok(cri_pods + corten_runtime::running_pods(&settings.engine()).await)
             }
         }
     })
 }
 
 /// Removes the sockets and pods that the new settings would orphan.
-pub(crate) fn left_behind(before: &Settings, now: &Settings) -> anyhow::Result<()> {
+pub(crate) fn clean_up_after_change(before: &Settings, now: &Settings) -> anyhow::Result<()> {
     if let Some(socket) = before.cri_socket.as_ref().filter(|socket| now.cri_socket.as_ref() != Some(socket)) {
         // The path may have been reused by another program.
-        let _ = control::clear(socket);
+        let _ = control::remove_stale_socket(socket);
     }
-    let runtime = |settings: &Settings| settings.foreign_runtime.as_ref().map(|own| own.socket.clone());
+    let runtime = |settings: &Settings| settings.foreign_runtime.as_ref().map(|external| external.socket.clone());
     if runtime(before) != runtime(now) {
-        return leave_runtime(before);
+        return purge_runtime(before);
     }
     if before.cri_socket.is_some() && now.cri_socket.is_none() {
         // Without the socket these pods could no longer be listed or stopped.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        return runtime.block_on(end_made(before));
+        return runtime.block_on(remove_cri_pods(before));
     }
     Ok(())
 }
 
 /// Removes the pods created through the CRI socket, and their state.
-async fn end_made(settings: &Settings) -> anyhow::Result<()> {
-    let engine = settings.made_engine();
+async fn remove_cri_pods(settings: &Settings) -> anyhow::Result<()> {
+    let engine = settings.cri_engine();
     corten_runtime::purge(&engine).await.context("cannot remove the containers created through --cri-socket")?;
     remove(&engine.data_dir)?;
     remove(&engine.run_dir)
 }
 
 /// Removes everything that the cluster has in the configured container runtime.
-fn leave_runtime(settings: &Settings) -> anyhow::Result<()> {
+fn purge_runtime(settings: &Settings) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        if let Some(own) = &settings.foreign_runtime {
+        if let Some(external) = &settings.foreign_runtime {
             // If the runtime is down, its containers are still killed through their cgroups.
-            if let Err(error) = corten_cri::purge(&own.socket, &settings.owner()).await {
-                eprintln!("warning: cannot remove the pods from {}: {error}", own.socket.display());
+            if let Err(error) = corten_cri::purge(&external.socket, &settings.owner()).await {
+                eprintln!("warning: cannot remove the pods from {}: {error}", external.socket.display());
             }
-            let closed = corten_cri::close(&own.socket, &settings.cni_socket()).await;
+            let closed = corten_cri::close(&external.socket, &settings.cni_socket()).await;
             closed.context("cannot remove the CNI plugin")?;
         }
         // Remove these first: they are nested below the agent's pods.
-        end_made(settings).await?;
+        remove_cri_pods(settings).await?;
         corten_runtime::purge(&settings.engine()).await.context("cannot remove the containers")
     })
 }
@@ -163,17 +163,17 @@ pub(crate) fn still_running(pods: usize) -> String {
     if pods == 1 { "1 pod still runs".to_owned() } else { format!("{pods} pods still run") }
 }
 
-impl Remains {
+impl StoppedCluster {
     /// Stops all pods and removes their processes, cgroups, mounts, links and rules. Returns true if links and rules
     /// were left because their network namespace is unreachable.
     pub(crate) fn remove_pods(&self) -> anyhow::Result<bool> {
         if let Some(namespace) = &self.namespace {
             network_namespace::enter(namespace)?;
         }
-        leave_runtime(&self.settings)?;
+        purge_runtime(&self.settings)?;
         let settings = &self.settings;
         mounts::unmount_below(&[settings.engine().data_dir, settings.agent_dir(), settings.run_dir.clone()])?;
-        mounts::unshare(&settings.agent_dir())?;
+        mounts::undo_make_shared(&settings.agent_dir())?;
         crate::resolver::stop_dns(settings)?;
         if self.namespace.is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -197,17 +197,19 @@ impl Remains {
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
         let mut foreign = Vec::new();
         if let Some(socket) = &self.settings.cri_socket
-            && control::clear(socket).is_err()
+            && control::remove_stale_socket(socket).is_err()
         {
             foreign.push(socket.display().to_string());
         }
-        for (folder, names) in [(&self.settings.run_dir, &RUN[..]), (&self.settings.data_dir, &DATA[..])] {
+        for (dir, names) in
+            [(&self.settings.run_dir, &RUN_DIR_ENTRIES[..]), (&self.settings.data_dir, &DATA_DIR_ENTRIES[..])]
+        {
             for name in names {
-                remove(&folder.join(name))?;
+                remove(&dir.join(name))?;
             }
             // The directory itself stays if it is a mount point or contains foreign files.
-            if fs::remove_dir(folder).is_err() {
-                let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+            if fs::remove_dir(dir).is_err() {
+                let entries = fs::read_dir(dir).into_iter().flatten().flatten();
                 foreign.extend(entries.map(|entry| entry.path().display().to_string()));
             }
         }
@@ -220,46 +222,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_no_cluster_was_nothing_is_removed() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let images = folder.path().join("images");
-        fs::create_dir_all(images.join("holiday")).expect("made");
-        assert!(find(folder.path(), &folder.path().join("run")).expect("looked").is_none());
+    fn nothing_is_removed_without_a_cluster() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let images = dir.path().join("images");
+        fs::create_dir_all(images.join("holiday")).expect("created");
+        assert!(find(dir.path(), &dir.path().join("run")).expect("looked").is_none());
         assert!(images.join("holiday").exists());
     }
 
     #[test]
-    fn files_of_others_stay() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (data, run) = (folder.path().join("data"), folder.path().join("run"));
-        fs::create_dir_all(data.join("store/x")).expect("made");
-        fs::create_dir_all(&run).expect("made");
+    fn foreign_files_are_preserved() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (data, run) = (dir.path().join("data"), dir.path().join("run"));
+        fs::create_dir_all(data.join("store/x")).expect("created");
+        fs::create_dir_all(&run).expect("created");
         fs::write(data.join("thesis.tex"), "text").expect("written");
-        let mut settings = Settings::assumed(&data, &run);
-        settings.kubeconfig = folder.path().join("admin.conf");
-        let photos = folder.path().join("photos");
-        fs::create_dir_all(photos.join("holiday")).expect("made");
+        let mut settings = Settings::with_dirs(&data, &run);
+        settings.kubeconfig = dir.path().join("admin.conf");
+        let photos = dir.path().join("photos");
+        fs::create_dir_all(photos.join("holiday")).expect("created");
         settings.cri_socket = Some(photos.clone());
         settings.save().expect("saved");
-        let remains = find(&data, &run).expect("readable").expect("a cluster").stop().expect("stopped");
-        let foreign = remains.remove_files().expect("removed");
+        let stopped = find(&data, &run).expect("readable").expect("a cluster").stop().expect("stopped");
+        let foreign = stopped.remove_files().expect("removed");
         assert_eq!(foreign, [&photos, &data.join("thesis.tex")].map(|path| path.display().to_string()));
         assert!(photos.join("holiday").exists());
         assert!(!run.exists() && !data.join("store").exists());
     }
 
     #[test]
-    fn pods_without_a_process_are_told_of() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (data, run) = (folder.path().join("data"), folder.path().join("run"));
-        fs::create_dir_all(&data).expect("made");
-        fs::create_dir_all(&run).expect("made");
-        Settings::assumed(&data, &run).save().expect("saved");
+    fn orphaned_pods_are_reported() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (data, run) = (dir.path().join("data"), dir.path().join("run"));
+        fs::create_dir_all(&data).expect("created");
+        fs::create_dir_all(&run).expect("created");
+        Settings::with_dirs(&data, &run).save().expect("saved");
         let mut found = find(&data, &run).expect("readable").expect("a cluster");
-        assert_eq!((found.orphans, found.report()), (0, None));
+        assert_eq!((found.orphans, found.orphan_notice()), (0, None));
         found.orphans = 2;
-        let said = found.report().unwrap_or_default();
-        assert!(said.contains("was gone already; 2 pods still run"), "{said}");
+        let notice = found.orphan_notice().unwrap_or_default();
+        assert!(notice.contains("was gone already; 2 pods still run"), "{notice}");
     }
 
     #[test]
@@ -267,7 +269,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [data, copy, run] = ["data", "copy", "run"].map(|name| directory.path().join(name));
         let kubeconfig = directory.path().join("admin.conf");
-        Settings { kubeconfig, ..Settings::assumed(&data, &run) }.save().unwrap();
+        Settings { kubeconfig, ..Settings::with_dirs(&data, &run) }.save().unwrap();
         fs::create_dir(&copy).unwrap();
         fs::copy(data.join("corten.json"), copy.join("corten.json")).unwrap();
         find(&copy, &run).unwrap().unwrap().stop().unwrap().remove_files().unwrap();

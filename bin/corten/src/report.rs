@@ -39,8 +39,8 @@ impl Report {
         writeln!(out, "{}", serde_json::to_string(self)?)
             .and_then(|()| out.flush())
             .context("the command that started this process is gone")?;
-        let nowhere = std::fs::OpenOptions::new().write(true).open("/dev/null").context("cannot open /dev/null")?;
-        rustix::stdio::dup2_stdout(&nowhere).context("cannot redirect standard output")
+        let dev_null = std::fs::OpenOptions::new().write(true).open("/dev/null").context("cannot open /dev/null")?;
+        rustix::stdio::dup2_stdout(&dev_null).context("cannot redirect standard output")
     }
 
     /// Waits for the report; `None` if the process exited without sending one.

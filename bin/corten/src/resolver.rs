@@ -13,9 +13,9 @@ use corten_runtime::Executable;
 use crate::settings::Settings;
 
 /// The host's resolver configuration.
-pub(crate) const OWN: &str = "/etc/resolv.conf";
+pub(crate) const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The upstream name servers of systemd-resolved.
-const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
+const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -25,7 +25,7 @@ pub(crate) fn dns_process(settings: &Settings) -> DnsProcess {
     DnsProcess {
         program: PathBuf::from(THIS_PROGRAM),
         control_socket: settings.run_dir.join("dns.sock"),
-        move_to_cgroup: Arc::new(move |pid| corten_runtime::move_beside_pods(&root, pid)),
+        move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&root, pid)),
     }
 }
 
@@ -46,18 +46,18 @@ pub(crate) fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Returns the resolv.conf for pods created through the CRI socket without a DNS configuration.
-pub(crate) fn for_pods() -> PathBuf {
-    choose(Path::new(OWN), Path::new(BEHIND_STUB))
+pub(crate) fn pod_resolv_conf() -> PathBuf {
+    choose(Path::new(HOST_RESOLV_CONF), Path::new(SYSTEMD_RESOLV_CONF))
 }
 
 /// Returns `host`, unless pods cannot reach its name servers and `upstream` exists.
-fn choose(own: &Path, behind: &Path) -> PathBuf {
-    let is_stub = fs::read_to_string(own).is_ok_and(|text| asks_only_itself(&text));
-    if is_stub && behind.exists() { behind.to_owned() } else { own.to_owned() }
+fn choose(host: &Path, upstream: &Path) -> PathBuf {
+    let is_stub = fs::read_to_string(host).is_ok_and(|text| has_only_loopback_servers(&text));
+    if is_stub && upstream.exists() { upstream.to_owned() } else { host.to_owned() }
 }
 
 /// Whether all name servers have loopback addresses, which a pod cannot reach.
-fn asks_only_itself(text: &str) -> bool {
+fn has_only_loopback_servers(text: &str) -> bool {
     let mut servers = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         (words.next() == Some("nameserver")).then(|| words.next()).flatten()
@@ -71,20 +71,20 @@ mod tests {
 
     #[test]
     fn pods_do_not_get_a_name_server_that_only_the_node_reaches() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [own, behind] = ["own", "behind"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().expect("a directory");
+        let [host, upstream] = ["own", "behind"].map(|name| dir.path().join(name));
         let stub = "# by systemd-resolved\nnameserver 127.0.0.53\noptions edns0\n";
-        fs::write(&own, stub).expect("written");
-        assert_eq!(choose(&own, &behind), own, "there is no upstream file");
-        fs::write(&behind, "nameserver 192.0.2.1\n").expect("written");
+        fs::write(&host, stub).expect("written");
+        assert_eq!(choose(&host, &upstream), host, "there is no upstream file");
+        fs::write(&upstream, "nameserver 192.0.2.1\n").expect("written");
         for (text, chosen) in [
-            (stub, &behind),
-            ("nameserver ::1\nnameserver 127.0.0.1\n", &behind),
-            ("nameserver 127.0.0.1\nnameserver 192.0.2.2\n", &own),
-            ("nameserver fe80::1%eth0\n", &own),
+            (stub, &upstream),
+            ("nameserver ::1\nnameserver 127.0.0.1\n", &upstream),
+            ("nameserver 127.0.0.1\nnameserver 192.0.2.2\n", &host),
+            ("nameserver fe80::1%eth0\n", &host),
         ] {
-            fs::write(&own, text).expect("written");
-            assert_eq!(choose(&own, &behind), *chosen, "{text}");
+            fs::write(&host, text).expect("written");
+            assert_eq!(choose(&host, &upstream), *chosen, "{text}");
         }
     }
 }

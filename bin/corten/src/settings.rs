@@ -30,7 +30,7 @@ pub(crate) const NODE_CIDR_MASK_SIZE: u8 = 24;
 
 const FILE: &str = "corten.json";
 /// Subdirectory and child cgroup for pods created through the CRI socket.
-const MADE: &str = "cri";
+const CRI_SUBDIR: &str = "cri";
 
 /// A cluster's settings, stored in its data directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub(crate) struct Settings {
     pub(crate) logs: LogLimits,
     /// Sockets of the external container runtime, if one is used.
     #[serde(default)]
-    pub(crate) foreign_runtime: Option<ForeignRuntime>,
+    pub(crate) foreign_runtime: Option<ExternalRuntime>,
     /// Socket of the built-in CRI server for `crictl`, if enabled.
     #[serde(default)]
     pub(crate) cri_socket: Option<PathBuf>,
@@ -110,7 +110,7 @@ pub(crate) struct Settings {
 /// An external CRI runtime, such as containerd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ForeignRuntime {
+pub(crate) struct ExternalRuntime {
     /// Socket of its runtime service.
     pub(crate) socket: PathBuf,
     /// Socket of its image service.
@@ -182,7 +182,7 @@ impl Settings {
     }
 
     /// Returns the root-only subdirectories of `parent`, which is the data or run directory.
-    pub(crate) fn own_folders(&self, parent: &Path) -> Vec<PathBuf> {
+    pub(crate) fn private_dirs(&self, parent: &Path) -> Vec<PathBuf> {
         let engine = self.engine();
         let all = [
             self.store_dir(),
@@ -208,8 +208,8 @@ impl Settings {
 
     /// Returns the runtime configuration for pods created through the CRI socket. It is nested in the node's, and
     /// hidden from the agent.
-    pub(crate) fn made_engine(&self) -> corten_runtime::EngineConfig {
-        self.engine().within(MADE)
+    pub(crate) fn cri_engine(&self) -> corten_runtime::EngineConfig {
+        self.engine().nested(CRI_SUBDIR)
     }
 
     /// Loads the settings of the cluster in `data_dir`, if there is one.
@@ -231,28 +231,31 @@ impl Settings {
 
     /// Returns the previous settings, if any. Fails if the run directory, root cgroup or runtime changed while pods may
     /// still use the old one.
-    pub(crate) fn check_places(&self) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn check_pod_locations(&self) -> anyhow::Result<Option<Self>> {
         let Some(before) = Self::load(&self.data_dir)? else { return Ok(None) };
-        if before.places() != self.places() {
-            self.check_moves(&before, remove::orphans(&before).context("stop the cluster first with `corten down`")?)?;
+        if before.pod_locations() != self.pod_locations() {
+            self.check_relocation(
+                &before,
+                remove::count_orphans(&before).context("stop the cluster first with `corten down`")?,
+            )?;
         }
         Ok(Some(before))
     }
 
     /// Returns the run directory, the root cgroup and the external runtime's socket.
-    fn places(&self) -> (&Path, &Path, Option<&Path>) {
-        (&self.run_dir, &self.cgroup_root, self.foreign_runtime.as_ref().map(|own| &*own.socket))
+    fn pod_locations(&self) -> (&Path, &Path, Option<&Path>) {
+        (&self.run_dir, &self.cgroup_root, self.foreign_runtime.as_ref().map(|external| &*external.socket))
     }
 
     /// Fails if these settings would orphan pods that were started with `before`. `pods` is the number that still run.
-    fn check_moves(&self, before: &Self, pods: usize) -> anyhow::Result<()> {
-        let (was, is) = (before.places(), self.places());
+    fn check_relocation(&self, before: &Self, pods: usize) -> anyhow::Result<()> {
+        let (old, new) = (before.pod_locations(), self.pod_locations());
         // A pod whose supervisor does not respond still has its directory.
         let has_any = |engine: corten_runtime::EngineConfig| {
             fs::read_dir(engine.run_dir.join("pods")).is_ok_and(|mut entries| entries.next().is_some())
         };
-        let has_pods = pods > 0 || has_any(before.engine()) || has_any(before.made_engine());
-        if has_pods && (was.0, was.1) != (is.0, is.1) {
+        let has_pods = pods > 0 || has_any(before.engine()) || has_any(before.cri_engine());
+        if has_pods && (old.0, old.1) != (new.0, new.1) {
             anyhow::bail!(
                 "pods of the cluster in {} still run below --run-dir {} and --cgroup-root {}: \
                  pass these values, or stop the pods first with `corten down`",
@@ -261,8 +264,8 @@ impl Settings {
                 before.cgroup_root.display()
             );
         }
-        if pods > 0 && was.2 != is.2 {
-            let runtime = was.2.map_or("corten's own".to_owned(), |socket| socket.display().to_string());
+        if pods > 0 && old.2 != new.2 {
+            let runtime = old.2.map_or("corten's own".to_owned(), |socket| socket.display().to_string());
             anyhow::bail!(
                 "{} in the cluster's previous container runtime ({runtime}): stop them first with `corten down`",
                 remove::still_running(pods)
@@ -283,7 +286,7 @@ impl Settings {
     }
 
     /// Returns default settings for these directories, sufficient for cleanup.
-    pub(crate) fn assumed(data_dir: &Path, run_dir: &Path) -> Self {
+    pub(crate) fn with_dirs(data_dir: &Path, run_dir: &Path) -> Self {
         Self {
             node_name: String::new(),
             node_ip: Ipv4Addr::UNSPECIFIED,
@@ -320,43 +323,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_are_not_left_behind_in_other_places() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (run, elsewhere) = (folder.path().join("run"), folder.path().join("elsewhere"));
-        let settings = |run: &Path| Settings::assumed(folder.path(), run);
+    fn changing_directories_does_not_orphan_pods() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (run, elsewhere) = (dir.path().join("run"), dir.path().join("elsewhere"));
+        let settings = |run: &Path| Settings::with_dirs(dir.path(), run);
         settings(&run).save().expect("saved");
-        settings(&elsewhere).check_places().expect("nothing runs");
-        fs::create_dir_all(settings(&run).engine().run_dir.join("pods/uid")).expect("made");
-        let why = settings(&elsewhere).check_places().expect_err("a pod may run").to_string();
+        settings(&elsewhere).check_pod_locations().expect("nothing runs");
+        fs::create_dir_all(settings(&run).engine().run_dir.join("pods/uid")).expect("created");
+        let why = settings(&elsewhere).check_pod_locations().expect_err("a pod may run").to_string();
         assert!(why.contains(&run.display().to_string()), "{why}");
-        settings(&run).check_places().expect("the same directories");
+        settings(&run).check_pod_locations().expect("the same directories");
         fs::remove_dir_all(settings(&run).engine().run_dir.join("pods")).expect("removed");
-        fs::create_dir_all(settings(&run).made_engine().run_dir.join("pods/id")).expect("made");
-        settings(&elsewhere).check_places().expect_err("a pod created through the CRI socket may run");
+        fs::create_dir_all(settings(&run).cri_engine().run_dir.join("pods/id")).expect("created");
+        settings(&elsewhere).check_pod_locations().expect_err("a pod created through the CRI socket may run");
     }
 
     #[test]
-    fn pods_are_not_left_behind_in_another_runtime() {
+    fn changing_the_runtime_does_not_orphan_pods() {
         let settings = |run: &str, socket: Option<&str>, image_socket: &str| {
-            let mut own = Settings::assumed(Path::new("/no/data"), Path::new(run));
+            let mut settings = Settings::with_dirs(Path::new("/no/data"), Path::new(run));
             let image_socket = PathBuf::from(image_socket);
-            own.foreign_runtime = socket.map(|socket| ForeignRuntime { socket: socket.into(), image_socket });
-            own
+            settings.foreign_runtime = socket.map(|socket| ExternalRuntime { socket: socket.into(), image_socket });
+            settings
         };
         let before = settings("/no/run", Some("/a.sock"), "/a.sock");
-        for (now, fits) in [
+        for (now, allowed) in [
             (settings("/no/run", Some("/a.sock"), "/images.sock"), true),
             (settings("/no/run", Some("/b.sock"), "/b.sock"), false),
             (settings("/no/run", None, ""), false),
             (settings("/elsewhere", Some("/a.sock"), "/a.sock"), false),
         ] {
-            assert_eq!(now.check_moves(&before, 1).is_ok(), fits, "{now:?}");
-            now.check_moves(&before, 0).expect("nothing runs");
+            assert_eq!(now.check_relocation(&before, 1).is_ok(), allowed, "{now:?}");
+            now.check_relocation(&before, 0).expect("nothing runs");
         }
     }
 
     #[test]
-    fn graces_are_read() {
+    fn parses_shutdown_grace_periods() {
         let grace = |priority, seconds| Ok(ShutdownGrace { priority, seconds });
         assert_eq!(["0=20", "-5=1"].map(str::parse), [grace(0, 20), grace(-5, 1)]);
         for wrong in ["", "20", "0=", "=1", "0=-1", "0=1s"] {
@@ -365,11 +368,11 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_found_again() {
-        let folder = tempfile::tempdir().expect("a folder");
-        assert_eq!(Settings::load(folder.path()).expect("readable"), None);
-        let settings = Settings::assumed(folder.path(), Path::new("/run/x"));
+    fn settings_round_trip() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(Settings::load(dir.path()).expect("readable"), None);
+        let settings = Settings::with_dirs(dir.path(), Path::new("/run/x"));
         settings.save().expect("saved");
-        assert_eq!(Settings::load(folder.path()).expect("readable"), Some(settings));
+        assert_eq!(Settings::load(dir.path()).expect("readable"), Some(settings));
     }
 }

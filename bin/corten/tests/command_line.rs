@@ -8,7 +8,7 @@ fn corten(words: &[&str]) -> Output {
 }
 
 #[test]
-fn it_tells_its_version_and_that_of_its_api() {
+fn version_shows_corten_and_kubernetes_versions() {
     let output = corten(&["version"]);
     assert!(output.status.success());
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -16,7 +16,7 @@ fn it_tells_its_version_and_that_of_its_api() {
 }
 
 #[test]
-fn a_mistake_on_the_command_line_is_named() {
+fn a_misspelled_option_gets_a_suggestion() {
     let output = corten(&["up", "--api-prot", "1"]);
     assert_eq!(output.status.code(), Some(2));
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -24,11 +24,11 @@ fn a_mistake_on_the_command_line_is_named() {
 }
 
 #[test]
-fn callers_of_the_runtime_learn_why_it_failed() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let log = folder.path().join("log.json");
+fn oci_errors_are_written_to_the_log_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("log.json");
     let path = |path: &Path| path.to_str().expect("a path").to_owned();
-    let (root, file) = (path(folder.path()), path(&log));
+    let (root, file) = (path(dir.path()), path(&log));
     let run = |words: &[&str]| {
         let global = ["oci", "--root", &root, "--log", &file, "--log-format", "json"];
         corten(&[&global[..], words].concat()).status.code()

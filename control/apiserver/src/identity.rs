@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
-const ACCOUNTS: &str = "system:serviceaccounts";
-const ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNTS_GROUP: &str = "system:serviceaccounts";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 use corten_kinds::Requester;
 
 /// An authenticated user.
@@ -70,8 +70,8 @@ impl Identity {
     /// A service account.
     #[must_use]
     pub fn service_account(namespace: &str, name: &str) -> Self {
-        let [all, own] = account_groups(namespace);
-        Self::new(account_name(namespace, name), &[&all, &own])
+        let [all, namespace_group] = account_groups(namespace);
+        Self::new(account_name(namespace, name), &[&all, &namespace_group])
     }
 
     /// Returns the user info for kinds that record the requesting user.
@@ -82,7 +82,7 @@ impl Identity {
     /// Whether the user is in the group.
     #[must_use]
     pub fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|own| own == group)
+        self.groups.iter().any(|existing| existing == group)
     }
 
     /// Returns the identity as `UserInfo` JSON.
@@ -103,17 +103,17 @@ impl Identity {
 
 /// The user name of a service account.
 pub(crate) fn account_name(namespace: &str, name: &str) -> String {
-    format!("{ACCOUNT}{namespace}:{name}")
+    format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}")
 }
 
 /// The groups of all service accounts of a namespace.
 pub(crate) fn account_groups(namespace: &str) -> [String; 2] {
-    [ACCOUNTS.to_owned(), format!("{ACCOUNTS}:{namespace}")]
+    [SERVICE_ACCOUNTS_GROUP.to_owned(), format!("{SERVICE_ACCOUNTS_GROUP}:{namespace}")]
 }
 
 /// Parses a service account user name into namespace and name.
-pub(crate) fn account_of(user: &str) -> Option<(&str, &str)> {
-    let (namespace, name) = user.strip_prefix(ACCOUNT)?.split_once(':')?;
+pub(crate) fn parse_account_name(user: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
     let is_name = |text: &str| {
         !text.is_empty() && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.')
     };

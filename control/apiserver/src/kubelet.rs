@@ -49,20 +49,20 @@ pub(crate) async fn send(
     tokio::spawn(async move {
         let _ = driver.with_upgrades().await;
     });
-    let mut request = http::Request::builder().method(method).uri(path).header(HOST, encoded(name));
-    let passed = |name: &HeaderName| {
+    let mut request = http::Request::builder().method(method).uri(path).header(HOST, percent_encode(name));
+    let is_forwarded = |name: &HeaderName| {
         *name == UPGRADE
             || *name == CONNECTION
             || name.as_str().starts_with("sec-websocket-")
             || name == "x-stream-protocol-version"
     };
-    for (name, value) in headers.iter().filter(|(name, _)| passed(name)) {
+    for (name, value) in headers.iter().filter(|(name, _)| is_forwarded(name)) {
         request = request.header(name, value);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
     sender.send_request(request).await.map_err(|error| failed(&error))
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

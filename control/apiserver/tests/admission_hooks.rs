@@ -187,7 +187,7 @@ async fn writes_that_queue_for_a_quota_are_admitted_once() {
     hook.calls();
     let create = async |index: usize| api.post(CONFIG_MAPS, &config_map(&format!("map-{index}"))).await.0;
     let codes = futures::future::join_all((0..40).map(create)).await;
-    let count = |wanted: u16| codes.iter().filter(|code| **code == wanted).count();
+    let count = |expected: u16| codes.iter().filter(|code| **code == expected).count();
     assert_eq!((count(201), count(403), hook.calls().len()), (30, 10, 40));
 }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"app": name}}, "data": {"k": "v"}})
 }
 
@@ -29,9 +29,9 @@ fn deployment() -> Value {
 }
 
 #[tokio::test]
-async fn an_object_lives_from_create_to_delete() {
+async fn create_get_update_delete() {
     let api = Api::new().await;
-    let (code, created) = api.post(MAPS, &map("a")).await;
+    let (code, created) = api.post(MAPS, &config_map("a")).await;
     assert_eq!(code, 201, "{created}");
     assert!(created["metadata"]["uid"].is_string() && created["metadata"]["creationTimestamp"].is_string());
     let path = format!("{MAPS}/a");
@@ -46,16 +46,16 @@ async fn an_object_lives_from_create_to_delete() {
     assert_eq!((code, &conflict["reason"]), (409, &json!("Conflict")), "stale resourceVersion");
     let (_, same) = api.send(Method::PUT, &path, "application/json", updated.to_string()).await;
     assert_eq!(version(&same), version(&updated), "no change, no write");
-    let (code, gone) = api.delete(&path).await;
-    assert_eq!((code, &gone["status"], &gone["details"]["name"]), (200, &json!("Success"), &json!("a")));
+    let (code, deleted) = api.delete(&path).await;
+    assert_eq!((code, &deleted["status"], &deleted["details"]["name"]), (200, &json!("Success"), &json!("a")));
     assert_eq!(api.get(&path).await.0, 404);
 }
 
 #[tokio::test]
-async fn lists_come_in_pieces_and_by_selector() {
+async fn list_supports_pagination_selectors_and_tables() {
     let api = Api::new().await;
     for name in ["a", "b", "c", "d", "e"] {
-        api.post(MAPS, &map(name)).await;
+        api.post(MAPS, &config_map(name)).await;
     }
     let names = |list: &Value| -> Vec<String> {
         list["items"]
@@ -67,7 +67,7 @@ async fn lists_come_in_pieces_and_by_selector() {
     };
     let (_, first) = api.get(&format!("{MAPS}?limit=2")).await;
     assert_eq!((names(&first), &first["metadata"]["remainingItemCount"]), (vec!["a".into(), "b".into()], &json!(3)));
-    api.post(MAPS, &map("aa")).await;
+    api.post(MAPS, &config_map("aa")).await;
     let token = first["metadata"]["continue"].as_str().expect("a token");
     let (_, rest) = api.get(&format!("{MAPS}?continue={token}")).await;
     assert_eq!(names(&rest), ["c", "d", "e"], "all pages come from one snapshot");
@@ -86,19 +86,19 @@ async fn lists_come_in_pieces_and_by_selector() {
 /// Requests `path` as a Table, as `kubectl get` does.
 async fn as_table(api: &Api, path: &str) -> (u16, Value) {
     let request = Request::get(path).header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io");
-    let answer = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
-    let code = answer.status().as_u16();
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    let response = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
+    let code = response.status().as_u16();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     (code, serde_json::from_slice(&bytes).expect("JSON"))
 }
 
 #[tokio::test]
-async fn a_watch_tells_what_happens_and_410_what_is_forgotten() {
+async fn watch_streams_events_and_returns_410_after_compaction() {
     let api = Api::new().await;
     let (_, list) = api.get(MAPS).await;
     let version = list["metadata"]["resourceVersion"].as_str().expect("a version").to_owned();
-    api.post(MAPS, &map("a")).await;
-    api.post(MAPS, &map("b")).await;
+    api.post(MAPS, &config_map("a")).await;
+    api.post(MAPS, &config_map("b")).await;
     api.send(
         Method::PATCH,
         &format!("{MAPS}/a"),
@@ -107,19 +107,19 @@ async fn a_watch_tells_what_happens_and_410_what_is_forgotten() {
     )
     .await;
     api.delete(&format!("{MAPS}/b")).await;
-    let events = api.watched(&format!("{MAPS}?watch=1&resourceVersion={version}"), 4).await;
+    let events = api.watch_events(&format!("{MAPS}?watch=1&resourceVersion={version}"), 4).await;
     assert_eq!(events, ["ADDED a", "ADDED b", "MODIFIED a", "DELETED b"]);
-    let events = api.watched(&format!("{MAPS}?watch=1&resourceVersion={version}&labelSelector=app%3Da"), 2).await;
+    let events = api.watch_events(&format!("{MAPS}?watch=1&resourceVersion={version}&labelSelector=app%3Da"), 2).await;
     assert_eq!(events, ["ADDED a", "DELETED a"], "an object that stops matching the selector yields DELETED");
     let query = "watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
-    assert_eq!(api.watched(&format!("{MAPS}?{query}"), 2).await, ["ADDED a", "BOOKMARK "]);
+    assert_eq!(api.watch_events(&format!("{MAPS}?{query}"), 2).await, ["ADDED a", "BOOKMARK "]);
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
     let (code, event) = api.get(&format!("{MAPS}?watch=1&resourceVersion={version}")).await;
     assert_eq!((code, &event["type"], &event["object"]["code"]), (200, &json!("ERROR"), &json!(410)), "{event}");
 }
 
 #[tokio::test]
-async fn patches_of_all_kinds_change_what_they_say() {
+async fn patch_types_subresources_and_dry_run() {
     let api = Api::new().await;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let (code, created) = api.post(deployments, &deployment()).await;
@@ -162,7 +162,7 @@ async fn patches_of_all_kinds_change_what_they_say() {
 
 /// Go clients send `lastTransitionTime` with every condition, as `null` if it is unset.
 #[tokio::test]
-async fn a_status_takes_a_condition_that_has_no_time() {
+async fn status_accepts_condition_with_null_transition_time() {
     let api = Api::new().await;
     let services = "/api/v1/namespaces/default/services";
     let spec = json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/a", "ports": [{"port": 80}]});
@@ -176,11 +176,11 @@ async fn a_status_takes_a_condition_that_has_no_time() {
 }
 
 #[tokio::test]
-async fn pods_get_an_account_and_end_with_grace() {
+async fn pod_service_account_binding_and_graceful_deletion() {
     let api = Api::new().await;
     let pods = "/api/v1/namespaces/default/pods";
-    let (code, refused) = api.post(pods, &pod("a")).await;
-    assert_eq!(code, 403, "{refused}");
+    let (code, rejected) = api.post(pods, &pod("a")).await;
+    assert_eq!(code, 403, "{rejected}");
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
     let (code, created) = api.post(pods, &pod("a")).await;
@@ -192,15 +192,15 @@ async fn pods_get_an_account_and_end_with_grace() {
     );
     assert_eq!(created["spec"]["tolerations"].as_array().map(Vec::len), Some(2));
     let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "a"}, "target": {"kind": "Node", "name": "n"}});
-    let there = json!({"topology.kubernetes.io/zone": "z", "other": "label"});
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "labels": there}});
+    let node_labels = json!({"topology.kubernetes.io/zone": "z", "other": "label"});
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "labels": node_labels}});
     assert_eq!(api.post("/api/v1/nodes", &node).await.0, 201);
-    for (part, value, code) in
+    for (pointer, value, code) in
         [("/metadata/name", "b", 400), ("/target/kind", "Pod", 422), ("/metadata/resourceVersion", "1", 409)]
     {
         let mut wrong = binding.clone();
         wrong["metadata"]["resourceVersion"] = "".into();
-        *wrong.pointer_mut(part).expect("an existing field") = value.into();
+        *wrong.pointer_mut(pointer).expect("an existing field") = value.into();
         assert_eq!(api.post(&format!("{pods}/a/binding"), &wrong).await.0, code, "{wrong}");
     }
     assert_eq!(api.post(&format!("{pods}/a/binding"), &binding).await.0, 201);
@@ -210,9 +210,13 @@ async fn pods_get_an_account_and_end_with_grace() {
         (&bound["spec"]["nodeName"], &bound["status"]["conditions"][0]["type"]),
         (&json!("n"), &json!("PodScheduled"))
     );
-    assert_eq!(bound["metadata"]["labels"], json!({"topology.kubernetes.io/zone": "z"}), "topology labels are copied from the node");
-    let (code, marked) = api.delete(&format!("{pods}/a")).await;
-    assert_eq!((code, &marked["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(30)));
+    assert_eq!(
+        bound["metadata"]["labels"],
+        json!({"topology.kubernetes.io/zone": "z"}),
+        "topology labels are copied from the node"
+    );
+    let (code, terminating) = api.delete(&format!("{pods}/a")).await;
+    assert_eq!((code, &terminating["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(30)));
     assert_eq!(api.get(&format!("{pods}/a")).await.0, 200);
     let options =
         json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 0, "preconditions": {"uid": "x"}});
@@ -222,16 +226,16 @@ async fn pods_get_an_account_and_end_with_grace() {
 }
 
 #[tokio::test]
-async fn pods_name_classes_that_are_there() {
+async fn pod_runtime_and_priority_classes_must_exist() {
     let api = Api::new().await;
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-    let ask = async |field: &str, value: Value| {
+    let create_with = async |field: &str, value: Value| {
         let mut pod = pod("x");
         pod["spec"][field] = value;
         api.post("/api/v1/namespaces/default/pods?dryRun=All", &pod).await
     };
-    for (field, value, says) in [
+    for (field, value, message) in [
         ("runtimeClassName", json!("gvisor"), "pod rejected: RuntimeClass \"gvisor\" not found"),
         ("priorityClassName", json!("nope"), "no PriorityClass with name nope was found"),
         (
@@ -245,23 +249,23 @@ async fn pods_name_classes_that_are_there() {
             "the string value of PreemptionPolicy (Never) must not be provided in pod spec; priority admission controller computed PreemptLowerPriority from the given PriorityClass name",
         ),
     ] {
-        let (code, status) = ask(field, value).await;
-        assert_eq!((code, &status["message"]), (403, &json!(format!("pods \"x\" is forbidden: {says}"))));
+        let (code, status) = create_with(field, value).await;
+        assert_eq!((code, &status["message"]), (403, &json!(format!("pods \"x\" is forbidden: {message}"))));
     }
     for (class, priority) in
         [("", 0), ("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)]
     {
-        let (code, pod) = ask("priorityClassName", json!(class)).await;
+        let (code, pod) = create_with("priorityClassName", json!(class)).await;
         assert_eq!((code, &pod["spec"]["priority"]), (201, &json!(priority)), "{pod}");
     }
 }
 
 #[tokio::test]
-async fn finalizers_hold_and_namespaces_close() {
+async fn finalizers_block_deletion_and_namespaces_terminate() {
     let api = Api::new().await;
-    let mut held = map("a");
-    held["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    api.post(MAPS, &held).await;
+    let mut with_finalizer = config_map("a");
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    api.post(MAPS, &with_finalizer).await;
     let path = format!("{MAPS}/a");
     assert!(api.delete(&path).await.1["metadata"]["deletionTimestamp"].is_string());
     let patch = r#"{"metadata":{"finalizers":null}}"#;
@@ -269,54 +273,54 @@ async fn finalizers_hold_and_namespaces_close() {
     assert_eq!(api.get(&path).await.0, 404, "removing the last finalizer deletes the object");
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}});
     api.post("/api/v1/namespaces", &namespace).await;
-    let (_, ending) = api.delete("/api/v1/namespaces/x").await;
-    assert_eq!(ending["status"]["phase"], "Terminating");
-    let (code, refused) = api.post("/api/v1/namespaces/x/configmaps", &map("a")).await;
+    let (_, terminating) = api.delete("/api/v1/namespaces/x").await;
+    assert_eq!(terminating["status"]["phase"], "Terminating");
+    let (code, rejected) = api.post("/api/v1/namespaces/x/configmaps", &config_map("a")).await;
     assert_eq!(
-        (code, refused["message"].as_str().unwrap_or_default().contains("because it is being terminated")),
+        (code, rejected["message"].as_str().unwrap_or_default().contains("because it is being terminated")),
         (403, true)
     );
-    let mut emptied = ending;
-    emptied["spec"]["finalizers"] = json!([]);
+    let mut finalized = terminating;
+    finalized["spec"]["finalizers"] = json!([]);
     assert_eq!(
-        api.send(Method::PUT, "/api/v1/namespaces/x/finalize", "application/json", emptied.to_string()).await.0,
+        api.send(Method::PUT, "/api/v1/namespaces/x/finalize", "application/json", finalized.to_string()).await.0,
         200
     );
     assert_eq!(api.get("/api/v1/namespaces/x").await.0, 404);
 }
 
 #[tokio::test]
-async fn services_never_share_an_address() {
+async fn cluster_ips_are_unique() {
     let api = Api::new().await;
     let services = "/api/v1/namespaces/default/services";
     let service = |name: &str, ip: Option<&str>| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
     let (_, first) = api.post(services, &service("a", None)).await;
     let ip = first["spec"]["clusterIP"].as_str().expect("an address");
-    let (code, taken) = api.post(services, &service("b", Some(ip))).await;
+    let (code, duplicate) = api.post(services, &service("b", Some(ip))).await;
     assert_eq!(
-        (code, taken["message"].as_str().unwrap_or_default().contains("already allocated")),
+        (code, duplicate["message"].as_str().unwrap_or_default().contains("already allocated")),
         (422, true),
-        "{taken}"
+        "{duplicate}"
     );
     api.delete(&format!("{services}/a")).await;
     assert_eq!(api.post(services, &service("b", Some(ip))).await.0, 201, "the IP was released");
 }
 
 #[tokio::test]
-async fn users_may_do_what_they_may() {
+async fn requests_are_authorized_by_identity() {
     let api = Api::new().await;
-    let ask = async |user: Identity, path: &str| {
-        let answer = api.raw(user, Request::get(path).body(Full::default()).expect("a request")).await;
-        answer.status().as_u16()
+    let get_as = async |user: Identity, path: &str| {
+        let response = api.raw(user, Request::get(path).body(Full::default()).expect("a request")).await;
+        response.status().as_u16()
     };
     let account = || Identity::service_account("default", "a");
-    assert_eq!(ask(Identity::anonymous(), "/readyz").await, 200);
-    assert_eq!(ask(Identity::anonymous(), "/api").await, 403);
-    assert_eq!(ask(account(), "/api").await, 200);
-    assert_eq!(ask(account(), "/api/v1/pods").await, 403);
-    assert_eq!(ask(Identity::controller_manager(), "/api/v1/pods").await, 200);
-    let answer = api.raw(account(), Request::get("/api/v1/pods").body(Full::default()).expect("a request")).await;
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    assert_eq!(get_as(Identity::anonymous(), "/readyz").await, 200);
+    assert_eq!(get_as(Identity::anonymous(), "/api").await, 403);
+    assert_eq!(get_as(account(), "/api").await, 200);
+    assert_eq!(get_as(account(), "/api/v1/pods").await, 403);
+    assert_eq!(get_as(Identity::controller_manager(), "/api/v1/pods").await, 200);
+    let response = api.raw(account(), Request::get("/api/v1/pods").body(Full::default()).expect("a request")).await;
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     let status: Value = serde_json::from_slice(&bytes).expect("JSON");
     assert_eq!(
         status["message"],
@@ -325,7 +329,7 @@ async fn users_may_do_what_they_may() {
 }
 
 #[tokio::test]
-async fn discovery_names_everything_that_is_served() {
+async fn discovery_lists_served_resources() {
     let api = Api::new().await;
     let (_, list) = api.get("/api/v1").await;
     let names: Vec<&str> =
@@ -333,10 +337,10 @@ async fn discovery_names_everything_that_is_served() {
     assert!(names.contains(&"pods/exec") && names.contains(&"serviceaccounts/token"), "{names:?}");
     let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let request = Request::get("/apis").header(header::ACCEPT, accept);
-    let answer = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
-    let etag = answer.headers().get(header::ETAG).cloned().expect("a hash");
+    let response = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
+    let etag = response.headers().get(header::ETAG).cloned().expect("a hash");
 
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     let document: Value = serde_json::from_slice(&bytes).expect("JSON");
     let resources = document["items"].as_array().expect("groups").iter();
     let resources = resources.flat_map(|group| group["versions"][0]["resources"].as_array().expect("resources"));
@@ -344,11 +348,11 @@ async fn discovery_names_everything_that_is_served() {
 
     // Client caches merge the headers of a 304 into the cached response, so a Content-Type would overwrite the
     // document's.
-    let again = Request::get("/apis").header(header::ACCEPT, accept).header(header::IF_NONE_MATCH, etag.clone());
-    let answer = api.raw(Identity::admin(), again.body(Full::default()).expect("a request")).await;
-    assert_eq!(answer.status(), http::StatusCode::NOT_MODIFIED);
-    assert_eq!(answer.headers().get(header::ETAG), Some(&etag));
-    assert!(!answer.headers().contains_key(header::CONTENT_TYPE));
+    let conditional = Request::get("/apis").header(header::ACCEPT, accept).header(header::IF_NONE_MATCH, etag.clone());
+    let response = api.raw(Identity::admin(), conditional.body(Full::default()).expect("a request")).await;
+    assert_eq!(response.status(), http::StatusCode::NOT_MODIFIED);
+    assert_eq!(response.headers().get(header::ETAG), Some(&etag));
+    assert!(!response.headers().contains_key(header::CONTENT_TYPE));
 
     let (_, index) = api.get("/openapi/v3").await;
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("a path");
@@ -357,19 +361,19 @@ async fn discovery_names_everything_that_is_served() {
 }
 
 #[tokio::test]
-async fn both_names_of_the_protobuf_schema_get_a_type_that_clients_can_read() {
+async fn both_openapi_protobuf_media_types_return_parsable_content_type() {
     let api = Api::new().await;
     for version in ["@v1.0", ".v1.0"] {
         let accept = format!("application/com.github.proto-openapi.spec.v2{version}+protobuf");
         let request = Request::get("/openapi/v2").header(header::ACCEPT, accept);
-        let answer = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
-        let kind = answer.headers().get(header::CONTENT_TYPE).cloned().expect("a type");
-        assert_eq!(kind, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
+        let response = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
+        let content_type = response.headers().get(header::CONTENT_TYPE).cloned().expect("a type");
+        assert_eq!(content_type, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
     }
 }
 
 #[tokio::test]
-async fn reads_do_not_ask_for_the_namespace() {
+async fn reads_do_not_check_namespace_existence() {
     let api = Api::new().await;
     let (code, status) = api.get("/api/v1/namespaces/nowhere/pods/l").await;
     assert_eq!((code, &status["message"]), (404, &json!("pods \"l\" not found")));
@@ -384,35 +388,35 @@ async fn reads_do_not_ask_for_the_namespace() {
 }
 
 #[tokio::test]
-async fn certificates_and_tokens_are_judged_over_tls() {
+async fn certificates_and_tokens_are_verified_over_tls() {
     let api = Api::new().await;
-    let tls = api.listening().await;
-    let ask = async |credentials: Option<corten_pki::Credentials>, token: Option<&str>| {
-        tls.ask(credentials.as_ref(), token).await
+    let tls = api.listen().await;
+    let request_status = async |credentials: Option<corten_pki::Credentials>, token: Option<&str>| {
+        tls.list_nodes_status(credentials.as_ref(), token).await
     };
     let now = Clock::system().now();
     let old = now - Duration::from_secs(3 * 365 * 86_400);
     let issue = |groups: &[&str], at| api.pki.issue_client("somebody", groups, at).expect("issued");
-    assert_eq!(ask(Some(api.pki.admin()), None).await, "200");
-    assert_eq!(ask(Some(issue(&[], now)), None).await, "403");
-    assert_eq!(ask(Some(issue(&["system:masters"], old)), None).await, "401", "expired");
-    assert_eq!(ask(None, None).await, "403", "anonymous");
-    assert_eq!(ask(None, Some("nonsense")).await, "401");
+    assert_eq!(request_status(Some(api.pki.admin()), None).await, "200");
+    assert_eq!(request_status(Some(issue(&[], now)), None).await, "403");
+    assert_eq!(request_status(Some(issue(&["system:masters"], old)), None).await, "401", "expired");
+    assert_eq!(request_status(None, None).await, "403", "anonymous");
+    assert_eq!(request_status(None, Some("nonsense")).await, "401");
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-    let asked =
+    let token_request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600}});
     let path = "/api/v1/namespaces/default/serviceaccounts/default";
-    let (code, answer) = api.post(&format!("{path}/token"), &asked).await;
-    assert_eq!(code, 201, "{answer}");
-    let token = answer["status"]["token"].as_str().expect("a token");
-    assert_eq!(ask(None, Some(token)).await, "403", "authenticated but not authorized");
+    let (code, response) = api.post(&format!("{path}/token"), &token_request).await;
+    assert_eq!(code, 201, "{response}");
+    let token = response["status"]["token"].as_str().expect("a token");
+    assert_eq!(request_status(None, Some(token)).await, "403", "authenticated but not authorized");
     api.delete(path).await;
-    assert_eq!(ask(None, Some(token)).await, "401", "the ServiceAccount was deleted");
+    assert_eq!(request_status(None, Some(token)).await, "401", "the ServiceAccount was deleted");
 }
 
 #[tokio::test]
-async fn some_kinds_are_replaced_only_by_who_knows_what_is_there() {
+async fn lease_update_requires_resource_version() {
     let api = Api::new().await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let (code, mut lease) =
@@ -422,13 +426,13 @@ async fn some_kinds_are_replaced_only_by_who_knows_what_is_there() {
         api.send(Method::PUT, &format!("{leases}/l"), "application/json", lease.to_string()).await
     };
     lease["spec"]["holderIdentity"] = "b".into();
-    let known = lease.clone();
+    let versioned = lease.clone();
     lease["metadata"]["resourceVersion"].take();
     let (code, status) = put(&lease).await;
     let message = "leases.coordination.k8s.io \"l\" is invalid: metadata.resourceVersion: Invalid value: 0: must be specified for an update";
     assert_eq!((code, &status["message"]), (422, &json!(message)));
-    assert_eq!(put(&known).await.0, 200);
-    assert_eq!(put(&known).await.0, 409, "stale resourceVersion");
+    assert_eq!(put(&versioned).await.0, 200);
+    assert_eq!(put(&versioned).await.0, 409, "stale resourceVersion");
     let patch = json!({"spec": {"holderIdentity": "c"}}).to_string();
     let patched = api.send(Method::PATCH, &format!("{leases}/l"), "application/merge-patch+json", patch).await;
     assert_eq!(patched.0, 200, "a patch needs no resourceVersion");

@@ -25,9 +25,9 @@ const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
-const OPERATIONS: &str = "application/json-patch+json";
+const JSON_PATCH: &str = "application/json-patch+json";
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})
 }
 
@@ -43,32 +43,38 @@ fn pod() -> Value {
 }
 
 /// Returns `object` as JSON with the field at `pointer` set to `value`.
-fn with(mut object: Value, pointer: &str, value: Value) -> String {
+fn with_field(mut object: Value, pointer: &str, value: Value) -> String {
     let (parent, field) = pointer.rsplit_once('/').expect("a pointer");
     object.pointer_mut(parent).expect("an existing parent")[field] = value;
     object.to_string()
 }
 
-async fn furnished() -> Api {
+async fn seeded_api() -> Api {
     let api = Api::new().await;
     let account = json!({"metadata": {"name": "default"}});
     assert_eq!(api.post("/api/v1/namespaces/default/serviceaccounts", &account).await.0, 201);
-    for (path, object) in [(MAPS, map("a")), (PODS, pod()), (DEPLOYMENTS, deployment())] {
-        let (code, answer) = api.post(path, &object).await;
-        assert_eq!(code, 201, "{answer}");
+    for (path, object) in [(MAPS, config_map("a")), (PODS, pod()), (DEPLOYMENTS, deployment())] {
+        let (code, response) = api.post(path, &object).await;
+        assert_eq!(code, 201, "{response}");
     }
     api
 }
 
 /// A test case: description, method, path, content type, body, and the expected prefix of `CODE REASON | MESSAGE`.
-type Row = (&'static str, Method, String, &'static str, String, &'static str);
+type Case = (&'static str, Method, String, &'static str, String, &'static str);
 
-fn rows() -> Vec<Row> {
-    let post = |what, path: &str, kind, body: String, says| (what, Method::POST, path.to_owned(), kind, body, says);
-    let get = |what, path: String, says| (what, Method::GET, path, JSON, String::new(), says);
-    let patch = |what, kind, body: &str, says| (what, Method::PATCH, MAP.to_owned(), kind, body.to_owned(), says);
-    let put = |what, body: String, says| (what, Method::PUT, MAP.to_owned(), JSON, body, says);
-    let delete = |what, path: String, body: &str, says| (what, Method::DELETE, path, JSON, body.to_owned(), says);
+fn cases() -> Vec<Case> {
+    let post = |description, path: &str, content_type, body: String, expected| {
+        (description, Method::POST, path.to_owned(), content_type, body, expected)
+    };
+    let get = |description, path: String, expected| (description, Method::GET, path, JSON, String::new(), expected);
+    let patch = |description, content_type, body: &str, expected| {
+        (description, Method::PATCH, MAP.to_owned(), content_type, body.to_owned(), expected)
+    };
+    let put = |description, body: String, expected| (description, Method::PUT, MAP.to_owned(), JSON, body, expected);
+    let delete = |description, path: String, body: &str, expected| {
+        (description, Method::DELETE, path, JSON, body.to_owned(), expected)
+    };
     let strict = format!("{DEPLOYMENTS}?fieldValidation=Strict");
     let unrecognized = "400 BadRequest | the object provided is unrecognized (must be of type ConfigMap): ";
     vec![
@@ -81,7 +87,7 @@ fn rows() -> Vec<Row> {
         post("null", MAPS, YAML, "null".to_owned(), unrecognized),
         post("deep nesting", MAPS, JSON, "[".repeat(1 << 20), unrecognized),
         post("deep YAML", MAPS, YAML, "[".repeat(1 << 16), unrecognized),
-        post("two documents", MAPS, YAML, format!("{}\n---\n{}", map("x"), map("y")), unrecognized),
+        post("two documents", MAPS, YAML, format!("{}\n---\n{}", config_map("x"), config_map("y")), unrecognized),
         post("a NUL in JSON", MAPS, JSON, "{\"kind\": \"Config\0Map\"}".to_owned(), unrecognized),
         post(
             "a huge body",
@@ -117,21 +123,21 @@ fn rows() -> Vec<Row> {
             "wrong version",
             MAPS,
             JSON,
-            with(map("x"), "/apiVersion", "v2".into()),
+            with_field(config_map("x"), "/apiVersion", "v2".into()),
             "400 BadRequest | ConfigMap in version \"v2\" cannot be handled as a ConfigMap: ",
         ),
         post(
             "a string for a number",
             DEPLOYMENTS,
             JSON,
-            with(deployment(), "/spec/replicas", "three".into()),
+            with_field(deployment(), "/spec/replicas", "three".into()),
             "400 BadRequest | Deployment in version \"v1\" cannot be handled as a Deployment: json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32",
         ),
         post(
             "a huge number",
             DEPLOYMENTS,
             JSON,
-            with(deployment(), "/spec/replicas", json!(1e300)),
+            with_field(deployment(), "/spec/replicas", json!(1e300)),
             "400 BadRequest | Deployment in version \"v1\" cannot be handled as a Deployment: json: cannot unmarshal number",
         ),
         post(
@@ -145,7 +151,7 @@ fn rows() -> Vec<Row> {
             "an unknown field",
             &strict,
             JSON,
-            with(deployment(), "/spec/foo", json!(1)),
+            with_field(deployment(), "/spec/foo", json!(1)),
             "400 BadRequest | Deployment in version \"v1\" cannot be handled as a Deployment: strict decoding error: unknown field \"spec.foo\"",
         ),
         post(
@@ -173,21 +179,21 @@ fn rows() -> Vec<Row> {
             "an unknown validation",
             &format!("{MAPS}?fieldValidation=Maybe"),
             JSON,
-            map("x").to_string(),
+            config_map("x").to_string(),
             "422 Invalid | CreateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Maybe\": supported values: \"\", \"Ignore\", \"Strict\", \"Warn\"",
         ),
         post(
             "metadata that is a string",
             MAPS,
             JSON,
-            with(map("x"), "/metadata", "x".into()),
+            with_field(config_map("x"), "/metadata", "x".into()),
             "400 BadRequest | ConfigMap in version \"v1\" cannot be handled as a ConfigMap: json: cannot unmarshal string into Go struct field ConfigMap.metadata of type v1.ObjectMeta",
         ),
         post(
             "an invalid quantity",
             PODS,
             JSON,
-            with(pod(), "/spec/overhead", json!({"cpu": "much"})),
+            with_field(pod(), "/spec/overhead", json!({"cpu": "much"})),
             "400 BadRequest | ",
         ),
         // Names.
@@ -195,10 +201,10 @@ fn rows() -> Vec<Row> {
             "an invalid name",
             MAPS,
             JSON,
-            map("A_b").to_string(),
+            config_map("A_b").to_string(),
             "422 Invalid | ConfigMap \"A_b\" is invalid: metadata.name: Invalid value: \"A_b\": a lowercase RFC 1123 subdomain must consist of",
         ),
-        post("a name with a NUL", MAPS, JSON, map("a\0b").to_string(), "422 Invalid | ConfigMap "),
+        post("a name with a NUL", MAPS, JSON, config_map("a\0b").to_string(), "422 Invalid | ConfigMap "),
         post(
             "no name",
             MAPS,
@@ -227,7 +233,7 @@ fn rows() -> Vec<Row> {
             json!({"metadata": {"name": "e"}, "involvedObject": {}, "eventTime": "2026-01-01T00:00:00.000000Z", "reason": "R", "action": "A", "reportingInstance": "i"}).to_string(),
             "422 Invalid | Event \"e\" is invalid: [reportingComponent: Required value, reportingComponent: Invalid value: \"\": name part must be non-empty, ",
         ),
-        post("a long name", MAPS, JSON, map(&"a".repeat(254)).to_string(), "422 Invalid | ConfigMap "),
+        post("a long name", MAPS, JSON, config_map(&"a".repeat(254)).to_string(), "422 Invalid | ConfigMap "),
         post(
             "a service's name",
             SERVICES,
@@ -239,36 +245,36 @@ fn rows() -> Vec<Row> {
             "another namespace",
             MAPS,
             JSON,
-            with(map("x"), "/metadata/namespace", "other".into()),
+            with_field(config_map("x"), "/metadata/namespace", "other".into()),
             "400 BadRequest | the namespace of the provided object does not match the namespace sent on the request",
         ),
         post(
             "a version in a new object",
             MAPS,
             JSON,
-            with(map("x"), "/metadata/resourceVersion", "1".into()),
+            with_field(config_map("x"), "/metadata/resourceVersion", "1".into()),
             "400 BadRequest | resourceVersion should not be set on objects to be created",
         ),
-        post("a duplicate", MAPS, JSON, map("a").to_string(), "409 AlreadyExists | configmaps \"a\" already exists"),
+        post("a duplicate", MAPS, JSON, config_map("a").to_string(), "409 AlreadyExists | configmaps \"a\" already exists"),
         post(
             "no such namespace",
             "/api/v1/namespaces/nowhere/configmaps",
             JSON,
-            map("a").to_string(),
+            config_map("a").to_string(),
             "404 NotFound | namespaces \"nowhere\" not found",
         ),
         post(
             "no image",
             PODS,
             JSON,
-            with(pod(), "/spec/containers", json!([{"name": "c"}])),
+            with_field(pod(), "/spec/containers", json!([{"name": "c"}])),
             "422 Invalid | Pod \"p\" is invalid: spec.containers[0].image: Required value",
         ),
         post(
             "no such account",
             PODS,
             JSON,
-            with(pod(), "/spec/serviceAccountName", "nobody".into()),
+            with_field(pod(), "/spec/serviceAccountName", "nobody".into()),
             "403 Forbidden | pods \"p\" is forbidden: error looking up service account default/nobody: serviceaccount \"nobody\" not found",
         ),
         // Paths and methods.
@@ -298,10 +304,10 @@ fn rows() -> Vec<Row> {
             Method::PUT,
             MAPS.to_owned(),
             JSON,
-            map("a").to_string(),
+            config_map("a").to_string(),
             "405 MethodNotAllowed | the server does not allow this method on the requested resource",
         ),
-        ("POST of an object", Method::POST, MAP.to_owned(), JSON, map("a").to_string(), "405 MethodNotAllowed | "),
+        ("POST of an object", Method::POST, MAP.to_owned(), JSON, config_map("a").to_string(), "405 MethodNotAllowed | "),
         ("an unsupported method", Method::TRACE, MAP.to_owned(), JSON, String::new(), "405 MethodNotAllowed | "),
         ("HEAD of a collection", Method::HEAD, MAPS.to_owned(), JSON, String::new(), "405 MethodNotAllowed | "),
         delete("all namespaces", "/api/v1/namespaces".to_owned(), "", "405 MethodNotAllowed | "),
@@ -354,7 +360,7 @@ fn rows() -> Vec<Row> {
         // Updates.
         put(
             "another name",
-            map("b").to_string(),
+            config_map("b").to_string(),
             "400 BadRequest | the name of the object (b) does not match the name on the URL (a)",
         ),
         put(
@@ -364,17 +370,17 @@ fn rows() -> Vec<Row> {
         ),
         put(
             "a namespace mismatch on update",
-            with(map("a"), "/metadata/namespace", "x".into()),
+            with_field(config_map("a"), "/metadata/namespace", "x".into()),
             "400 BadRequest | the namespace of the object (x) does not match the namespace on the request (default)",
         ),
         put(
             "an old version",
-            with(map("a"), "/metadata/resourceVersion", "1".into()),
+            with_field(config_map("a"), "/metadata/resourceVersion", "1".into()),
             "409 Conflict | Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again",
         ),
         put(
             "another UID",
-            with(map("a"), "/metadata/uid", "x".into()),
+            with_field(config_map("a"), "/metadata/uid", "x".into()),
             "409 Conflict | Operation cannot be fulfilled on configmaps \"a\": Precondition failed: UID in precondition: x, UID in object meta: ",
         ),
         (
@@ -382,8 +388,8 @@ fn rows() -> Vec<Row> {
             Method::PUT,
             format!("{DEPLOYMENTS}/web"),
             JSON,
-            with(
-                with(deployment(), "/spec/selector", json!({"matchLabels": {"a": "b"}})).parse().expect("JSON"),
+            with_field(
+                with_field(deployment(), "/spec/selector", json!({"matchLabels": {"a": "b"}})).parse().expect("JSON"),
                 "/spec/template/metadata/labels/a",
                 "b".into(),
             ),
@@ -401,16 +407,16 @@ fn rows() -> Vec<Row> {
         patch("a patch of an unknown type", JSON, "{}", "415 UnsupportedMediaType | "),
         patch("a malformed patch", MERGE, "{", "400 BadRequest | error decoding patch: "),
         patch("a merge patch that is a number", MERGE, "7", "400 BadRequest | "),
-        patch("an unknown JSON patch operation", OPERATIONS, "[{\"op\":\"fly\"}]", "400 BadRequest | "),
+        patch("an unknown JSON patch operation", JSON_PATCH, "[{\"op\":\"fly\"}]", "400 BadRequest | "),
         patch(
             "a test that fails",
-            OPERATIONS,
+            JSON_PATCH,
             "[{\"op\":\"test\",\"path\":\"/data/k\",\"value\":1}]",
             "422 Invalid | the server rejected our request due to an error in our request",
         ),
         patch(
             "the whole object replaced",
-            OPERATIONS,
+            JSON_PATCH,
             "[{\"op\":\"replace\",\"path\":\"\",\"value\":5}]",
             "400 BadRequest | ",
         ),
@@ -464,102 +470,102 @@ fn rows() -> Vec<Row> {
 }
 
 #[tokio::test]
-async fn bad_input_gets_the_answer_that_kubernetes_gives() {
-    let api = furnished().await;
-    let mut wrong = Vec::new();
-    for (what, method, path, kind, body, says) in rows() {
-        let (code, status) = api.send(method, &path, kind, body).await;
+async fn invalid_requests_get_upstream_errors() {
+    let api = seeded_api().await;
+    let mut failures = Vec::new();
+    for (description, method, path, content_type, body, expected) in cases() {
+        let (code, status) = api.send(method, &path, content_type, body).await;
         let text = |field: &str| status[field].as_str().unwrap_or_default().to_owned();
         let line = format!("{code} {} | {}", text("reason"), text("message"));
-        if !line.starts_with(says) {
+        if !line.starts_with(expected) {
             let line: String = line.chars().take(300).collect();
-            wrong.push(format!("{what}:\n  want   {says}\n  got    {line}"));
+            failures.push(format!("{description}:\n  want   {expected}\n  got    {line}"));
         }
         if code >= 400 && (status["kind"] != "Status" || status["code"] != code || status["status"] != "Failure") {
-            wrong.push(format!("{what}: not a Status: {status}"));
+            failures.push(format!("{description}: not a Status: {status}"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]
-async fn what_the_body_leaves_out_the_path_says() {
+async fn kind_and_api_version_default_from_path() {
     let api = Api::new().await;
-    let (code, made) = api.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
-    assert_eq!((code, &made["kind"], &made["apiVersion"]), (201, &json!("ConfigMap"), &json!("v1")), "{made}");
+    let (code, created) = api.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
+    assert_eq!((code, &created["kind"], &created["apiVersion"]), (201, &json!("ConfigMap"), &json!("v1")), "{created}");
 }
 
 #[tokio::test]
-async fn unknown_fields_are_warned_of_unless_they_are_to_be_ignored() {
+async fn unknown_fields_warn_unless_validation_is_ignore() {
     let api = Api::new().await;
     for (validation, warned) in [("", true), ("?fieldValidation=Warn", true), ("?fieldValidation=Ignore", false)] {
-        let body = with(map(&format!("a{}", validation.len())), "/foo", json!(1));
+        let body = with_field(config_map(&format!("a{}", validation.len())), "/foo", json!(1));
         let request = Request::post(format!("{MAPS}{validation}")).header(header::CONTENT_TYPE, JSON);
-        let answer = api.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await;
-        assert_eq!(answer.status(), 201);
-        let warning = answer.headers().get(header::WARNING).map(|value| value.to_str().expect("text").to_owned());
+        let response = api.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await;
+        assert_eq!(response.status(), 201);
+        let warning = response.headers().get(header::WARNING).map(|value| value.to_str().expect("text").to_owned());
         assert_eq!(warning.as_deref(), warned.then_some("299 - \"unknown field \\\"foo\\\"\""));
     }
 }
 
 #[tokio::test]
-async fn duplicate_fields_are_warned_of_unless_they_are_to_be_refused() {
+async fn duplicate_fields_warn_unless_validation_is_strict() {
     let api = Api::new().await;
     let json = r#"{"metadata": {"name": "a"}, "data": {"k": "v", "k": "w"}}"#;
     let yaml = "metadata: {name: b}\ndata:\n  k: v\n  k: w\n";
-    for (kind, body) in [(JSON, json), (YAML, yaml)] {
+    for (content_type, body) in [(JSON, json), (YAML, yaml)] {
         let send = async |validation: &str| {
-            let request = Request::post(format!("{MAPS}{validation}")).header(header::CONTENT_TYPE, kind);
+            let request = Request::post(format!("{MAPS}{validation}")).header(header::CONTENT_TYPE, content_type);
             api.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await
         };
-        assert_eq!(send("?fieldValidation=Strict").await.status(), 400, "{kind}");
-        let answer = send("").await;
-        assert_eq!(answer.status(), 201, "{kind}");
-        let warning = answer.headers().get(header::WARNING).map(|value| value.to_str().expect("text").to_owned());
-        assert_eq!(warning.as_deref(), Some("299 - \"duplicate field \\\"data.k\\\"\""), "{kind}");
-        let made: Value =
-            serde_json::from_slice(&answer.into_body().collect().await.expect("a body").to_bytes()).expect("JSON");
-        assert_eq!(made["data"]["k"], "w", "the last value wins");
+        assert_eq!(send("?fieldValidation=Strict").await.status(), 400, "{content_type}");
+        let response = send("").await;
+        assert_eq!(response.status(), 201, "{content_type}");
+        let warning = response.headers().get(header::WARNING).map(|value| value.to_str().expect("text").to_owned());
+        assert_eq!(warning.as_deref(), Some("299 - \"duplicate field \\\"data.k\\\"\""), "{content_type}");
+        let created: Value =
+            serde_json::from_slice(&response.into_body().collect().await.expect("a body").to_bytes()).expect("JSON");
+        assert_eq!(created["data"]["k"], "w", "the last value wins");
     }
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_large_is_read_to_its_end_before_the_answer() {
+async fn oversized_body_is_drained_up_to_a_limit() {
     let api = Api::new().await;
-    let piece = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[b' '; 1 << 20])));
-    for (pieces, read) in [(5, 5), (1000, 65)] {
-        let taken = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&taken);
-        let body = futures::stream::iter((0..pieces).map(move |_| {
+    let chunk = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[b' '; 1 << 20])));
+    for (chunks, expected_reads) in [(5, 5), (1000, 65)] {
+        let chunks_read = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&chunks_read);
+        let body = futures::stream::iter((0..chunks).map(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
-            piece()
+            chunk()
         }));
         let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
-        let answer =
+        let response =
             api.server.service(Identity::admin()).oneshot(request.expect("a request")).await.expect("a response");
-        assert_eq!((answer.status().as_u16(), taken.load(Ordering::Relaxed)), (413, read));
+        assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (413, expected_reads));
     }
 }
 
 #[tokio::test]
-async fn nobody_gets_a_form_that_is_not_made() {
-    let api = furnished().await;
+async fn unsupported_accept_header_returns_406() {
+    let api = seeded_api().await;
     for (accept, code) in
         [("text/html", 406), ("application/json;as=Poem;v=v1;g=meta.k8s.io", 406), ("text/html,*/*;q=0.1", 200)]
     {
         let request = Request::get(MAP).header(header::ACCEPT, accept).body(Full::default()).expect("a request");
-        let answer = api.raw(Identity::admin(), request).await;
-        assert_eq!(answer.status().as_u16(), code, "{accept}");
+        let response = api.raw(Identity::admin(), request).await;
+        assert_eq!(response.status().as_u16(), code, "{accept}");
     }
 }
 
 #[tokio::test]
-async fn a_forgotten_version_is_expired_for_lists_watches_and_tokens() {
-    let api = furnished().await;
-    api.post(MAPS, &map("b")).await;
+async fn compacted_revision_expires_lists_watches_and_continue_tokens() {
+    let api = seeded_api().await;
+    api.post(MAPS, &config_map("b")).await;
     let (_, page) = api.get(&format!("{MAPS}?limit=1")).await;
     let token = page["metadata"]["continue"].as_str().expect("a token").to_owned();
-    api.post(MAPS, &map("c")).await;
+    api.post(MAPS, &config_map("c")).await;
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
     let (_, event) = api.get(&format!("{MAPS}?watch=1&resourceVersion=1")).await;
     assert_eq!(event["object"]["reason"], "Expired", "a watch reports expiry in its first event: {event}");
@@ -570,10 +576,10 @@ async fn a_forgotten_version_is_expired_for_lists_watches_and_tokens() {
 }
 
 #[tokio::test]
-async fn only_no_and_zero_are_no() {
-    let api = furnished().await;
+async fn watch_parameter_is_false_only_for_false_and_zero() {
+    let api = seeded_api().await;
     for watch in ["watch", "watch=", "watch=true", "watch=yes"] {
-        assert_eq!(api.watched(&format!("{MAPS}?{watch}"), 1).await, ["ADDED a"], "{watch}");
+        assert_eq!(api.watch_events(&format!("{MAPS}?{watch}"), 1).await, ["ADDED a"], "{watch}");
     }
     for watch in ["watch=0", "watch=false", "watch=False"] {
         assert_eq!(api.get(&format!("{MAPS}?{watch}")).await.1["kind"], "ConfigMapList", "{watch}");
@@ -581,59 +587,63 @@ async fn only_no_and_zero_are_no() {
 }
 
 #[tokio::test]
-async fn credentials_of_another_cluster_are_no_credentials() {
+async fn credentials_of_another_cluster_are_rejected() {
     let (api, other) = (Api::new().await, Api::new().await);
-    let tls = api.listening().await;
+    let tls = api.listen().await;
     let foreign = other.pki.admin();
-    assert_eq!(tls.ask(Some(&foreign), None).await, "401", "a certificate of another CA");
+    assert_eq!(tls.list_nodes_status(Some(&foreign), None).await, "401", "a certificate of another CA");
     let account = json!({"metadata": {"name": "default"}});
     other.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
     api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-    let (_, answer) =
+    let (_, response) =
         other.post("/api/v1/namespaces/default/serviceaccounts/default/token", &json!({"spec": {}})).await;
-    let token = answer["status"]["token"].as_str().expect("a token");
-    assert_eq!(tls.ask(None, Some(token)).await, "401", "a token of another cluster");
-    assert_eq!(tls.ask(None, Some("")).await, "403", "an empty token is anonymous");
+    let token = response["status"]["token"].as_str().expect("a token");
+    assert_eq!(tls.list_nodes_status(None, Some(token)).await, "401", "a token of another cluster");
+    assert_eq!(tls.list_nodes_status(None, Some("")).await, "403", "an empty token is anonymous");
     for token in ["a.b.c", "é"] {
-        assert_eq!(tls.ask(None, Some(token)).await, "401", "{token:?}");
+        assert_eq!(tls.list_nodes_status(None, Some(token)).await, "401", "{token:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_that_never_comes_is_a_timeout_that_clients_know() {
-    let api = furnished().await;
+async fn future_resource_version_times_out_as_too_large() {
+    let api = seeded_api().await;
     let (code, status) = api.get(&format!("{MAPS}?resourceVersion=999999")).await;
     assert_eq!((code, &status["reason"]), (504, &json!("Timeout")));
     assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge", "client-go relists on this cause");
 }
 
 #[tokio::test]
-async fn copies_of_copies_do_not_fill_the_memory() {
-    let api = furnished().await;
+async fn json_patch_copy_growth_is_limited() {
+    let api = seeded_api().await;
     let value = json!({"op": "add", "path": "/data/x", "value": {"a": "x".repeat(1000)}});
     let copies = (0..60).map(|n| json!({"op": "copy", "from": "/data/x", "path": format!("/data/x/{n}")}));
     let patch = Value::from(std::iter::once(value).chain(copies).collect::<Vec<_>>());
-    assert_eq!(api.send(Method::PATCH, MAP, OPERATIONS, patch.to_string()).await.0, 422);
+    assert_eq!(api.send(Method::PATCH, MAP, JSON_PATCH, patch.to_string()).await.0, 422);
 }
 
 #[tokio::test]
-async fn a_pod_with_endless_grace_can_be_deleted() {
-    let api = furnished().await;
-    let body = with(
-        with(pod(), "/metadata/name", "q".into()).parse().expect("JSON"),
+async fn pod_with_maximum_grace_period_can_be_deleted() {
+    let api = seeded_api().await;
+    let body = with_field(
+        with_field(pod(), "/metadata/name", "q".into()).parse().expect("JSON"),
         "/spec/terminationGracePeriodSeconds",
         i64::MAX.into(),
     );
     assert_eq!(api.send(Method::POST, PODS, JSON, body).await.0, 201);
-    let (code, marked) = api.delete(&format!("{PODS}/q")).await;
-    assert_eq!((code, marked["metadata"]["deletionTimestamp"].is_string()), (200, true), "{marked}");
+    let (code, terminating) = api.delete(&format!("{PODS}/q")).await;
+    assert_eq!((code, terminating["metadata"]["deletionTimestamp"].is_string()), (200, true), "{terminating}");
     assert_eq!(api.delete(&format!("{PODS}/q?gracePeriodSeconds=5")).await.0, 200, "the grace period can be shortened");
     let watch = Request::get(format!("{PODS}?watch=1&timeoutSeconds={}", i64::MAX)).body(Full::default());
-    assert_eq!(api.raw(Identity::admin(), watch.expect("a request")).await.status(), 200, "a watch with the maximum timeout");
+    assert_eq!(
+        api.raw(Identity::admin(), watch.expect("a request")).await.status(),
+        200,
+        "a watch with the maximum timeout"
+    );
 }
 
 /// Generates edge-case values to substitute for any field.
-fn trouble() -> impl Strategy<Value = Value> {
+fn edge_case_value() -> impl Strategy<Value = Value> {
     prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -652,21 +662,23 @@ fn trouble() -> impl Strategy<Value = Value> {
 }
 
 /// Collects the JSON pointers of `value` and all its descendants.
-fn places(value: &Value, at: &str, found: &mut Vec<String>) {
-    found.push(at.to_owned());
+fn collect_pointers(value: &Value, prefix: &str, pointers: &mut Vec<String>) {
+    pointers.push(prefix.to_owned());
     match value {
         Value::Object(map) => map.iter().for_each(|(key, inner)| {
-            places(inner, &format!("{at}/{}", key.replace('~', "~0").replace('/', "~1")), found);
+            collect_pointers(inner, &format!("{prefix}/{}", key.replace('~', "~0").replace('/', "~1")), pointers);
         }),
         Value::Array(list) => {
-            list.iter().enumerate().for_each(|(index, inner)| places(inner, &format!("{at}/{index}"), found));
+            list.iter()
+                .enumerate()
+                .for_each(|(index, inner)| collect_pointers(inner, &format!("{prefix}/{index}"), pointers));
         }
         _ => {}
     }
 }
 
 /// Returns sample objects with many fields set, each with its collection path and resource name.
-fn specimens() -> Vec<(&'static str, &'static str, Value)> {
+fn sample_objects() -> Vec<(&'static str, &'static str, Value)> {
     let template = json!({"metadata": {"labels": {"app": "web"}, "annotations": {"a": "b"}}, "spec": {
         "restartPolicy": "Always", "terminationGracePeriodSeconds": 30, "nodeName": "n", "activeDeadlineSeconds": 5,
         "tolerations": [{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3}],
@@ -753,8 +765,9 @@ const QUERIES: &[&str] = &[
     "&&==&%",
     "pretty=true",
 ];
-const KINDS: &[&str] = &[JSON, YAML, MERGE, STRATEGIC, OPERATIONS, "", "application/json; charset=utf-8", "\u{7f}x"];
-const TAILS: &[&str] = &[
+const CONTENT_TYPES: &[&str] =
+    &[JSON, YAML, MERGE, STRATEGIC, JSON_PATCH, "", "application/json; charset=utf-8", "\u{7f}x"];
+const PATH_SUFFIXES: &[&str] = &[
     "",
     "/x",
     "/a",
@@ -785,31 +798,31 @@ const ACCEPTS: &[&str] = &[
 
 /// The random choices that make up one request.
 #[derive(Clone, Debug)]
-struct Shot {
-    specimen: prop::sample::Index,
+struct FuzzCase {
+    sample: prop::sample::Index,
     changes: Vec<(prop::sample::Index, Option<Value>)>,
     method: prop::sample::Index,
-    tail: prop::sample::Index,
+    path_suffix: prop::sample::Index,
     query: prop::sample::Index,
-    kind: prop::sample::Index,
+    content_type: prop::sample::Index,
     accept: prop::sample::Index,
     /// Bytes of the body that are overwritten.
     noise: Vec<(prop::sample::Index, u8)>,
     plain: bool,
 }
 
-fn shot() -> impl Strategy<Value = Shot> {
+fn fuzz_case() -> impl Strategy<Value = FuzzCase> {
     let index = any::<prop::sample::Index>;
-    let changes = prop::collection::vec((index(), prop::option::of(trouble())), 0..3);
+    let changes = prop::collection::vec((index(), prop::option::of(edge_case_value())), 0..3);
     let noise = prop_oneof![4 => Just(Vec::new()), 1 => prop::collection::vec((index(), any::<u8>()), 1..4)];
     (index(), changes, index(), index(), index(), index(), index(), noise, any::<bool>()).prop_map(
-        |(specimen, changes, method, tail, query, kind, accept, noise, plain)| Shot {
-            specimen,
+        |(sample, changes, method, path_suffix, query, content_type, accept, noise, plain)| FuzzCase {
+            sample,
             changes,
             method,
-            tail,
+            path_suffix,
             query,
-            kind,
+            content_type,
             accept,
             noise,
             plain,
@@ -817,16 +830,16 @@ fn shot() -> impl Strategy<Value = Shot> {
     )
 }
 
-fn request(shot: &Shot) -> Request<Full<bytes::Bytes>> {
-    let specimens = specimens();
-    let (path, _, object) = &specimens[shot.specimen.index(specimens.len())];
+fn build_request(shot: &FuzzCase) -> Request<Full<bytes::Bytes>> {
+    let samples = sample_objects();
+    let (path, _, object) = &samples[shot.sample.index(samples.len())];
     let mut object = object.clone();
-    for (place, change) in &shot.changes {
-        let mut found = Vec::new();
-        places(&object, "", &mut found);
-        let at = &found[place.index(found.len())];
-        if let Some(place) = object.pointer_mut(at) {
-            *place = change.clone().unwrap_or_else(|| json!({"deeper": [place.take()]}));
+    for (field, change) in &shot.changes {
+        let mut pointers = Vec::new();
+        collect_pointers(&object, "", &mut pointers);
+        let pointer = &pointers[field.index(pointers.len())];
+        if let Some(target) = object.pointer_mut(pointer) {
+            *target = change.clone().unwrap_or_else(|| json!({"deeper": [target.take()]}));
         }
     }
     let mut body = object.to_string().into_bytes();
@@ -836,17 +849,20 @@ fn request(shot: &Shot) -> Request<Full<bytes::Bytes>> {
     }
     let method = METHODS[shot.method.index(METHODS.len())].clone();
     // Half of the cases use a valid path and content type, so that many reach per-kind validation.
-    let (tail, kind) = match (shot.plain, &method) {
+    let (path_suffix, content_type) = match (shot.plain, &method) {
         (true, &Method::POST) => ("", JSON),
-        (true, &Method::PATCH) => ("/x", [MERGE, STRATEGIC][shot.kind.index(2)]),
+        (true, &Method::PATCH) => ("/x", [MERGE, STRATEGIC][shot.content_type.index(2)]),
         (true, _) => ("/x", JSON),
-        (false, _) => (TAILS[shot.tail.index(TAILS.len())], KINDS[shot.kind.index(KINDS.len())]),
+        (false, _) => (
+            PATH_SUFFIXES[shot.path_suffix.index(PATH_SUFFIXES.len())],
+            CONTENT_TYPES[shot.content_type.index(CONTENT_TYPES.len())],
+        ),
     };
     let query = QUERIES[shot.query.index(QUERIES.len())];
-    let join = if tail.contains('?') { '&' } else { '?' };
-    let mut request = Request::builder().method(method).uri(format!("{path}{tail}{join}{query}"));
-    if let Ok(kind) = http::HeaderValue::from_bytes(kind.as_bytes()) {
-        request = request.header(header::CONTENT_TYPE, kind);
+    let join = if path_suffix.contains('?') { '&' } else { '?' };
+    let mut request = Request::builder().method(method).uri(format!("{path}{path_suffix}{join}{query}"));
+    if let Ok(content_type) = http::HeaderValue::from_bytes(content_type.as_bytes()) {
+        request = request.header(header::CONTENT_TYPE, content_type);
     }
     request = request.header(header::ACCEPT, ACCEPTS[shot.accept.index(ACCEPTS.len())]);
     request.body(Full::new(body.into())).expect("a request")
@@ -857,25 +873,25 @@ proptest! {
 
     /// A panic would produce a 500 response.
     #[test]
-    fn no_request_is_answered_as_the_servers_fault(shots in prop::collection::vec(shot(), 60)) {
+    fn no_request_causes_an_internal_error(cases in prop::collection::vec(fuzz_case(), 60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
         runtime.block_on(async {
-            let api = furnished().await;
-            for shot in &shots {
-                let request = request(shot);
-                let what = format!("{} {}", request.method(), request.uri());
-                let answer = api.raw(Identity::admin(), request).await;
-                let code = answer.status().as_u16();
-                let body = answer.into_body();
+            let api = seeded_api().await;
+            for case in &cases {
+                let request = build_request(case);
+                let description = format!("{} {}", request.method(), request.uri());
+                let response = api.raw(Identity::admin(), request).await;
+                let code = response.status().as_u16();
+                let body = response.into_body();
                 // The timeout ends watches; other bodies are read to completion.
                 let bytes = tokio::time::timeout(std::time::Duration::from_secs(1), body.collect()).await;
                 let text = bytes.ok().and_then(Result::ok).map(|all| String::from_utf8_lossy(&all.to_bytes()).into_owned());
                 // A proxy backend may be unavailable.
-                let fine = code < 500 || (code == 503 && what.contains("/proxy"));
-                prop_assert!(fine, "{what}: {code} {}", text.unwrap_or_default());
+                let acceptable = code < 500 || (code == 503 && description.contains("/proxy"));
+                prop_assert!(acceptable, "{description}: {code} {}", text.unwrap_or_default());
             }
             // Every accepted object can be read back.
-            for (path, ..) in specimens() {
+            for (path, ..) in sample_objects() {
                 for accept in ACCEPTS {
                     let request = Request::get(path).header(header::ACCEPT, *accept).body(Full::default()).expect("a request");
                     let code = api.raw(Identity::admin(), request).await.status().as_u16();
@@ -888,66 +904,66 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_is_read_for_those_who_may_send_it_and_not_for_ever() {
+async fn body_is_read_after_authorization_and_with_a_timeout() {
     let api = Api::new().await;
-    for (user, code, most) in [(Identity::anonymous(), 403, 2), (Identity::admin(), 504, 61)] {
+    for (user, code, max_secs) in [(Identity::anonymous(), 403, 2), (Identity::admin(), 504, 61)] {
         let start = tokio::time::Instant::now();
         let body = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
         let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
-        let answer = api.server.service(user).oneshot(request.expect("a request")).await.expect("a response");
-        assert_eq!(answer.status().as_u16(), code);
-        assert!(start.elapsed().as_secs() < most, "{code} after {:?}", start.elapsed());
+        let response = api.server.service(user).oneshot(request.expect("a request")).await.expect("a response");
+        assert_eq!(response.status().as_u16(), code);
+        assert!(start.elapsed().as_secs() < max_secs, "{code} after {:?}", start.elapsed());
     }
 }
 
 #[tokio::test]
-async fn little_is_read_of_a_body_that_nobody_wants() {
+async fn body_of_forbidden_request_is_drained_up_to_a_small_limit() {
     let api = Api::new().await;
-    let taken = Arc::new(AtomicUsize::new(0));
-    let count = Arc::clone(&taken);
+    let chunks_read = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&chunks_read);
     let body = futures::stream::iter((0..1000).map(move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[b' '; 1 << 16])))
     }));
     let request = Request::post(MAPS).header(header::CONTENT_TYPE, JSON).body(StreamBody::new(body));
     let service = api.server.service(Identity::anonymous());
-    let answer = service.oneshot(request.expect("a request")).await.expect("a response");
-    assert_eq!((answer.status().as_u16(), taken.load(Ordering::Relaxed)), (403, 5));
+    let response = service.oneshot(request.expect("a request")).await.expect("a response");
+    assert_eq!((response.status().as_u16(), chunks_read.load(Ordering::Relaxed)), (403, 5));
 }
 
 #[tokio::test]
-async fn many_small_patches_do_not_make_a_giant() {
+async fn patches_cannot_exceed_the_object_size_limit() {
     let api = Api::new().await;
     let path = "/api/v1/namespaces/default/events/e";
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}});
     assert_eq!(api.post("/api/v1/namespaces/default/events", &event).await.0, 201);
     let mut codes = Vec::new();
-    for part in 0..4 {
-        let patch = json!({"metadata": {"labels": null}, "message": "x".repeat((1 + part) * 500_000)}).to_string();
+    for step in 0..4 {
+        let patch = json!({"metadata": {"labels": null}, "message": "x".repeat((1 + step) * 500_000)}).to_string();
         codes.push(api.send(Method::PATCH, path, "application/merge-patch+json", patch).await.0);
     }
     assert_eq!(codes, [200, 200, 200, 413]);
     let patch = json!({"message": "x".repeat(2_000_000)}).to_string();
-    let (code, answer) =
+    let (code, response) =
         api.send(Method::PATCH, &format!("{path}?dryRun=All"), "application/merge-patch+json", patch).await;
-    assert_eq!((code, &answer["reason"]), (413, &json!("RequestEntityTooLarge")), "{answer}");
+    assert_eq!((code, &response["reason"]), (413, &json!("RequestEntityTooLarge")), "{response}");
     assert_eq!(api.get(path).await.1["message"].as_str().map(str::len), Some(1_500_000), "the object is unchanged");
     assert_eq!(api.delete(path).await.0, 200);
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_text_and_a_hundred_thousand_keys_get_short_refusals() {
-    let api = furnished().await;
-    let keys = |mark: &str| (0..100_000).map(|number| (format!("{mark}{number}"), "")).collect::<Value>();
+async fn errors_for_invalid_utf8_and_huge_maps_are_bounded() {
+    let api = seeded_api().await;
+    let keys = |prefix: &str| (0..100_000).map(|number| (format!("{prefix}{number}"), "")).collect::<Value>();
     let strict = format!("{MAPS}?fieldValidation=Strict");
     for (body, expected) in [
         (b"{\"metadata\": {\"name\": \"\xff\xfe\"}}".to_vec(), 400),
-        (with(map("b"), "/metadata", keys("unknown")).into_bytes(), 400),
-        (with(map("b"), "/data", keys("?")).into_bytes(), 422),
-        (with(map("b"), "/data", keys("key")).into_bytes(), 413),
+        (with_field(config_map("b"), "/metadata", keys("unknown")).into_bytes(), 400),
+        (with_field(config_map("b"), "/data", keys("?")).into_bytes(), 422),
+        (with_field(config_map("b"), "/data", keys("key")).into_bytes(), 413),
     ] {
-        let (code, answer) = api.send(Method::POST, &strict, JSON, body).await;
-        let answer = answer.to_string();
-        assert!(code == expected && answer.len() < 1 << 20, "{code}, {} bytes: {answer:.300}", answer.len());
+        let (code, response) = api.send(Method::POST, &strict, JSON, body).await;
+        let response = response.to_string();
+        assert!(code == expected && response.len() < 1 << 20, "{code}, {} bytes: {response:.300}", response.len());
     }
 }

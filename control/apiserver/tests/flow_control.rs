@@ -22,9 +22,9 @@ async fn uid(api: &Api, path: &str) -> Value {
 }
 
 /// Polls until `condition` returns true.
-async fn eventually(mut look: impl AsyncFnMut() -> bool) {
+async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
     for _ in 0..500 {
-        if look().await {
+        if condition().await {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -33,35 +33,40 @@ async fn eventually(mut look: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn an_answer_says_which_schema_and_level_its_request_had_and_changes_hold_at_once() {
+async fn response_names_flow_schema_and_priority_level_and_changes_take_effect() {
     let api = Api::new().await;
     let ann = || Identity::new("ann", &[]);
-    let header =
-        |answer: &Response<corten_apiserver::Body>, name: &str| json!(answer.headers()[name].to_str().expect("text"));
-    let answer = get_as(&api, ann(), "/api/v1/pods").await;
-    assert_eq!(answer.status(), 403);
-    assert_eq!(header(&answer, "x-kubernetes-pf-flowschema-uid"), uid(&api, "flowschemas/global-default").await);
+    let header = |response: &Response<corten_apiserver::Body>, name: &str| {
+        json!(response.headers()[name].to_str().expect("text"))
+    };
+    let response = get_as(&api, ann(), "/api/v1/pods").await;
+    assert_eq!(response.status(), 403);
+    assert_eq!(header(&response, "x-kubernetes-pf-flowschema-uid"), uid(&api, "flowschemas/global-default").await);
     let level = uid(&api, "prioritylevelconfigurations/global-default").await;
-    assert_eq!(header(&answer, "x-kubernetes-pf-prioritylevel-uid"), level);
+    assert_eq!(header(&response, "x-kubernetes-pf-prioritylevel-uid"), level);
 
     // A priority level that rejects every request, for the user `ann`.
     let limited = json!({"nominalConcurrencyShares": 0, "limitResponse": {"type": "Reject"}});
     let level = json!({"metadata": {"name": "closed"}, "spec": {"type": "Limited", "limited": limited}});
-    let (code, answer) = api.post(&format!("{GROUP}/prioritylevelconfigurations"), &level).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post(&format!("{GROUP}/prioritylevelconfigurations"), &level).await;
+    assert_eq!(code, 201, "{response}");
     let rules = json!([{
         "subjects": [{"kind": "User", "user": {"name": "ann"}}],
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"]}],
     }]);
     let spec = json!({"priorityLevelConfiguration": {"name": "closed"}, "matchingPrecedence": 10, "rules": rules});
-    let (code, answer) =
+    let (code, response) =
         api.post(&format!("{GROUP}/flowschemas"), &json!({"metadata": {"name": "ann"}, "spec": spec})).await;
-    assert_eq!(code, 201, "{answer}");
+    assert_eq!(code, 201, "{response}");
     eventually(async || get_as(&api, ann(), "/api/v1/pods").await.status() == 429).await;
-    let answer = get_as(&api, ann(), "/api/v1/pods").await;
-    assert_eq!(answer.headers()["retry-after"], "1");
-    assert_eq!(header(&answer, "x-kubernetes-pf-flowschema-uid"), uid(&api, "flowschemas/ann").await);
-    assert_eq!(get_as(&api, Identity::new("bob", &[]), "/api/v1/pods").await.status(), 403, "other users are not throttled");
+    let response = get_as(&api, ann(), "/api/v1/pods").await;
+    assert_eq!(response.headers()["retry-after"], "1");
+    assert_eq!(header(&response, "x-kubernetes-pf-flowschema-uid"), uid(&api, "flowschemas/ann").await);
+    assert_eq!(
+        get_as(&api, Identity::new("bob", &[]), "/api/v1/pods").await.status(),
+        403,
+        "other users are not throttled"
+    );
     assert_eq!(get_as(&api, ann(), "/healthz").await.status(), 200, "probes are exempt");
     let metrics = get_as(&api, Identity::admin(), "/metrics").await.into_body().collect().await.expect("a body");
     let metrics = String::from_utf8_lossy(&metrics.to_bytes()).into_owned();
@@ -70,24 +75,27 @@ async fn an_answer_says_which_schema_and_level_its_request_had_and_changes_hold_
 }
 
 #[tokio::test]
-async fn what_every_cluster_has_is_restored_and_what_is_somebodys_own_is_left_alone() {
+async fn default_flow_schemas_are_restored_unless_autoupdate_is_off() {
     let api = Api::new().await;
     let merge = "application/merge-patch+json";
     let precedence = async |name: &str| {
         api.get(&format!("{GROUP}/flowschemas/{name}")).await.1["spec"]["matchingPrecedence"].clone()
     };
     let change = async |name: &str, patch: Value| {
-        let (code, answer) =
+        let (code, response) =
             api.send(Method::PATCH, &format!("{GROUP}/flowschemas/{name}"), merge, patch.to_string()).await;
-        assert_eq!(code, 200, "{answer}");
+        assert_eq!(code, 200, "{response}");
     };
     api.delete(&format!("{GROUP}/flowschemas/global-default")).await;
     change("service-accounts", json!({"spec": {"matchingPrecedence": 8000}})).await;
-    let own = json!({"metadata": {"annotations": {"apf.kubernetes.io/autoupdate-spec": "false"}}, "spec": {"matchingPrecedence": 700}});
-    change("kube-scheduler", own).await;
+    let opt_out = json!({"metadata": {"annotations": {"apf.kubernetes.io/autoupdate-spec": "false"}}, "spec": {"matchingPrecedence": 700}});
+    change("kube-scheduler", opt_out).await;
     eventually(async || precedence("global-default").await == 9900 && precedence("service-accounts").await == 9000)
         .await;
     assert_eq!(precedence("kube-scheduler").await, 700);
-    let again = Api::with(Some((api.store.clone(), api.pki.clone())), NoNodes).await;
-    assert_eq!(again.get(&format!("{GROUP}/flowschemas/kube-scheduler")).await.1["spec"]["matchingPrecedence"], 700);
+    let restarted = Api::with(Some((api.store.clone(), api.pki.clone())), NoNodes).await;
+    assert_eq!(
+        restarted.get(&format!("{GROUP}/flowschemas/kube-scheduler")).await.1["spec"]["matchingPrecedence"],
+        700
+    );
 }

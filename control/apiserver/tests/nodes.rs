@@ -14,49 +14,49 @@ const MERGE: &str = "application/merge-patch+json";
 
 /// Sends a request as `node` and returns the status code and message.
 async fn send(api: &Api, node: &str, method: Method, path: &str, body: &Value) -> String {
-    let kind = if method == Method::PATCH { MERGE } else { "application/json" };
-    let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, kind);
+    let content_type = if method == Method::PATCH { MERGE } else { "application/json" };
+    let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, content_type);
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let request = request.body(Full::new(body.into())).expect("a request");
-    let answer = api.raw(Identity::node(node), request).await;
-    let code = answer.status().as_u16();
+    let response = api.raw(Identity::node(node), request).await;
+    let code = response.status().as_u16();
     if code == 200 && path.contains("watch=true") {
         return "200 watched".to_owned();
     }
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
-    let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let message = answer["message"].as_str().unwrap_or_default();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+    let response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let message = response["message"].as_str().unwrap_or_default();
     // Keep only the reason at the end of the message; the prefix is boilerplate.
-    let why = message.split_once("is forbidden: ").map_or(message, |(_, why)| why);
-    let why = why.rsplit_once(": ").map_or(why, |(_, why)| if why.is_empty() { "" } else { why });
-    format!("{code} {why}")
+    let reason = message.split_once("is forbidden: ").map_or(message, |(_, reason)| reason);
+    let reason = reason.rsplit_once(": ").map_or(reason, |(_, reason)| if reason.is_empty() { "" } else { reason });
+    format!("{code} {reason}")
 }
 
 async fn get(api: &Api, node: &str, path: &str) -> String {
     send(api, node, Method::GET, path, &Value::Null).await
 }
 
-async fn made(api: &Api, path: &str, object: &Value) -> Value {
-    let (code, answer) = api.post(path, object).await;
-    assert_eq!(code, 201, "{path}: {answer}");
-    answer
+async fn create(api: &Api, path: &str, object: &Value) -> Value {
+    let (code, response) = api.post(path, object).await;
+    assert_eq!(code, 201, "{path}: {response}");
+    response
 }
 
 /// Creates a pod `p` on node `n`, the objects that it references, and some that it does not.
-async fn furnished() -> Api {
+async fn seeded_api() -> Api {
     let api = Api::new().await;
     let namespace = "/api/v1/namespaces/default";
-    made(&api, &format!("{namespace}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
+    create(&api, &format!("{namespace}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
     for name in ["used", "other", "of-volume"] {
-        made(&api, &format!("{namespace}/secrets"), &json!({"metadata": {"name": name}})).await;
-        made(&api, &format!("{namespace}/configmaps"), &json!({"metadata": {"name": name}})).await;
+        create(&api, &format!("{namespace}/secrets"), &json!({"metadata": {"name": name}})).await;
+        create(&api, &format!("{namespace}/configmaps"), &json!({"metadata": {"name": name}})).await;
     }
     for (claim, volume) in [("used", "v"), ("other", "w")] {
         let claim = json!({"metadata": {"name": claim}, "spec": {
             "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
             "volumeName": volume, "storageClassName": "",
         }});
-        made(&api, &format!("{namespace}/persistentvolumeclaims"), &claim).await;
+        create(&api, &format!("{namespace}/persistentvolumeclaims"), &claim).await;
         let volume = json!({"metadata": {"name": volume}, "spec": {
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
             "claimRef": {"namespace": "default", "name": claim["metadata"]["name"]},
@@ -64,11 +64,11 @@ async fn furnished() -> Api {
                 "nodePublishSecretRef": {"name": "of-volume", "namespace": "default"}},
         }});
         if volume["metadata"]["name"] == "v" {
-            made(&api, "/api/v1/persistentvolumes", &volume).await;
+            create(&api, "/api/v1/persistentvolumes", &volume).await;
         } else {
             let mut volume = volume;
             volume["spec"]["csi"]["nodePublishSecretRef"]["name"] = "other".into();
-            made(&api, "/api/v1/persistentvolumes", &volume).await;
+            create(&api, "/api/v1/persistentvolumes", &volume).await;
         }
     }
     let pod = json!({"metadata": {"name": "p", "labels": {"app": "a"}}, "spec": {"nodeName": "n", "volumes": [
@@ -76,16 +76,16 @@ async fn furnished() -> Api {
         {"name": "b", "configMap": {"name": "used"}},
         {"name": "c", "persistentVolumeClaim": {"claimName": "used"}},
     ], "containers": [{"name": "c", "image": "x"}]}});
-    made(&api, PODS, &pod).await;
+    create(&api, PODS, &pod).await;
     for node in ["n", "m"] {
-        made(&api, "/api/v1/nodes", &json!({"metadata": {"name": node}})).await;
+        create(&api, "/api/v1/nodes", &json!({"metadata": {"name": node}})).await;
     }
     api
 }
 
 #[tokio::test]
-async fn a_node_reads_what_its_pods_use() {
-    let api = furnished().await;
+async fn node_reads_only_objects_referenced_by_its_pods() {
+    let api = seeded_api().await;
     let namespace = "/api/v1/namespaces/default";
     let paths = [
         format!("{namespace}/secrets/used"),
@@ -143,27 +143,27 @@ async fn a_node_reads_what_its_pods_use() {
 }
 
 #[tokio::test]
-async fn a_claim_that_names_the_volume_of_another_gives_nothing() {
-    let api = furnished().await;
-    made(&api, "/api/v1/namespaces", &json!({"metadata": {"name": "else"}})).await;
-    made(&api, "/api/v1/namespaces/else/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
+async fn claim_naming_another_claims_volume_grants_no_access() {
+    let api = seeded_api().await;
+    create(&api, "/api/v1/namespaces", &json!({"metadata": {"name": "else"}})).await;
+    create(&api, "/api/v1/namespaces/else/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
     let mut lines = Vec::new();
     // The volume `w` is bound to `other` in `default`.
     for (namespace, claim) in [("default", "thief"), ("else", "other"), ("default", "other")] {
-        let of = format!("/api/v1/namespaces/{namespace}");
+        let namespace_path = format!("/api/v1/namespaces/{namespace}");
         if (namespace, claim) != ("default", "other") {
             let claim = json!({"metadata": {"name": claim}, "spec": {
                 "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
                 "volumeName": "w", "storageClassName": "",
             }});
-            made(&api, &format!("{of}/persistentvolumeclaims"), &claim).await;
+            create(&api, &format!("{namespace_path}/persistentvolumeclaims"), &claim).await;
         }
         let pod = json!({"metadata": {"name": claim}, "spec": {"nodeName": "n",
             "volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": claim}}],
             "containers": [{"name": "c", "image": "x"}]}});
-        made(&api, &format!("{of}/pods"), &pod).await;
+        create(&api, &format!("{namespace_path}/pods"), &pod).await;
         for path in [
-            format!("{of}/persistentvolumeclaims/{claim}"),
+            format!("{namespace_path}/persistentvolumeclaims/{claim}"),
             "/api/v1/persistentvolumes/w".to_owned(),
             "/api/v1/namespaces/default/secrets/other".to_owned(),
         ] {
@@ -184,14 +184,14 @@ async fn a_claim_that_names_the_volume_of_another_gives_nothing() {
 }
 
 #[tokio::test]
-async fn a_node_lets_go_of_the_volumes_that_it_keeps() {
+async fn node_may_remove_only_the_local_path_finalizer_from_its_volumes() {
     const PROTECTION: &str = "kubernetes.io/pv-protection";
-    let api = furnished().await;
+    let api = seeded_api().await;
     let volumes = "/api/v1/persistentvolumes";
     let volume = json!({"metadata": {"name": "kept", "labels": {"corten.dev/node": "n"},
         "finalizers": ["corten.dev/local-path", "example.com/hold"]}, "spec": {
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"}}});
-    made(&api, volumes, &volume).await;
+    create(&api, volumes, &volume).await;
     let path = format!("{volumes}/kept");
     let finalizers = |list: &[&str]| json!({"metadata": {"finalizers": list}});
     let mut lines = Vec::new();
@@ -205,14 +205,14 @@ async fn a_node_lets_go_of_the_volumes_that_it_keeps() {
     ] {
         lines.push(format!("{path} {}", get(&api, "n", &path).await));
     }
-    for (who, body) in [
+    for (node, body) in [
         ("m", finalizers(&["example.com/hold", PROTECTION])),
         ("n", finalizers(&["corten.dev/local-path", PROTECTION])),
         ("n", finalizers(&[])),
         ("n", json!({"metadata": {"finalizers": ["example.com/hold", PROTECTION], "labels": {"a": "b"}}})),
         ("n", finalizers(&["example.com/hold", PROTECTION])),
     ] {
-        lines.push(format!("{who}: {body} {}", send(&api, who, Method::PATCH, &path, &body).await));
+        lines.push(format!("{node}: {body} {}", send(&api, node, Method::PATCH, &path, &body).await));
     }
     expect_test::expect![[r#"
         /api/v1/persistentvolumes?labelSelector=corten.dev/node%3Dn 200 
@@ -222,15 +222,15 @@ async fn a_node_lets_go_of_the_volumes_that_it_keeps() {
         /api/v1/persistentvolumes?labelSelector=corten.dev/node%3Dm 403 can only get individual resources of this type
         /api/v1/persistentvolumes?labelSelector=corten.dev/node 403 can only get individual resources of this type
         m: {"metadata":{"finalizers":["example.com/hold","kubernetes.io/pv-protection"]}} 403 no relationship found between node 'm' and this object
-        n: {"metadata":{"finalizers":["corten.dev/local-path","kubernetes.io/pv-protection"]}} 403 node "n" may only let go of the volume's finalizer "corten.dev/local-path"
-        n: {"metadata":{"finalizers":[]}} 403 node "n" may only let go of the volume's finalizer "corten.dev/local-path"
-        n: {"metadata":{"finalizers":["example.com/hold","kubernetes.io/pv-protection"],"labels":{"a":"b"}}} 403 node "n" may only let go of the volume's finalizer "corten.dev/local-path"
+        n: {"metadata":{"finalizers":["corten.dev/local-path","kubernetes.io/pv-protection"]}} 403 node "n" may only remove the volume's finalizer "corten.dev/local-path"
+        n: {"metadata":{"finalizers":[]}} 403 node "n" may only remove the volume's finalizer "corten.dev/local-path"
+        n: {"metadata":{"finalizers":["example.com/hold","kubernetes.io/pv-protection"],"labels":{"a":"b"}}} 403 node "n" may only remove the volume's finalizer "corten.dev/local-path"
         n: {"metadata":{"finalizers":["example.com/hold","kubernetes.io/pv-protection"]}} 200 "#]].assert_eq(&lines.join("\n"));
 }
 
 #[tokio::test]
-async fn a_node_sees_itself_and_its_own_pods() {
-    let api = furnished().await;
+async fn node_reads_only_its_node_lease_and_pods() {
+    let api = seeded_api().await;
     let mut lines = Vec::new();
     for path in [
         "/api/v1/nodes/n",
@@ -284,8 +284,8 @@ async fn a_node_sees_itself_and_its_own_pods() {
 }
 
 #[tokio::test]
-async fn a_node_writes_its_own_objects() {
-    let api = furnished().await;
+async fn node_writes_only_its_objects() {
+    let api = seeded_api().await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let lease = |name: &str| json!({"metadata": {"name": name}, "spec": {"holderIdentity": name}});
     let labels = |labels: Value| json!({"metadata": {"labels": labels}});
@@ -298,7 +298,7 @@ async fn a_node_writes_its_own_objects() {
         "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}}})
     };
     let mut lines = Vec::new();
-    for (who, method, path, body) in [
+    for (node, method, path, body) in [
         ("n", &post, leases, lease("n")),
         ("n", &post, leases, lease("x")),
         ("n", &patch, &format!("{leases}/n"), lease("n")),
@@ -335,7 +335,7 @@ async fn a_node_writes_its_own_objects() {
         ("n", &post, &format!("{PODS}/p/eviction"), json!({"metadata": {"name": "p"}})),
         ("n", &delete, &format!("{PODS}/p"), json!({"gracePeriodSeconds": 0})),
     ] {
-        lines.push(format!("{who}: {method} {path} {body} {}", send(&api, who, method.clone(), path, &body).await));
+        lines.push(format!("{node}: {method} {path} {body} {}", send(&api, node, method.clone(), path, &body).await));
     }
     expect_test::expect![[r#"
         n: POST /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases {"metadata":{"name":"n"},"spec":{"holderIdentity":"n"}} 201 
@@ -371,8 +371,8 @@ async fn a_node_writes_its_own_objects() {
 }
 
 #[tokio::test]
-async fn a_node_makes_pods_known_that_have_no_rights() {
-    let api = furnished().await;
+async fn node_creates_only_mirror_pods_without_references() {
+    let api = seeded_api().await;
     let (_, node) = api.get("/api/v1/nodes/n").await;
     let uid = node["metadata"]["uid"].as_str().expect("a uid");
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": uid, "controller": true});
@@ -388,8 +388,8 @@ async fn a_node_makes_pods_known_that_have_no_rights() {
         pod["spec"]["volumes"] = json!([volume]);
         pod
     };
-    let mut accounted = pod.clone();
-    accounted["spec"]["serviceAccountName"] = "default".into();
+    let mut with_service_account = pod.clone();
+    with_service_account["spec"]["serviceAccountName"] = "default".into();
     let mut lines = Vec::new();
     for pod in [
         with("/metadata/annotations", json!({})),
@@ -398,7 +398,7 @@ async fn a_node_makes_pods_known_that_have_no_rights() {
         with("/metadata/ownerReferences/0/name", json!("m")),
         with("/metadata/ownerReferences/0/controller", json!(false)),
         with("/metadata/ownerReferences/0/uid", json!("other")),
-        accounted,
+        with_service_account,
         mounting(json!({"name": "v", "secret": {"secretName": "other"}})),
         mounting(json!({"name": "v", "configMap": {"name": "other"}})),
         mounting(json!({"name": "v", "persistentVolumeClaim": {"claimName": "other"}})),
@@ -427,29 +427,29 @@ async fn a_node_makes_pods_known_that_have_no_rights() {
         "no ServiceAccount or token volume is injected"
     );
     // An administrator may create a mirror pod with such references, but they grant its node no access.
-    let admins = mounting(json!({"name": "v", "configMap": {"name": "other"}}));
+    let admin_pod = mounting(json!({"name": "v", "configMap": {"name": "other"}}));
     api.delete(&format!("{PODS}/static-n?gracePeriodSeconds=0")).await;
-    made(&api, PODS, &admins).await;
+    create(&api, PODS, &admin_pod).await;
     let other = get(&api, "n", "/api/v1/namespaces/default/configmaps/other").await;
     assert_eq!(other, "403 no relationship found between node 'n' and this object");
 }
 
 #[tokio::test]
-async fn who_says_he_is_a_node_must_say_which() {
-    let api = furnished().await;
-    let ask = async |user: Identity| {
+async fn node_identity_requires_group_and_node_name() {
+    let api = seeded_api().await;
+    let list_services = async |user: Identity| {
         let request = Request::get("/api/v1/services").body(Full::default()).expect("a request");
-        let answer = api.raw(user, request).await;
-        let code = answer.status().as_u16();
-        let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
-        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        format!("{code} {}", answer["message"].as_str().unwrap_or_default())
+        let response = api.raw(user, request).await;
+        let code = response.status().as_u16();
+        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+        let response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        format!("{code} {}", response["message"].as_str().unwrap_or_default())
     };
     let lines = [
-        ask(Identity::node("n")).await,
-        ask(Identity::node("")).await,
-        ask(Identity::new("system:node:n", &[])).await,
-        ask(Identity::new("ann", &["system:nodes"])).await,
+        list_services(Identity::node("n")).await,
+        list_services(Identity::node("")).await,
+        list_services(Identity::new("system:node:n", &[])).await,
+        list_services(Identity::new("ann", &["system:nodes"])).await,
     ];
     expect_test::expect![[r#"
         200 
@@ -459,16 +459,16 @@ async fn who_says_he_is_a_node_must_say_which() {
 }
 
 #[tokio::test]
-async fn nodes_of_an_older_cluster_lose_what_they_had() {
+async fn startup_removes_nodes_group_from_system_node_binding() {
     let api = Api::new().await;
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:node";
     let nodes = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:nodes"});
     let ann = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ann"});
     let patch = json!({"subjects": [nodes, ann]}).to_string();
     assert_eq!(api.send(Method::PATCH, path, MERGE, patch).await.0, 200);
-    let again = Api::with(Some((api.store.clone(), std::sync::Arc::clone(&api.pki))), common::NoNodes).await;
-    assert_eq!(again.get(path).await.1["subjects"], json!([ann]));
-    let revision = again.store.snapshot().revision();
+    let restarted = Api::with(Some((api.store.clone(), std::sync::Arc::clone(&api.pki))), common::NoNodes).await;
+    assert_eq!(restarted.get(path).await.1["subjects"], json!([ann]));
+    let revision = restarted.store.snapshot().revision();
     let third = Api::with(Some((api.store.clone(), std::sync::Arc::clone(&api.pki))), common::NoNodes).await;
     assert_eq!(third.store.snapshot().revision(), revision, "a second restart writes nothing");
 }

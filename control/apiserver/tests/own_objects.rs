@@ -15,7 +15,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn what_the_api_server_is_stands_in_objects() {
+async fn bootstrap_objects_are_created_at_startup() {
     let api = Api::new().await;
     let (_, services) = api.get("/apis/apiregistration.k8s.io/v1/apiservices").await;
     let found = names(&services);
@@ -36,55 +36,55 @@ async fn what_the_api_server_is_stands_in_objects() {
 }
 
 #[tokio::test]
-async fn parts_of_a_pod_have_paths_of_their_own() {
+async fn pod_resize_and_ephemeral_containers_use_subresources() {
     let api = Api::new().await;
     let account = json!({"metadata": {"name": "default"}});
-    let (code, answer) = api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-    assert!(code == 201 || code == 409, "{answer}");
+    let (code, response) = api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    assert!(code == 201 || code == 409, "{response}");
     let resources = json!({"requests": {"cpu": "1"}});
     let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c", "image": "i", "resources": resources}]}});
-    let (code, answer) = api.post("/api/v1/namespaces/default/pods", &pod).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post("/api/v1/namespaces/default/pods", &pod).await;
+    assert_eq!(code, 201, "{response}");
     let path = "/api/v1/namespaces/default/pods/a";
     let patch = r#"{"spec":{"containers":[{"name":"c","resources":{"requests":{"cpu":"2"}}}]}}"#;
-    let kind = "application/strategic-merge-patch+json";
-    let (code, answer) = api.send(Method::PATCH, path, kind, patch).await;
-    assert_eq!(code, 422, "{answer}");
-    let (code, answer) = api.send(Method::PATCH, &format!("{path}/resize"), kind, patch).await;
+    let content_type = "application/strategic-merge-patch+json";
+    let (code, response) = api.send(Method::PATCH, path, content_type, patch).await;
+    assert_eq!(code, 422, "{response}");
+    let (code, response) = api.send(Method::PATCH, &format!("{path}/resize"), content_type, patch).await;
     assert_eq!(
-        (code, &answer["spec"]["containers"][0]["resources"]["requests"]["cpu"]),
+        (code, &response["spec"]["containers"][0]["resources"]["requests"]["cpu"]),
         (200, &json!("2")),
-        "{answer}"
+        "{response}"
     );
     let patch = r#"{"spec":{"ephemeralContainers":[{"name":"debug","image":"sh"}]}}"#;
-    let (code, answer) = api.send(Method::PATCH, &format!("{path}/ephemeralcontainers"), kind, patch).await;
-    assert_eq!((code, &answer["spec"]["ephemeralContainers"][0]["name"]), (200, &json!("debug")), "{answer}");
+    let (code, response) = api.send(Method::PATCH, &format!("{path}/ephemeralcontainers"), content_type, patch).await;
+    assert_eq!((code, &response["spec"]["ephemeralContainers"][0]["name"]), (200, &json!("debug")), "{response}");
 }
 
 #[tokio::test]
-async fn a_request_for_a_certificate_is_approved_at_its_path() {
+async fn csr_is_approved_only_through_approval_subresource() {
     let api = Api::new().await;
     let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let pem = include_bytes!("../../kinds/src/tests/request.pem");
-    let request = json!(encoded(pem));
+    let request = json!(base64_value(pem));
     let csr = json!({"metadata": {"name": "a"}, "spec": {"request": request, "signerName": "example.com/s", "usages": ["client auth"]}});
-    let (code, made) = api.post(path, &csr).await;
-    assert_eq!((code, &made["spec"]["username"]), (201, &json!("kubernetes-admin")), "{made}");
-    let mut approved = made.clone();
+    let (code, created) = api.post(path, &csr).await;
+    assert_eq!((code, &created["spec"]["username"]), (201, &json!("kubernetes-admin")), "{created}");
+    let mut approved = created.clone();
     approved["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "r", "message": "m"}]});
-    let (code, answer) = api.send(Method::PUT, &format!("{path}/a/status"), JSON, approved.to_string()).await;
-    assert_eq!(code, 422, "{answer}");
-    let (code, answer) = api.send(Method::PUT, &format!("{path}/a/approval"), JSON, approved.to_string()).await;
-    assert_eq!((code, &answer["status"]["conditions"][0]["type"]), (200, &json!("Approved")), "{answer}");
+    let (code, response) = api.send(Method::PUT, &format!("{path}/a/status"), JSON, approved.to_string()).await;
+    assert_eq!(code, 422, "{response}");
+    let (code, response) = api.send(Method::PUT, &format!("{path}/a/approval"), JSON, approved.to_string()).await;
+    assert_eq!((code, &response["status"]["conditions"][0]["type"]), (200, &json!("Approved")), "{response}");
     let patch = r#"{"metadata":{"annotations":{"by":"ann"},"finalizers":["example.com/x"]}}"#;
-    let kind = "application/merge-patch+json";
-    let (code, answer) = api.send(Method::PATCH, &format!("{path}/a/approval"), kind, patch).await;
-    assert_eq!((code, &answer["metadata"]["annotations"]), (200, &json!({"by": "ann"})), "{answer}");
-    assert_eq!(answer["metadata"].get("finalizers"), None, "an approval cannot add finalizers");
+    let content_type = "application/merge-patch+json";
+    let (code, response) = api.send(Method::PATCH, &format!("{path}/a/approval"), content_type, patch).await;
+    assert_eq!((code, &response["metadata"]["annotations"]), (200, &json!({"by": "ann"})), "{response}");
+    assert_eq!(response["metadata"].get("finalizers"), None, "an approval cannot add finalizers");
 }
 
 /// Encodes bytes as a base64 JSON string.
-fn encoded(bytes: &[u8]) -> Value {
+fn base64_value(bytes: &[u8]) -> Value {
     use base64::Engine;
     base64::engine::general_purpose::STANDARD.encode(bytes).into()
 }

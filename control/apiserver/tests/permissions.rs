@@ -18,25 +18,25 @@ const CLUSTER_ADMIN: &str = "cluster-admin";
 async fn send(api: &Api, user: &Identity, method: Method, path: &str, body: &Value) -> (u16, Value) {
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    answer(api, user, request.body(Full::new(body.into())).expect("a request")).await
+    send_request(api, user, request.body(Full::new(body.into())).expect("a request")).await
 }
 
-async fn answer(api: &Api, user: &Identity, request: Request<Full<bytes::Bytes>>) -> (u16, Value) {
-    let answer = api.raw(user.clone(), request).await;
-    let code = answer.status().as_u16();
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+async fn send_request(api: &Api, user: &Identity, request: Request<Full<bytes::Bytes>>) -> (u16, Value) {
+    let response = api.raw(user.clone(), request).await;
+    let code = response.status().as_u16();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     (code, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
-fn message(answer: &(u16, Value)) -> String {
-    format!("{} {}", answer.0, answer.1["message"].as_str().unwrap_or_default())
+fn message(response: &(u16, Value)) -> String {
+    format!("{} {}", response.0, response.1["message"].as_str().unwrap_or_default())
 }
 
-fn object(kind: &str, name: &str, rest: &Value) -> Value {
+fn object(kind: &str, name: &str, fields: &Value) -> Value {
     let mut object = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name},
     });
-    for (field, value) in rest.as_object().into_iter().flatten() {
+    for (field, value) in fields.as_object().into_iter().flatten() {
         object[field] = value.clone();
     }
     object
@@ -59,30 +59,30 @@ fn binding(kind: &str, name: &str, role: (&str, &str), user: &str) -> Value {
 }
 
 /// Grants `rules` to `user` through a ClusterRole and ClusterRoleBinding.
-async fn give(api: &Api, user: &str, rules: &[Value]) {
+async fn grant(api: &Api, user: &str, rules: &[Value]) {
     let name = format!("of-{user}");
     let role = object("ClusterRole", &name, &json!({"rules": rules}));
-    let (code, answer) = api.post(&format!("{RBAC}/clusterroles"), &role).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post(&format!("{RBAC}/clusterroles"), &role).await;
+    assert_eq!(code, 201, "{response}");
     let binding = binding("ClusterRoleBinding", &name, ("ClusterRole", &name), user);
-    let (code, answer) = api.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
-    assert_eq!(code, 201, "{answer}");
-    assert_eq!(answer["subjects"][0]["apiGroup"], "rbac.authorization.k8s.io", "apiGroup is defaulted");
+    let (code, response) = api.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
+    assert_eq!(code, 201, "{response}");
+    assert_eq!(response["subjects"][0]["apiGroup"], "rbac.authorization.k8s.io", "apiGroup is defaulted");
 }
 
 #[tokio::test]
-async fn a_binding_counts_from_its_commit_to_its_end() {
+async fn binding_takes_effect_on_create_and_ends_on_delete() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &[]);
     let pods = "/api/v1/namespaces/default/pods";
     let list = async || message(&send(&api, &ann, Method::GET, pods, &Value::Null).await);
-    let refused = "403 pods is forbidden: User \"ann\" cannot list resource \"pods\" in API group \"\" in the namespace \"default\"";
-    assert_eq!(list().await, refused);
+    let forbidden = "403 pods is forbidden: User \"ann\" cannot list resource \"pods\" in API group \"\" in the namespace \"default\"";
+    assert_eq!(list().await, forbidden);
     let roles = format!("{RBAC}/namespaces/default/rolebindings");
-    let (code, answer) = api.post(&roles, &binding("RoleBinding", "b", ("Role", "reader"), "ann")).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post(&roles, &binding("RoleBinding", "b", ("Role", "reader"), "ann")).await;
+    assert_eq!(code, 201, "{response}");
     let missing = "RBAC: role.rbac.authorization.k8s.io \"reader\" not found";
-    assert_eq!(list().await, format!("{refused}: {missing}"));
+    assert_eq!(list().await, format!("{forbidden}: {missing}"));
     let role = object("Role", "reader", &json!({"rules": [rule(&["list"], "", &["pods"])]}));
     api.post(&format!("{RBAC}/namespaces/default/roles"), &role).await;
     assert_eq!(list().await, "200 ");
@@ -91,22 +91,22 @@ async fn a_binding_counts_from_its_commit_to_its_end() {
     api.delete(&format!("{roles}/b")).await;
     // Compaction discards the intermediate changes, so the policy is reloaded.
     api.store.compact(api.store.snapshot().revision()).await.expect("compacts");
-    assert_eq!(list().await, refused);
+    assert_eq!(list().await, forbidden);
 }
 
 #[tokio::test]
-async fn refusals_name_what_is_asked() {
+async fn forbidden_errors_name_verb_resource_and_scope() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &[]);
-    let ask = async |method: Method, path: &str| message(&send(&api, &ann, method, path, &Value::Null).await);
+    let request = async |method: Method, path: &str| message(&send(&api, &ann, method, path, &Value::Null).await);
     let lines = [
-        ask(Method::GET, "/api/v1/namespaces/a/pods/b/log").await,
-        ask(Method::DELETE, "/apis/apps/v1/namespaces/a/deployments/b").await,
-        ask(Method::DELETE, "/apis/apps/v1/namespaces/a/deployments").await,
-        ask(Method::GET, "/api/v1/namespaces/a").await,
-        ask(Method::GET, "/apis/any.example/v1/things").await,
-        ask(Method::GET, "/metrics").await,
-        ask(Method::GET, "/api").await,
+        request(Method::GET, "/api/v1/namespaces/a/pods/b/log").await,
+        request(Method::DELETE, "/apis/apps/v1/namespaces/a/deployments/b").await,
+        request(Method::DELETE, "/apis/apps/v1/namespaces/a/deployments").await,
+        request(Method::GET, "/api/v1/namespaces/a").await,
+        request(Method::GET, "/apis/any.example/v1/things").await,
+        request(Method::GET, "/metrics").await,
+        request(Method::GET, "/api").await,
     ];
     expect_test::expect![[r#"
         403 pods "b" is forbidden: User "ann" cannot get resource "pods/log" in API group "" in the namespace "a"
@@ -120,26 +120,26 @@ async fn refusals_name_what_is_asked() {
 }
 
 #[tokio::test]
-async fn nobody_gives_what_he_does_not_have() {
+async fn privilege_escalation_is_prevented() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &[]);
     let all = rule(&["*"], "rbac.authorization.k8s.io", &["roles", "rolebindings", "clusterroles"]);
-    let no_tricks =
+    let write_only =
         rule(&["create", "update", "patch"], "rbac.authorization.k8s.io", &["roles", "rolebindings", "clusterroles"]);
-    give(&api, "ann", &[no_tricks, rule(&["get"], "", &["pods"])]).await;
+    grant(&api, "ann", &[write_only, rule(&["get"], "", &["pods"])]).await;
     let roles = format!("{RBAC}/namespaces/default/roles");
     let post = async |path: &str, body: &Value| message(&send(&api, &ann, Method::POST, path, body).await);
     let role = |name: &str, verbs: &[&str]| object("Role", name, &json!({"rules": [rule(verbs, "", &["pods"])]}));
     assert_eq!(post(&roles, &role("own", &["get"])).await, "201 ");
-    let refused = "403 roles.rbac.authorization.k8s.io \"more\" is forbidden: user \"ann\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"list\"]}";
-    assert_eq!(post(&roles, &role("more", &["get", "list"])).await, refused);
-    let more = role("own", &["get", "delete"]);
-    let changed = send(&api, &ann, Method::PUT, &format!("{roles}/own"), &more).await;
+    let forbidden = "403 roles.rbac.authorization.k8s.io \"more\" is forbidden: user \"ann\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"list\"]}";
+    assert_eq!(post(&roles, &role("more", &["get", "list"])).await, forbidden);
+    let escalated = role("own", &["get", "delete"]);
+    let changed = send(&api, &ann, Method::PUT, &format!("{roles}/own"), &escalated).await;
     assert!(message(&changed).contains("Verbs:[\"delete\"]"), "{changed:?}");
     let aggregating = json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}});
-    let answer = post(&format!("{RBAC}/clusterroles"), &object("ClusterRole", "sum", &aggregating)).await;
+    let response = post(&format!("{RBAC}/clusterroles"), &object("ClusterRole", "sum", &aggregating)).await;
     assert_eq!(
-        answer,
+        response,
         "403 clusterroles.rbac.authorization.k8s.io \"sum\" is forbidden: must have cluster-admin privileges to use the aggregationRule"
     );
 
@@ -154,7 +154,7 @@ async fn nobody_gives_what_he_does_not_have() {
     assert_eq!(bind("c", ("Role", "gone")).await, "404 role.rbac.authorization.k8s.io \"gone\" not found");
 
     // The `escalate` and `bind` verbs bypass the checks.
-    give(&api, "boss", &[all]).await;
+    grant(&api, "boss", &[all]).await;
     let boss = Identity::new("boss", &[]);
     assert_eq!(send(&api, &boss, Method::POST, &roles, &role("more", &["*"])).await.0, 201);
     let body = binding("RoleBinding", "d", ("ClusterRole", CLUSTER_ADMIN), "bob");
@@ -162,7 +162,7 @@ async fn nobody_gives_what_he_does_not_have() {
 }
 
 #[tokio::test]
-async fn roles_and_bindings_are_checked() {
+async fn roles_and_bindings_are_validated() {
     let api = Api::new().await;
     let post = async |path: &str, body: &Value| message(&api.post(&format!("{RBAC}/{path}"), body).await);
     let url = json!({"rules": [{"verbs": [], "nonResourceURLs": ["/x"]}, {"verbs": ["get"]}]});
@@ -190,11 +190,11 @@ async fn roles_and_bindings_are_checked() {
         422 ClusterRoleBinding.rbac.authorization.k8s.io "a" is invalid: subjects[0].namespace: Required value
         422 ClusterRoleBinding.rbac.authorization.k8s.io "a" is invalid: [subjects[0].name: Required value, subjects[0].kind: Unsupported value: "Robot": supported values: "ServiceAccount", "User", "Group"]"#]]
     .assert_eq(&lines.join("\n"));
-    give(&api, "ann", &[rule(&["get"], "", &["pods"])]).await;
+    grant(&api, "ann", &[rule(&["get"], "", &["pods"])]).await;
     let path = format!("{RBAC}/clusterrolebindings/of-ann");
     let other = binding("ClusterRoleBinding", "of-ann", ("ClusterRole", "view"), "ann");
-    let answer = api.send(Method::PUT, &path, "application/json", other.to_string()).await;
-    assert!(message(&answer).ends_with("cannot change roleRef"), "{answer:?}");
+    let response = api.send(Method::PUT, &path, "application/json", other.to_string()).await;
+    assert!(message(&response).ends_with("cannot change roleRef"), "{response:?}");
 }
 
 async fn review(api: &Api, user: &Identity, kind: &str, spec: &Value) -> (u16, Value) {
@@ -202,26 +202,26 @@ async fn review(api: &Api, user: &Identity, kind: &str, spec: &Value) -> (u16, V
         "TokenReview" | "SelfSubjectReview" => ("authentication.k8s.io", format!("{}s", kind.to_lowercase())),
         _ => ("authorization.k8s.io", format!("{}s", kind.to_lowercase())),
     };
-    let place = if kind.starts_with("Local") { "namespaces/default/" } else { "" };
+    let scope = if kind.starts_with("Local") { "namespaces/default/" } else { "" };
     let body = json!({"apiVersion": format!("{group}/v1"), "kind": kind, "spec": spec});
-    send(api, user, Method::POST, &format!("/apis/{group}/v1/{place}{plural}"), &body).await
+    send(api, user, Method::POST, &format!("/apis/{group}/v1/{scope}{plural}"), &body).await
 }
 
 #[tokio::test]
-async fn reviews_tell_what_one_may() {
+async fn access_reviews_report_permissions() {
     let api = Api::new().await;
     let (ann, admin) = (Identity::new("ann", &["team"]), Identity::admin());
-    give(&api, "ann", &[rule(&["get"], "", &["pods"]), json!({"verbs": ["get"], "nonResourceURLs": ["/logs/*"]})])
+    grant(&api, "ann", &[rule(&["get"], "", &["pods"]), json!({"verbs": ["get"], "nonResourceURLs": ["/logs/*"]})])
         .await;
-    let can = async |user: &Identity, of: Value| {
-        let spec = if of["path"].is_string() {
-            json!({"nonResourceAttributes": of})
+    let can = async |user: &Identity, attributes: Value| {
+        let spec = if attributes["path"].is_string() {
+            json!({"nonResourceAttributes": attributes})
         } else {
-            json!({"resourceAttributes": of})
+            json!({"resourceAttributes": attributes})
         };
-        let (code, answer) = review(&api, user, "SelfSubjectAccessReview", &spec).await;
-        assert_eq!(code, 201, "{answer}");
-        answer["status"].clone()
+        let (code, response) = review(&api, user, "SelfSubjectAccessReview", &spec).await;
+        assert_eq!(code, 201, "{response}");
+        response["status"].clone()
     };
     let reason = "RBAC: allowed by ClusterRoleBinding \"of-ann\" of ClusterRole \"of-ann\" to User \"ann\"";
     assert_eq!(
@@ -237,8 +237,8 @@ async fn reviews_tell_what_one_may() {
     assert_eq!(can(&ann, json!({"verb": "get", "path": "/logs/x"})).await["allowed"], true);
     assert_eq!(can(&ann, json!({"verb": "get", "resource": "nonsense"})).await["allowed"], false);
 
-    let of = json!({"verb": "get", "resource": "pods", "namespace": "default"});
-    let spec = json!({"user": "ann", "resourceAttributes": of});
+    let attributes = json!({"verb": "get", "resource": "pods", "namespace": "default"});
+    let spec = json!({"user": "ann", "resourceAttributes": attributes});
     assert_eq!(review(&api, &admin, "SubjectAccessReview", &spec).await.1["status"]["allowed"], true);
     assert_eq!(review(&api, &admin, "LocalSubjectAccessReview", &spec).await.1["status"]["allowed"], true);
     assert_eq!(review(&api, &ann, "SubjectAccessReview", &spec).await.0, 403);
@@ -261,23 +261,23 @@ async fn reviews_tell_what_one_may() {
     assert!(status["resourceRules"].as_array().expect("rules").contains(&rule(&["get"], "", &["pods"])), "{status}");
     let paths = status["nonResourceRules"].as_array().expect("rules");
     assert!(paths.contains(&json!({"verbs": ["get"], "nonResourceURLs": ["/logs/*"]})), "{status}");
-    let (code, who) = review(&api, &ann, "SelfSubjectReview", &Value::Null).await;
+    let (code, self_review) = review(&api, &ann, "SelfSubjectReview", &Value::Null).await;
     let info = json!({"username": "ann", "groups": ["team", "system:authenticated"]});
-    assert_eq!((code, &who["status"]["userInfo"]), (201, &info));
+    assert_eq!((code, &self_review["status"]["userInfo"]), (201, &info));
 }
 
-async fn act_as(api: &Api, user: &Identity, headers: &[(&str, &str)]) -> (u16, Value) {
+async fn impersonate(api: &Api, user: &Identity, headers: &[(&str, &str)]) -> (u16, Value) {
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let mut request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
-    answer(api, user, request.body(Full::new(body.into())).expect("a request")).await
+    send_request(api, user, request.body(Full::new(body.into())).expect("a request")).await
 }
 
 #[tokio::test]
-async fn those_who_may_act_as_others() {
+async fn impersonation_requires_permission() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &[]);
     let headers = [
@@ -286,24 +286,24 @@ async fn those_who_may_act_as_others() {
         ("Impersonate-Uid", "7"),
         ("Impersonate-Extra-acme.com%2Fproject", "x"),
     ];
-    let (code, answer) = act_as(&api, &Identity::admin(), &headers).await;
+    let (code, response) = impersonate(&api, &Identity::admin(), &headers).await;
     let info = json!({
         "username": "bob", "uid": "7", "groups": ["team", "system:authenticated"], "extra": {"acme.com/project": ["x"]},
     });
-    assert_eq!((code, &answer["status"]["userInfo"]), (201, &info), "{answer}");
+    assert_eq!((code, &response["status"]["userInfo"]), (201, &info), "{response}");
     let account = [("Impersonate-User", "system:serviceaccount:a:b")];
-    let (_, answer) = act_as(&api, &Identity::admin(), &account).await;
+    let (_, response) = impersonate(&api, &Identity::admin(), &account).await;
     let groups = json!(["system:serviceaccounts", "system:serviceaccounts:a", "system:authenticated"]);
-    assert_eq!(answer["status"]["userInfo"]["groups"], groups);
+    assert_eq!(response["status"]["userInfo"]["groups"], groups);
 
-    let mut lines = vec![message(&act_as(&api, &ann, &headers).await)];
+    let mut lines = vec![message(&impersonate(&api, &ann, &headers).await)];
     let users = json!({"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"], "resourceNames": ["bob"]});
-    give(&api, "ann", &[users, json!({"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"]})]).await;
-    assert_eq!(act_as(&api, &ann, &headers[..2]).await.0, 201);
-    lines.push(message(&act_as(&api, &ann, &headers[..3]).await));
-    lines.push(message(&act_as(&api, &ann, &[headers[0], headers[3]]).await));
-    lines.push(message(&act_as(&api, &ann, &account).await));
-    lines.push(message(&act_as(&api, &ann, &headers[1..2]).await));
+    grant(&api, "ann", &[users, json!({"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"]})]).await;
+    assert_eq!(impersonate(&api, &ann, &headers[..2]).await.0, 201);
+    lines.push(message(&impersonate(&api, &ann, &headers[..3]).await));
+    lines.push(message(&impersonate(&api, &ann, &[headers[0], headers[3]]).await));
+    lines.push(message(&impersonate(&api, &ann, &account).await));
+    lines.push(message(&impersonate(&api, &ann, &headers[1..2]).await));
     expect_test::expect![[r#"
         403 selfsubjectreviews.authentication.k8s.io is forbidden: User "ann" cannot impersonate-on:user-info:create resource "selfsubjectreviews" in API group "authentication.k8s.io" at the cluster scope
         403 selfsubjectreviews.authentication.k8s.io is forbidden: User "ann" cannot impersonate-on:user-info:create resource "selfsubjectreviews" in API group "authentication.k8s.io" at the cluster scope
@@ -314,7 +314,7 @@ async fn those_who_may_act_as_others() {
 }
 
 #[tokio::test]
-async fn some_may_act_as_others_for_some_requests_only() {
+async fn constrained_impersonation_is_limited_to_granted_requests() {
     let api = Api::new().await;
     let authentication = "authentication.k8s.io";
     let rules = [
@@ -325,19 +325,19 @@ async fn some_may_act_as_others_for_some_requests_only() {
     ];
     let mut agent = Identity::service_account("kube-system", "agent");
     agent.extra.insert("authentication.kubernetes.io/node-name".to_owned(), vec!["n".to_owned()]);
-    give(&api, &agent.name, &rules).await;
+    grant(&api, &agent.name, &rules).await;
     let bob = [("Impersonate-User", "bob"), ("Impersonate-Group", "team"), ("Impersonate-Uid", "7")];
-    assert_eq!(act_as(&api, &agent, &bob[..2]).await.0, 201);
-    let (code, node) = act_as(&api, &agent, &[("Impersonate-User", "system:node:n")]).await;
+    assert_eq!(impersonate(&api, &agent, &bob[..2]).await.0, 201);
+    let (code, node) = impersonate(&api, &agent, &[("Impersonate-User", "system:node:n")]).await;
     let groups = json!(["system:nodes", "system:authenticated"]);
     assert_eq!((code, &node["status"]["userInfo"]["groups"]), (201, &groups), "{node}");
     let masters = [bob[0], ("Impersonate-Group", "system:masters")];
     let pods = Request::get("/api/v1/pods").header("Impersonate-User", "bob").body(Full::default());
     let lines = [
-        message(&act_as(&api, &agent, &bob).await),
-        message(&act_as(&api, &agent, &masters).await),
-        message(&act_as(&api, &agent, &[("Impersonate-User", "system:node:m")]).await),
-        message(&answer(&api, &agent, pods.expect("a request")).await),
+        message(&impersonate(&api, &agent, &bob).await),
+        message(&impersonate(&api, &agent, &masters).await),
+        message(&impersonate(&api, &agent, &[("Impersonate-User", "system:node:m")]).await),
+        message(&send_request(&api, &agent, pods.expect("a request")).await),
     ];
     expect_test::expect![[r#"
         403 uids.authentication.k8s.io "7" is forbidden: User "system:serviceaccount:kube-system:agent" cannot impersonate:user-info resource "uids" in API group "authentication.k8s.io" at the cluster scope
@@ -347,56 +347,61 @@ async fn some_may_act_as_others_for_some_requests_only() {
     .assert_eq(&lines.join("\n"));
 }
 
-async fn account(api: &Api, name: &str) -> Value {
+async fn create_account(api: &Api, name: &str) -> Value {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-    let (code, answer) = api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
-    assert_eq!(code, 201, "{answer}");
-    answer
+    let (code, response) = api.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    assert_eq!(code, 201, "{response}");
+    response
 }
 
-async fn token(api: &Api, account: &str, spec: Value) -> (u16, Value) {
+async fn request_token(api: &Api, account: &str, spec: Value) -> (u16, Value) {
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     api.post(&format!("/api/v1/namespaces/default/serviceaccounts/{account}/token"), &body).await
 }
 
-async fn whose(api: &Api, token: &str, audiences: &[&str]) -> Value {
+async fn review_token(api: &Api, token: &str, audiences: &[&str]) -> Value {
     let spec = json!({"token": token, "audiences": audiences});
-    let (code, answer) = review(api, &Identity::admin(), "TokenReview", &spec).await;
-    assert_eq!(code, 201, "{answer}");
-    answer["status"].clone()
+    let (code, response) = review(api, &Identity::admin(), "TokenReview", &spec).await;
+    assert_eq!(code, 201, "{response}");
+    response["status"].clone()
 }
 
 #[tokio::test]
-async fn tokens_live_as_long_as_what_they_are_bound_to() {
+async fn bound_tokens_expire_with_their_object() {
     let api = Api::new().await;
-    let own = account(&api, "robot").await;
-    account(&api, "other").await;
+    let robot = create_account(&api, "robot").await;
+    create_account(&api, "other").await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "serviceAccountName": "robot", "nodeName": "n", "containers": [{"name": "c", "image": "x"}]}});
     let (code, pod) = api.post("/api/v1/namespaces/default/pods", &pod).await;
     assert_eq!(code, 201, "{pod}");
     let reference = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod["metadata"]["uid"]});
-    let (code, answer) = token(&api, "robot", json!({"expirationSeconds": 3600, "boundObjectRef": reference})).await;
-    assert_eq!(code, 201, "{answer}");
-    let bound = answer["status"]["token"].as_str().expect("a token").to_owned();
-    let status = whose(&api, &bound, &[]).await;
-    assert_eq!((&status["authenticated"], &status["user"]["uid"]), (&json!(true), &own["metadata"]["uid"]), "{status}");
+    let (code, response) =
+        request_token(&api, "robot", json!({"expirationSeconds": 3600, "boundObjectRef": reference})).await;
+    assert_eq!(code, 201, "{response}");
+    let bound = response["status"]["token"].as_str().expect("a token").to_owned();
+    let status = review_token(&api, &bound, &[]).await;
+    assert_eq!(
+        (&status["authenticated"], &status["user"]["uid"]),
+        (&json!(true), &robot["metadata"]["uid"]),
+        "{status}"
+    );
     let extra = &status["user"]["extra"];
     assert_eq!(extra["authentication.kubernetes.io/pod-name"], json!(["p"]));
     assert_eq!(extra["authentication.kubernetes.io/pod-uid"], json!([pod["metadata"]["uid"]]));
     assert_eq!(extra["authentication.kubernetes.io/node-name"], json!(["n"]));
     assert!(extra["authentication.kubernetes.io/credential-id"][0].as_str().is_some_and(|id| id.starts_with("JTI=")));
-    assert_eq!(whose(&api, &bound, &["vault"]).await["authenticated"], Value::Null, "another audience");
+    assert_eq!(review_token(&api, &bound, &["vault"]).await["authenticated"], Value::Null, "another audience");
 
-    let (_, answer) = token(&api, "robot", json!({"audiences": ["vault", "x"]})).await;
-    let foreign = answer["status"]["token"].as_str().expect("a token").to_owned();
-    assert!(whose(&api, &foreign, &[]).await["error"].is_string(), "not issued for the API server's audience");
-    assert_eq!(whose(&api, &foreign, &["vault", "y"]).await["audiences"], json!(["vault"]));
+    let (_, response) = request_token(&api, "robot", json!({"audiences": ["vault", "x"]})).await;
+    let foreign = response["status"]["token"].as_str().expect("a token").to_owned();
+    assert!(review_token(&api, &foreign, &[]).await["error"].is_string(), "not issued for the API server's audience");
+    assert_eq!(review_token(&api, &foreign, &["vault", "y"]).await["audiences"], json!(["vault"]));
 
-    let wrong = [
-        message(&token(&api, "other", json!({"boundObjectRef": reference})).await),
+    let errors = [
+        message(&request_token(&api, "other", json!({"boundObjectRef": reference})).await),
         message(
-            &token(
+            &request_token(
                 &api,
                 "robot",
                 json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "z"}}),
@@ -404,18 +409,19 @@ async fn tokens_live_as_long_as_what_they_are_bound_to() {
             .await,
         ),
         message(
-            &token(&api, "robot", json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "q"}})).await,
+            &request_token(&api, "robot", json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "q"}}))
+                .await,
         ),
         message(
-            &token(
+            &request_token(
                 &api,
                 "robot",
                 json!({"boundObjectRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "q"}}),
             )
             .await,
         ),
-        message(&token(&api, "robot", json!({"expirationSeconds": 599})).await),
-        message(&token(&api, "nobody", json!({})).await),
+        message(&request_token(&api, "robot", json!({"expirationSeconds": 599})).await),
+        message(&request_token(&api, "nobody", json!({})).await),
     ];
     expect_test::expect![[r#"
         400 cannot bind token for serviceaccount "other" to pod running with different serviceaccount name.
@@ -424,16 +430,16 @@ async fn tokens_live_as_long_as_what_they_are_bound_to() {
         400 cannot bind token to object of type apps/v1, Kind=Deployment
         422 TokenRequest.authentication.k8s.io "" is invalid: spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 10 minutes
         404 serviceaccounts "nobody" not found"#]]
-    .assert_eq(&wrong.join("\n"));
+    .assert_eq(&errors.join("\n"));
     api.delete("/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0").await;
-    let status = whose(&api, &bound, &[]).await;
+    let status = review_token(&api, &bound, &[]).await;
     assert_eq!((&status["authenticated"], &status["user"]), (&Value::Null, &json!({})), "{status}");
 }
 
 #[tokio::test]
-async fn secrets_hold_tokens_without_end() {
+async fn legacy_token_secrets_authenticate_until_invalidated() {
     let api = Api::new().await;
-    account(&api, "robot").await;
+    create_account(&api, "robot").await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "s", "annotations": {"kubernetes.io/service-account.name": "robot"}}});
@@ -445,28 +451,31 @@ async fn secrets_hold_tokens_without_end() {
         String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded).expect("base64")).expect("text")
     };
     assert_eq!((text("namespace").as_str(), text("ca.crt").as_str()), ("default", api.pki.ca_pem()));
-    assert_eq!(whose(&api, &text("token"), &[]).await["user"]["username"], "system:serviceaccount:default:robot");
+    assert_eq!(
+        review_token(&api, &text("token"), &[]).await["user"]["username"],
+        "system:serviceaccount:default:robot"
+    );
     // The last-used date label is written asynchronously.
-    let used = async || {
+    let last_used_len = async || {
         let labels = api.get(&format!("{secrets}/s")).await.1["metadata"]["labels"].clone();
         labels["kubernetes.io/legacy-token-last-used"].as_str().map(str::len)
     };
-    while used().await != Some("2026-01-01".len()) {
+    while last_used_len().await != Some("2026-01-01".len()) {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let label = async |value: Value| {
         let patch = json!({"metadata": {"labels": {"kubernetes.io/legacy-token-invalid-since": value}}}).to_string();
         let merge = "application/merge-patch+json";
         assert_eq!(api.send(Method::PATCH, &format!("{secrets}/s"), merge, patch).await.0, 200);
-        whose(&api, &text("token"), &[]).await["authenticated"].clone()
+        review_token(&api, &text("token"), &[]).await["authenticated"].clone()
     };
     assert_eq!((label("2026-01-01".into()).await, label(Value::Null).await), (Value::Null, true.into()));
     api.delete(&format!("{secrets}/s")).await;
-    assert_eq!(whose(&api, &text("token"), &[]).await["authenticated"], Value::Null);
+    assert_eq!(review_token(&api, &text("token"), &[]).await["authenticated"], Value::Null);
 }
 
 #[tokio::test]
-async fn tokens_are_published_to_be_checked() {
+async fn oidc_discovery_and_jwks_are_served_to_service_accounts() {
     let api = Api::new().await;
     let robot = Identity::service_account("default", "robot");
     let get = async |user: &Identity, path: &str| send(&api, user, Method::GET, path, &Value::Null).await;
@@ -478,26 +487,26 @@ async fn tokens_are_published_to_be_checked() {
 }
 
 #[tokio::test]
-async fn the_default_policy_heals_and_keeps_what_was_added() {
+async fn default_rbac_policy_is_reconciled_and_keeps_additions() {
     let api = Api::new().await;
     let path = format!("{RBAC}/clusterroles/system:node-proxier");
     let (code, mut role) = api.get(&path).await;
     assert_eq!((code, &role["metadata"]["labels"]["kubernetes.io/bootstrapping"]), (200, &json!("rbac-defaults")));
     let rules = role["rules"].as_array().expect("rules").len();
     role["rules"] = json!([rule(&["get"], "", &["secrets"])]);
-    let (code, answer) = api.send(Method::PUT, &path, "application/json", role.to_string()).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = api.send(Method::PUT, &path, "application/json", role.to_string()).await;
+    assert_eq!(code, 200, "{response}");
     let frozen = format!("{RBAC}/clusterroles/system:kube-dns");
     let patch = r#"{"metadata":{"annotations":{"rbac.authorization.kubernetes.io/autoupdate":"false"}},"rules":null}"#;
     assert_eq!(api.send(Method::PATCH, &frozen, "application/merge-patch+json", patch).await.0, 200);
     api.delete(&format!("{RBAC}/clusterrolebindings/system:basic-user")).await;
 
-    let again = Api::with(Some((api.store.clone(), Arc::clone(&api.pki))), common::NoNodes).await;
-    let (_, role) = again.get(&path).await;
+    let restarted = Api::with(Some((api.store.clone(), Arc::clone(&api.pki))), common::NoNodes).await;
+    let (_, role) = restarted.get(&path).await;
     assert_eq!(role["rules"].as_array().map(Vec::len), Some(rules + 1), "{role}");
-    assert!(again.get(&frozen).await.1["rules"].as_array().is_none_or(Vec::is_empty));
-    assert_eq!(again.get(&format!("{RBAC}/clusterrolebindings/system:basic-user")).await.0, 200);
-    let revision = again.store.snapshot().revision();
+    assert!(restarted.get(&frozen).await.1["rules"].as_array().is_none_or(Vec::is_empty));
+    assert_eq!(restarted.get(&format!("{RBAC}/clusterrolebindings/system:basic-user")).await.0, 200);
+    let revision = restarted.store.snapshot().revision();
     let third = Api::with(Some((api.store.clone(), Arc::clone(&api.pki))), common::NoNodes).await;
     assert_eq!(third.store.snapshot().revision(), revision, "a restart with nothing to reconcile writes nothing");
     let (_, view) = third.get(&format!("{RBAC}/clusterroles/view")).await;
@@ -505,16 +514,16 @@ async fn the_default_policy_heals_and_keeps_what_was_added() {
 }
 
 #[tokio::test]
-async fn reviews_know_what_a_node_may_list_by_its_name() {
+async fn access_reviews_honor_selectors_for_nodes() {
     let api = Api::new().await;
     let (admin, node) = (Identity::admin(), Identity::node("n"));
     let fields = |values: Value| {
-        let own = json!({"key": "spec.nodeName", "operator": "In", "values": values});
-        json!({"fieldSelector": {"requirements": [own]}})
+        let requirement = json!({"key": "spec.nodeName", "operator": "In", "values": values});
+        json!({"fieldSelector": {"requirements": [requirement]}})
     };
     let labels = |values: Value| {
-        let own = json!({"key": "corten.dev/node", "operator": "In", "values": values});
-        json!({"labelSelector": {"requirements": [own]}})
+        let requirement = json!({"key": "corten.dev/node", "operator": "In", "values": values});
+        json!({"labelSelector": {"requirements": [requirement]}})
     };
     for (resource, selector, allowed) in [
         ("pods", fields(json!(["n"])), true),
@@ -528,31 +537,31 @@ async fn reviews_know_what_a_node_may_list_by_its_name() {
         ("persistentvolumes", json!({"labelSelector": {"rawSelector": "corten.dev/node=n"}}), true),
         ("persistentvolumes", fields(json!(["n"])), false),
     ] {
-        let mut of = selector.clone();
-        of["verb"] = "list".into();
-        of["resource"] = resource.into();
-        let spec = json!({"user": node.name, "groups": node.groups, "resourceAttributes": of});
-        let (code, answer) = review(&api, &admin, "SubjectAccessReview", &spec).await;
-        assert_eq!((code, &answer["status"]["allowed"]), (201, &json!(allowed)), "{resource} {selector}: {answer}");
+        let mut attributes = selector.clone();
+        attributes["verb"] = "list".into();
+        attributes["resource"] = resource.into();
+        let spec = json!({"user": node.name, "groups": node.groups, "resourceAttributes": attributes});
+        let (code, response) = review(&api, &admin, "SubjectAccessReview", &spec).await;
+        assert_eq!((code, &response["status"]["allowed"]), (201, &json!(allowed)), "{resource} {selector}: {response}");
     }
 }
 
 #[tokio::test]
-async fn the_clusters_own_parts_may_do_their_work() {
+async fn system_components_have_required_permissions() {
     let api = Api::new().await;
     let admin = Identity::admin();
-    let may = async |user: &Identity, question: &str| {
-        let mut words = question.split(' ');
+    let is_allowed = async |user: &Identity, action: &str| {
+        let mut words = action.split(' ');
         let mut word = || words.next().unwrap_or_default();
         let (verb, group, resource) = (word(), word().replace("core", ""), word());
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let of =
+        let attributes =
             json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "a"});
-        let spec = json!({"user": user.name, "groups": user.groups, "resourceAttributes": of});
+        let spec = json!({"user": user.name, "groups": user.groups, "resourceAttributes": attributes});
         review(&api, &admin, "SubjectAccessReview", &spec).await.1["status"]["allowed"] == true
     };
     let node = Identity::node("n");
-    for question in [
+    for action in [
         "patch core pods/status",
         "delete core pods",
         "create core nodes",
@@ -561,9 +570,9 @@ async fn the_clusters_own_parts_may_do_their_work() {
         "list core services",
         "watch node.k8s.io runtimeclasses",
     ] {
-        assert!(may(&node, question).await, "the node may {question}");
+        assert!(is_allowed(&node, action).await, "the node may {action}");
     }
-    for question in [
+    for action in [
         "update core secrets",
         "list core secrets",
         "list core pods",
@@ -572,48 +581,48 @@ async fn the_clusters_own_parts_may_do_their_work() {
         "create core pods/exec",
         "delete core nodes",
     ] {
-        assert!(!may(&node, question).await, "the node may not {question}");
+        assert!(!is_allowed(&node, action).await, "the node may not {action}");
     }
     let controllers = Identity::controller_manager();
-    for question in
+    for action in
         ["create apps replicasets", "delete any.example things", "update rbac.authorization.k8s.io clusterroles"]
     {
-        assert!(may(&controllers, question).await, "controllers may {question}");
+        assert!(is_allowed(&controllers, action).await, "controllers may {action}");
     }
-    for question in ["impersonate core users", "bind rbac.authorization.k8s.io clusterroles", "* * *"] {
-        assert!(!may(&controllers, question).await, "controllers may not {question}");
+    for action in ["impersonate core users", "bind rbac.authorization.k8s.io clusterroles", "* * *"] {
+        assert!(!is_allowed(&controllers, action).await, "controllers may not {action}");
     }
     let scheduler = Identity::scheduler();
-    for question in ["create core pods/binding", "patch core pods/status", "list core nodes", "create core events"] {
-        assert!(may(&scheduler, question).await, "the scheduler may {question}");
+    for action in ["create core pods/binding", "patch core pods/status", "list core nodes", "create core events"] {
+        assert!(is_allowed(&scheduler, action).await, "the scheduler may {action}");
     }
-    assert!(!may(&scheduler, "list core secrets").await);
-    for question in ["watch core services", "watch discovery.k8s.io endpointslices"] {
-        assert!(may(&Identity::proxy(), question).await, "the proxy may {question}");
+    assert!(!is_allowed(&scheduler, "list core secrets").await);
+    for action in ["watch core services", "watch discovery.k8s.io endpointslices"] {
+        assert!(is_allowed(&Identity::proxy(), action).await, "the proxy may {action}");
     }
-    assert!(!may(&Identity::proxy(), "list core secrets").await);
+    assert!(!is_allowed(&Identity::proxy(), "list core secrets").await);
 }
 
 #[tokio::test]
-async fn what_creates_by_another_verb_needs_create() {
+async fn create_through_put_or_apply_requires_create_verb() {
     let api = Api::new().await;
-    give(&api, "ann", &[rule(&["update", "patch"], "rbac.authorization.k8s.io", &["roles"])]).await;
+    grant(&api, "ann", &[rule(&["update", "patch"], "rbac.authorization.k8s.io", &["roles"])]).await;
     let ann = Identity::new("ann", &[]);
     let path = format!("{RBAC}/namespaces/default/roles/r");
     let role = object("Role", "r", &json!({"rules": []}));
     let put = message(&send(&api, &ann, Method::PUT, &path, &role).await);
-    let refused = "403 roles.rbac.authorization.k8s.io \"r\" is forbidden: User \"ann\" cannot create resource \"roles\" in API group \"rbac.authorization.k8s.io\" in the namespace \"default\"";
-    assert_eq!(put, refused);
+    let forbidden = "403 roles.rbac.authorization.k8s.io \"r\" is forbidden: User \"ann\" cannot create resource \"roles\" in API group \"rbac.authorization.k8s.io\" in the namespace \"default\"";
+    assert_eq!(put, forbidden);
     let request =
         Request::patch(format!("{path}?fieldManager=x")).header(header::CONTENT_TYPE, "application/apply-patch+yaml");
-    let applied = answer(&api, &ann, request.body(Full::new(role.to_string().into())).expect("a request")).await;
-    assert_eq!(message(&applied), refused);
+    let applied = send_request(&api, &ann, request.body(Full::new(role.to_string().into())).expect("a request")).await;
+    assert_eq!(message(&applied), forbidden);
     assert_eq!(send(&api, &Identity::admin(), Method::PUT, &path, &role).await.0, 201);
     assert_eq!(send(&api, &ann, Method::PUT, &path, &role).await.0, 200, "the role exists, so update is sufficient");
 }
 
 #[tokio::test]
-async fn approving_a_certificate_needs_more_than_writing_the_approval() {
+async fn csr_approval_requires_approve_on_signer() {
     let api = Api::new().await;
     let ann = Identity::new("ann", &["team"]);
     let (group, requests) = ("certificates.k8s.io", "/apis/certificates.k8s.io/v1/certificatesigningrequests");
@@ -629,19 +638,19 @@ async fn approving_a_certificate_needs_more_than_writing_the_approval() {
         "spec": {"request": request, "signerName": "a.example/one", "usages": ["client auth"]}});
     let verbs =
         rule(&["create", "update"], group, &["certificatesigningrequests", "certificatesigningrequests/approval"]);
-    give(&api, "ann", &[verbs]).await;
+    grant(&api, "ann", &[verbs]).await;
     let (code, mut request) = send(&api, &ann, Method::POST, requests, &request).await;
     assert_eq!((code, &request["spec"]["username"]), (201, &json!("ann")), "{request}");
     request["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "Fine"}]});
     let approve = async || send(&api, &ann, Method::PUT, &format!("{requests}/r/approval"), &request).await;
-    let refused = "403 certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: user not permitted to approve requests with signerName \"a.example/one\"";
-    assert_eq!(message(&approve().await), refused);
+    let forbidden = "403 certificatesigningrequests.certificates.k8s.io \"r\" is forbidden: user not permitted to approve requests with signerName \"a.example/one\"";
+    assert_eq!(message(&approve().await), forbidden);
     let role =
         json!({"verbs": ["approve"], "apiGroups": [group], "resources": ["signers"], "resourceNames": ["a.example/*"]});
     let role = object("ClusterRole", "approver", &json!({"rules": [role]}));
     assert_eq!(api.post(&format!("{RBAC}/clusterroles"), &role).await.0, 201);
-    let given = binding("ClusterRoleBinding", "approver", ("ClusterRole", "approver"), "ann");
-    assert_eq!(api.post(&format!("{RBAC}/clusterrolebindings"), &given).await.0, 201);
+    let approver_binding = binding("ClusterRoleBinding", "approver", ("ClusterRole", "approver"), "ann");
+    assert_eq!(api.post(&format!("{RBAC}/clusterrolebindings"), &approver_binding).await.0, 201);
     let (code, approved) = approve().await;
     assert_eq!((code, &approved["status"]["conditions"][0]["type"]), (200, &json!("Approved")), "{approved}");
 }
@@ -654,31 +663,31 @@ async fn node_token(api: &Api, node: &str, account: &str, spec: Value) -> String
 }
 
 #[tokio::test]
-async fn a_node_gets_tokens_for_its_own_pods_alone() {
+async fn node_gets_tokens_only_for_its_pods() {
     let api = Api::new().await;
-    account(&api, "robot").await;
-    account(&api, "other").await;
+    create_account(&api, "robot").await;
+    create_account(&api, "other").await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "serviceAccountName": "robot", "nodeName": "n", "containers": [{"name": "c", "image": "x"}]}});
     let (code, pod) = api.post("/api/v1/namespaces/default/pods", &pod).await;
     assert_eq!(code, 201, "{pod}");
     let bound = |kind: &str, uid: &Value| json!({"boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": "p", "uid": uid}});
-    let own = bound("Pod", &pod["metadata"]["uid"]);
+    let pod_bound = bound("Pod", &pod["metadata"]["uid"]);
     let audiences = |spec: &Value, audiences: &[&str]| {
         let mut spec = spec.clone();
         spec["audiences"] = json!(audiences);
         spec
     };
     let lines = [
-        node_token(&api, "n", "robot", own.clone()).await,
-        node_token(&api, "m", "robot", own.clone()).await,
+        node_token(&api, "n", "robot", pod_bound.clone()).await,
+        node_token(&api, "m", "robot", pod_bound.clone()).await,
         node_token(&api, "n", "robot", json!({})).await,
         node_token(&api, "n", "robot", bound("Secret", &pod["metadata"]["uid"])).await,
         node_token(&api, "n", "robot", bound("Pod", &json!(""))).await,
         node_token(&api, "n", "robot", bound("Pod", &json!("x"))).await,
-        node_token(&api, "n", "other", own.clone()).await,
-        node_token(&api, "n", "robot", audiences(&own, &["vault"])).await,
-        node_token(&api, "n", "robot", audiences(&own, &["a", "b"])).await,
+        node_token(&api, "n", "other", pod_bound.clone()).await,
+        node_token(&api, "n", "robot", audiences(&pod_bound, &["vault"])).await,
+        node_token(&api, "n", "robot", audiences(&pod_bound, &["a", "b"])).await,
     ];
     expect_test::expect![[r#"
         201 
@@ -694,30 +703,30 @@ async fn a_node_gets_tokens_for_its_own_pods_alone() {
 }
 
 #[tokio::test]
-async fn a_request_for_a_token_is_for_the_account_at_its_path() {
+async fn token_request_metadata_must_match_path() {
     let api = Api::new().await;
-    account(&api, "robot").await;
-    let ask = async |query: &str, metadata: Value| {
+    create_account(&api, "robot").await;
+    let request = async |query: &str, metadata: Value| {
         let body = json!({"metadata": metadata, "spec": {}});
         api.post(&format!("/api/v1/namespaces/default/serviceaccounts/robot/token{query}"), &body).await
     };
-    let (code, answer) = ask("?dryRun=All", json!({"name": "robot"})).await;
-    assert_eq!((code, &answer["status"]["token"]), (201, &json!("")), "a dry run issues no token: {answer}");
-    assert!(answer["status"]["expirationTimestamp"].is_string(), "{answer}");
-    assert_eq!(ask("?dryRun=Some", json!({})).await.0, 422);
+    let (code, response) = request("?dryRun=All", json!({"name": "robot"})).await;
+    assert_eq!((code, &response["status"]["token"]), (201, &json!("")), "a dry run issues no token: {response}");
+    assert!(response["status"]["expirationTimestamp"].is_string(), "{response}");
+    assert_eq!(request("?dryRun=Some", json!({})).await.0, 422);
     for (metadata, code) in [
         (json!({"name": "other"}), 422),
         (json!({"namespace": "other"}), 422),
         (json!({"uid": "x"}), 409),
         (json!({"name": "robot", "namespace": "default"}), 201),
     ] {
-        let (got, answer) = ask("", metadata.clone()).await;
-        assert_eq!(got, code, "{metadata}: {answer}");
+        let (got, response) = request("", metadata.clone()).await;
+        assert_eq!(got, code, "{metadata}: {response}");
     }
 }
 
 /// Makes a stored object unreadable.
-async fn damage(api: &Api, key: &'static str) {
+async fn corrupt(api: &Api, key: &'static str) {
     let (key, value) = (bytes::Bytes::from_static(key.as_bytes()), bytes::Bytes::from_static(b"{"));
     assert!(api.store.snapshot().get(&key).is_some(), "the key does not exist");
     let put = corten_store::Op::Put { key, value, stamp: None, lease: 0 };
@@ -725,14 +734,14 @@ async fn damage(api: &Api, key: &'static str) {
 }
 
 #[tokio::test]
-async fn deleting_what_cannot_be_read_needs_a_verb_of_its_own() {
+async fn deleting_corrupt_object_requires_unsafe_delete_verb() {
     let api = Api::new().await;
     let path = "/api/v1/namespaces/default/services/s";
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
-    let (_, made) = api.post("/api/v1/namespaces/default/services", &service).await;
-    let address = made["spec"]["clusterIP"].clone();
-    damage(&api, "/registry/services/specs/default/s").await;
-    give(&api, "ann", &[rule(&["delete", "deletecollection"], "", &["services"])]).await;
+    let (_, created) = api.post("/api/v1/namespaces/default/services", &service).await;
+    let address = created["spec"]["clusterIP"].clone();
+    corrupt(&api, "/registry/services/specs/default/s").await;
+    grant(&api, "ann", &[rule(&["delete", "deletecollection"], "", &["services"])]).await;
     let ann = Identity::new("ann", &[]);
     let option = "ignoreStoreReadErrorWithClusterBreakingPotential=true";
     let delete =
@@ -741,11 +750,15 @@ async fn deleting_what_cannot_be_read_needs_a_verb_of_its_own() {
     expect_test::expect![[r#"403 services "s" is forbidden: User "ann" cannot unsafe-delete-ignore-read-errors resource "services" in API group "" in the namespace "default""#]]
         .assert_eq(&delete(option).await);
     let all = format!("/api/v1/namespaces/default/services?{option}");
-    assert_eq!(send(&api, &ann, Method::DELETE, &all, &Value::Null).await.0, 422, "the option is invalid for deletecollection");
-    let (code, answer) = api.delete(&format!("{path}?{option}")).await;
-    assert_eq!(code, 200, "{answer}");
-    let mut again = service;
-    again["spec"]["clusterIP"] = address;
-    let (code, answer) = api.post("/api/v1/namespaces/default/services", &again).await;
-    assert_eq!(code, 201, "the cluster IP was released: {answer}");
+    assert_eq!(
+        send(&api, &ann, Method::DELETE, &all, &Value::Null).await.0,
+        422,
+        "the option is invalid for deletecollection"
+    );
+    let (code, response) = api.delete(&format!("{path}?{option}")).await;
+    assert_eq!(code, 200, "{response}");
+    let mut recreated = service;
+    recreated["spec"]["clusterIP"] = address;
+    let (code, response) = api.post("/api/v1/namespaces/default/services", &recreated).await;
+    assert_eq!(code, 201, "the cluster IP was released: {response}");
 }

@@ -20,40 +20,40 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Dialer that connects to an in-memory server, which echoes the request and the dialed address.
-struct Echo;
+struct EchoDialer;
 
 #[async_trait]
-impl NodeDialer for Echo {
+impl NodeDialer for EchoDialer {
     async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>> {
-        Ok(serving(format!("kubelet of {}", node.metadata.name.as_deref().unwrap_or_default())))
+        Ok(spawn_echo_server(format!("kubelet of {}", node.metadata.name.as_deref().unwrap_or_default())))
     }
 
     async fn dial_address(&self, address: SocketAddr) -> io::Result<Box<dyn NodeStream>> {
         match address.port() {
             9 => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
-            101 => Ok(surprising()),
-            _ => Ok(serving(address.to_string())),
+            101 => Ok(spawn_unsolicited_upgrade_server()),
+            _ => Ok(spawn_echo_server(address.to_string())),
         }
     }
 }
 
 /// Decompressed size of the gzip bomb page's padding.
-const BOMB: usize = 16 << 20;
+const BOMB_SIZE: usize = 16 << 20;
 
 /// Starts a server that switches protocols without an upgrade request.
-fn surprising() -> Box<dyn NodeStream> {
+fn spawn_unsolicited_upgrade_server() -> Box<dyn NodeStream> {
     let (client, mut server) = tokio::io::duplex(1 << 10);
     tokio::spawn(async move {
         let mut head = [0; 512];
         let _ = server.read(&mut head).await;
-        let answer = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: mine\r\n\r\n";
-        let _ = server.write_all(answer).await;
+        let response = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: mine\r\n\r\n";
+        let _ = server.write_all(response).await;
         let _ = server.read(&mut head).await;
     });
     Box::new(client)
 }
 
-fn serving(reached: String) -> Box<dyn NodeStream> {
+fn spawn_echo_server(reached: String) -> Box<dyn NodeStream> {
     let (client, server) = tokio::io::duplex(64 << 10);
     tokio::spawn(async move {
         let service = hyper::service::service_fn(move |request| echo(reached.clone(), request));
@@ -76,27 +76,27 @@ async fn echo(
             bytes.reverse();
             stream.write_all(&bytes).await.expect("sent");
         });
-        let answer =
+        let response =
             Response::builder().status(101).header(header::UPGRADE, "echo").header(header::CONNECTION, "upgrade");
-        return Ok(answer.body(Full::default()).expect("a response"));
+        return Ok(response.body(Full::default()).expect("a response"));
     }
     let (parts, body) = request.into_parts();
     if parts.uri.path() == "/moved" {
-        let answer = Response::builder().status(302).header(header::LOCATION, "/there");
-        return Ok(answer.body(Full::default()).expect("a response"));
+        let response = Response::builder().status(302).header(header::LOCATION, "/there");
+        return Ok(response.body(Full::default()).expect("a response"));
     }
     if parts.uri.path() == "/page" {
-        let answer = Response::builder().header(header::CONTENT_TYPE, "text/html; charset=utf-8");
-        let answer = answer.header("access-control-allow-origin", "*");
-        return Ok(answer.body(Full::new("<a href=\"/rewriteme\">test</a>".into())).expect("a response"));
+        let response = Response::builder().header(header::CONTENT_TYPE, "text/html; charset=utf-8");
+        let response = response.header("access-control-allow-origin", "*");
+        return Ok(response.body(Full::new("<a href=\"/rewriteme\">test</a>".into())).expect("a response"));
     }
     if parts.uri.path() == "/bomb" {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-        encoder.write_all(&vec![b' '; BOMB]).and_then(|()| encoder.write_all(b"<a href=/x>")).expect("compressed");
+        encoder.write_all(&vec![b' '; BOMB_SIZE]).and_then(|()| encoder.write_all(b"<a href=/x>")).expect("compressed");
         let page = encoder.finish().expect("compressed");
-        let answer = Response::builder().header(header::CONTENT_TYPE, "text/html");
-        let answer = answer.header(header::CONTENT_ENCODING, "gzip");
-        return Ok(answer.body(Full::new(page.into())).expect("a response"));
+        let response = Response::builder().header(header::CONTENT_TYPE, "text/html");
+        let response = response.header(header::CONTENT_ENCODING, "gzip");
+        return Ok(response.body(Full::new(page.into())).expect("a response"));
     }
     let headers: serde_json::Map<String, Value> = parts
         .headers
@@ -104,26 +104,26 @@ async fn echo(
         .map(|(name, value)| (name.to_string(), value.to_str().unwrap_or_default().into()))
         .collect();
     let body = body.collect().await.expect("a body").to_bytes();
-    let told = json!({
+    let echoed = json!({
         "reached": reached, "method": parts.method.as_str(), "uri": parts.uri.to_string(), "headers": headers,
         "body": String::from_utf8_lossy(&body),
     });
-    let answer =
+    let response =
         Response::builder().header("x-own", "yes").header(header::CONNECTION, "x-secret").header("x-secret", "1");
-    Ok(answer.body(Full::new(told.to_string().into())).expect("a response"))
+    Ok(response.body(Full::new(echoed.to_string().into())).expect("a response"))
 }
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
-async fn furnished() -> Api {
-    let api = Api::with(None, Echo).await;
+async fn seeded_api() -> Api {
+    let api = Api::with(None, EchoDialer).await;
     api.post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [
         {"name": "c", "image": "web:1", "ports": [{"containerPort": 8080}]},
     ]}});
     assert_eq!(api.post(PODS, &pod).await.0, 201);
-    status(&api, &format!("{PODS}/p"), &json!({"podIP": "10.42.0.5", "podIPs": [{"ip": "10.42.0.5"}]})).await;
+    patch_status(&api, &format!("{PODS}/p"), &json!({"podIP": "10.42.0.5", "podIPs": [{"ip": "10.42.0.5"}]})).await;
     let service =
         json!({"metadata": {"name": "s"}, "spec": {"ports": [{"name": "web", "port": 80, "targetPort": 8080}]}});
     assert_eq!(api.post(SERVICES, &service).await.0, 201);
@@ -133,24 +133,24 @@ async fn furnished() -> Api {
         {"addresses": ["10.42.0.5"], "conditions": {"ready": true}, "targetRef": target},
         {"addresses": ["10.42.0.6"], "conditions": {"ready": false}, "targetRef": target},
     ]});
-    let (code, answer) = api.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await;
+    assert_eq!(code, 201, "{response}");
     api.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await;
     let addresses = json!([{"type": "InternalIP", "address": "192.168.7.7"}]);
-    status(&api, "/api/v1/nodes/n", &json!({"addresses": addresses})).await;
+    patch_status(&api, "/api/v1/nodes/n", &json!({"addresses": addresses})).await;
     api
 }
 
-async fn status(api: &Api, path: &str, status: &Value) {
+async fn patch_status(api: &Api, path: &str, status: &Value) {
     let patch = json!({"status": status}).to_string();
-    let (code, answer) =
+    let (code, response) =
         api.send(Method::PATCH, &format!("{path}/status"), "application/merge-patch+json", patch).await;
-    assert_eq!(code, 200, "{answer}");
+    assert_eq!(code, 200, "{response}");
 }
 
 #[tokio::test]
-async fn names_lead_to_servers() {
-    let api = furnished().await;
+async fn proxy_paths_resolve_to_backends() {
+    let api = seeded_api().await;
     for (path, reached, uri) in [
         (format!("{PODS}/p/proxy/"), "10.42.0.5:8080", "/"),
         (format!("{PODS}/p:81/proxy/a/b%2Fc?x=1&x=2"), "10.42.0.5:81", "/a/b%2Fc?x=1&x=2"),
@@ -161,8 +161,8 @@ async fn names_lead_to_servers() {
         ("/api/v1/nodes/n:10250/proxy/configz".to_owned(), "kubelet of n", "/configz"),
         ("/api/v1/nodes/n:9100/proxy/metrics".to_owned(), "192.168.7.7:9100", "/metrics"),
     ] {
-        let (code, told) = api.get(&path).await;
-        assert_eq!((code, &told["reached"], &told["uri"]), (200, &json!(reached), &json!(uri)), "{path}: {told}");
+        let (code, echoed) = api.get(&path).await;
+        assert_eq!((code, &echoed["reached"], &echoed["uri"]), (200, &json!(reached), &json!(uri)), "{path}: {echoed}");
     }
     for (path, code) in [
         (format!("{PODS}/q/proxy/"), 404),
@@ -172,69 +172,73 @@ async fn names_lead_to_servers() {
         (format!("{SERVICES}/s/proxy/"), 503),
         (format!("{SERVICES}/s:81/proxy/"), 503),
     ] {
-        let (found, status) = api.get(&path).await;
-        assert_eq!(found, code, "{path}: {status}");
+        let (actual, status) = api.get(&path).await;
+        assert_eq!(actual, code, "{path}: {status}");
     }
-    status(&api, &format!("{PODS}/p"), &json!({"podIP": "169.254.169.254"})).await;
-    let (code, refused) = api.get(&format!("{PODS}/p:80/proxy/latest/meta-data")).await;
-    assert_eq!((code, &refused["message"]), (400, &json!("address not allowed")));
+    patch_status(&api, &format!("{PODS}/p"), &json!({"podIP": "169.254.169.254"})).await;
+    let (code, rejected) = api.get(&format!("{PODS}/p:80/proxy/latest/meta-data")).await;
+    assert_eq!((code, &rejected["message"]), (400, &json!("address not allowed")));
 }
 
 #[tokio::test]
-async fn everything_but_secrets_is_handed_on() {
-    let api = furnished().await;
+async fn proxy_strips_only_credentials_and_hop_by_hop_headers() {
+    let api = seeded_api().await;
     for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
         let method: Method = method.parse().expect("a method");
         let request = Request::builder().method(&method).uri(format!("{PODS}/p/proxy/x"));
         let request = request.header("x-mine", "1").header("authorization", "Bearer secret").header("host", "cluster");
         let request = request.header("connection", "x-hop").header("x-hop", "1");
-        let answer = api.raw(Identity::admin(), request.body(Full::new("text".into())).expect("a request")).await;
-        assert_eq!((answer.status().as_u16(), answer.headers()["x-own"].as_bytes()), (200, &b"yes"[..]), "{method}");
-        assert!(!answer.headers().contains_key("x-secret"), "hop-by-hop headers are stripped");
-        let told = answer.into_body().collect().await.expect("a body").to_bytes();
-        let told: Value = serde_json::from_slice(&told).expect("JSON");
-        assert_eq!((&told["method"], &told["body"]), (&json!(method.as_str()), &json!("text")));
-        let headers = &told["headers"];
+        let response = api.raw(Identity::admin(), request.body(Full::new("text".into())).expect("a request")).await;
+        assert_eq!(
+            (response.status().as_u16(), response.headers()["x-own"].as_bytes()),
+            (200, &b"yes"[..]),
+            "{method}"
+        );
+        assert!(!response.headers().contains_key("x-secret"), "hop-by-hop headers are stripped");
+        let echoed = response.into_body().collect().await.expect("a body").to_bytes();
+        let echoed: Value = serde_json::from_slice(&echoed).expect("JSON");
+        assert_eq!((&echoed["method"], &echoed["body"]), (&json!(method.as_str()), &json!("text")));
+        let headers = &echoed["headers"];
         assert_eq!((&headers["x-mine"], &headers["x-forwarded-host"]), (&json!("1"), &json!("cluster")));
         assert_eq!(headers["x-forwarded-uri"], format!("{PODS}/p/proxy/x"));
-        for gone in ["authorization", "connection", "x-hop"] {
-            assert_eq!(headers[gone], Value::Null, "{gone}");
+        for stripped in ["authorization", "connection", "x-hop"] {
+            assert_eq!(headers[stripped], Value::Null, "{stripped}");
         }
     }
 }
 
 #[tokio::test]
-async fn redirects_stay_below_the_proxy() {
-    let api = furnished().await;
-    let ask = async |path: &str| {
+async fn redirects_keep_the_proxy_prefix() {
+    let api = seeded_api().await;
+    let get_redirect = async |path: &str| {
         let request = Request::get(path).body(Full::default()).expect("a request");
-        let answer = api.raw(Identity::admin(), request).await;
+        let response = api.raw(Identity::admin(), request).await;
         let location = |headers: &HeaderMap| headers[header::LOCATION].to_str().expect("text").to_owned();
-        (answer.status().as_u16(), location(answer.headers()))
+        (response.status().as_u16(), location(response.headers()))
     };
-    assert_eq!(ask(&format!("{PODS}/p/proxy?x=1")).await, (301, format!("{PODS}/p/proxy/?x=1")));
-    assert_eq!(ask(&format!("{PODS}/p/proxy/moved")).await, (302, format!("{PODS}/p/proxy/there")));
-    let (code, told) = api.post(&format!("{PODS}/p/proxy"), &json!({})).await;
-    assert_eq!((code, &told["uri"]), (200, &json!("/")), "a POST is proxied, not redirected");
+    assert_eq!(get_redirect(&format!("{PODS}/p/proxy?x=1")).await, (301, format!("{PODS}/p/proxy/?x=1")));
+    assert_eq!(get_redirect(&format!("{PODS}/p/proxy/moved")).await, (302, format!("{PODS}/p/proxy/there")));
+    let (code, echoed) = api.post(&format!("{PODS}/p/proxy"), &json!({})).await;
+    assert_eq!((code, &echoed["uri"]), (200, &json!("/")), "a POST is proxied, not redirected");
 }
 
 #[tokio::test]
-async fn links_of_pages_stay_below_the_proxy() {
-    let api = furnished().await;
+async fn html_links_are_rewritten_with_the_proxy_prefix() {
+    let api = seeded_api().await;
     let request = Request::get(format!("{PODS}/p/proxy/page")).body(Full::default()).expect("a request");
-    let answer = api.raw(Identity::admin(), request).await;
-    assert!(!answer.headers().contains_key("access-control-allow-origin"));
-    let page = answer.into_body().collect().await.expect("a body").to_bytes();
+    let response = api.raw(Identity::admin(), request).await;
+    assert!(!response.headers().contains_key("access-control-allow-origin"));
+    let page = response.into_body().collect().await.expect("a body").to_bytes();
     assert_eq!(String::from_utf8_lossy(&page), format!("<a href=\"{PODS}/p/proxy/rewriteme\">test</a>"));
 }
 
 #[tokio::test]
-async fn a_compressed_page_comes_in_pieces_that_can_be_kept() {
-    let api = furnished().await;
+async fn compressed_page_is_streamed_in_bounded_chunks() {
+    let api = seeded_api().await;
     let request = Request::get(format!("{PODS}/p/proxy/bomb")).body(Full::default()).expect("a request");
-    let answer = api.raw(Identity::admin(), request).await;
-    assert!(!answer.headers().contains_key(header::CONTENT_ENCODING));
-    let mut body = answer.into_body();
+    let response = api.raw(Identity::admin(), request).await;
+    assert!(!response.headers().contains_key(header::CONTENT_ENCODING));
+    let mut body = response.into_body();
     let (mut length, mut last) = (0, Bytes::new());
     while let Some(frame) = body.frame().await {
         last = frame.expect("a frame").into_data().expect("data");
@@ -242,21 +246,21 @@ async fn a_compressed_page_comes_in_pieces_that_can_be_kept() {
         length += last.len();
     }
     let link = format!("<a href={PODS}/p/proxy/x>");
-    assert_eq!(length, BOMB + link.len());
+    assert_eq!(length, BOMB_SIZE + link.len());
     assert!(last.ends_with(link.as_bytes()));
 }
 
 #[tokio::test]
-async fn a_protocol_that_nobody_asked_for_is_refused() {
-    let api = furnished().await;
+async fn unsolicited_protocol_upgrade_is_rejected() {
+    let api = seeded_api().await;
     let (code, status) = api.get(&format!("{PODS}/p:101/proxy/x")).await;
     assert_eq!(code, 502, "{status}");
 }
 
 #[tokio::test]
-async fn backends_are_told_where_a_request_comes_from() {
-    let api = furnished().await;
-    let listening = api.listening().await;
+async fn client_address_is_appended_to_x_forwarded_for() {
+    let api = seeded_api().await;
+    let listening = api.listen().await;
     let admin = api.pki.admin();
     let mut stream = listening.connect(Some(&admin)).await;
     let head = format!(
@@ -269,9 +273,9 @@ async fn backends_are_told_where_a_request_comes_from() {
 }
 
 #[tokio::test]
-async fn upgraded_connections_are_joined() {
-    let api = furnished().await;
-    let listening = api.listening().await;
+async fn upgraded_connections_are_tunneled() {
+    let api = seeded_api().await;
+    let listening = api.listen().await;
     let admin = api.pki.admin();
     let mut stream = listening.connect(Some(&admin)).await;
     let head = format!("GET {PODS}/p/proxy/ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n");
@@ -293,8 +297,8 @@ async fn upgraded_connections_are_joined() {
 }
 
 #[tokio::test]
-async fn a_path_whose_end_is_unclear_leads_nowhere() {
-    let api = furnished().await;
+async fn ambiguous_proxy_paths_return_404() {
+    let api = seeded_api().await;
     for path in [
         "/api/v1/namespaces/default%2Fpods%2Fp/proxy/a/b",
         "/api/v1/namespaces/default/pods/p%2fproxy/a",
@@ -303,9 +307,13 @@ async fn a_path_whose_end_is_unclear_leads_nowhere() {
     ] {
         assert_eq!(api.get(path).await.0, 404, "{path}");
     }
-    assert_eq!(api.get(&format!("{PODS}/p/proxy/a%2Fb")).await.1["uri"], "/a%2Fb", "the path after /proxy is passed unchanged");
-    let (code, answer) =
+    assert_eq!(
+        api.get(&format!("{PODS}/p/proxy/a%2Fb")).await.1["uri"],
+        "/a%2Fb",
+        "the path after /proxy is passed unchanged"
+    );
+    let (code, response) =
         api.post("/api/v1/watch/namespaces/default/configmaps", &json!({"metadata": {"name": "a"}})).await;
-    assert_eq!(code, 405, "/watch paths allow only GET: {answer}");
+    assert_eq!(code, 405, "/watch paths allow only GET: {response}");
     assert_eq!(api.delete("/api/v1/watch/namespaces/default/pods/p").await.0, 405);
 }

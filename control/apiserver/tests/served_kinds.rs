@@ -22,41 +22,45 @@ fn event(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn one_event_has_two_shapes() {
+async fn event_is_served_in_both_api_groups() {
     let api = Api::new().await;
     let (code, created) = api.post(CORE, &event("a")).await;
     assert_eq!(code, 201, "{created}");
-    let (code, seen) = api.get(&format!("{GROUPED}/a")).await;
-    assert_eq!((code, &seen["apiVersion"]), (200, &json!("events.k8s.io/v1")), "{seen}");
-    assert_eq!((&seen["note"], &seen["regarding"]["name"]), (&json!("text"), &json!("a")));
-    assert_eq!((&seen["deprecatedCount"], &seen["involvedObject"]), (&json!(3), &Value::Null));
-    assert_eq!(seen["metadata"], created["metadata"], "it is the same object");
+    let (code, fetched) = api.get(&format!("{GROUPED}/a")).await;
+    assert_eq!((code, &fetched["apiVersion"]), (200, &json!("events.k8s.io/v1")), "{fetched}");
+    assert_eq!((&fetched["note"], &fetched["regarding"]["name"]), (&json!("text"), &json!("a")));
+    assert_eq!((&fetched["deprecatedCount"], &fetched["involvedObject"]), (&json!(3), &Value::Null));
+    assert_eq!(fetched["metadata"], created["metadata"], "it is the same object");
 
     let grouped = json!({"metadata": {"name": "b"}, "regarding": {"kind": "Pod", "namespace": "default", "name": "b"},
         "note": "other", "reason": "R", "type": "Warning", "eventTime": "2026-01-01T00:00:00.000001Z",
         "reportingController": "example.com/c", "reportingInstance": "i", "action": "Try"});
-    let (code, answer) = api.post(GROUPED, &grouped).await;
-    assert_eq!((code, &answer["kind"], &answer["note"]), (201, &json!("Event"), &json!("other")), "{answer}");
+    let (code, response) = api.post(GROUPED, &grouped).await;
+    assert_eq!((code, &response["kind"], &response["note"]), (201, &json!("Event"), &json!("other")), "{response}");
     assert_eq!(api.get(&format!("{CORE}/b")).await.1["message"], "other");
 
     let patch = r#"{"note":"patched"}"#;
     let path = format!("{GROUPED}/b");
-    let (code, answer) = api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await;
-    assert_eq!((code, &answer["note"]), (200, &json!("patched")), "{answer}");
+    let (code, response) = api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await;
+    assert_eq!((code, &response["note"]), (200, &json!("patched")), "{response}");
     assert_eq!(api.get(&format!("{CORE}/b")).await.1["message"], "patched");
 
     let (_, list) = api.get(&format!("{GROUPED}?fieldSelector=regarding.name%3Db")).await;
     assert_eq!((&list["apiVersion"], &list["kind"]), (&json!("events.k8s.io/v1"), &json!("EventList")));
     let notes: Vec<&Value> = list["items"].as_array().expect("items").iter().map(|item| &item["note"]).collect();
     assert_eq!(notes, ["patched"]);
-    assert_eq!(api.get(&format!("{CORE}?fieldSelector=regarding.name%3Db")).await.0, 400, "the core group uses different field names");
-    assert_eq!(api.watched(&format!("{GROUPED}?watch=1"), 2).await, ["ADDED a", "ADDED b"]);
+    assert_eq!(
+        api.get(&format!("{CORE}?fieldSelector=regarding.name%3Db")).await.0,
+        400,
+        "the core group uses different field names"
+    );
+    assert_eq!(api.watch_events(&format!("{GROUPED}?watch=1"), 2).await, ["ADDED a", "ADDED b"]);
     let (code, _) = api.delete(&path).await;
     assert_eq!((code, api.get(&format!("{CORE}/b")).await.0), (200, 404));
 }
 
 #[tokio::test]
-async fn what_is_outdated_is_said() {
+async fn deprecated_usage_returns_warnings() {
     let api = Api::new().await;
     let endpoints = "299 - \"v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice\"";
     let job = "299 - \"child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning\"";
@@ -70,22 +74,22 @@ async fn what_is_outdated_is_said() {
     ] {
         let request = http::Request::builder().method(method).uri(path);
         let request = request.body(http_body_util::Full::default()).expect("a request");
-        let answer = api.raw(corten_apiserver::Identity::admin(), request).await;
-        let warning = answer.headers().get(http::header::WARNING).and_then(|warning| warning.to_str().ok());
-        assert_eq!((answer.status().as_u16(), warning), (200, expected), "{path}");
+        let response = api.raw(corten_apiserver::Identity::admin(), request).await;
+        let warning = response.headers().get(http::header::WARNING).and_then(|warning| warning.to_str().ok());
+        assert_eq!((response.status().as_u16(), warning), (200, expected), "{path}");
     }
 }
 
 #[tokio::test]
-async fn what_is_not_stored_is_answered() {
+async fn component_statuses_and_bindings_are_served_without_storage() {
     let api = Api::new().await;
     let (code, list) = api.get("/api/v1/componentstatuses").await;
     assert_eq!((code, &list["kind"]), (200, &json!("ComponentStatusList")), "{list}");
     assert_eq!(list["items"][0]["metadata"]["name"], "etcd-0");
     api.server.add_component("scheduler", || Err("it sleeps".to_owned()));
-    let (_, one) = api.get("/api/v1/componentstatuses/scheduler").await;
+    let (_, component) = api.get("/api/v1/componentstatuses/scheduler").await;
     assert_eq!(
-        (&one["conditions"][0]["status"], &one["conditions"][0]["error"]),
+        (&component["conditions"][0]["status"], &component["conditions"][0]["error"]),
         (&json!("False"), &json!("it sleeps"))
     );
     assert_eq!(api.get("/api/v1/componentstatuses/other").await.0, 404);
@@ -106,25 +110,29 @@ async fn a_put_creates_where_upstream_allows_it() {
     let api = Api::new().await;
     let lease = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "me"}});
     let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l";
-    let (code, made) = api.send(Method::PUT, path, JSON, lease.to_string()).await;
-    assert_eq!((code, &made["spec"]["holderIdentity"]), (201, &json!("me")), "{made}");
-    assert_eq!(api.send(Method::PUT, path, JSON, made.to_string()).await.0, 200);
+    let (code, created) = api.send(Method::PUT, path, JSON, lease.to_string()).await;
+    assert_eq!((code, &created["spec"]["holderIdentity"]), (201, &json!("me")), "{created}");
+    assert_eq!(api.send(Method::PUT, path, JSON, created.to_string()).await.0, 200);
     let other = path.replace("leases/l", "leases/m");
-    let mut known = lease.clone();
-    known["metadata"]["uid"] = "11111111-2222-3333-4444-555555555555".into();
-    known["metadata"]["name"] = "gone".into();
-    let gone = "/apis/coordination.k8s.io/v1/namespaces/default/leases/gone";
-    assert_eq!(api.send(Method::PUT, gone, JSON, known.to_string()).await.0, 409, "a PUT with a UID does not create");
+    let mut with_uid = lease.clone();
+    with_uid["metadata"]["uid"] = "11111111-2222-3333-4444-555555555555".into();
+    with_uid["metadata"]["name"] = "gone".into();
+    let deleted_path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/gone";
+    assert_eq!(
+        api.send(Method::PUT, deleted_path, JSON, with_uid.to_string()).await.0,
+        409,
+        "a PUT with a UID does not create"
+    );
     assert_eq!(api.send(Method::PUT, &other, JSON, lease.to_string()).await.0, 400, "another name");
     let map = json!({"metadata": {"name": "m"}});
     assert_eq!(api.send(Method::PUT, "/api/v1/namespaces/default/configmaps/m", JSON, map.to_string()).await.0, 404);
 }
 
 /// Dialer for fake kubelets that report node and pod usage. The node `silent` is unreachable.
-struct Measuring;
+struct MetricsDialer;
 
 #[async_trait]
-impl NodeDialer for Measuring {
+impl NodeDialer for MetricsDialer {
     async fn dial(&self, node: &Node) -> io::Result<Box<dyn NodeStream>> {
         let name = node.metadata.name.clone().unwrap_or_default();
         if name == "silent" {
@@ -134,9 +142,9 @@ impl NodeDialer for Measuring {
         tokio::spawn(async move {
             let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
                 let measured = json!({"timestamp": "2026-01-01T00:00:00Z", "window": "10.5s"});
-                let mut answer = measured.clone();
+                let mut response = measured.clone();
                 if request.uri().path() == "/stats/usage/node" {
-                    answer["usage"] = json!({"cpu": "250000000n", "memory": "2048Ki"});
+                    response["usage"] = json!({"cpu": "250000000n", "memory": "2048Ki"});
                 } else {
                     // Reports every pod, including those on other nodes.
                     let usage = json!({"cpu": "1500000n", "memory": "1024Ki"});
@@ -147,9 +155,9 @@ impl NodeDialer for Measuring {
                         pod
                     };
                     let uids = UIDS.lock().expect("not poisoned").clone();
-                    answer = json!({"items": uids.iter().map(pod).collect::<Vec<_>>()});
+                    response = json!({"items": uids.iter().map(pod).collect::<Vec<_>>()});
                 }
-                let body = http_body_util::Full::<bytes::Bytes>::new(answer.to_string().into());
+                let body = http_body_util::Full::<bytes::Bytes>::new(response.to_string().into());
                 async move { Ok::<_, std::convert::Infallible>(http::Response::new(body)) }
             });
             let io = hyper_util::rt::TokioIo::new(server);
@@ -163,9 +171,9 @@ impl NodeDialer for Measuring {
 static UIDS: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
 
 #[tokio::test]
-async fn what_nodes_and_pods_use_is_asked_of_the_nodes() {
+async fn metrics_api_queries_kubelets() {
     const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
-    let api = Api::with(None, Measuring).await;
+    let api = Api::with(None, MetricsDialer).await;
     for node in ["loud", "silent"] {
         api.post("/api/v1/nodes", &json!({"metadata": {"name": node, "labels": {"kind": node}}})).await;
     }
@@ -173,9 +181,9 @@ async fn what_nodes_and_pods_use_is_asked_of_the_nodes() {
     for (name, node) in [("web", "loud"), ("lost", "silent")] {
         let pod = json!({"metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [{"name": "a", "image": "web:1"}, {"name": "b", "image": "web:1"}]}});
-        let (code, made) = api.post("/api/v1/namespaces/default/pods", &pod).await;
-        assert_eq!(code, 201, "{made}");
-        UIDS.lock().expect("not poisoned").push(made["metadata"]["uid"].as_str().expect("a UID").to_owned());
+        let (code, created) = api.post("/api/v1/namespaces/default/pods", &pod).await;
+        assert_eq!(code, 201, "{created}");
+        UIDS.lock().expect("not poisoned").push(created["metadata"]["uid"].as_str().expect("a UID").to_owned());
     }
     let (code, nodes) = api.get(&format!("{METRICS}/nodes")).await;
     assert_eq!(
@@ -200,17 +208,17 @@ async fn what_nodes_and_pods_use_is_asked_of_the_nodes() {
     let (code, missing) = api.get(&format!("{METRICS}/namespaces/default/pods/lost")).await;
     assert_eq!((code, &missing["message"]), (404, &json!("podmetrics.metrics.k8s.io \"lost\" not found")));
 
-    let accept = |kind: &str| {
-        http::Request::get(format!("{METRICS}/namespaces/default/pods/web")).header("accept", kind.to_owned())
+    let accept = |media_type: &str| {
+        http::Request::get(format!("{METRICS}/namespaces/default/pods/web")).header("accept", media_type.to_owned())
     };
     let request = accept("application/json;as=Table;v=v1;g=meta.k8s.io").body(http_body_util::Full::default());
-    let answer = api.raw(corten_apiserver::Identity::admin(), request.expect("a request")).await;
-    let bytes = http_body_util::BodyExt::collect(answer.into_body()).await.expect("a body").to_bytes();
+    let response = api.raw(corten_apiserver::Identity::admin(), request.expect("a request")).await;
+    let bytes = http_body_util::BodyExt::collect(response.into_body()).await.expect("a body").to_bytes();
     let table: Value = serde_json::from_slice(&bytes).expect("JSON");
     assert_eq!(table["rows"][0]["cells"], json!(["web", "3m", "2Mi", "10.5s"]), "{table}");
     let request = accept("application/vnd.kubernetes.protobuf").body(http_body_util::Full::default());
-    let answer = api.raw(corten_apiserver::Identity::admin(), request.expect("a request")).await;
-    let bytes = http_body_util::BodyExt::collect(answer.into_body()).await.expect("a body").to_bytes();
+    let response = api.raw(corten_apiserver::Identity::admin(), request.expect("a request")).await;
+    let bytes = http_body_util::BodyExt::collect(response.into_body()).await.expect("a body").to_bytes();
     assert!(bytes.starts_with(b"k8s\0"), "{bytes:?}");
 
     let (_, service) = api.get("/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io").await;

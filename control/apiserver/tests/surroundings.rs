@@ -9,15 +9,15 @@ use http::{Request, header};
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 
-async fn text(api: &Api, path: &str) -> (u16, String) {
+async fn get_text(api: &Api, path: &str) -> (u16, String) {
     let request = Request::get(path).body(Full::default()).expect("a request");
-    let answer = api.raw(Identity::admin(), request).await;
-    let code = answer.status().as_u16();
-    (code, String::from_utf8_lossy(&answer.into_body().collect().await.expect("a body").to_bytes()).into_owned())
+    let response = api.raw(Identity::admin(), request).await;
+    let code = response.status().as_u16();
+    (code, String::from_utf8_lossy(&response.into_body().collect().await.expect("a body").to_bytes()).into_owned())
 }
 
 #[tokio::test]
-async fn resources_are_listed_by_name_with_what_is_stored() {
+async fn discovery_lists_sorted_resources_with_storage_version_hash() {
     let api = Api::new().await;
     let (_, core) = api.get("/api/v1").await;
     let resources = core["resources"].as_array().expect("a list");
@@ -39,12 +39,15 @@ async fn resources_are_listed_by_name_with_what_is_stored() {
     let (_, groups) = api.get("/apis").await;
     let groups: Vec<&str> =
         groups["groups"].as_array().expect("a list").iter().filter_map(|group| group["name"].as_str()).collect();
-    let place = |group: &str| groups.iter().position(|own| *own == group);
-    assert!(place("apps") < place("events.k8s.io") && place("events.k8s.io") < place("discovery.k8s.io"), "{groups:?}");
+    let index_of = |group: &str| groups.iter().position(|candidate| *candidate == group);
+    assert!(
+        index_of("apps") < index_of("events.k8s.io") && index_of("events.k8s.io") < index_of("discovery.k8s.io"),
+        "{groups:?}"
+    );
     assert_eq!(api.get("/apis/apps").await.1["preferredVersion"]["groupVersion"], "apps/v1");
     let (_, paths) = api.get("/").await;
     for path in ["/apis/apps", "/apis/apps/v1", "/livez/ping", "/metrics", "/openapi/v3/apis/apps/v1"] {
-        assert!(paths["paths"].as_array().expect("a list").iter().any(|own| own == path), "{path}");
+        assert!(paths["paths"].as_array().expect("a list").iter().any(|listed| listed == path), "{path}");
     }
 }
 
@@ -55,10 +58,10 @@ async fn aggregated_discovery_is_offered_for_groups_only() {
         let accept = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
         for (path, aggregated) in [("/api", true), ("/apis", true), ("/apis/apps/v1", false)] {
             let request = Request::get(path).header(header::ACCEPT, &accept).body(Full::default()).expect("a request");
-            let answer = api.raw(Identity::admin(), request).await;
-            let kind = answer.headers()[header::CONTENT_TYPE].to_str().expect("text").to_owned();
-            assert_eq!(kind.contains("APIGroupDiscoveryList"), aggregated, "{path}");
-            let body = answer.into_body().collect().await.expect("a body").to_bytes();
+            let response = api.raw(Identity::admin(), request).await;
+            let content_type = response.headers()[header::CONTENT_TYPE].to_str().expect("text").to_owned();
+            assert_eq!(content_type.contains("APIGroupDiscoveryList"), aggregated, "{path}");
+            let body = response.into_body().collect().await.expect("a body").to_bytes();
             let body: Value = serde_json::from_slice(&body).expect("JSON");
             assert_eq!(body["kind"] == "APIGroupDiscoveryList", aggregated, "{path}");
         }
@@ -66,20 +69,20 @@ async fn aggregated_discovery_is_offered_for_groups_only() {
 }
 
 #[tokio::test]
-async fn documents_have_addresses_that_never_change() {
+async fn openapi_documents_have_immutable_hashed_urls() {
     let api = Api::new().await;
     let (_, index) = api.get("/openapi/v3").await;
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("an address").to_owned();
-    let ask = async |url: &str| {
+    let get_gzip = async |url: &str| {
         let request = Request::get(url).header(header::ACCEPT_ENCODING, "gzip").body(Full::default());
         api.raw(Identity::admin(), request.expect("a request")).await
     };
-    let answer = ask(&url).await;
-    assert_eq!(answer.headers()[header::CONTENT_ENCODING], "gzip");
-    assert!(answer.headers()[header::CACHE_CONTROL].to_str().expect("text").contains("immutable"));
-    let answer = ask("/openapi/v3/apis/apps/v1?hash=OLD").await;
-    let location = answer.headers()[header::LOCATION].to_str().expect("text");
-    assert_eq!((answer.status().as_u16(), location), (301, url.as_str()));
+    let response = get_gzip(&url).await;
+    assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
+    assert!(response.headers()[header::CACHE_CONTROL].to_str().expect("text").contains("immutable"));
+    let response = get_gzip("/openapi/v3/apis/apps/v1?hash=OLD").await;
+    let location = response.headers()[header::LOCATION].to_str().expect("text");
+    assert_eq!((response.status().as_u16(), location), (301, url.as_str()));
     for name in ["api", "apis", "apis/apps", "version"] {
         assert!(index["paths"][name].is_object(), "{name}");
     }
@@ -90,27 +93,27 @@ async fn documents_have_addresses_that_never_change() {
 }
 
 #[tokio::test]
-async fn health_is_told_check_by_check() {
+async fn health_endpoints_report_each_check() {
     let api = Api::new().await;
-    assert_eq!(text(&api, "/healthz").await, (200, "ok".to_owned()));
-    assert_eq!(text(&api, "/livez/ping").await, (200, "ok".to_owned()));
-    assert_eq!(text(&api, "/livez/shutdown").await.0, 404, "not a check of this endpoint");
-    let (code, verbose) = text(&api, "/readyz?verbose&exclude=etcd&exclude=nothing").await;
+    assert_eq!(get_text(&api, "/healthz").await, (200, "ok".to_owned()));
+    assert_eq!(get_text(&api, "/livez/ping").await, (200, "ok".to_owned()));
+    assert_eq!(get_text(&api, "/livez/shutdown").await.0, 404, "not a check of this endpoint");
+    let (code, verbose) = get_text(&api, "/readyz?verbose&exclude=etcd&exclude=nothing").await;
     assert_eq!(code, 200);
     for line in ["[+]ping ok", "[+]etcd excluded: ok", "no matches for \"nothing\"", "readyz check passed"] {
         assert!(verbose.contains(line), "{line:?} in {verbose}");
     }
     api.server.stop();
-    let (code, refused) = text(&api, "/readyz").await;
+    let (code, failure) = get_text(&api, "/readyz").await;
     assert_eq!(code, 500);
-    assert!(refused.contains("[-]shutdown failed: reason withheld\n") && refused.ends_with("readyz check failed\n"));
-    assert_eq!(text(&api, "/livez").await.0, 200, "liveness passes during shutdown");
-    let (_, indicators) = text(&api, "/metrics/slis").await;
+    assert!(failure.contains("[-]shutdown failed: reason withheld\n") && failure.ends_with("readyz check failed\n"));
+    assert_eq!(get_text(&api, "/livez").await.0, 200, "liveness passes during shutdown");
+    let (_, indicators) = get_text(&api, "/metrics/slis").await;
     assert!(indicators.contains("kubernetes_healthcheck{name=\"shutdown\",type=\"readyz\"} 0"), "{indicators}");
 }
 
 #[tokio::test]
-async fn requests_are_counted_by_what_they_are() {
+async fn request_metrics_are_labeled_by_verb_code_and_scope() {
     let api = Api::new().await;
     let maps = "/api/v1/namespaces/default/configmaps";
     api.post(maps, &json!({"metadata": {"name": "a"}})).await;
@@ -119,23 +122,23 @@ async fn requests_are_counted_by_what_they_are() {
     let request = Request::get(format!("{maps}?watch=1")).body(Full::default()).expect("a request");
     let mut open = api.raw(Identity::admin(), request).await.into_body();
     open.frame().await.expect("an event").expect("bytes");
-    let (_, numbers) = text(&api, "/metrics").await;
+    let (_, metrics) = get_text(&api, "/metrics").await;
     let line = |start: &str, labels: &[&str]| {
         let found =
-            numbers.lines().find(|line| line.starts_with(start) && labels.iter().all(|label| line.contains(label)));
+            metrics.lines().find(|line| line.starts_with(start) && labels.iter().all(|label| line.contains(label)));
         found.and_then(|line| line.rsplit(' ').next()).unwrap_or("none").to_owned()
     };
-    let of = "resource=\"configmaps\"";
+    let resource = "resource=\"configmaps\"";
     let total = "apiserver_request_total{";
-    assert_eq!(line(total, &[of, "verb=\"POST\"", "code=\"201\"", "scope=\"namespace\""]), "1");
-    assert_eq!(line(total, &[of, "verb=\"GET\"", "code=\"200\"", "scope=\"resource\""]), "1");
-    assert_eq!(line(total, &[of, "verb=\"GET\"", "code=\"404\""]), "1");
-    assert_eq!(line("apiserver_longrunning_requests{", &[of, "verb=\"WATCH\""]), "1");
-    assert_eq!(line("apiserver_watch_events_total{", &[of]), "1");
+    assert_eq!(line(total, &[resource, "verb=\"POST\"", "code=\"201\"", "scope=\"namespace\""]), "1");
+    assert_eq!(line(total, &[resource, "verb=\"GET\"", "code=\"200\"", "scope=\"resource\""]), "1");
+    assert_eq!(line(total, &[resource, "verb=\"GET\"", "code=\"404\""]), "1");
+    assert_eq!(line("apiserver_longrunning_requests{", &[resource, "verb=\"WATCH\""]), "1");
+    assert_eq!(line("apiserver_watch_events_total{", &[resource]), "1");
     // Includes the ConfigMap that records when legacy token tracking started.
-    assert_eq!(line("apiserver_storage_objects{", &[of]), "2");
-    assert_eq!(line("apiserver_request_duration_seconds_count{", &[of, "verb=\"GET\""]), "2");
+    assert_eq!(line("apiserver_storage_objects{", &[resource]), "2");
+    assert_eq!(line("apiserver_request_duration_seconds_count{", &[resource, "verb=\"GET\""]), "2");
     assert_ne!(line("process_resident_memory_bytes", &[]), "none");
     drop(open);
-    assert!(text(&api, "/metrics").await.1.contains("verb=\"WATCH\",version=\"v1\"} 0"), "the watch has ended");
+    assert!(get_text(&api, "/metrics").await.1.contains("verb=\"WATCH\",version=\"v1\"} 0"), "the watch has ended");
 }

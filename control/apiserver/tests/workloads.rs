@@ -21,22 +21,22 @@ fn autoscaler(name: &str, spec: Value) -> Value {
 #[tokio::test]
 async fn an_autoscaler_is_one_object_in_two_versions() {
     let api = Api::new().await;
-    let (code, answer) = api.post(V1, &autoscaler("a", json!({"targetCPUUtilizationPercentage": 60}))).await;
-    assert_eq!((code, &answer["apiVersion"]), (201, &json!("autoscaling/v1")), "{answer}");
-    let (_, seen) = api.get(&format!("{V2}/a")).await;
-    assert_eq!(seen["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 60, "{seen}");
+    let (code, response) = api.post(V1, &autoscaler("a", json!({"targetCPUUtilizationPercentage": 60}))).await;
+    assert_eq!((code, &response["apiVersion"]), (201, &json!("autoscaling/v1")), "{response}");
+    let (_, fetched) = api.get(&format!("{V2}/a")).await;
+    assert_eq!(fetched["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 60, "{fetched}");
 
     let metric = json!({"type": "Pods", "pods": {"metric": {"name": "load"},
         "target": {"type": "AverageValue", "averageValue": "5"}}});
-    let (code, answer) = api.post(V2, &autoscaler("b", json!({"metrics": [metric]}))).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = api.post(V2, &autoscaler("b", json!({"metrics": [metric]}))).await;
+    assert_eq!(code, 201, "{response}");
     let path = format!("{V1}/b");
     let (_, mut old) = api.get(&path).await;
     let text = old["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"].as_str().unwrap_or_default();
     assert!(text.contains("\"targetAverageValue\":\"5\""), "{old}");
     old["spec"]["maxReplicas"] = 9.into();
-    let (code, answer) = api.send(Method::PUT, &path, "application/json", old.to_string()).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = api.send(Method::PUT, &path, "application/json", old.to_string()).await;
+    assert_eq!(code, 200, "{response}");
     let (_, new) = api.get(&format!("{V2}/b")).await;
     assert_eq!((&new["spec"]["maxReplicas"], &new["spec"]["metrics"]), (&json!(9), &json!([metric])));
     assert_eq!(new["metadata"].get("annotations"), None, "v2 needs no conversion annotations");
@@ -50,19 +50,19 @@ async fn a_job_is_created_with_its_labels() {
     let api = Api::new().await;
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "web:1"}]});
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": pod}}});
-    let (code, made) = api.post(JOBS, &job).await;
-    assert_eq!(code, 201, "{made}");
-    assert_eq!(made["metadata"]["labels"]["batch.kubernetes.io/controller-uid"], made["metadata"]["uid"]);
-    assert_eq!(made["metadata"]["labels"]["job-name"], "j");
+    let (code, created) = api.post(JOBS, &job).await;
+    assert_eq!(code, 201, "{created}");
+    assert_eq!(created["metadata"]["labels"]["batch.kubernetes.io/controller-uid"], created["metadata"]["uid"]);
+    assert_eq!(created["metadata"]["labels"]["job-name"], "j");
     let (code, list) = api.get(&format!("{JOBS}?fieldSelector=status.successful%3D0")).await;
     assert_eq!((code, list["items"].as_array().map(Vec::len)), (200, Some(1)), "{list}");
     let patch = json!({"spec": {"template": {"spec": {"nodeName": "n"}}}}).to_string();
-    let (code, answer) = api.send(Method::PATCH, &format!("{JOBS}/j"), "application/merge-patch+json", patch).await;
-    assert_eq!((code, &answer["details"]["causes"][0]["field"]), (422, &json!("spec.template")), "{answer}");
+    let (code, response) = api.send(Method::PATCH, &format!("{JOBS}/j"), "application/merge-patch+json", patch).await;
+    assert_eq!((code, &response["details"]["causes"][0]["field"]), (422, &json!("spec.template")), "{response}");
 }
 
 #[tokio::test]
-async fn a_set_is_scaled_by_its_subresource() {
+async fn stateful_set_and_replication_controller_support_scale() {
     let api = Api::new().await;
     let labels = json!({"app": "web"});
     let pod = json!({"containers": [{"name": "c", "image": "web:1"}]});
@@ -73,19 +73,19 @@ async fn a_set_is_scaled_by_its_subresource() {
         ("/apis/apps/v1/namespaces/default/statefulsets", set),
         ("/api/v1/namespaces/default/replicationcontrollers", controller),
     ] {
-        let (code, answer) = api.post(path, &object).await;
-        assert_eq!(code, 201, "{answer}");
+        let (code, response) = api.post(path, &object).await;
+        assert_eq!(code, 201, "{response}");
         let scale = format!("{path}/s/scale");
         let patch = r#"{"spec":{"replicas":4}}"#;
-        let (code, answer) = api.send(Method::PATCH, &scale, "application/merge-patch+json", patch).await;
-        assert_eq!((code, &answer["status"]["selector"]), (200, &json!("app=web")), "{answer}");
+        let (code, response) = api.send(Method::PATCH, &scale, "application/merge-patch+json", patch).await;
+        assert_eq!((code, &response["status"]["selector"]), (200, &json!("app=web")), "{response}");
         let (_, object) = api.get(&format!("{path}/s")).await;
         assert_eq!((&object["spec"]["replicas"], &object["metadata"]["generation"]), (&json!(4), &json!(2)));
     }
 }
 
 #[tokio::test]
-async fn a_scale_is_that_of_the_object_at_its_path() {
+async fn scale_metadata_must_match_path() {
     let api = Api::new().await;
     let labels = json!({"app": "web"});
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}});
@@ -102,10 +102,10 @@ async fn a_scale_is_that_of_the_object_at_its_path() {
         (json!({"name": "s", "namespace": "default", "uid": set["metadata"]["uid"]}), 200),
     ] {
         let scale = json!({"metadata": metadata, "spec": {"replicas": 3}}).to_string();
-        let (got, answer) = api.send(Method::PUT, &path, "application/json", scale).await;
-        assert_eq!(got, code, "{metadata}: {answer}");
+        let (got, response) = api.send(Method::PUT, &path, "application/json", scale).await;
+        assert_eq!(got, code, "{metadata}: {response}");
     }
     let patch = json!({"metadata": {"uid": "x"}, "spec": {"replicas": 4}}).to_string();
-    let (code, answer) = api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await;
-    assert_eq!(code, 409, "{answer}");
+    let (code, response) = api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await;
+    assert_eq!(code, 409, "{response}");
 }

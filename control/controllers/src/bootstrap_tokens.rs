@@ -11,7 +11,7 @@ use corten_client::{Api, Key, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Preconditions};
 
-use crate::context::{Context, or_gone};
+use crate::context::{Context, ignore_not_found};
 
 const NAMESPACE: &str = "kube-system";
 const TYPE: &str = "bootstrap.kubernetes.io/token";
@@ -20,22 +20,24 @@ pub(crate) async fn run(cx: Context) {
     let secrets = cx.informers.filtered::<Secret>(&format!("type={TYPE}"));
     let queue = cx.queue.clone();
     secrets.on_change(move |_, new| {
-        new.filter(|secret| end(secret).is_some()).into_iter().for_each(|secret| queue.add(Key::of(secret)));
+        new.filter(|secret| expiration_time(secret).is_some())
+            .into_iter()
+            .for_each(|secret| queue.add(Key::from_object(secret)));
     });
     secrets.synced().await;
-    cx.work(1, move |cx, key| {
+    cx.run_workers(1, move |cx, key| {
         let secrets = secrets.clone();
         async move {
             let Some(secret) = secrets.by_key(&key) else { return Ok(Next::Wait) };
-            let Some(end) = end(&secret) else { return Ok(Next::Wait) };
-            let left = Duration::try_from(end.duration_since(cx.config.clock.now())).unwrap_or_default();
-            if !left.is_zero() {
-                return Ok(Next::After(left));
+            let Some(expires_at) = expiration_time(&secret) else { return Ok(Next::Wait) };
+            let remaining = Duration::try_from(expires_at.duration_since(cx.config.clock.now())).unwrap_or_default();
+            if !remaining.is_zero() {
+                return Ok(Next::RequeueAfter(remaining));
             }
             let api: Api<Secret> = Api::namespaced(cx.client, &key.namespace);
             let preconditions = Preconditions { uid: secret.uid(), resource_version: secret.resource_version() };
             let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-            or_gone(api.delete(&key.name, &params).await)?;
+            ignore_not_found(api.delete(&key.name, &params).await)?;
             Ok(Next::Wait)
         }
     })
@@ -43,7 +45,7 @@ pub(crate) async fn run(cx: Context) {
 }
 
 /// Returns the expiration time of a bootstrap token.
-fn end(secret: &Secret) -> Option<Timestamp> {
+fn expiration_time(secret: &Secret) -> Option<Timestamp> {
     if secret.metadata.namespace.as_deref() != Some(NAMESPACE) || secret.type_.as_deref() != Some(TYPE) {
         return None;
     }
@@ -57,10 +59,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_tokens_that_say_when_they_end_do() {
+    fn only_bootstrap_tokens_with_a_valid_expiration_expire() {
         // "2026-01-01T00:00:00Z" and "soon".
         let (time, soon) = ("MjAyNi0wMS0wMVQwMDowMDowMFo=", "c29vbg==");
-        for (namespace, kind, expiration, ends) in [
+        for (namespace, kind, expiration, expires) in [
             ("kube-system", TYPE, json!({"expiration": time}), true),
             ("kube-system", TYPE, json!({"expiration": soon}), false),
             ("kube-system", TYPE, json!({}), false),
@@ -69,7 +71,7 @@ mod tests {
         ] {
             let secret = json!({"metadata": {"name": "t", "namespace": namespace}, "type": kind, "data": expiration});
             let secret: Secret = serde_json::from_value(secret).expect("a secret");
-            assert_eq!(end(&secret).is_some(), ends, "{secret:?}");
+            assert_eq!(expiration_time(&secret).is_some(), expires, "{secret:?}");
         }
     }
 }

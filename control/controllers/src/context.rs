@@ -38,7 +38,7 @@ impl Context {
     }
 
     /// Reconciles the keys of the queue until cancelled.
-    pub(crate) async fn work<F, R>(self, workers: usize, work: F)
+    pub(crate) async fn run_workers<F, R>(self, workers: usize, work: F)
     where
         F: Fn(Self, Key) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Next, Error>> + Send + 'static,
@@ -81,13 +81,13 @@ impl From<serde_json::Error> for Error {
 }
 
 /// Whether a create failed because the namespace is terminating.
-pub(crate) fn namespace_ends(error: &kube::Error) -> bool {
+pub(crate) fn is_namespace_terminating(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 /// Maps a `NotFound` error to `Ok(None)`.
-pub(crate) fn or_gone<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+pub(crate) fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
@@ -96,7 +96,7 @@ pub(crate) fn or_gone<T>(result: Result<T, kube::Error>) -> Result<Option<T>, ku
 }
 
 /// Maps an `AlreadyExists` error to `Ok(None)`.
-pub(crate) fn or_there<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+pub(crate) fn ignore_already_exists<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(None),

@@ -16,38 +16,40 @@ use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
 
 use crate::context::{Context, Error};
-use crate::own_slices::{MANAGED_BY, OwnSlices, Plan, SERVICE_NAME};
+use crate::managed_slices::{MANAGED_BY, ManagedSlices, Plan, SERVICE_NAME};
 use crate::owners;
-use crate::services::{Backend, Port, backends, feed, selected, stamp, triggered};
+use crate::services::{
+    Backend, Port, backends, enqueue_services_on_change, selected_pods, set_trigger_time, trigger_time,
+};
 
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Node label with its zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
-const MOST: usize = 100;
+const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 /// Requeue delay when a pod's node is missing from the cache.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MISSING_NODE_RETRY: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(cx: Context) {
-    let (services, pods) = (cx.informers.of::<Service>(), cx.informers.of::<Pod>());
-    let (slices, nodes) = (OwnSlices::follow(&cx, MANAGER), cx.informers.of::<Node>());
-    feed(&cx.queue, &services, &pods);
-    let (queue, known) = (cx.queue.clone(), services.clone());
+    let (services, pods) = (cx.informers.get::<Service>(), cx.informers.get::<Pod>());
+    let (slices, nodes) = (ManagedSlices::watch(&cx, MANAGER), cx.informers.get::<Node>());
+    enqueue_services_on_change(&cx.queue, &services, &pods);
+    let (queue, service_cache) = (cx.queue.clone(), services.clone());
     nodes.on_change(move |old, new| {
         if old.zip(new).is_some_and(|(old, new)| zone(old) != zone(new)) {
-            known.list().iter().for_each(|service| queue.add(Key::of(&**service)));
+            service_cache.list().iter().for_each(|service| queue.add(Key::from_object(&**service)));
         }
     });
     tokio::join!(services.synced(), pods.synced(), slices.synced(), nodes.synced());
     let caches = Caches { services, pods, slices, nodes };
-    cx.work(4, move |cx, key| sync(cx, caches.clone(), key)).await;
+    cx.run_workers(4, move |cx, key| sync(cx, caches.clone(), key)).await;
 }
 
 #[derive(Clone)]
 struct Caches {
     services: Informer<Service>,
     pods: Informer<Pod>,
-    slices: OwnSlices,
+    slices: ManagedSlices,
     nodes: Informer<Node>,
 }
 
@@ -71,23 +73,25 @@ fn plan(
     }
     let mut kept: BTreeSet<String> = BTreeSet::new();
     for (ports, backends) in &groups {
-        let mut left: BTreeMap<&str, &Backend> =
+        let mut unassigned: BTreeMap<&str, &Backend> =
             backends.iter().map(|backend| (backend.ip.as_str(), backend)).collect();
         let mut new_slices: Vec<EndpointSlice> = Vec::new();
         let same_ports =
             existing.iter().filter(|slice| slice.ports.as_deref().unwrap_or_default() == endpoint_ports(ports));
         for slice in same_ports {
             // Endpoints stay in their slice, so that a change to one pod updates only one slice.
-            let stay = slice.endpoints.iter().flatten().filter_map(|old| left.remove(old.addresses.first()?.as_str()));
+            let retained =
+                slice.endpoints.iter().flatten().filter_map(|old| unassigned.remove(old.addresses.first()?.as_str()));
             let mut slice = (**slice).clone();
-            slice.endpoints = Some(stay.map(&endpoint).collect());
+            slice.endpoints = Some(retained.map(&endpoint).collect());
             slice.metadata.labels = Some(labels(service));
             kept.insert(slice.name_any());
             new_slices.push(slice);
         }
-        for backend in left.into_values() {
-            let room = |slice: &&mut EndpointSlice| slice.endpoints.as_ref().map_or(0, Vec::len) < MOST;
-            match new_slices.iter_mut().find(room) {
+        for backend in unassigned.into_values() {
+            let has_capacity =
+                |slice: &&mut EndpointSlice| slice.endpoints.as_ref().map_or(0, Vec::len) < MAX_ENDPOINTS_PER_SLICE;
+            match new_slices.iter_mut().find(has_capacity) {
                 Some(slice) => slice.endpoints.get_or_insert_default().push(endpoint(backend)),
                 None => new_slices.push(slice(service, ports, vec![endpoint(backend)])),
             }
@@ -112,17 +116,19 @@ fn plan(
     }
     plan.delete.extend(existing.iter().map(|slice| slice.name_any()).filter(|name| !kept.contains(name)));
     let changed = plan.create.iter_mut().chain(&mut plan.update).map(|slice| &mut slice.metadata);
-    let shown = (!existing.is_empty()).then(|| shown(existing));
-    let triggered = triggered(service, pods, shown.as_ref());
-    changed.for_each(|slice| stamp(slice, triggered));
+    let published = (!existing.is_empty()).then(|| published_addresses(existing));
+    let changed_at = trigger_time(service, pods, published.as_ref());
+    changed.for_each(|slice| set_trigger_time(slice, changed_at));
     plan
 }
 
 /// Returns the addresses in the slices, each with its pod's readiness.
-fn shown(slices: &[Arc<EndpointSlice>]) -> HashSet<(&str, bool)> {
+fn published_addresses(slices: &[Arc<EndpointSlice>]) -> HashSet<(&str, bool)> {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     endpoints
-        .filter_map(|own| Some((own.addresses.first()?.as_str(), own.conditions.as_ref()?.serving == Some(true))))
+        .filter_map(|endpoint| {
+            Some((endpoint.addresses.first()?.as_str(), endpoint.conditions.as_ref()?.serving == Some(true)))
+        })
         .collect()
 }
 
@@ -145,8 +151,8 @@ fn endpoint(service: &Service, backend: &Backend, zone: Option<String>) -> Endpo
 
 /// Returns the topology hints of an endpoint, if the Service sets `trafficDistribution`.
 fn hints(service: &Service, backend: &Backend, zone: Option<&String>) -> Option<EndpointHints> {
-    let wish = service.spec.as_ref()?.traffic_distribution.as_ref().filter(|_| backend.ready)?;
-    let node = backend.node.as_ref().filter(|_| wish == "PreferSameNode");
+    let distribution = service.spec.as_ref()?.traffic_distribution.as_ref().filter(|_| backend.ready)?;
+    let node = backend.node.as_ref().filter(|_| distribution == "PreferSameNode");
     (zone.is_some() || node.is_some()).then(|| EndpointHints {
         for_nodes: node.map(|name| vec![ForNode { name: name.clone() }]),
         for_zones: zone.map(|name| vec![ForZone { name: name.clone() }]),
@@ -194,19 +200,19 @@ fn slice(service: &Service, ports: &[Port], endpoints: Vec<Endpoint>) -> Endpoin
 async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     let Caches { services, pods, slices, nodes } = caches;
     // The garbage collector deletes the slices of a deleted Service.
-    let Some(service) = services.by_key(&key).filter(|own| own.metadata.deletion_timestamp.is_none()) else {
+    let Some(service) = services.by_key(&key).filter(|service| service.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Wait);
     };
     let zone_of = |node: &str| nodes.get("", node).and_then(|node| zone(&node).cloned());
-    let pods = selected(&service, &pods);
-    let plan = plan(&service, &pods, &slices.of_service(&key), zone_of);
-    slices.carry_out(&cx, &key.namespace, &plan).await?;
-    let is_lost = |pod: &Arc<Pod>| {
+    let pods = selected_pods(&service, &pods);
+    let plan = plan(&service, &pods, &slices.for_service(&key), zone_of);
+    slices.execute(&cx, &key.namespace, &plan).await?;
+    let has_missing_node = |pod: &Arc<Pod>| {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
         node.is_some_and(|node| nodes.get("", node).is_none())
     };
     // Retry if a node is missing, because its zone is not in the slices yet.
-    Ok(if pods.iter().any(is_lost) { Next::After(PATIENCE) } else { Next::Wait })
+    Ok(if pods.iter().any(has_missing_node) { Next::RequeueAfter(MISSING_NODE_RETRY) } else { Next::Wait })
 }
 
 #[cfg(test)]
@@ -241,22 +247,22 @@ mod tests {
         slices.into_iter().map(Arc::new).collect()
     }
 
-    fn nowhere(_node: &str) -> Option<String> {
+    fn no_zone(_node: &str) -> Option<String> {
         None
     }
 
     #[test]
-    fn endpoints_say_where_they_are_and_whom_they_should_serve() {
+    fn endpoints_have_zones_and_topology_hints() {
         let mut pods = [pod(1, true, false), pod(2, false, false)];
         for pod in &mut pods {
             Arc::make_mut(pod).spec.as_mut().expect("a spec").node_name = Some("n".to_owned());
         }
-        let lines = [None, Some("PreferClose"), Some("PreferSameZone"), Some("PreferSameNode")].map(|wish| {
+        let lines = [None, Some("PreferClose"), Some("PreferSameZone"), Some("PreferSameNode")].map(|distribution| {
             let mut service = service(json!(80));
-            service.spec.as_mut().expect("a spec").traffic_distribution = wish.map(str::to_owned);
+            service.spec.as_mut().expect("a spec").traffic_distribution = distribution.map(str::to_owned);
             let plan = plan(&service, &pods, &[], |node| (node == "n").then(|| "z".to_owned()));
             let endpoints = plan.create[0].endpoints.iter().flatten();
-            endpoints.map(|own| json!([own.zone, own.hints]).to_string()).collect::<Vec<_>>().join(" ")
+            endpoints.map(|endpoint| json!([endpoint.zone, endpoint.hints]).to_string()).collect::<Vec<_>>().join(" ")
         });
         expect_test::expect![[r#"
             ["z",null] ["z",null]
@@ -270,21 +276,21 @@ mod tests {
     fn slices_follow_the_pods() {
         let service = service(json!("http"));
         let pods = [pod(1, true, false), pod(2, false, false), pod(3, true, true)];
-        let first = plan(&service, &pods, &[], nowhere);
+        let first = plan(&service, &pods, &[], no_zone);
         let slice = &first.create[0];
         assert_eq!(slice.ports.as_ref().expect("ports")[0].port, Some(8080));
         let ready: Vec<_> =
             slice.endpoints.iter().flatten().map(|e| e.conditions.clone().and_then(|c| c.ready)).collect();
         assert_eq!(ready, [Some(true), Some(false), Some(false)]);
         let existing = named(first.create);
-        let same = plan(&service, &pods, &existing, nowhere);
+        let same = plan(&service, &pods, &existing, no_zone);
         assert!(same.create.is_empty() && same.update.is_empty() && same.delete.is_empty());
-        let fewer = plan(&service, &pods[..1], &existing, nowhere);
+        let fewer = plan(&service, &pods[..1], &existing, no_zone);
         assert_eq!((fewer.update.len(), fewer.update[0].endpoints.as_ref().map(Vec::len)), (1, Some(1)));
     }
 
     #[test]
-    fn slices_say_when_it_happened_what_they_show_anew() {
+    fn slices_have_a_last_change_trigger_time() {
         let mut service = service(json!(8080));
         service.metadata.creation_timestamp = Some(Time("2026-01-01T00:00:00Z".parse().expect("a time")));
         let ready_at = |number, time: &str| {
@@ -296,26 +302,26 @@ mod tests {
         };
         let pods = [1, 2, 3].map(|number| ready_at(number, &format!("2026-01-01T00:00:0{number}Z")));
         let time = |slice: &EndpointSlice| slice.annotations().values().cloned().collect::<String>();
-        let first = plan(&service, &pods[..1], &[], nowhere);
+        let first = plan(&service, &pods[..1], &[], no_zone);
         assert_eq!(time(&first.create[0]), "2026-01-01T00:00:00Z", "the creation time of the service");
         let existing = named(first.create);
-        let more = plan(&service, &pods, &existing, nowhere);
+        let more = plan(&service, &pods, &existing, no_zone);
         assert_eq!(time(&more.update[0]), "2026-01-01T00:00:02Z", "the earliest of the added pods");
-        let fewer = plan(&service, &pods[..1], &named(more.update), nowhere);
+        let fewer = plan(&service, &pods[..1], &named(more.update), no_zone);
         assert_eq!(time(&fewer.update[0]), "", "pod deletions have no timestamp");
     }
 
     #[test]
-    fn a_slice_holds_a_hundred() {
+    fn slice_holds_at_most_100_endpoints() {
         let service = service(json!(8080));
         let pods: Vec<Arc<Pod>> = (0..250).map(|number| pod(number, true, false)).collect();
-        let plan = super::plan(&service, &pods, &[], nowhere);
+        let plan = super::plan(&service, &pods, &[], no_zone);
         let mut sizes: Vec<usize> =
             plan.create.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).collect();
         sizes.sort_unstable();
         assert_eq!(sizes, [50, 100, 100]);
         let existing = named(plan.create);
-        let none = super::plan(&service, &[], &existing, nowhere);
+        let none = super::plan(&service, &[], &existing, no_zone);
         assert_eq!(none.create.len() + none.update.len(), 1, "one empty slice stays");
     }
 }

@@ -11,24 +11,24 @@ use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 
-use crate::context::{Context, Error, or_gone, or_there};
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::endpoint_slices::HEADLESS;
-use crate::services::{Backend, backends, feed, selected, stamp, triggered};
+use crate::services::{Backend, backends, enqueue_services_on_change, selected_pods, set_trigger_time, trigger_time};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 /// Annotation set when the addresses are truncated.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Maximum addresses published, because every change rewrites the whole object. EndpointSlices have all of them.
-const MOST: usize = 1000;
+const MAX_ADDRESSES: usize = 1000;
 
 pub(crate) async fn run(cx: Context) {
-    let (services, pods) = (cx.informers.of::<Service>(), cx.informers.of::<Pod>());
-    let endpoints = cx.informers.of::<Endpoints>();
-    feed(&cx.queue, &services, &pods);
+    let (services, pods) = (cx.informers.get::<Service>(), cx.informers.get::<Pod>());
+    let endpoints = cx.informers.get::<Endpoints>();
+    enqueue_services_on_change(&cx.queue, &services, &pods);
     let queue = cx.queue.clone();
-    endpoints.on_change(move |old, new| queue.add(Key::of(new.or(old).unwrap_or(&Endpoints::default()))));
+    endpoints.on_change(move |old, new| queue.add(Key::from_object(new.or(old).unwrap_or(&Endpoints::default()))));
     tokio::join!(services.synced(), pods.synced(), endpoints.synced());
-    cx.work(4, move |cx, key| sync(cx, services.clone(), pods.clone(), endpoints.clone(), key)).await;
+    cx.run_workers(4, move |cx, key| sync(cx, services.clone(), pods.clone(), endpoints.clone(), key)).await;
 }
 
 /// Returns the subsets of a Service and whether they are complete; `None` if it has no selector.
@@ -39,7 +39,7 @@ fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bo
         service.spec.as_ref().is_some_and(|spec| spec.ports.as_ref().is_some_and(|ports| !ports.is_empty()));
     let serving = groups.iter().filter(|(ports, _)| !has_ports || !ports.is_empty());
     let subsets = serving.map(|(ports, backends)| {
-        let some = |ready: bool| {
+        let with_readiness = |ready: bool| {
             let list: Vec<EndpointAddress> = backends
                 .iter()
                 .filter(|backend| backend.ready == ready && (ready || !backend.terminating))
@@ -54,27 +54,27 @@ fn plan(service: &Service, pods: &[Arc<Pod>]) -> Option<(Vec<EndpointSubset>, bo
             port: *number,
         });
         let ports = Some(ports.collect()).filter(|ports: &Vec<EndpointPort>| !ports.is_empty());
-        EndpointSubset { addresses: some(true), not_ready_addresses: some(false), ports }
+        EndpointSubset { addresses: with_readiness(true), not_ready_addresses: with_readiness(false), ports }
     });
     let mut subsets: Vec<EndpointSubset> = subsets.collect();
-    let is_whole = cut(&mut subsets);
+    let is_complete = truncate_addresses(&mut subsets);
     subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
-    Some((subsets, is_whole))
+    Some((subsets, is_complete))
 }
 
 /// Truncates the addresses to the limit, dropping unready ones first. Returns `true` if none was dropped.
-fn cut(subsets: &mut [EndpointSubset]) -> bool {
-    let (mut room, mut is_whole) = (MOST, true);
+fn truncate_addresses(subsets: &mut [EndpointSubset]) -> bool {
+    let (mut capacity, mut is_complete) = (MAX_ADDRESSES, true);
     let mut keep = |addresses: &mut Option<Vec<EndpointAddress>>| {
         let Some(all) = addresses else { return };
-        is_whole &= all.len() <= room;
-        all.truncate(room);
-        room -= all.len();
+        is_complete &= all.len() <= capacity;
+        all.truncate(capacity);
+        capacity -= all.len();
         addresses.take_if(|all| all.is_empty());
     };
     subsets.iter_mut().for_each(|subset| keep(&mut subset.addresses));
     subsets.iter_mut().for_each(|subset| keep(&mut subset.not_ready_addresses));
-    is_whole
+    is_complete
 }
 
 fn address(backend: &Backend) -> EndpointAddress {
@@ -87,7 +87,7 @@ fn address(backend: &Backend) -> EndpointAddress {
 }
 
 /// Returns the addresses in the Endpoints, each with its pod's readiness.
-fn shown(endpoints: &Endpoints) -> HashSet<(&str, bool)> {
+fn published_addresses(endpoints: &Endpoints) -> HashSet<(&str, bool)> {
     let all = endpoints.subsets.iter().flatten().flat_map(|subset| {
         let ready = subset.addresses.iter().flatten().map(|address| (address.ip.as_str(), true));
         ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address.ip.as_str(), false)))
@@ -106,13 +106,13 @@ async fn sync(
     let existing = endpoints.by_key(&key);
     let Some(service) = services.by_key(&key) else {
         // Endpoints have no owner reference, so the garbage collector does not delete them.
-        if existing.is_some_and(|own| own.labels().contains_key(MANAGED_BY)) {
-            or_gone(api.delete(&key.name, &DeleteParams::default()).await)?;
+        if existing.is_some_and(|existing| existing.labels().contains_key(MANAGED_BY)) {
+            ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;
         }
         return Ok(Next::Wait);
     };
-    let pods = selected(&service, &pods);
-    let Some((subsets, is_whole)) = plan(&service, &pods) else { return Ok(Next::Wait) };
+    let pods = selected_pods(&service, &pods);
+    let Some((subsets, is_complete)) = plan(&service, &pods) else { return Ok(Next::Wait) };
     let subsets = (!subsets.is_empty()).then_some(subsets);
     let mut writes = Writes::default();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
@@ -121,8 +121,8 @@ async fn sync(
     if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
-    let mut annotations = existing.as_ref().map(|own| own.annotations().clone()).unwrap_or_default();
-    if is_whole {
+    let mut annotations = existing.as_ref().map(|existing| existing.annotations().clone()).unwrap_or_default();
+    if is_complete {
         annotations.remove(OVER_CAPACITY);
     } else {
         annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
@@ -139,23 +139,23 @@ async fn sync(
                 },
                 subsets,
             };
-            stamp(&mut new.metadata, triggered(&service, &pods, None));
-            or_there(api.create(&PostParams::default(), &new).await)?
+            set_trigger_time(&mut new.metadata, trigger_time(&service, &pods, None));
+            ignore_already_exists(api.create(&PostParams::default(), &new).await)?
                 .iter()
-                .for_each(|new| writes.note(&endpoints, new));
+                .for_each(|new| writes.record(&endpoints, new));
         }
         Some(old) if old.subsets != subsets || *old.labels() != labels || *old.annotations() != annotations => {
             let mut new = (*old).clone();
             new.subsets = subsets;
             new.metadata.labels = Some(labels);
             new.metadata.annotations = Some(annotations);
-            stamp(&mut new.metadata, triggered(&service, &pods, Some(&shown(&old))));
+            set_trigger_time(&mut new.metadata, trigger_time(&service, &pods, Some(&published_addresses(&old))));
             let replaced = api.replace(&key.name, &PostParams::default(), &new).await;
-            or_gone(replaced)?.iter().for_each(|new| writes.note(&endpoints, new));
+            ignore_not_found(replaced)?.iter().for_each(|new| writes.record(&endpoints, new));
         }
         Some(_) => {}
     }
-    writes.settle().await;
+    writes.wait_for_caches().await;
     Ok(Next::Wait)
 }
 
@@ -178,19 +178,19 @@ mod tests {
 
     fn show(ports: Value, pods: &[Arc<Pod>]) -> String {
         let object = json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": ports}});
-        let (subsets, is_whole) = plan(&serde_json::from_value(object).expect("a service"), pods).expect("a plan");
+        let (subsets, is_complete) = plan(&serde_json::from_value(object).expect("a service"), pods).expect("a plan");
         let count = |addresses: &Option<Vec<EndpointAddress>>| addresses.as_ref().map_or(0, Vec::len);
         let lines = subsets.iter().map(|subset| {
             let ports: Vec<i32> = subset.ports.iter().flatten().map(|port| port.port).collect();
             format!("{}+{} at {ports:?}", count(&subset.addresses), count(&subset.not_ready_addresses))
         });
-        format!("{}{}", lines.collect::<Vec<_>>().join(", "), if is_whole { "" } else { ", cut" })
+        format!("{}{}", lines.collect::<Vec<_>>().join(", "), if is_complete { "" } else { ", cut" })
     }
 
     #[test]
-    fn pods_are_grouped_by_the_ports_that_they_have() {
-        let (own, none) = (json!([{"name": "http", "containerPort": 8080, "protocol": "TCP"}]), json!([]));
-        let pods = [pod(1, &own, true), pod(2, &own, false), pod(3, &none, true)];
+    fn pods_are_grouped_by_port() {
+        let (http, none) = (json!([{"name": "http", "containerPort": 8080, "protocol": "TCP"}]), json!([]));
+        let pods = [pod(1, &http, true), pod(2, &http, false), pod(3, &none, true)];
         let port = |target: Value| json!({"name": "a", "port": 80, "protocol": "TCP", "targetPort": target});
         assert_eq!(show(json!([port(json!("http"))]), &pods), "1+1 at [8080]", "one pod lacks the port");
         assert_eq!(show(json!([port(json!(9))]), &pods), "2+1 at [9]");
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_a_thousand_are_named_and_the_ready_before_the_others() {
+    fn addresses_are_truncated_to_1000_preferring_ready_ones() {
         let pods = |ready: usize, all: usize| -> Vec<Arc<Pod>> {
             (0..all).map(|number| pod(number, &json!([]), number < ready)).collect()
         };

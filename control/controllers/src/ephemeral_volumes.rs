@@ -9,20 +9,20 @@ use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::PostParams;
 
-use crate::context::{Context, Error, or_there};
+use crate::context::{Context, Error, ignore_already_exists};
 use crate::owners;
-use crate::pods::{claim_made_for, is_active};
+use crate::pods::{ephemeral_claim_name, is_active};
 
 /// Requeue delay while a PVC that the pod does not own has the required name.
-const LOOK_AGAIN: std::time::Duration = std::time::Duration::from_secs(30);
+const NAME_CONFLICT_RETRY: std::time::Duration = std::time::Duration::from_secs(30);
 
 pub(crate) async fn run(cx: Context) {
-    let (pods, claims) = (cx.informers.of::<Pod>(), cx.informers.of::<PersistentVolumeClaim>());
+    let (pods, claims) = (cx.informers.get::<Pod>(), cx.informers.get::<PersistentVolumeClaim>());
     let queue = cx.queue.clone();
     pods.on_change(move |old, new| {
         // The volumes of a pod never change.
         let fresh = new.filter(|pod| old.is_none_or(|old| old.metadata.uid != pod.metadata.uid));
-        fresh.filter(|pod| has_any(pod)).into_iter().for_each(|pod| queue.add(Key::of(pod)));
+        fresh.filter(|pod| has_ephemeral_volumes(pod)).into_iter().for_each(|pod| queue.add(Key::from_object(pod)));
     });
     let queue = cx.queue.clone();
     claims.on_change(move |old, new| {
@@ -35,10 +35,10 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     tokio::join!(pods.synced(), claims.synced());
-    cx.work(2, move |cx, key| sync(cx, pods.clone(), claims.clone(), key)).await;
+    cx.run_workers(2, move |cx, key| sync(cx, pods.clone(), claims.clone(), key)).await;
 }
 
-fn has_any(pod: &Pod) -> bool {
+fn has_ephemeral_volumes(pod: &Pod) -> bool {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| volume.ephemeral.is_some())
 }
 
@@ -46,7 +46,7 @@ fn has_any(pod: &Pod) -> bool {
 struct Plan {
     create: Vec<PersistentVolumeClaim>,
     /// Names of required PVCs that exist but are not owned by the pod.
-    foreign: Vec<String>,
+    conflicts: Vec<String>,
 }
 
 fn plan<'a>(pod: &Pod, find: impl Fn(&str) -> Option<&'a PersistentVolumeClaim>) -> Plan {
@@ -58,10 +58,10 @@ fn plan<'a>(pod: &Pod, find: impl Fn(&str) -> Option<&'a PersistentVolumeClaim>)
         let Some(template) = volume.ephemeral.as_ref().and_then(|source| source.volume_claim_template.as_ref()) else {
             continue;
         };
-        let name = claim_made_for(pod, &volume.name);
+        let name = ephemeral_claim_name(pod, &volume.name);
         match find(&name) {
             Some(claim) if owners::is_controlled_by(&claim.metadata, &pod.metadata) => {}
-            Some(_) => plan.foreign.push(name),
+            Some(_) => plan.conflicts.push(name),
             None => {
                 let given = template.metadata.clone().unwrap_or_default();
                 plan.create.push(PersistentVolumeClaim {
@@ -89,10 +89,10 @@ async fn sync(
     key: Key,
 ) -> Result<Next, Error> {
     let Some(pod) = pods.by_key(&key) else { return Ok(Next::Wait) };
-    let known = claims.list_in(&key.namespace);
+    let existing = claims.list_in(&key.namespace);
     let find =
-        |name: &str| known.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)).map(|claim| &**claim);
-    let Plan { create, foreign } = plan(&pod, find);
+        |name: &str| existing.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)).map(|claim| &**claim);
+    let Plan { create, conflicts: foreign } = plan(&pod, find);
     let is_taken = !foreign.is_empty();
     for name in foreign {
         let message = format!("PVC {}/{name} was not created for pod {key} (pod is not owner)", key.namespace);
@@ -102,8 +102,8 @@ async fn sync(
     let mut writes = Writes::default();
     let mut failure = None;
     for claim in create {
-        match or_there(api.create(&PostParams::default(), &claim).await) {
-            Ok(made) => made.iter().for_each(|made| writes.note(&claims, made)),
+        match ignore_already_exists(api.create(&PostParams::default(), &claim).await) {
+            Ok(created) => created.iter().for_each(|created| writes.record(&claims, created)),
             Err(error) => {
                 let message = format!("create PVC {}: {error}", claim.name_any());
                 cx.recorder.warning(&cx.config.clock, reference(&*pod), "FailedCreate", message);
@@ -111,11 +111,11 @@ async fn sync(
             }
         }
     }
-    writes.settle().await;
+    writes.wait_for_caches().await;
     match failure {
         Some(error) => Err(error.into()),
         // Deleting the conflicting PVC does not enqueue this pod.
-        None if is_taken => Ok(Next::After(LOOK_AGAIN)),
+        None if is_taken => Ok(Next::RequeueAfter(NAME_CONFLICT_RETRY)),
         None => Ok(Next::Wait),
     }
 }
@@ -125,32 +125,32 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn of<K: corten_api::k8s_openapi::serde::de::DeserializeOwned>(value: Value) -> K {
+    fn from_json<K: corten_api::k8s_openapi::serde::de::DeserializeOwned>(value: Value) -> K {
         serde_json::from_value(value).expect("an object")
     }
 
     #[test]
-    fn each_ephemeral_volume_gets_a_claim_of_its_pods() {
+    fn each_ephemeral_volume_gets_a_claim_owned_by_the_pod() {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         let volumes =
             json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "x", "emptyDir": {}}]);
         let pod = |phase: &str| -> Pod {
-            of(json!({"metadata": {"name": "p", "namespace": "a", "uid": "1"}, "status": {"phase": phase},
+            from_json(json!({"metadata": {"name": "p", "namespace": "a", "uid": "1"}, "status": {"phase": phase},
                 "spec": {"containers": [], "volumes": volumes.clone()}}))
         };
-        let made = plan(&pod("Pending"), |_| None);
+        let first = plan(&pod("Pending"), |_| None);
         assert_eq!(
-            serde_json::to_value(&made.create).expect("claims"),
+            serde_json::to_value(&first.create).expect("claims"),
             json!([{"apiVersion": "v1", "kind": "PersistentVolumeClaim",
                 "metadata": {"name": "p-v", "namespace": "a", "labels": {"a": "b"}, "ownerReferences": [
                     {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1", "controller": true, "blockOwnerDeletion": true}]},
                 "spec": {"accessModes": ["ReadWriteOnce"]}}])
         );
-        let own = made.create[0].clone();
-        let again = plan(&pod("Running"), |name| (name == "p-v").then_some(&own));
-        assert!(again.create.is_empty() && again.foreign.is_empty(), "{again:?}");
-        let other: PersistentVolumeClaim = of(json!({"metadata": {"name": "p-v"}}));
-        assert_eq!(plan(&pod("Pending"), |_| Some(&other)).foreign, ["p-v"]);
+        let owned = first.create[0].clone();
+        let again = plan(&pod("Running"), |name| (name == "p-v").then_some(&owned));
+        assert!(again.create.is_empty() && again.conflicts.is_empty(), "{again:?}");
+        let other: PersistentVolumeClaim = from_json(json!({"metadata": {"name": "p-v"}}));
+        assert_eq!(plan(&pod("Pending"), |_| Some(&other)).conflicts, ["p-v"]);
         assert!(plan(&pod("Succeeded"), |_| None).create.is_empty());
     }
 }

@@ -10,12 +10,12 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 
 const DANGLING: &str = "Dangling";
 
 pub(crate) async fn run(cx: Context) {
-    let (schemas, levels) = (cx.informers.of::<FlowSchema>(), cx.informers.of::<PriorityLevelConfiguration>());
+    let (schemas, levels) = (cx.informers.get::<FlowSchema>(), cx.informers.get::<PriorityLevelConfiguration>());
     // There are few of them, so one key covers them all.
     let queue = cx.queue.clone();
     schemas.on_change(move |_, _| queue.add(Key::default()));
@@ -26,24 +26,24 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     tokio::join!(schemas.synced(), levels.synced());
-    cx.work(1, move |cx, _| sync(cx, schemas.clone(), levels.clone())).await;
+    cx.run_workers(1, move |cx, _| sync(cx, schemas.clone(), levels.clone())).await;
 }
 
 /// Returns the desired conditions of a schema, or `None` if they are up to date.
-fn plan(schema: &FlowSchema, is_there: bool, now: Timestamp) -> Option<Vec<FlowSchemaCondition>> {
+fn plan(schema: &FlowSchema, level_exists: bool, now: Timestamp) -> Option<Vec<FlowSchemaCondition>> {
     let level = schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.as_str()).unwrap_or_default();
     let references = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
-    let (status, reason, end) = if is_there {
+    let (status, reason, end) = if level_exists {
         ("False", "Found", "and it exists")
     } else {
         ("True", "NotFound", "but there is no such object")
     };
     let message = format!("{references} {end}");
     let mut conditions = schema.status.clone().and_then(|status| status.conditions).unwrap_or_default();
-    let at = conditions.iter().position(|own| own.type_.as_deref() == Some(DANGLING));
+    let at = conditions.iter().position(|condition| condition.type_.as_deref() == Some(DANGLING));
     let before = at.map(|at| conditions.remove(at));
-    let same = before.as_ref().filter(|own| own.status.as_deref() == Some(status));
-    if same.is_some_and(|own| own.message.as_ref() == Some(&message)) {
+    let same = before.as_ref().filter(|condition| condition.status.as_deref() == Some(status));
+    if same.is_some_and(|condition| condition.message.as_ref() == Some(&message)) {
         return None;
     }
     conditions.push(FlowSchemaCondition {
@@ -51,7 +51,7 @@ fn plan(schema: &FlowSchema, is_there: bool, now: Timestamp) -> Option<Vec<FlowS
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: same.and_then(|own| own.last_transition_time.clone()).or(Some(Time(now))),
+        last_transition_time: same.and_then(|condition| condition.last_transition_time.clone()).or(Some(Time(now))),
     });
     Some(conditions)
 }
@@ -64,15 +64,15 @@ async fn sync(
     let (mut writes, now) = (Writes::default(), cx.config.clock.now());
     for schema in schemas.list() {
         let level = schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.clone());
-        let is_there = levels.get("", &level.unwrap_or_default()).is_some();
-        let Some(conditions) = plan(&schema, is_there, now) else { continue };
+        let level_exists = levels.get("", &level.unwrap_or_default()).is_some();
+        let Some(conditions) = plan(&schema, level_exists, now) else { continue };
         let metadata = json!({"uid": schema.uid(), "resourceVersion": schema.resource_version()});
         let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
         let api: Api<FlowSchema> = Api::all(cx.client.clone());
         let patched = api.patch_status(&schema.name_any(), &PatchParams::default(), &patch).await;
-        or_gone(patched)?.iter().for_each(|schema| writes.note(&schemas, schema));
+        ignore_not_found(patched)?.iter().for_each(|schema| writes.record(&schemas, schema));
     }
-    writes.settle().await;
+    writes.wait_for_caches().await;
     Ok(Next::Wait)
 }
 
@@ -86,8 +86,8 @@ mod tests {
         let schema = json!({"metadata": {"name": "s"}, "spec": level});
         let mut schema: FlowSchema = serde_json::from_value(schema).expect("a flow schema");
         let mut lines = String::new();
-        for (is_there, second) in [(false, 1), (false, 2), (true, 3), (true, 4), (false, 5)] {
-            let conditions = plan(&schema, is_there, Timestamp::from_second(second).expect("a time"));
+        for (level_exists, second) in [(false, 1), (false, 2), (true, 3), (true, 4), (false, 5)] {
+            let conditions = plan(&schema, level_exists, Timestamp::from_second(second).expect("a time"));
             let shown = conditions.as_ref().map_or("nothing".to_owned(), |all| json!(all).to_string());
             lines.push_str(&format!("{second}: {shown}\n"));
             if conditions.is_some() {

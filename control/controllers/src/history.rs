@@ -18,13 +18,13 @@ use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, or_gone, or_there};
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::owners;
 
 /// Pod label that identifies its revision.
-pub(crate) const HASH: &str = "controller-revision-hash";
+pub(crate) const REVISION_HASH_LABEL: &str = "controller-revision-hash";
 /// Maximum length of the owner's name within a revision name.
-const LONGEST_PREFIX: usize = 223;
+const MAX_PREFIX_LENGTH: usize = 223;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Returns a short hash of a template. It uses upstream's alphabet, but the value differs from upstream's.
@@ -43,20 +43,20 @@ pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
 
 /// Returns a revision's `data`: the strategic merge patch that clients apply to restore the template. Keys are sorted,
 /// because clients (kubectl, upstream's tests) compare the bytes with their own patch.
-fn data(template: &PodTemplateSpec) -> Value {
+fn revision_data(template: &PodTemplateSpec) -> Value {
     let mut template = template.to_value().unwrap_or_default();
     template["$patch"] = "replace".into();
-    in_order(json!({"spec": {"template": template}}))
+    sort_keys(json!({"spec": {"template": template}}))
 }
 
-fn in_order(value: Value) -> Value {
+fn sort_keys(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let fields: BTreeMap<String, Value> =
-                fields.into_iter().map(|(key, value)| (key, in_order(value))).collect();
+                fields.into_iter().map(|(key, value)| (key, sort_keys(value))).collect();
             Value::Object(fields.into_iter().collect())
         }
-        Value::Array(items) => items.into_iter().map(in_order).collect(),
+        Value::Array(items) => items.into_iter().map(sort_keys).collect(),
         value => value,
     }
 }
@@ -69,65 +69,68 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
 
 /// Normalizes a template to the form the API server stores. Templates stored by older versions may differ in
 /// meaningless empty fields, and must still compare equal.
-pub(crate) fn settled(template: &PodTemplateSpec) -> Value {
+pub(crate) fn normalized(template: &PodTemplateSpec) -> Value {
     let mut template = template.to_value().unwrap_or_default();
-    Protobuf::shared().settle_empty("v1", "PodTemplateSpec", &mut template);
+    Protobuf::shared().normalize_empty("v1", "PodTemplateSpec", &mut template);
     template
 }
 
 /// Sorts revisions, oldest first.
 pub(crate) fn sorted(mut revisions: Vec<Arc<ControllerRevision>>) -> Vec<Arc<ControllerRevision>> {
-    revisions.sort_by_key(|own| {
-        let created = own.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (own.revision, created, own.name_any())
+    revisions.sort_by_key(|revision| {
+        let created = revision.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (revision.revision, created, revision.name_any())
     });
     revisions
 }
 
 /// How an owner's current template relates to its revisions.
 #[derive(Debug)]
-pub(crate) enum Standing {
+pub(crate) enum RevisionMatch {
     /// It matches the latest revision.
-    Newest(Arc<ControllerRevision>),
+    Latest(Arc<ControllerRevision>),
     /// It matches an older revision, which gets this number.
-    Again(Arc<ControllerRevision>, i64),
+    Rollback(Arc<ControllerRevision>, i64),
     /// It needs a new revision with this number.
     New(i64),
 }
 
 /// Matches a template against the sorted `revisions`.
-pub(crate) fn standing(revisions: &[Arc<ControllerRevision>], template: &PodTemplateSpec) -> Standing {
+pub(crate) fn match_revision(revisions: &[Arc<ControllerRevision>], template: &PodTemplateSpec) -> RevisionMatch {
     let newest = revisions.last().map_or(0, |revision| revision.revision);
-    let data = data(template);
-    let same = revisions.iter().rev().find(|revision| revision.data.as_ref().is_some_and(|own| own.0 == data));
+    let data = revision_data(template);
+    let same = revisions.iter().rev().find(|revision| revision.data.as_ref().is_some_and(|stored| stored.0 == data));
     let same = same.or_else(|| {
-        let wanted = settled(template);
-        revisions.iter().rev().find(|revision| template_of(revision).is_some_and(|own| settled(&own) == wanted))
+        let expected = normalized(template);
+        revisions
+            .iter()
+            .rev()
+            .find(|revision| template_of(revision).is_some_and(|stored| normalized(&stored) == expected))
     });
     match same {
-        None => Standing::New(newest.saturating_add(1)),
+        None => RevisionMatch::New(newest.saturating_add(1)),
         // Compare by identity: another revision may have the same number, and clients show only one per number.
         Some(same) if revisions.last().is_some_and(|last| Arc::ptr_eq(last, same)) => {
-            Standing::Newest(Arc::clone(same))
+            RevisionMatch::Latest(Arc::clone(same))
         }
-        Some(same) => Standing::Again(Arc::clone(same), newest.saturating_add(1)),
+        Some(same) => RevisionMatch::Rollback(Arc::clone(same), newest.saturating_add(1)),
     }
 }
 
 /// Returns the unused revisions that exceed the history limit, oldest first. `revisions` must be sorted.
-pub(crate) fn surplus(
+pub(crate) fn revisions_to_prune(
     revisions: &[Arc<ControllerRevision>],
     limit: Option<i32>,
-    lives: impl Fn(&ControllerRevision) -> bool,
+    is_live: impl Fn(&ControllerRevision) -> bool,
 ) -> Vec<Arc<ControllerRevision>> {
     let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(0);
-    let dead: Vec<&Arc<ControllerRevision>> = revisions.iter().filter(|revision| !lives(revision)).collect();
-    dead.iter().take(dead.len().saturating_sub(limit)).map(|revision| Arc::clone(revision)).collect()
+    let unused: Vec<&Arc<ControllerRevision>> = revisions.iter().filter(|revision| !is_live(revision)).collect();
+    unused.iter().take(unused.len().saturating_sub(limit)).map(|revision| Arc::clone(revision)).collect()
 }
 
 /// Returns the revisions that the pods' labels refer to.
-pub(crate) fn named_by<'a>(pods: impl IntoIterator<Item = &'a ObjectMeta>) -> BTreeSet<&'a str> {
-    pods.into_iter().filter_map(|meta| meta.labels.as_ref()?.get(HASH)).map(String::as_str).collect()
+pub(crate) fn referenced_by<'a>(pods: impl IntoIterator<Item = &'a ObjectMeta>) -> BTreeSet<&'a str> {
+    pods.into_iter().filter_map(|meta| meta.labels.as_ref()?.get(REVISION_HASH_LABEL)).map(String::as_str).collect()
 }
 
 /// Manages the ControllerRevisions of one owner.
@@ -156,15 +159,15 @@ where
         collisions: &mut Option<i32>,
         writes: &mut Writes,
     ) -> Result<Arc<ControllerRevision>, Error> {
-        match standing(revisions, template) {
-            Standing::Newest(revision) => Ok(revision),
-            Standing::Again(revision, number) => {
+        match match_revision(revisions, template) {
+            RevisionMatch::Latest(revision) => Ok(revision),
+            RevisionMatch::Rollback(revision, number) => {
                 let patch = Patch::Merge(json!({"metadata": {"uid": revision.uid()}, "revision": number}));
                 let revision = self.api().patch(&revision.name_any(), &PatchParams::default(), &patch).await?;
-                writes.note(self.cache, &revision);
+                writes.record(self.cache, &revision);
                 Ok(Arc::new(revision))
             }
-            Standing::New(number) => self.create(template, number, collisions, writes).await,
+            RevisionMatch::New(number) => self.create(template, number, collisions, writes).await,
         }
     }
 
@@ -177,14 +180,16 @@ where
     ) -> Result<Arc<ControllerRevision>, Error> {
         loop {
             let revision = self.revision(template, number, collisions.unwrap_or(0));
-            if let Some(made) = or_there(self.api().create(&PostParams::default(), &revision).await)? {
-                writes.note(self.cache, &made);
-                return Ok(Arc::new(made));
+            if let Some(created) = ignore_already_exists(self.api().create(&PostParams::default(), &revision).await)? {
+                writes.record(self.cache, &created);
+                return Ok(Arc::new(created));
             }
-            let there = self.api().get_opt(&revision.name_any()).await?;
-            match there {
+            let existing = self.api().get_opt(&revision.name_any()).await?;
+            match existing {
                 // This owner already created it; the cache is stale.
-                Some(there) if there.data == revision.data && self.owns(&there) => return Ok(Arc::new(there)),
+                Some(existing) if existing.data == revision.data && self.owns(&existing) => {
+                    return Ok(Arc::new(existing));
+                }
                 _ => *collisions = Some(collisions.unwrap_or(0).saturating_add(1)),
             }
         }
@@ -198,7 +203,7 @@ where
     fn revision(&self, template: &PodTemplateSpec, number: i64, collisions: i32) -> ControllerRevision {
         let hash = hash(template, collisions);
         let owner = self.owner.name_any();
-        let prefix = owner.get(..LONGEST_PREFIX).unwrap_or(&owner);
+        let prefix = owner.get(..MAX_PREFIX_LENGTH).unwrap_or(&owner);
         let mut labels = template.metadata.clone().and_then(|meta| meta.labels).unwrap_or_default();
         labels.insert(self.label.to_owned(), hash.clone());
         let mut annotations = self.owner.annotations().clone();
@@ -212,17 +217,17 @@ where
                 owner_references: Some(vec![owners::reference(self.owner)]),
                 ..ObjectMeta::default()
             },
-            data: Some(RawExtension(data(template))),
+            data: Some(RawExtension(revision_data(template))),
             revision: number,
         }
     }
 
     /// Deletes revisions.
-    pub(crate) async fn drop(&self, revisions: Vec<Arc<ControllerRevision>>) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, revisions: Vec<Arc<ControllerRevision>>) -> Result<(), Error> {
         for revision in revisions {
-            let only = Preconditions { uid: revision.uid(), resource_version: None };
-            let params = DeleteParams { preconditions: Some(only), ..DeleteParams::default() };
-            or_gone(self.api().delete(&revision.name_any(), &params).await)?;
+            let precondition = Preconditions { uid: revision.uid(), resource_version: None };
+            let params = DeleteParams { preconditions: Some(precondition), ..DeleteParams::default() };
+            ignore_not_found(self.api().delete(&revision.name_any(), &params).await)?;
         }
         Ok(())
     }
@@ -239,21 +244,21 @@ mod tests {
     fn revision(image: &str, number: i64) -> Arc<ControllerRevision> {
         Arc::new(ControllerRevision {
             metadata: ObjectMeta { name: Some(format!("{image}-{number}")), ..ObjectMeta::default() },
-            data: Some(RawExtension(data(&template(image)))),
+            data: Some(RawExtension(revision_data(&template(image)))),
             revision: number,
         })
     }
 
     fn show(revisions: Vec<Arc<ControllerRevision>>, image: &str) -> String {
-        match standing(&sorted(revisions), &template(image)) {
-            Standing::Newest(revision) => format!("newest {}", revision.name_any()),
-            Standing::Again(revision, number) => format!("{} becomes {number}", revision.name_any()),
-            Standing::New(number) => format!("new {number}"),
+        match match_revision(&sorted(revisions), &template(image)) {
+            RevisionMatch::Latest(revision) => format!("newest {}", revision.name_any()),
+            RevisionMatch::Rollback(revision, number) => format!("{} becomes {number}", revision.name_any()),
+            RevisionMatch::New(number) => format!("new {number}"),
         }
     }
 
     #[test]
-    fn a_template_has_one_revision_and_going_back_makes_it_the_newest() {
+    fn rollback_reuses_the_revision_and_makes_it_the_latest() {
         let three = || vec![revision("c", 3), revision("a", 1), revision("b", 2)];
         assert_eq!(show(vec![], "a"), "new 1");
         assert_eq!(show(three(), "c"), "newest c-3");
@@ -267,37 +272,40 @@ mod tests {
     }
 
     #[test]
-    fn empty_fields_make_no_other_template() {
+    fn empty_fields_do_not_change_a_template() {
         let stored = |fields: Value| {
             let mut container = json!({"name": "c", "image": "a"});
             container.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
             let template = json!({"metadata": {}, "spec": {"containers": [container]}});
             serde_json::from_value::<PodTemplateSpec>(template).expect("a template")
         };
-        let stands = |template: &PodTemplateSpec| standing(&[revision("a", 1)], template);
-        assert!(matches!(stands(&stored(json!({"resources": {}, "tty": false, "args": []}))), Standing::Newest(_)));
-        let own = json!({"securityContext": {"runAsUser": 0}});
-        assert!(matches!(stands(&stored(own)), Standing::New(2)), "runAsUser 0 is not an empty field");
+        let matched = |template: &PodTemplateSpec| match_revision(&[revision("a", 1)], template);
+        assert!(matches!(
+            matched(&stored(json!({"resources": {}, "tty": false, "args": []}))),
+            RevisionMatch::Latest(_)
+        ));
+        let as_root = json!({"securityContext": {"runAsUser": 0}});
+        assert!(matches!(matched(&stored(as_root)), RevisionMatch::New(2)), "runAsUser 0 is not an empty field");
     }
 
     #[test]
-    fn what_lives_stays_and_the_oldest_of_the_rest_go() {
+    fn oldest_unused_revisions_are_pruned() {
         let all: Vec<_> = (1..=5).map(|number| revision("a", number)).collect();
-        let gone = |limit| -> Vec<i64> {
-            surplus(&all, Some(limit), |own| own.revision == 2 || own.revision == 5)
+        let pruned = |limit| -> Vec<i64> {
+            revisions_to_prune(&all, Some(limit), |revision| revision.revision == 2 || revision.revision == 5)
                 .iter()
-                .map(|own| own.revision)
+                .map(|revision| revision.revision)
                 .collect()
         };
-        assert_eq!(gone(3), Vec::<i64>::new());
-        assert_eq!(gone(1), [1, 3]);
-        assert_eq!(gone(0), [1, 3, 4]);
+        assert_eq!(pruned(3), Vec::<i64>::new());
+        assert_eq!(pruned(1), [1, 3]);
+        assert_eq!(pruned(0), [1, 3, 4]);
     }
 
     #[test]
-    fn a_revision_gives_its_template_back() {
+    fn template_round_trips_through_a_revision() {
         assert_eq!(template_of(&revision("a", 1)), Some(template("a")));
-        let text = data(&template("a")).to_string();
+        let text = revision_data(&template("a")).to_string();
         assert_eq!(
             text,
             r#"{"spec":{"template":{"$patch":"replace","spec":{"containers":[{"image":"a","name":"c"}]}}}}"#

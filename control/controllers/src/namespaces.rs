@@ -16,17 +16,17 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 
 /// Requeue delay while a namespace has remaining content, such as objects with finalizers.
-const AGAIN: Duration = Duration::from_secs(2);
+const REQUEUE_DELAY: Duration = Duration::from_secs(2);
 const FINALIZER: &str = "kubernetes";
 /// Objects per resource that are inspected for finalizers; the others are only counted.
-const LOOKED_AT: usize = 20;
+const LIST_LIMIT: usize = 20;
 
 /// The remaining objects of one resource.
 #[derive(Debug, PartialEq, Eq)]
-struct Left {
+struct RemainingResource {
     /// Such as `deployments.apps`.
     resource: String,
     count: usize,
@@ -35,153 +35,166 @@ struct Left {
 
 /// Result of deleting a namespace's content.
 #[derive(Debug, Default)]
-struct Rest {
-    left: Vec<Left>,
+struct DeletionResult {
+    remaining: Vec<RemainingResource>,
     /// Resources that could not be deleted, with their errors.
     failures: Vec<String>,
 }
 
 pub(crate) async fn run(cx: Context) {
-    let (namespaces, pods) = (cx.informers.of::<Namespace>(), cx.informers.of::<Pod>());
+    let (namespaces, pods) = (cx.informers.get::<Namespace>(), cx.informers.get::<Pod>());
     let queue = cx.queue.clone();
     namespaces.on_change(move |_, new| {
-        if let Some(own) = new.filter(|own| own.metadata.deletion_timestamp.is_some()) {
-            queue.add(Key::new("", own.name_any()));
+        if let Some(namespace) = new.filter(|namespace| namespace.metadata.deletion_timestamp.is_some()) {
+            queue.add(Key::new("", namespace.name_any()));
         }
     });
     // Pods take the longest to delete.
-    let (queue, known) = (cx.queue.clone(), namespaces.clone());
+    let (queue, namespace_cache) = (cx.queue.clone(), namespaces.clone());
     pods.on_change(move |old, new| {
         if let (Some(pod), None) = (old, new) {
             let namespace = pod.namespace().unwrap_or_default();
-            if known.get("", &namespace).is_some_and(|own| own.metadata.deletion_timestamp.is_some()) {
+            if namespace_cache
+                .get("", &namespace)
+                .is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
+            {
                 queue.add(Key::new("", namespace));
             }
         }
     });
     namespaces.synced().await;
-    cx.work(2, move |cx, key| sync(cx, namespaces.clone(), key)).await;
+    cx.run_workers(2, move |cx, key| sync(cx, namespaces.clone(), key)).await;
 }
 
 async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<Next, Error> {
     let Some(namespace) = namespaces.by_key(&key) else { return Ok(Next::Wait) };
-    let held = namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten()).any(|own| own == FINALIZER);
-    if namespace.metadata.deletion_timestamp.is_none() || !held {
+    let has_finalizer =
+        namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten()).any(|finalizer| finalizer == FINALIZER);
+    if namespace.metadata.deletion_timestamp.is_none() || !has_finalizer {
         return Ok(Next::Wait);
     }
-    let rest = empty(&cx.client, &namespaced_paths(&cx.client, &key.name).await?).await;
-    if !rest.is_empty() {
-        tell(&cx, &namespaces, &namespace, &rest).await?;
+    let result = delete_content(&cx.client, &namespaced_paths(&cx.client, &key.name).await?).await;
+    if !result.is_empty() {
+        update_conditions(&cx, &namespaces, &namespace, &result).await?;
         // Failures need outside intervention, so return an error to get exponential backoff.
-        return if rest.failures.is_empty() { Ok(Next::After(AGAIN)) } else { Err(rest.failures.join(", ").into()) };
+        return if result.failures.is_empty() {
+            Ok(Next::RequeueAfter(REQUEUE_DELAY))
+        } else {
+            Err(result.failures.join(", ").into())
+        };
     }
-    let kept = namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten()).filter(|own| *own != FINALIZER);
+    let remaining = namespace
+        .spec
+        .iter()
+        .flat_map(|spec| spec.finalizers.iter().flatten())
+        .filter(|finalizer| *finalizer != FINALIZER);
     let body = json!({
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": {"name": key.name, "resourceVersion": namespace.metadata.resource_version},
-        "spec": {"finalizers": kept.collect::<Vec<_>>()},
+        "spec": {"finalizers": remaining.collect::<Vec<_>>()},
     });
     let path = format!("/api/v1/namespaces/{}/finalize", key.name);
     request(&cx.client, http::Method::PUT, &path, body.to_string().into_bytes()).await?;
     Ok(Next::Wait)
 }
 
-impl Rest {
+impl DeletionResult {
     fn is_empty(&self) -> bool {
-        self.left.is_empty() && self.failures.is_empty()
+        self.remaining.is_empty() && self.failures.is_empty()
     }
 }
 
 /// Deletes the collections at these paths and returns what remains. Other resources are left alone while pods remain. A
 /// resource that cannot be deleted does not block the others.
-async fn empty(client: &Client, paths: &[String]) -> Rest {
+async fn delete_content(client: &Client, paths: &[String]) -> DeletionResult {
     let (pods, others): (Vec<&String>, Vec<&String>) = paths.iter().partition(|path| path.ends_with("/pods"));
     for paths in [pods, others] {
-        let mut rest = Rest::default();
+        let mut result = DeletionResult::default();
         for path in paths {
             let deleted = request(client, http::Method::DELETE, path, Vec::new()).await;
-            let listed = request(client, http::Method::GET, &format!("{path}?limit={LOOKED_AT}"), Vec::new()).await;
-            let failure = match listed.map(|list| left_of(path, &list)) {
+            let listed = request(client, http::Method::GET, &format!("{path}?limit={LIST_LIMIT}"), Vec::new()).await;
+            let failure = match listed.map(|list| remaining_in(path, &list)) {
                 Ok(None) => None,
-                Ok(Some(left)) => {
-                    rest.left.push(left);
+                Ok(Some(remaining)) => {
+                    result.remaining.push(remaining);
                     deleted.err()
                 }
                 Err(error) => Some(error),
             };
-            rest.failures.extend(failure.map(|error| format!("{}: {error}", resource(path))));
+            result.failures.extend(failure.map(|error| format!("{}: {error}", resource_name(path))));
         }
-        if !rest.is_empty() {
-            return rest;
+        if !result.is_empty() {
+            return result;
         }
     }
-    Rest::default()
+    DeletionResult::default()
 }
 
 /// Returns the resource name for a path, such as `deployments.apps`.
-fn resource(path: &str) -> String {
+fn resource_name(path: &str) -> String {
     let plural = path.rsplit('/').next().unwrap_or_default();
     let group = path.strip_prefix("/apis/").and_then(|rest| rest.split('/').next());
     group.map_or_else(|| plural.to_owned(), |group| format!("{plural}.{group}"))
 }
 
 /// Summarizes the list response for a path; `None` if the list is empty.
-fn left_of(path: &str, list: &Value) -> Option<Left> {
+fn remaining_in(path: &str, list: &Value) -> Option<RemainingResource> {
     let items = list["items"].as_array().filter(|items| !items.is_empty())?;
     let more = list["metadata"]["remainingItemCount"].as_u64().and_then(|more| usize::try_from(more).ok());
-    let held = items.iter().filter_map(|item| item["metadata"]["finalizers"].as_array());
-    Some(Left {
-        resource: resource(path),
+    let finalizers = items.iter().filter_map(|item| item["metadata"]["finalizers"].as_array());
+    Some(RemainingResource {
+        resource: resource_name(path),
         count: items.len() + more.unwrap_or(0),
-        finalizers: held.flatten().filter_map(|own| own.as_str().map(str::to_owned)).collect(),
+        finalizers: finalizers.flatten().filter_map(|finalizer| finalizer.as_str().map(str::to_owned)).collect(),
     })
 }
 
 /// Returns the namespace's conditions for this result, or `None` if they are up to date.
-fn conditions(namespace: &Namespace, rest: &Rest, now: Timestamp) -> Option<Vec<NamespaceCondition>> {
-    let Rest { left, failures } = rest;
+fn conditions(namespace: &Namespace, result: &DeletionResult, now: Timestamp) -> Option<Vec<NamespaceCondition>> {
+    let DeletionResult { remaining: left, failures } = result;
     let failed = if failures.is_empty() {
         ("False", "ContentDeleted", "all remaining content is being deleted".to_owned())
     } else {
         ("True", "ContentDeletionFailed", format!("cannot delete {}", failures.join(", ")))
     };
-    let counts: Vec<String> = left.iter().map(|left| format!("{} {}", left.count, left.resource)).collect();
-    let remaining = if counts.is_empty() {
+    let counts: Vec<String> = left.iter().map(|resource| format!("{} {}", resource.count, resource.resource)).collect();
+    let content_remaining = if counts.is_empty() {
         ("False", "ContentRemoved", "no remaining content found".to_owned())
     } else {
         ("True", "SomeResourcesRemain", format!("remaining resources: {}", counts.join(", ")))
     };
-    let finalizers: BTreeSet<&str> = left.iter().flat_map(|left| &left.finalizers).map(String::as_str).collect();
-    let held = if finalizers.is_empty() {
+    let finalizers: BTreeSet<&str> =
+        left.iter().flat_map(|resource| &resource.finalizers).map(String::as_str).collect();
+    let finalizers_remaining = if finalizers.is_empty() {
         ("False", "ContentHasNoFinalizers", "remaining content has no finalizers".to_owned())
     } else {
         let finalizers: Vec<&str> = finalizers.into_iter().collect();
         ("True", "SomeFinalizersRemain", format!("remaining finalizers: {}", finalizers.join(", ")))
     };
     // Discovery has succeeded at this point; earlier failures are logged and retried.
-    let found = [
+    let desired = [
         ("NamespaceDeletionDiscoveryFailure", ("False", "ResourcesDiscovered", "all resources discovered".to_owned())),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
             ("False", "ParsedGroupVersions", "all group versions parsed".to_owned()),
         ),
         ("NamespaceDeletionContentFailure", failed),
-        ("NamespaceContentRemaining", remaining),
-        ("NamespaceFinalizersRemaining", held),
+        ("NamespaceContentRemaining", content_remaining),
+        ("NamespaceFinalizersRemaining", finalizers_remaining),
     ];
     let before = namespace.status.clone().and_then(|status| status.conditions).unwrap_or_default();
     let mut after = before.clone();
-    for (kind, (status, reason, message)) in found {
-        let known = before.iter().position(|own| own.type_ == kind);
-        let same = known.map(|at| &before[at]).filter(|own| own.status == status);
+    for (kind, (status, reason, message)) in desired {
+        let index = before.iter().position(|condition| condition.type_ == kind);
+        let same = index.map(|at| &before[at]).filter(|condition| condition.status == status);
         let condition = NamespaceCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: same.and_then(|own| own.last_transition_time.clone()).or(Some(Time(now))),
+            last_transition_time: same.and_then(|condition| condition.last_transition_time.clone()).or(Some(Time(now))),
         };
-        match known {
+        match index {
             Some(at) => after[at] = condition,
             None => after.push(condition),
         }
@@ -190,15 +203,20 @@ fn conditions(namespace: &Namespace, rest: &Rest, now: Timestamp) -> Option<Vec<
 }
 
 /// Reports what blocks the deletion in the namespace's conditions.
-async fn tell(cx: &Context, namespaces: &Informer<Namespace>, namespace: &Namespace, rest: &Rest) -> Result<(), Error> {
-    let Some(conditions) = conditions(namespace, rest, cx.config.clock.now()) else { return Ok(()) };
+async fn update_conditions(
+    cx: &Context,
+    namespaces: &Informer<Namespace>,
+    namespace: &Namespace,
+    result: &DeletionResult,
+) -> Result<(), Error> {
+    let Some(conditions) = conditions(namespace, result, cx.config.clock.now()) else { return Ok(()) };
     let metadata = json!({"uid": namespace.uid(), "resourceVersion": namespace.resource_version()});
     let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
     let api: Api<Namespace> = Api::all(cx.client.clone());
     let patched = api.patch_status(&namespace.name_any(), &PatchParams::default(), &patch).await;
     let mut writes = Writes::default();
-    or_gone(patched)?.iter().for_each(|namespace| writes.note(namespaces, namespace));
-    writes.settle().await;
+    ignore_not_found(patched)?.iter().for_each(|namespace| writes.record(namespaces, namespace));
+    writes.wait_for_caches().await;
     Ok(())
 }
 
@@ -249,17 +267,17 @@ mod tests {
     /// Returns a mock server that has only ConfigMaps and refuses to delete them, and its log of delete requests.
     fn server() -> (Client, Arc<Mutex<Vec<String>>>) {
         let deletions = Arc::new(Mutex::new(Vec::new()));
-        let told = Arc::clone(&deletions);
+        let log = Arc::clone(&deletions);
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let path = request.uri().path().to_owned();
-            let (is_deletion, is_held) = (request.method() == http::Method::DELETE, path.ends_with("/configmaps"));
-            let (code, body) = match (is_deletion, is_held) {
+            let (is_deletion, is_protected) = (request.method() == http::Method::DELETE, path.ends_with("/configmaps"));
+            let (code, body) = match (is_deletion, is_protected) {
                 (true, true) => (403, json!({"status": "Failure", "message": "not these", "code": 403})),
                 (false, true) => (200, json!({"items": [{}]})),
                 (_, false) => (200, json!({"items": []})),
             };
             if is_deletion {
-                told.lock().expect("no panic").push(resource(&path));
+                log.lock().expect("no panic").push(resource_name(&path));
             }
             let mut response = http::Response::new(Body::from(body.to_string().into_bytes()));
             *response.status_mut() = http::StatusCode::from_u16(code).expect("a code");
@@ -269,13 +287,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_deleted_is_told_and_does_not_hold_up_the_rest() {
+    async fn deletion_failure_is_reported_and_does_not_block_other_resources() {
         let (client, deletions) = server();
         let paths = ["/api/v1/namespaces/n/configmaps", "/apis/apps/v1/namespaces/n/deployments"].map(str::to_owned);
-        let rest = empty(&client, &paths).await;
+        let result = delete_content(&client, &paths).await;
         assert_eq!(*deletions.lock().expect("no panic"), ["configmaps", "deployments.apps"]);
-        let told = conditions(&Namespace::default(), &rest, Timestamp::UNIX_EPOCH).expect("changed conditions");
-        let failure = told.iter().find(|own| own.type_ == "NamespaceDeletionContentFailure").expect("a condition");
+        let reported = conditions(&Namespace::default(), &result, Timestamp::UNIX_EPOCH).expect("changed conditions");
+        let failure = reported
+            .iter()
+            .find(|condition| condition.type_ == "NamespaceDeletionContentFailure")
+            .expect("a condition");
         let (reason, message) = (failure.reason.as_deref(), failure.message.as_deref());
         assert_eq!(
             (failure.status.as_str(), reason, message),
@@ -284,26 +305,28 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_says_what_it_waits_for() {
+    fn conditions_report_remaining_content_and_finalizers() {
         let list = json!({"metadata": {"remainingItemCount": 3}, "items": [{"metadata": {"finalizers": ["a/b"]}}, {}]});
-        let pods = left_of("/api/v1/namespaces/n/pods", &list).expect("some are left");
+        let pods = remaining_in("/api/v1/namespaces/n/pods", &list).expect("some are left");
         assert_eq!((pods.resource.as_str(), pods.count), ("pods", 5));
-        assert_eq!(left_of("/api/v1/namespaces/n/secrets", &json!({"items": []})), None);
-        let sets = left_of("/apis/apps/v1/namespaces/n/replicasets", &json!({"items": [{}]})).expect("one is left");
+        assert_eq!(remaining_in("/api/v1/namespaces/n/secrets", &json!({"items": []})), None);
+        let sets =
+            remaining_in("/apis/apps/v1/namespaces/n/replicasets", &json!({"items": [{}]})).expect("one is left");
 
-        let [pods, sets] = [pods, sets].map(|left| Rest { left: vec![left], failures: Vec::new() });
+        let [pods, sets] =
+            [pods, sets].map(|resource| DeletionResult { remaining: vec![resource], failures: Vec::new() });
         let mut namespace = Namespace::default();
         let mut lines = String::new();
-        for (rest, second) in [(&pods, 1), (&pods, 2), (&sets, 3)] {
-            let told = conditions(&namespace, rest, Timestamp::from_second(second).expect("a time"));
+        for (result, second) in [(&pods, 1), (&pods, 2), (&sets, 3)] {
+            let reported = conditions(&namespace, result, Timestamp::from_second(second).expect("a time"));
             lines.push_str(&format!("{second}:\n"));
-            for own in told.iter().flatten().filter(|own| own.type_.ends_with("Remaining")) {
-                let since = own.last_transition_time.as_ref().map(|time| time.0.as_second());
-                let message = own.message.as_deref().unwrap_or_default();
-                lines.push_str(&format!("{} {} {message} {since:?}\n", own.type_, own.status));
+            for condition in reported.iter().flatten().filter(|condition| condition.type_.ends_with("Remaining")) {
+                let since = condition.last_transition_time.as_ref().map(|time| time.0.as_second());
+                let message = condition.message.as_deref().unwrap_or_default();
+                lines.push_str(&format!("{} {} {message} {since:?}\n", condition.type_, condition.status));
             }
-            if told.is_some() {
-                namespace.status.get_or_insert_default().conditions = told;
+            if reported.is_some() {
+                namespace.status.get_or_insert_default().conditions = reported;
             }
         }
         expect_test::expect![[r"

@@ -6,7 +6,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 pub(crate) fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|own| own.type_ == "Ready" && own.status == "True")
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Whether the node has the out-of-service taint and is not ready.

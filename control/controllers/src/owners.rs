@@ -27,17 +27,21 @@ pub(crate) fn reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerRefere
 }
 
 /// Enqueues an owner when it changes, or when an object that it controls or may adopt changes.
-pub(crate) fn follow<O: Kind, K: Kind>(queue: &Queue, owners: &Informer<O>, objects: &Informer<K>) {
-    let own = queue.clone();
-    owners.on_change(move |old, new| new.or(old).into_iter().for_each(|owner| own.add(Key::of(owner))));
-    let (own, known) = (queue.clone(), owners.clone());
+pub(crate) fn enqueue_on_change<O: Kind, K: Kind>(queue: &Queue, owners: &Informer<O>, objects: &Informer<K>) {
+    let owner_queue = queue.clone();
+    owners
+        .on_change(move |old, new| new.or(old).into_iter().for_each(|owner| owner_queue.add(Key::from_object(owner))));
+    let (object_queue, owner_cache) = (queue.clone(), owners.clone());
     objects.on_change(move |old, new| {
         for object in [old, new].into_iter().flatten() {
             let namespace = object.namespace().unwrap_or_default();
             match controller(object.meta()) {
-                Some(owner) if owner.kind == O::kind(&()) => own.add(Key::new(namespace, &*owner.name)),
+                Some(owner) if owner.kind == O::kind(&()) => object_queue.add(Key::new(namespace, &*owner.name)),
                 Some(_) => {}
-                None => known.list_in(&namespace).iter().for_each(|owner| own.add(Key::of(&**owner))),
+                None => owner_cache
+                    .list_in(&namespace)
+                    .iter()
+                    .for_each(|owner| object_queue.add(Key::from_object(&**owner))),
             }
         }
     });

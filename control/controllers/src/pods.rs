@@ -9,10 +9,10 @@ pub(crate) fn phase(pod: &Pod) -> &str {
 
 /// Whether a pod is neither terminal nor terminating.
 pub(crate) fn is_active(pod: &Pod) -> bool {
-    !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()
+    !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-pub(crate) fn has_ended(pod: &Pod) -> bool {
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
@@ -30,11 +30,11 @@ pub(crate) fn is_running_and_ready(pod: &Pod) -> bool {
 
 /// Returns when the pod became ready; `None` if it is not ready.
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    readiness_since(pod).filter(|_| is_ready(pod))
+    ready_transition_time(pod).filter(|_| is_ready(pod))
 }
 
 /// Returns the last transition time of the `Ready` condition.
-pub(crate) fn readiness_since(pod: &Pod) -> Option<Timestamp> {
+pub(crate) fn ready_transition_time(pod: &Pod) -> Option<Timestamp> {
     ready_condition(pod)?.last_transition_time.as_ref().map(|time| time.0)
 }
 
@@ -51,37 +51,42 @@ pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
 }
 
 /// Returns the highest restart count among the regular containers, and among the sidecars.
-pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
-    let starting = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let sidecars: Vec<&String> =
-        starting.filter(|own| own.restart_policy.as_deref() == Some("Always")).map(|own| &own.name).collect();
+pub(crate) fn max_restarts(pod: &Pod) -> (i32, i32) {
+    let init_containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+    let sidecars: Vec<&String> = init_containers
+        .filter(|container| container.restart_policy.as_deref() == Some("Always"))
+        .map(|container| &container.name)
+        .collect();
     let Some(status) = &pod.status else { return (0, 0) };
     let containers = status.container_statuses.iter().flatten();
-    let beside = status.init_container_statuses.iter().flatten().filter(|own| sidecars.contains(&&own.name));
-    let [containers, beside] =
-        [containers.map(|own| own.restart_count).max(), beside.map(|own| own.restart_count).max()];
-    (containers.unwrap_or(0), beside.unwrap_or(0))
+    let sidecar_statuses =
+        status.init_container_statuses.iter().flatten().filter(|container| sidecars.contains(&&container.name));
+    let [containers, sidecar_restarts] = [
+        containers.map(|container| container.restart_count).max(),
+        sidecar_statuses.map(|container| container.restart_count).max(),
+    ];
+    (containers.unwrap_or(0), sidecar_restarts.unwrap_or(0))
 }
 
 /// Whether a container is in `CrashLoopBackOff`.
-pub(crate) fn keeps_crashing(pod: &Pod) -> bool {
+pub(crate) fn is_crash_looping(pod: &Pod) -> bool {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let mut waiting = statuses.filter_map(|status| status.state.as_ref()?.waiting.as_ref());
     waiting.any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"))
 }
 
 /// Returns the names of a pod's PVCs, including those of its ephemeral volumes.
-pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
+pub(crate) fn claim_names(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claim = |volume: &Volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => Some(claim.claim_name.clone()),
-        (None, Some(_)) => Some(claim_made_for(pod, &volume.name)),
+        (None, Some(_)) => Some(ephemeral_claim_name(pod, &volume.name)),
         (None, None) => None,
     };
     volumes.filter_map(claim).collect()
 }
 
 /// Returns the PVC name of a pod's ephemeral volume.
-pub(crate) fn claim_made_for(pod: &Pod, volume: &str) -> String {
+pub(crate) fn ephemeral_claim_name(pod: &Pod, volume: &str) -> String {
     format!("{}-{volume}", pod.metadata.name.as_deref().unwrap_or_default())
 }

@@ -9,26 +9,27 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 
-use crate::context::{Context, Error, or_gone, or_there};
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 
-const MAP: &str = "kube-root-ca.crt";
-const FILE: &str = "ca.crt";
+const CONFIG_MAP_NAME: &str = "kube-root-ca.crt";
+const CA_KEY: &str = "ca.crt";
 const DESCRIPTION: (&str, &str) = (
     "kubernetes.io/description",
     "The certificate authority of this cluster's API server, for clients within the cluster.",
 );
 
 pub(crate) async fn run(cx: Context) {
-    let namespaces = cx.informers.of::<Namespace>();
-    let maps = cx.informers.filtered::<ConfigMap>(&format!("metadata.name={MAP}"));
+    let namespaces = cx.informers.get::<Namespace>();
+    let maps = cx.informers.filtered::<ConfigMap>(&format!("metadata.name={CONFIG_MAP_NAME}"));
     let queue = cx.queue.clone();
-    namespaces.on_change(move |_, new| new.into_iter().for_each(|own| queue.add(Key::new("", own.name_any()))));
+    namespaces
+        .on_change(move |_, new| new.into_iter().for_each(|namespace| queue.add(Key::new("", namespace.name_any()))));
     let queue = cx.queue.clone();
     maps.on_change(move |old, _| {
         old.into_iter().for_each(|map| queue.add(Key::new("", map.namespace().unwrap_or_default())));
     });
     tokio::join!(namespaces.synced(), maps.synced());
-    cx.work(4, move |cx, key| sync(cx, namespaces.clone(), maps.clone(), key)).await;
+    cx.run_workers(4, move |cx, key| sync(cx, namespaces.clone(), maps.clone(), key)).await;
 }
 
 async fn sync(
@@ -37,28 +38,28 @@ async fn sync(
     maps: Informer<ConfigMap>,
     key: Key,
 ) -> Result<Next, Error> {
-    let alive = namespaces.by_key(&key).is_some_and(|own| own.metadata.deletion_timestamp.is_none());
+    let alive = namespaces.by_key(&key).is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_none());
     if !alive {
         return Ok(Next::Wait);
     }
-    let data = BTreeMap::from([(FILE.to_owned(), cx.config.root_ca_pem.clone())]);
+    let data = BTreeMap::from([(CA_KEY.to_owned(), cx.config.root_ca_pem.clone())]);
     let api: Api<ConfigMap> = Api::namespaced(cx.client.clone(), &key.name);
-    match maps.get(&key.name, MAP) {
+    match maps.get(&key.name, CONFIG_MAP_NAME) {
         None => {
             let metadata = ObjectMeta {
-                name: Some(MAP.to_owned()),
+                name: Some(CONFIG_MAP_NAME.to_owned()),
                 annotations: Some(BTreeMap::from([(DESCRIPTION.0.to_owned(), DESCRIPTION.1.to_owned())])),
                 ..ObjectMeta::default()
             };
             let map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
-            or_there(api.create(&PostParams::default(), &map).await)?;
+            ignore_already_exists(api.create(&PostParams::default(), &map).await)?;
         }
         Some(map) if map.data.as_ref() != Some(&data) => {
             // Remove all other keys.
-            let known = map.data.iter().flat_map(BTreeMap::keys).filter(|own| *own != FILE);
+            let extra_keys = map.data.iter().flat_map(BTreeMap::keys).filter(|key| *key != CA_KEY);
             let mut patch = json!({"data": data});
-            known.for_each(|own| patch["data"][own] = serde_json::Value::Null);
-            or_gone(api.patch(MAP, &PatchParams::default(), &Patch::Merge(patch)).await)?;
+            extra_keys.for_each(|key| patch["data"][key] = serde_json::Value::Null);
+            ignore_not_found(api.patch(CONFIG_MAP_NAME, &PatchParams::default(), &Patch::Merge(patch)).await)?;
         }
         Some(_) => {}
     }

@@ -11,11 +11,11 @@ use corten_base::Timestamp;
 use corten_client::{Informer, Key, Queue};
 use kube::ResourceExt;
 
-use crate::pods::{has_ended, is_active, is_ready, readiness_since};
+use crate::pods::{is_active, is_ready, is_terminal, ready_transition_time};
 
 /// Annotation with the time of the pod change behind the last endpoints update. Clients use it to measure propagation
 /// latency.
-const TRIGGERED: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// An endpoint port: name, protocol, application protocol, number.
 pub(crate) type Port = (String, String, Option<String>, i32);
@@ -33,35 +33,35 @@ pub(crate) struct Backend {
 }
 
 /// Enqueues a Service when it or a pod that it selects changes.
-pub(crate) fn feed(queue: &Queue, services: &Informer<Service>, pods: &Informer<Pod>) {
-    let own = queue.clone();
-    services.on_change(move |old, new| own.add(Key::of(new.or(old).unwrap_or(&Service::default()))));
-    let (own, known) = (queue.clone(), services.clone());
+pub(crate) fn enqueue_services_on_change(queue: &Queue, services: &Informer<Service>, pods: &Informer<Pod>) {
+    let service_queue = queue.clone();
+    services.on_change(move |old, new| service_queue.add(Key::from_object(new.or(old).unwrap_or(&Service::default()))));
+    let (pod_queue, service_cache) = (queue.clone(), services.clone());
     pods.on_change(move |old, new| {
         if let (Some(old), Some(new)) = (old, new)
-            && relevant(old) == relevant(new)
+            && endpoint_fields(old) == endpoint_fields(new)
         {
             return;
         }
         let namespace = new.or(old).and_then(ResourceExt::namespace).unwrap_or_default();
-        for service in known.list_in(&namespace) {
+        for service in service_cache.list_in(&namespace) {
             let selected = [old, new].into_iter().flatten().any(|pod| selects(&service, pod));
             if selected {
-                own.add(Key::of(&*service));
+                pod_queue.add(Key::from_object(&*service));
             }
         }
     });
 }
 
 /// Returns the pod fields that endpoints depend on.
-fn relevant(pod: &Pod) -> impl PartialEq + use<> {
+fn endpoint_fields(pod: &Pod) -> impl PartialEq + use<> {
     let status = pod.status.as_ref();
     (
         pod.metadata.labels.clone(),
         pod.metadata.deletion_timestamp.clone(),
         status.and_then(|status| status.pod_ip.clone()),
         is_ready(pod),
-        has_ended(pod),
+        is_terminal(pod),
     )
 }
 
@@ -72,9 +72,10 @@ fn selects(service: &Service, pod: &Pod) -> bool {
 }
 
 /// Returns the pods that a Service selects.
-pub(crate) fn selected(service: &Service, pods: &Informer<Pod>) -> Vec<Arc<Pod>> {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|own| !own.is_empty());
-    selector.map(|own| pods.labelled(&service.namespace().unwrap_or_default(), own)).unwrap_or_default()
+pub(crate) fn selected_pods(service: &Service, pods: &Informer<Pod>) -> Vec<Arc<Pod>> {
+    let selector =
+        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
+    selector.map(|selector| pods.labelled(&service.namespace().unwrap_or_default(), selector)).unwrap_or_default()
 }
 
 /// Returns the backends grouped by ports and sorted by address. `None` if the Service has no selector or is an
@@ -86,7 +87,7 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
         return None;
     }
     let mut groups: BTreeMap<Vec<Port>, Vec<Backend>> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| selects(service, pod) && !has_ended(pod)) {
+    for pod in pods.iter().filter(|pod| selects(service, pod) && !is_terminal(pod)) {
         if let Some(backend) = backend(spec, service, pod) {
             groups.entry(ports(spec, pod)).or_default().push(backend);
         }
@@ -97,25 +98,25 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Option<BTreeMap<
 
 /// Returns the trigger time of an endpoints update: the earliest readiness transition among the pods whose address and
 /// readiness are not yet in `published`. If nothing has been published, returns the Service's creation time.
-pub(crate) fn triggered(
+pub(crate) fn trigger_time(
     service: &Service,
     pods: &[Arc<Pod>],
-    shown: Option<&HashSet<(&str, bool)>>,
+    published: Option<&HashSet<(&str, bool)>>,
 ) -> Option<Timestamp> {
-    let Some(shown) = shown else { return service.metadata.creation_timestamp.as_ref().map(|time| time.0) };
+    let Some(published) = published else { return service.metadata.creation_timestamp.as_ref().map(|time| time.0) };
     let is_new = |pod: &&Arc<Pod>| {
         let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).unwrap_or_default();
-        !address.is_empty() && is_active(pod) && !shown.contains(&(address, is_ready(pod)))
+        !address.is_empty() && is_active(pod) && !published.contains(&(address, is_ready(pod)))
     };
-    pods.iter().filter(is_new).filter_map(|pod| readiness_since(pod)).min()
+    pods.iter().filter(is_new).filter_map(|pod| ready_transition_time(pod)).min()
 }
 
 /// Sets or removes the trigger time annotation.
-pub(crate) fn stamp(endpoints: &mut ObjectMeta, triggered: Option<Timestamp>) {
+pub(crate) fn set_trigger_time(endpoints: &mut ObjectMeta, time: Option<Timestamp>) {
     let annotations = endpoints.annotations.get_or_insert_default();
-    match triggered {
-        Some(time) => annotations.insert(TRIGGERED.to_owned(), time.to_string()),
-        None => annotations.remove(TRIGGERED),
+    match time {
+        Some(time) => annotations.insert(TRIGGER_TIME_ANNOTATION.to_owned(), time.to_string()),
+        None => annotations.remove(TRIGGER_TIME_ANNOTATION),
     };
     endpoints.annotations.take_if(|annotations| annotations.is_empty());
 }
@@ -154,12 +155,12 @@ fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
                     spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
                 spec.containers.iter().chain(sidecars)
             });
-            let mut own = containers.flat_map(|container| container.ports.iter().flatten());
-            let found = own.find(|own| {
-                own.name.as_deref() == Some(name)
-                    && own.protocol.as_deref().unwrap_or("TCP") == port.protocol.as_deref().unwrap_or("TCP")
+            let mut container_ports = containers.flat_map(|container| container.ports.iter().flatten());
+            let found = container_ports.find(|candidate| {
+                candidate.name.as_deref() == Some(name)
+                    && candidate.protocol.as_deref().unwrap_or("TCP") == port.protocol.as_deref().unwrap_or("TCP")
             });
-            found.map(|own| own.container_port)
+            found.map(|candidate| candidate.container_port)
         }
     };
     let all = spec.ports.iter().flatten();

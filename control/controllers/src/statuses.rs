@@ -7,11 +7,11 @@ use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 
 /// Patches an object's status from `before` to `after`, if they differ. Others may write conditions too and lists are
 /// replaced whole, so the patch fails if the object has changed.
-pub(crate) async fn write<K, S>(
+pub(crate) async fn update_if_changed<K, S>(
     cx: &Context,
     object: &K,
     before: &S,
@@ -26,12 +26,12 @@ where
     if before == after {
         return Ok(());
     }
-    store(cx, object, before, after, cache, writes).await?;
+    update(cx, object, before, after, cache, writes).await?;
     Ok(())
 }
 
 /// Like [`update_if_changed`], but always writes. Returns the updated object; `None` if it no longer exists.
-pub(crate) async fn store<K, S>(
+pub(crate) async fn update<K, S>(
     cx: &Context,
     object: &K,
     before: &S,
@@ -45,18 +45,18 @@ where
 {
     let api: Api<K> = Api::namespaced(cx.client.clone(), &object.namespace().unwrap_or_default());
     let metadata = json!({"uid": object.uid(), "resourceVersion": object.resource_version()});
-    let status = replacing(&serde_json::to_value(before)?, serde_json::to_value(after)?);
+    let status = merge_patch_between(&serde_json::to_value(before)?, serde_json::to_value(after)?);
     let patch = Patch::Merge(json!({"metadata": metadata, "status": status}));
-    let patched = or_gone(api.patch_status(&object.name_any(), &PatchParams::default(), &patch).await)?;
-    patched.iter().for_each(|object| writes.note(cache, object));
+    let patched = ignore_not_found(api.patch_status(&object.name_any(), &PatchParams::default(), &patch).await)?;
+    patched.iter().for_each(|object| writes.record(cache, object));
     Ok(patched)
 }
 
 /// Returns a merge patch from `before` to `after`; removed fields become null at any depth.
-fn replacing(before: &Value, after: Value) -> Value {
+fn merge_patch_between(before: &Value, after: Value) -> Value {
     let (Value::Object(before), Value::Object(mut patch)) = (before, after.clone()) else { return after };
     for (field, old) in before {
-        let new = patch.remove(field).map_or(Value::Null, |new| replacing(old, new));
+        let new = patch.remove(field).map_or(Value::Null, |new| merge_patch_between(old, new));
         patch.insert(field.clone(), new);
     }
     Value::Object(patch)
@@ -67,10 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_more_is_removed() {
+    fn removed_fields_become_null() {
         let before = json!({"a": 1, "b": {"c": [1], "d": 2}, "e": {"f": 1}});
         let after = json!({"b": {"c": [1, 2]}, "e": 3, "g": {}});
         let patch = json!({"a": null, "b": {"c": [1, 2], "d": null}, "e": 3, "g": {}});
-        assert_eq!(replacing(&before, after), patch);
+        assert_eq!(merge_patch_between(&before, after), patch);
     }
 }

@@ -4,16 +4,16 @@ use corten_api::field::FieldErrors;
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 /// Abbreviations for tables, in display order.
-const SHORT: [(&str, &str); 4] =
+const ABBREVIATIONS: [(&str, &str); 4] =
     [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
 
 /// Legacy annotation that predates `storageClassName`.
 pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Formats access modes for tables: `RWO,ROX`.
-pub(crate) fn shown(modes: Option<&Vec<String>>) -> String {
-    let has = |mode: &str| modes.is_some_and(|modes| modes.iter().any(|own| own == mode));
-    SHORT.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+pub(crate) fn abbreviate(modes: Option<&Vec<String>>) -> String {
+    let has = |mode: &str| modes.is_some_and(|modes| modes.iter().any(|candidate| candidate == mode));
+    ABBREVIATIONS.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
 pub(crate) fn validate(modes: &[String], path: &str, errs: &mut FieldErrors) {

@@ -37,11 +37,11 @@ impl Kind for ApiServices {
     const STORAGE: &'static str = "apiregistration.k8s.io/apiservices";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Service"), column("Available"), column("Age")];
-    const NAME_RULE: NameRule = NameRule::By(segment_problems);
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
 
     fn cells(service: &APIService, now: Timestamp) -> Vec<Value> {
         let reference = service.spec.as_ref().and_then(|spec| spec.service.clone());
-        let place = reference.map_or_else(
+        let backend = reference.map_or_else(
             || "Local".to_owned(),
             |service| format!("{}/{}", service.namespace.unwrap_or_default(), service.name.unwrap_or_default()),
         );
@@ -52,7 +52,7 @@ impl Kind for ApiServices {
             Some(condition) => format!("{} ({})", condition.status, condition.reason.as_deref().unwrap_or_default()),
         };
         let age = age(service.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(service.metadata.name), place.into(), available.into(), age.into()]
+        vec![json!(service.metadata.name), backend.into(), available.into(), age.into()]
     }
 
     fn default(service: &mut APIService) {
@@ -83,9 +83,9 @@ impl Kind for ApiServices {
         let spec = service.spec.as_ref().unwrap_or(&empty);
         let (group, version) = (spec.group.as_deref().unwrap_or_default(), spec.version.as_deref().unwrap_or_default());
         let name = service.metadata.name.as_deref().unwrap_or_default();
-        let wanted = format!("{version}.{group}");
-        if name != wanted {
-            errs.invalid("metadata.name", name, format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
+        let expected = format!("{version}.{group}");
+        if name != expected {
+            errs.invalid("metadata.name", name, format!("must be `spec.version+\".\"+spec.group`: {expected:?}"));
         }
         if group.is_empty() && version != "v1" {
             errs.required("spec.group", "only v1 may have an empty group and it better be legacy kube");
@@ -126,9 +126,10 @@ impl Kind for ApiServices {
     }
 
     fn warnings(service: &APIService, old: Option<&APIService>) -> Vec<String> {
-        let is_other = old.is_none() && service.spec.as_ref().is_some_and(|spec| spec.service.is_some());
-        let text = "the APIService is stored, but API aggregation is not supported: requests are not proxied to its service";
-        is_other.then(|| text.to_owned()).into_iter().collect()
+        let is_remote = old.is_none() && service.spec.as_ref().is_some_and(|spec| spec.service.is_some());
+        let text =
+            "the APIService is stored, but API aggregation is not supported: requests are not proxied to its service";
+        is_remote.then(|| text.to_owned()).into_iter().collect()
     }
 
     fn validate_status(new: &APIService, _old: &APIService, errs: &mut FieldErrors) {

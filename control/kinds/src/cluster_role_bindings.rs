@@ -29,7 +29,7 @@ impl Kind for ClusterRoleBindings {
     const SCOPE: Scope = Scope::Cluster;
     const COLUMNS: &'static [ColumnHead] =
         &[NAME, column("Role"), column("Age"), wide("Users"), wide("Groups"), wide("ServiceAccounts")];
-    const NAME_RULE: NameRule = NameRule::By(segment_problems);
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
     fn cells(binding: &ClusterRoleBinding, now: Timestamp) -> Vec<Value> {

@@ -11,7 +11,7 @@ use crate::ColumnHead;
 use crate::kind::Kind;
 use crate::meta::{NameRule, segment_problems};
 use crate::rbac::{GROUP, validate_rules};
-use crate::table::{CREATED_AT, NAME, moment};
+use crate::table::{CREATED_AT, NAME, format_time};
 
 pub(crate) struct ClusterRoles;
 
@@ -29,11 +29,11 @@ impl Kind for ClusterRoles {
     };
     const SCOPE: Scope = Scope::Cluster;
     const COLUMNS: &'static [ColumnHead] = &[NAME, CREATED_AT];
-    const NAME_RULE: NameRule = NameRule::By(segment_problems);
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
     fn cells(role: &ClusterRole, _now: Timestamp) -> Vec<Value> {
-        vec![json!(role.metadata.name), moment(role.metadata.creation_timestamp.as_ref()).into()]
+        vec![json!(role.metadata.name), format_time(role.metadata.creation_timestamp.as_ref()).into()]
     }
 
     fn validate(role: &ClusterRole, _old: Option<&ClusterRole>, errs: &mut FieldErrors) {

@@ -9,9 +9,9 @@ use corten_api::label;
 use corten_api::meta::Condition;
 
 /// Unix time of Go's zero `time.Time`.
-pub(crate) const NO_TIME: i64 = -62_135_596_800;
-const MOST_REASON: usize = 1024;
-const MOST_MESSAGE: usize = 32 << 10;
+pub(crate) const ZERO_TIME: i64 = -62_135_596_800;
+const MAX_REASON_LENGTH: usize = 1024;
+const MAX_MESSAGE_LENGTH: usize = 32 << 10;
 const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
 /// Validates a list of conditions.
@@ -33,12 +33,12 @@ pub(crate) fn validate(conditions: &[Condition], path: &str, errs: &mut FieldErr
             let why = "must be greater than or equal to zero";
             errs.invalid(format!("{path}.observedGeneration"), generation, why);
         }
-        if condition.last_transition_time.0.as_second() == NO_TIME {
+        if condition.last_transition_time.0.as_second() == ZERO_TIME {
             errs.required(format!("{path}.lastTransitionTime"), "must be set");
         }
         validate_reason(&condition.reason, &format!("{path}.reason"), errs);
-        if condition.message.len() > MOST_MESSAGE {
-            errs.push(format!("{path}.message"), Problem::TooLong(MOST_MESSAGE));
+        if condition.message.len() > MAX_MESSAGE_LENGTH {
+            errs.push(format!("{path}.message"), Problem::TooLong(MAX_MESSAGE_LENGTH));
         }
     }
 }
@@ -48,8 +48,8 @@ fn validate_reason(reason: &str, path: &str, errs: &mut FieldErrors) {
     let last = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     if reason.is_empty() {
         errs.required(path, "");
-    } else if reason.len() > MOST_REASON {
-        errs.push(path, Problem::TooLong(MOST_REASON));
+    } else if reason.len() > MAX_REASON_LENGTH {
+        errs.push(path, Problem::TooLong(MAX_REASON_LENGTH));
     } else if !(reason.starts_with(|first: char| first.is_ascii_alphabetic())
         && reason.chars().all(inner)
         && reason.ends_with(last))

@@ -11,7 +11,7 @@ use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 
 /// Maximum total size of all values, in bytes.
-pub(crate) const DATA_BYTES: usize = 1 << 20;
+pub(crate) const MAX_DATA_BYTES: usize = 1 << 20;
 
 pub(crate) struct ConfigMaps;
 
@@ -40,18 +40,18 @@ impl Kind for ConfigMaps {
         let binaries = map.binary_data.iter().flatten().map(|(key, value)| (key, value.0.len()));
         let mut bytes = 0;
         for (key, length) in texts {
-            check_key(key, &format!("data[{key}]"), errs);
+            validate_key(key, &format!("data[{key}]"), errs);
             bytes += length;
         }
         for (key, length) in binaries {
-            check_key(key, &format!("binaryData[{key}]"), errs);
+            validate_key(key, &format!("binaryData[{key}]"), errs);
             if map.data.as_ref().is_some_and(|data| data.contains_key(key)) {
                 errs.invalid(format!("binaryData[{key}]"), key, "duplicate of key present in data");
             }
             bytes += length;
         }
-        if bytes > DATA_BYTES {
-            errs.push("", Problem::TooLong(DATA_BYTES));
+        if bytes > MAX_DATA_BYTES {
+            errs.push("", Problem::TooLong(MAX_DATA_BYTES));
         }
         let Some(old) = old.filter(|old| old.immutable == Some(true)) else { return };
         let why = "field is immutable when `immutable` is set";
@@ -68,9 +68,9 @@ impl Kind for ConfigMaps {
 }
 
 /// Validates a ConfigMap or Secret key, which must be usable as a file name.
-pub(crate) fn check_key(key: &str, path: &str, errs: &mut FieldErrors) {
-    let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    if key.is_empty() || !key.chars().all(fits) {
+pub(crate) fn validate_key(key: &str, path: &str, errs: &mut FieldErrors) {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    if key.is_empty() || !key.chars().all(is_allowed) {
         let why = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
         errs.invalid(path, key, why);
     } else if key == "." || key.starts_with("..") {

@@ -25,9 +25,9 @@ pub(crate) fn none_negative(path: &str, numbers: &[(&str, Option<i64>)], errs: &
 }
 
 /// Validates that none of the fields under `path` exceeds `max`.
-pub(crate) fn none_above(most: i64, why: &str, path: &str, numbers: &[(&str, Option<i32>)], errs: &mut FieldErrors) {
+pub(crate) fn none_above(max: i64, why: &str, path: &str, numbers: &[(&str, Option<i32>)], errs: &mut FieldErrors) {
     for (field, value) in numbers {
-        if let Some(value) = value.filter(|value| i64::from(*value) > most) {
+        if let Some(value) = value.filter(|value| i64::from(*value) > max) {
             errs.invalid(format!("{path}.{field}"), value, why);
         }
     }
@@ -41,7 +41,7 @@ pub(crate) fn not_decremented(new: Option<i32>, old: Option<i32>, path: &str, er
 }
 
 /// Validates a non-negative integer or a percentage.
-pub(crate) fn amount(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_int_or_percent(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     match value {
         IntOrString::Int(number) => not_negative(Some(*number), path, errs),
         IntOrString::String(text) if percent(value).is_none() => errs.invalid(path, text, PERCENT),
@@ -50,7 +50,7 @@ pub(crate) fn amount(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates that a percentage does not exceed 100%.
-pub(crate) fn at_most_all(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn at_most_100_percent(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     if percent(value).is_some_and(|percent| percent > 100) {
         errs.invalid(path, raw(value), "must not be greater than 100%");
     }
@@ -65,7 +65,7 @@ pub(crate) fn percent(value: &IntOrString) -> Option<i64> {
 }
 
 /// Returns the integer or the percentage value; 0 if it is neither.
-pub(crate) fn number(value: &IntOrString) -> i64 {
+pub(crate) fn int_or_percent_value(value: &IntOrString) -> i64 {
     match value {
         IntOrString::Int(number) => i64::from(*number),
         IntOrString::String(text) => percent(value).or_else(|| text.parse().ok()).unwrap_or(0),
@@ -73,7 +73,7 @@ pub(crate) fn number(value: &IntOrString) -> i64 {
 }
 
 /// Formats an integer or percentage without quotes.
-pub(crate) fn text(value: &IntOrString) -> String {
+pub(crate) fn format_int_or_string(value: &IntOrString) -> String {
     match value {
         IntOrString::Int(number) => number.to_string(),
         IntOrString::String(text) => text.clone(),
@@ -82,7 +82,7 @@ pub(crate) fn text(value: &IntOrString) -> String {
 
 /// Formats an integer or percentage as JSON, for error messages.
 fn raw(value: &IntOrString) -> Raw {
-    Raw(shown(value))
+    Raw(to_json(value))
 }
 
 struct Raw(String);
@@ -93,7 +93,7 @@ impl std::fmt::Debug for Raw {
     }
 }
 
-fn shown(value: &impl Serialize) -> String {
+fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
@@ -112,5 +112,5 @@ pub(crate) fn immutable<T: PartialEq + Serialize>(new: &T, old: &T, path: &str, 
 /// Adds a NotSupported error with the value formatted as JSON.
 pub(crate) fn not_supported(path: &str, value: &impl Serialize, supported: &[&str], errs: &mut FieldErrors) {
     let supported = supported.iter().map(|&value| value.to_owned()).collect();
-    errs.push(path, Problem::NotSupported(shown(value), supported));
+    errs.push(path, Problem::NotSupported(to_json(value), supported));
 }

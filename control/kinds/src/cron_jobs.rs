@@ -14,7 +14,7 @@ use crate::table::{NAME, age, column, containers, number, selector, wide};
 use crate::{ColumnHead, Subresource, WriteContext, counts, jobs};
 
 /// Leaves room for the 11-character suffix of Job names.
-const MOST_NAME: usize = 52;
+const MAX_NAME_LENGTH: usize = 52;
 const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
 
 pub(crate) struct CronJobs;
@@ -90,8 +90,8 @@ impl Kind for CronJobs {
     fn validate(job: &CronJob, old: Option<&CronJob>, errs: &mut FieldErrors) {
         validate_spec(&job.spec, old.map(|old| &old.spec), errs);
         let name = job.metadata.name.as_deref().unwrap_or_default();
-        if old.is_none() && name.len() > MOST_NAME {
-            errs.invalid("metadata.name", name, format!("must be no more than {MOST_NAME} characters"));
+        if old.is_none() && name.len() > MAX_NAME_LENGTH {
+            errs.invalid("metadata.name", name, format!("must be no more than {MAX_NAME_LENGTH} characters"));
         }
     }
 

@@ -26,7 +26,7 @@ impl Kind for CsiDrivers {
     };
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         boolean("AttachRequired"),
@@ -71,7 +71,7 @@ impl Kind for CsiDrivers {
 
     fn validate(driver: &CSIDriver, old: Option<&CSIDriver>, errs: &mut FieldErrors) {
         let (spec, name) = (&driver.spec, driver.metadata.name.as_deref().unwrap_or_default());
-        text::driver(name, "metadata.name", errs);
+        text::driver_name(name, "metadata.name", errs);
         for (field, value) in [
             ("attachedRequired", spec.attach_required),
             ("podInfoOnMount", spec.pod_info_on_mount),
@@ -106,7 +106,7 @@ impl Kind for CsiDrivers {
         }
         let Some(old) = old else { return };
         text::unchanged(&spec.attach_required, &old.spec.attach_required, "spec.attachedRequired", errs);
-        let (modes, were) = (&spec.volume_lifecycle_modes, &old.spec.volume_lifecycle_modes);
-        text::unchanged(modes, were, "spec.volumeLifecycleModes", errs);
+        let (modes, old_modes) = (&spec.volume_lifecycle_modes, &old.spec.volume_lifecycle_modes);
+        text::unchanged(modes, old_modes, "spec.volumeLifecycleModes", errs);
     }
 }

@@ -11,7 +11,7 @@ use crate::table::{NAME, age, column, number};
 use crate::{ColumnHead, text};
 
 /// Maximum length of a driver's node ID, in bytes.
-const LONGEST_ID: usize = 192;
+const MAX_NODE_ID_LENGTH: usize = 192;
 
 pub(crate) struct CsiNodes;
 
@@ -29,7 +29,7 @@ impl Kind for CsiNodes {
     };
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, number("Drivers"), column("Age")];
 
     fn cells(node: &CSINode, now: Timestamp) -> Vec<Value> {
@@ -44,7 +44,7 @@ impl Kind for CsiNodes {
         let drivers = &node.spec.drivers;
         for (index, driver) in drivers.iter().enumerate() {
             let path = format!("spec.drivers[{index}]");
-            self::driver(driver, &path, errs);
+            self::validate_driver(driver, &path, errs);
             if drivers[..index].iter().any(|other| other.name == driver.name) {
                 errs.duplicate(format!("{path}.name"), &driver.name);
             }
@@ -53,20 +53,24 @@ impl Kind for CsiNodes {
         // Drivers may be added and removed; in an existing one only `allocatable` is mutable.
         for (index, driver) in drivers.iter().enumerate() {
             let Some(before) = old.spec.drivers.iter().find(|before| before.name == driver.name) else { continue };
-            let mut same = before.clone();
-            same.allocatable.clone_from(&driver.allocatable);
-            if same != *driver {
+            let mut expected = before.clone();
+            expected.allocatable.clone_from(&driver.allocatable);
+            if expected != *driver {
                 text::invalid_value(driver, text::IMMUTABLE, &format!("spec.drivers[{index}]"), errs);
             }
         }
     }
 }
 
-fn driver(driver: &CSINodeDriver, path: &str, errs: &mut FieldErrors) {
-    text::driver(&driver.name, &format!("{path}.name"), errs);
+fn validate_driver(driver: &CSINodeDriver, path: &str, errs: &mut FieldErrors) {
+    text::driver_name(&driver.name, &format!("{path}.name"), errs);
     text::required(&driver.node_id, &format!("{path}.nodeID"), errs);
-    if driver.node_id.len() > LONGEST_ID {
-        errs.invalid(format!("{path}.nodeID"), &driver.node_id, format!("must be {LONGEST_ID} characters or less"));
+    if driver.node_id.len() > MAX_NODE_ID_LENGTH {
+        errs.invalid(
+            format!("{path}.nodeID"),
+            &driver.node_id,
+            format!("must be {MAX_NODE_ID_LENGTH} characters or less"),
+        );
     }
     let count = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
     if let Some(count) = count.filter(|&count| count < 0) {
@@ -77,7 +81,7 @@ fn driver(driver: &CSINodeDriver, path: &str, errs: &mut FieldErrors) {
         let path = format!("{path}.topologyKeys");
         text::required(key, &path, errs);
         if !key.is_empty() {
-            text::key(key, &path, errs);
+            text::qualified_name(key, &path, errs);
         }
         if keys[..index].contains(key) {
             errs.duplicate(format!("{path}[{index}]"), key);

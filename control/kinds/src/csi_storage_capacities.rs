@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::kind::Kind;
 use crate::table::{NAME, column};
-use crate::{ColumnHead, amounts, text};
+use crate::{ColumnHead, quantities, text};
 
 pub(crate) struct CsiStorageCapacities;
 
@@ -32,7 +32,7 @@ impl Kind for CsiStorageCapacities {
         vec![
             json!(capacity.metadata.name),
             capacity.storage_class_name.clone().into(),
-            capacity.capacity.as_ref().map_or_else(|| "<unset>".to_owned(), amounts::shown).into(),
+            capacity.capacity.as_ref().map_or_else(|| "<unset>".to_owned(), quantities::canonical).into(),
         ]
     }
 
@@ -46,7 +46,7 @@ impl Kind for CsiStorageCapacities {
         for (field, amount) in [("capacity", &capacity.capacity), ("maximumVolumeSize", &capacity.maximum_volume_size)]
         {
             if let Some(amount) = amount {
-                amounts::amount("storage", amount, field, errs);
+                quantities::validate_quantity("storage", amount, field, errs);
             }
         }
         let Some(old) = old else { return };

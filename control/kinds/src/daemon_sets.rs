@@ -103,17 +103,17 @@ impl Kind for DaemonSets {
 
     fn validate(set: &DaemonSet, old: Option<&DaemonSet>, errs: &mut FieldErrors) {
         let Some(spec) = &set.spec else { return };
-        selectors::labels(&spec.selector, "spec.selector", errs);
+        selectors::validate_label_selector(&spec.selector, "spec.selector", errs);
         template::validate_match(&spec.selector, &spec.template, "spec.template", errs);
         template::validate(&spec.template, "spec.template", errs);
-        template::validate_endless(&spec.template, "DaemonSet", "spec.template", errs);
+        template::validate_long_running(&spec.template, "DaemonSet", "spec.template", errs);
         counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
         if let Some(strategy) = &spec.update_strategy {
             validate_strategy(strategy, errs);
         }
         counts::not_negative(spec.revision_history_limit, "spec.revisionHistoryLimit", errs);
         let before = old.and_then(|old| old.spec.as_ref()).map(|spec| &spec.selector);
-        template::validate_selector_change(&spec.selector, before, errs);
+        template::validate_selector_update(&spec.selector, before, errs);
     }
 
     fn warnings(new: &DaemonSet, old: Option<&DaemonSet>) -> Vec<String> {
@@ -123,17 +123,17 @@ impl Kind for DaemonSets {
 
     fn validate_status(new: &DaemonSet, old: &DaemonSet, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
-        let whole = |count: Option<i32>| count.map(i64::from);
+        let widen = |count: Option<i32>| count.map(i64::from);
         let numbers = [
             ("currentNumberScheduled", Some(status.current_number_scheduled.into())),
             ("numberMisscheduled", Some(status.number_misscheduled.into())),
             ("desiredNumberScheduled", Some(status.desired_number_scheduled.into())),
             ("numberReady", Some(status.number_ready.into())),
             ("observedGeneration", status.observed_generation),
-            ("updatedNumberScheduled", whole(status.updated_number_scheduled)),
-            ("numberAvailable", whole(status.number_available)),
-            ("numberUnavailable", whole(status.number_unavailable)),
-            ("collisionCount", whole(status.collision_count)),
+            ("updatedNumberScheduled", widen(status.updated_number_scheduled)),
+            ("numberAvailable", widen(status.number_available)),
+            ("numberUnavailable", widen(status.number_unavailable)),
+            ("collisionCount", widen(status.collision_count)),
         ];
         counts::none_negative("status", &numbers, errs);
         let before = old.status.as_ref().and_then(|status| status.collision_count);
@@ -167,15 +167,15 @@ fn validate_strategy(strategy: &DaemonSetUpdateStrategy, errs: &mut FieldErrors)
 
 /// Validates a rolling update: exactly one of `maxUnavailable` and `maxSurge` must be non-zero.
 fn validate_rolling(rolling: &RollingUpdateDaemonSet, path: &str, errs: &mut FieldErrors) {
-    let nothing = IntOrString::Int(0);
-    let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&nothing);
-    let surge = rolling.max_surge.as_ref().unwrap_or(&nothing);
+    let zero = IntOrString::Int(0);
+    let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
+    let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
     let (unavailable_path, surge_path) = (format!("{path}.maxUnavailable"), format!("{path}.maxSurge"));
-    for check in [counts::amount, counts::at_most_all] {
+    for check in [counts::validate_int_or_percent, counts::at_most_100_percent] {
         check(unavailable, &unavailable_path, errs);
         check(surge, &surge_path, errs);
     }
-    match (counts::number(unavailable) != 0, counts::number(surge) != 0) {
+    match (counts::int_or_percent_value(unavailable) != 0, counts::int_or_percent_value(surge) != 0) {
         (true, true) => counts::invalid(surge_path, surge, "may not be set when maxUnavailable is non-zero", errs),
         (false, false) => errs.required(unavailable_path, "cannot be 0 when maxSurge is 0"),
         _ => {}

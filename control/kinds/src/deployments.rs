@@ -95,7 +95,7 @@ impl Kind for Deployments {
             errs.invalid("spec.progressDeadlineSeconds", deadline, "must be greater than minReadySeconds");
         }
         let before = old.and_then(|old| old.spec.as_ref()).map(|spec| &spec.selector);
-        template::validate_selector_change(&spec.selector, before, errs);
+        template::validate_selector_update(&spec.selector, before, errs);
     }
 
     fn warnings(new: &Deployment, old: Option<&Deployment>) -> Vec<String> {
@@ -114,27 +114,27 @@ impl Kind for Deployments {
 
     fn validate_status(new: &Deployment, old: &Deployment, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
-        let whole = |count: Option<i32>| count.map(i64::from);
+        let widen = |count: Option<i32>| count.map(i64::from);
         let numbers = [
             ("observedGeneration", status.observed_generation),
-            ("replicas", whole(status.replicas)),
-            ("updatedReplicas", whole(status.updated_replicas)),
-            ("readyReplicas", whole(status.ready_replicas)),
-            ("availableReplicas", whole(status.available_replicas)),
-            ("unavailableReplicas", whole(status.unavailable_replicas)),
-            ("terminatingReplicas", whole(status.terminating_replicas)),
-            ("collisionCount", whole(status.collision_count)),
+            ("replicas", widen(status.replicas)),
+            ("updatedReplicas", widen(status.updated_replicas)),
+            ("readyReplicas", widen(status.ready_replicas)),
+            ("availableReplicas", widen(status.available_replicas)),
+            ("unavailableReplicas", widen(status.unavailable_replicas)),
+            ("terminatingReplicas", widen(status.terminating_replicas)),
+            ("collisionCount", widen(status.collision_count)),
         ];
         counts::none_negative("status", &numbers, errs);
-        let parts = [
+        let subtotals = [
             ("updatedReplicas", status.updated_replicas),
             ("readyReplicas", status.ready_replicas),
             ("availableReplicas", status.available_replicas),
         ];
         let all = i64::from(status.replicas.unwrap_or(0));
-        counts::none_above(all, "cannot be greater than status.replicas", "status", &parts, errs);
+        counts::none_above(all, "cannot be greater than status.replicas", "status", &subtotals, errs);
         let ready = i64::from(status.ready_replicas.unwrap_or(0));
-        counts::none_above(ready, "cannot be greater than readyReplicas", "status", &parts[2..], errs);
+        counts::none_above(ready, "cannot be greater than readyReplicas", "status", &subtotals[2..], errs);
         let before = old.status.as_ref().and_then(|status| status.collision_count);
         counts::not_decremented(status.collision_count, before, "status.collisionCount", errs);
     }
@@ -163,13 +163,13 @@ fn validate_strategy(strategy: Option<&DeploymentStrategy>, errs: &mut FieldErro
 
 fn validate_rolling(rolling: &RollingUpdateDeployment, path: &str, errs: &mut FieldErrors) {
     let (unavailable_path, surge_path) = (format!("{path}.maxUnavailable"), format!("{path}.maxSurge"));
-    let nothing = IntOrString::Int(0);
-    let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&nothing);
-    let surge = rolling.max_surge.as_ref().unwrap_or(&nothing);
-    counts::amount(unavailable, &unavailable_path, errs);
-    counts::amount(surge, &surge_path, errs);
-    if counts::number(unavailable) == 0 && counts::number(surge) == 0 {
+    let zero = IntOrString::Int(0);
+    let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
+    let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
+    counts::validate_int_or_percent(unavailable, &unavailable_path, errs);
+    counts::validate_int_or_percent(surge, &surge_path, errs);
+    if counts::int_or_percent_value(unavailable) == 0 && counts::int_or_percent_value(surge) == 0 {
         counts::invalid(&unavailable_path, unavailable, "may not be 0 when `maxSurge` is 0", errs);
     }
-    counts::at_most_all(unavailable, &unavailable_path, errs);
+    counts::at_most_100_percent(unavailable, &unavailable_path, errs);
 }

@@ -14,14 +14,14 @@ use crate::ColumnHead;
 use crate::kind::Kind;
 use crate::meta::label_problems;
 use crate::net;
-use crate::services::{endpoint_address, is_own};
-use crate::table::{NAME, age, column, first, or_none};
+use crate::services::{is_api_server_service, validate_endpoint_ip};
+use crate::table::{NAME, age, column, join_truncated, or_none};
 
-const ENDPOINTS: usize = 1000;
-const ADDRESSES: usize = 100;
-const PORTS: usize = 20_000;
-const TOPOLOGY: usize = 16;
-const ZONES: usize = 8;
+const MAX_ENDPOINTS: usize = 1000;
+const MAX_ADDRESSES: usize = 100;
+const MAX_PORTS: usize = 20_000;
+const MAX_TOPOLOGY_LABELS: usize = 16;
+const MAX_ZONE_HINTS: usize = 8;
 
 pub(crate) struct EndpointSlices;
 
@@ -50,8 +50,8 @@ impl Kind for EndpointSlices {
             .collect();
         let addresses: Vec<String> =
             slice.endpoints.iter().flatten().flat_map(|endpoint| endpoint.addresses.clone()).collect();
-        let ports = if ports.is_empty() { "<unset>".to_owned() } else { first(&ports, 3) };
-        let addresses = if addresses.is_empty() { "<unset>".to_owned() } else { first(&addresses, 3) };
+        let ports = if ports.is_empty() { "<unset>".to_owned() } else { join_truncated(&ports, 3) };
+        let addresses = if addresses.is_empty() { "<unset>".to_owned() } else { join_truncated(&addresses, 3) };
         vec![
             json!(slice.metadata.name),
             json!(slice.address_type),
@@ -80,19 +80,19 @@ impl Kind for EndpointSlices {
         }
         let (endpoints, ports) =
             (slice.endpoints.as_deref().unwrap_or_default(), slice.ports.as_deref().unwrap_or_default());
-        if endpoints.len() > ENDPOINTS {
-            errs.push("endpoints", Problem::TooMany(endpoints.len(), ENDPOINTS));
+        if endpoints.len() > MAX_ENDPOINTS {
+            errs.push("endpoints", Problem::TooMany(endpoints.len(), MAX_ENDPOINTS));
         }
         for (index, endpoint) in endpoints.iter().enumerate() {
-            self::endpoint(
+            self::validate_endpoint(
                 endpoint,
-                (&slice.address_type, is_own(&slice.metadata)),
+                (&slice.address_type, is_api_server_service(&slice.metadata)),
                 &format!("endpoints[{index}]"),
                 errs,
             );
         }
-        if ports.len() > PORTS {
-            errs.push("ports", Problem::TooMany(ports.len(), PORTS));
+        if ports.len() > MAX_PORTS {
+            errs.push("ports", Problem::TooMany(ports.len(), MAX_PORTS));
         }
         let mut names = HashSet::new();
         for (index, port) in ports.iter().enumerate() {
@@ -104,9 +104,9 @@ impl Kind for EndpointSlices {
             if !names.insert(name) {
                 errs.duplicate(path("name"), name);
             }
-            net::protocol(port.protocol.as_deref().unwrap_or_default(), &path("protocol"), errs);
+            net::validate_protocol(port.protocol.as_deref().unwrap_or_default(), &path("protocol"), errs);
             if let Some(number) = port.port {
-                net::port(number, &path("port"), errs);
+                net::validate_port_number(number, &path("port"), errs);
             }
             if let Some(protocol) = &port.app_protocol {
                 label::key_problems(protocol)
@@ -117,18 +117,20 @@ impl Kind for EndpointSlices {
     }
 }
 
-fn endpoint(endpoint: &Endpoint, (family, own): (&str, bool), path: &str, errs: &mut FieldErrors) {
+fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool), path: &str, errs: &mut FieldErrors) {
     match endpoint.addresses.len() {
         0 => errs.required(format!("{path}.addresses"), "must contain at least 1 address"),
-        count if count > ADDRESSES => errs.push(format!("{path}.addresses"), Problem::TooMany(count, ADDRESSES)),
+        count if count > MAX_ADDRESSES => {
+            errs.push(format!("{path}.addresses"), Problem::TooMany(count, MAX_ADDRESSES))
+        }
         _ => {}
     }
     for (index, address) in endpoint.addresses.iter().enumerate() {
         let path = format!("{path}.addresses[{index}]");
         match (family, address.parse::<IpAddr>()) {
             ("IPv4", Ok(parsed @ IpAddr::V4(_))) | ("IPv6", Ok(parsed @ IpAddr::V6(_))) => {
-                let local = Some(parsed).filter(|_| !own);
-                local.into_iter().for_each(|parsed| endpoint_address(parsed, address, &path, errs));
+                let local = Some(parsed).filter(|_| !is_api_server);
+                local.into_iter().for_each(|parsed| validate_endpoint_ip(parsed, address, &path, errs));
             }
             ("IPv4", _) => errs.invalid(path, address, "must be a valid IPv4 address"),
             ("IPv6", _) => errs.invalid(path, address, "must be a valid IPv6 address"),
@@ -147,10 +149,13 @@ fn endpoint(endpoint: &Endpoint, (family, own): (&str, bool), path: &str, errs: 
         label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.hostname"), name, why));
     }
     let topology = endpoint.deprecated_topology.iter().flatten();
-    if topology.clone().count() > TOPOLOGY {
-        errs.push(format!("{path}.deprecatedTopology"), Problem::TooMany(topology.clone().count(), TOPOLOGY));
+    if topology.clone().count() > MAX_TOPOLOGY_LABELS {
+        errs.push(
+            format!("{path}.deprecatedTopology"),
+            Problem::TooMany(topology.clone().count(), MAX_TOPOLOGY_LABELS),
+        );
     }
-    crate::meta::labels(topology, &format!("{path}.deprecatedTopology"), errs);
+    crate::meta::validate_labels(topology, &format!("{path}.deprecatedTopology"), errs);
     if endpoint.deprecated_topology.as_ref().is_some_and(|map| map.contains_key("kubernetes.io/hostname")) {
         errs.invalid(
             format!("{path}.deprecatedTopology"),
@@ -159,7 +164,7 @@ fn endpoint(endpoint: &Endpoint, (family, own): (&str, bool), path: &str, errs: 
         );
     }
     let zones = endpoint.hints.as_ref().and_then(|hints| hints.for_zones.as_ref()).map_or(0, Vec::len);
-    if zones > ZONES {
-        errs.push(format!("{path}.hints.forZones"), Problem::TooMany(zones, ZONES));
+    if zones > MAX_ZONE_HINTS {
+        errs.push(format!("{path}.hints.forZones"), Problem::TooMany(zones, MAX_ZONE_HINTS));
     }
 }

@@ -11,8 +11,8 @@ use crate::ColumnHead;
 use crate::kind::Kind;
 use crate::meta::label_problems;
 use crate::net;
-use crate::services::{endpoint_address, is_own};
-use crate::table::{NAME, age, column, first};
+use crate::services::{is_api_server_service, validate_endpoint_ip};
+use crate::table::{NAME, age, column, join_truncated};
 
 pub(crate) struct EndpointsKind;
 
@@ -35,16 +35,16 @@ impl Kind for EndpointsKind {
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Endpoints"), column("Age")];
 
     fn cells(endpoints: &Endpoints, now: Timestamp) -> Vec<Value> {
-        let mut places = Vec::new();
+        let mut targets = Vec::new();
         for subset in endpoints.subsets.iter().flatten() {
             let ips = || subset.addresses.iter().flatten().map(|address| &address.ip);
             match subset.ports.as_deref().unwrap_or_default() {
-                [] => places.extend(ips().cloned()),
-                ports => places.extend(ports.iter().flat_map(|port| ips().map(move |ip| host_port(ip, port.port)))),
+                [] => targets.extend(ips().cloned()),
+                ports => targets.extend(ports.iter().flat_map(|port| ips().map(move |ip| host_port(ip, port.port)))),
             }
         }
         let age = age(endpoints.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(endpoints.metadata.name), first(&places, 3).into(), age.into()]
+        vec![json!(endpoints.metadata.name), join_truncated(&targets, 3).into(), age.into()]
     }
 
     fn default(endpoints: &mut Endpoints) {
@@ -55,7 +55,12 @@ impl Kind for EndpointsKind {
 
     fn validate(endpoints: &Endpoints, _old: Option<&Endpoints>, errs: &mut FieldErrors) {
         for (index, subset) in endpoints.subsets.iter().flatten().enumerate() {
-            self::subset(subset, is_own(&endpoints.metadata), &format!("subsets[{index}]"), errs);
+            self::validate_subset(
+                subset,
+                is_api_server_service(&endpoints.metadata),
+                &format!("subsets[{index}]"),
+                errs,
+            );
         }
     }
 }
@@ -64,19 +69,19 @@ fn host_port(ip: &str, port: i32) -> String {
     if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
-fn subset(subset: &EndpointSubset, own: bool, path: &str, errs: &mut FieldErrors) {
+fn validate_subset(subset: &EndpointSubset, is_api_server: bool, path: &str, errs: &mut FieldErrors) {
     let ready = subset.addresses.as_deref().unwrap_or_default();
-    let others = subset.not_ready_addresses.as_deref().unwrap_or_default();
-    if ready.is_empty() && others.is_empty() {
+    let not_ready = subset.not_ready_addresses.as_deref().unwrap_or_default();
+    if ready.is_empty() && not_ready.is_empty() {
         errs.required(path, "must specify `addresses` or `notReadyAddresses`");
     }
-    for (field, addresses) in [("addresses", ready), ("notReadyAddresses", others)] {
+    for (field, addresses) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
         for (at, address) in addresses.iter().enumerate() {
             let path = format!("{path}.{field}[{at}]");
-            if let Some(parsed) = net::address(&address.ip, &format!("{path}.ip"), errs)
-                && !own
+            if let Some(parsed) = net::validate_ip(&address.ip, &format!("{path}.ip"), errs)
+                && !is_api_server
             {
-                endpoint_address(parsed, &address.ip, &format!("{path}.ip"), errs);
+                validate_endpoint_ip(parsed, &address.ip, &format!("{path}.ip"), errs);
             }
             if let Some(name) = address.hostname.as_deref().filter(|name| !name.is_empty()) {
                 let problems = label_problems(name);
@@ -99,8 +104,8 @@ fn subset(subset: &EndpointSubset, own: bool, path: &str, errs: &mut FieldErrors
                 problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
             }
         }
-        net::port(port.port, &format!("{path}.port"), errs);
-        net::protocol(port.protocol.as_deref().unwrap_or_default(), &format!("{path}.protocol"), errs);
+        net::validate_port_number(port.port, &format!("{path}.port"), errs);
+        net::validate_protocol(port.protocol.as_deref().unwrap_or_default(), &format!("{path}.protocol"), errs);
         if let Some(protocol) = &port.app_protocol {
             let problems = label::key_problems(protocol);
             problems.into_iter().for_each(|why| errs.invalid(format!("{path}.appProtocol"), protocol, why));

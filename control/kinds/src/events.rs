@@ -10,7 +10,7 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::ColumnHead;
-use crate::kind::{Kind, at, plain};
+use crate::kind::{Kind, selector_value, value_at};
 use crate::table::{age, column, wide};
 
 pub(crate) struct Events;
@@ -74,9 +74,9 @@ impl Kind for Events {
         let either =
             |old: Option<String>, new: Option<String>| old.filter(|text| !text.is_empty()).or(new).unwrap_or_default();
         let mut from = either(source.component, event.reporting_component.clone());
-        let place = either(source.host, event.reporting_instance.clone());
-        if !place.is_empty() {
-            from = format!("{from}, {place}");
+        let host = either(source.host, event.reporting_instance.clone());
+        if !host.is_empty() {
+            from = format!("{from}, {host}");
         }
         vec![
             age(last.as_ref(), now).into(),
@@ -93,41 +93,41 @@ impl Kind for Events {
     }
 
     fn validate(event: &Event, _old: Option<&Event>, errs: &mut FieldErrors) {
-        check(event, "reportingComponent", errs);
+        validate_event(event, "reportingComponent", errs);
     }
 
     fn field(object: &Value, name: &str) -> String {
         match name {
             "source" => {
-                let component = plain(at(object, "source.component"));
-                if component.is_empty() { plain(at(object, "reportingComponent")) } else { component }
+                let component = selector_value(value_at(object, "source.component"));
+                if component.is_empty() { selector_value(value_at(object, "reportingComponent")) } else { component }
             }
-            path => plain(at(object, path)),
+            path => selector_value(value_at(object, path)),
         }
     }
 }
 
 /// Validates an event from either API group. `reporter` is that group's name for the reporting controller field.
-pub(crate) fn check(event: &Event, reporter: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_event(event: &Event, reporter: &str, errs: &mut FieldErrors) {
     let involved = event.involved_object.namespace.as_deref().unwrap_or_default();
-    let own = event.metadata.namespace.as_deref().unwrap_or_default();
+    let namespace = event.metadata.namespace.as_deref().unwrap_or_default();
     // New-style events have an `eventTime` and must set the reporting fields.
     let is_new = event.event_time.is_some();
-    let fits = match involved {
-        "" => own == "default" || (is_new && own == "kube-system"),
-        _ => is_new || involved == own,
+    let namespace_matches = match involved {
+        "" => namespace == "default" || (is_new && namespace == "kube-system"),
+        _ => is_new || involved == namespace,
     };
-    if !fits {
+    if !namespace_matches {
         errs.invalid("involvedObject.namespace", involved, "does not match event.namespace");
     }
     if is_new {
-        reported(event, reporter, errs);
+        validate_reporting_fields(event, reporter, errs);
     }
 }
 
-fn reported(event: &Event, reporter: &str, errs: &mut FieldErrors) {
-    const SHORT: usize = 128;
-    const NOTE: usize = 1024;
+fn validate_reporting_fields(event: &Event, reporter: &str, errs: &mut FieldErrors) {
+    const MAX_FIELD_LENGTH: usize = 128;
+    const MAX_NOTE_LENGTH: usize = 1024;
     let controller = event.reporting_component.as_deref().unwrap_or_default();
     if controller.is_empty() {
         errs.required(reporter, "");
@@ -139,11 +139,13 @@ fn reported(event: &Event, reporter: &str, errs: &mut FieldErrors) {
     {
         match text.as_deref().unwrap_or_default() {
             "" => errs.required(field, ""),
-            text if text.len() > SHORT => errs.invalid(field, "", format!("can have at most {SHORT} characters")),
+            text if text.len() > MAX_FIELD_LENGTH => {
+                errs.invalid(field, "", format!("can have at most {MAX_FIELD_LENGTH} characters"))
+            }
             _ => {}
         }
     }
-    if event.message.as_ref().is_some_and(|message| message.len() > NOTE) {
-        errs.invalid("message", "", format!("can have at most {NOTE} characters"));
+    if event.message.as_ref().is_some_and(|message| message.len() > MAX_NOTE_LENGTH) {
+        errs.invalid("message", "", format!("can have at most {MAX_NOTE_LENGTH} characters"));
     }
 }

@@ -5,14 +5,14 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 
-use crate::conditions::NO_TIME;
-use crate::events::{Events, check};
+use crate::conditions::ZERO_TIME;
+use crate::events::{Events, validate_event};
 use crate::kind::Erased;
 use crate::view::View;
 
-pub(crate) struct GroupedEvents;
+pub(crate) struct EventsV1;
 
-impl View for GroupedEvents {
+impl View for EventsV1 {
     type Object = events::v1::Event;
     type Hub = Events;
 
@@ -56,12 +56,12 @@ impl View for GroupedEvents {
     /// Follows ValidateEventCreate and ValidateEventUpdate in pkg/apis/core/validation, which also use the hub's field
     /// paths.
     fn validate(event: &core::v1::Event, old: Option<&core::v1::Event>, errs: &mut FieldErrors) {
-        check(event, "reportingController", errs);
+        validate_event(event, "reportingController", errs);
         if let Some(series) = event.series.as_ref().filter(|_| old.is_none_or(|old| old.series != event.series)) {
             if series.count.unwrap_or(0) < 2 {
                 errs.invalid("series.count", "", "should be at least 2");
             }
-            if series.last_observed_time.as_ref().is_none_or(|time| time.0.as_second() == NO_TIME) {
+            if series.last_observed_time.as_ref().is_none_or(|time| time.0.as_second() == ZERO_TIME) {
                 errs.required("series.lastObservedTime", "");
             }
         }
@@ -76,13 +76,13 @@ impl View for GroupedEvents {
             errs.invalid("type", "", format!("has invalid value: {kind}"));
         }
         let source = event.source.as_ref().map(|source| [&source.component, &source.host]);
-        let outdated = [
+        let deprecated = [
             ("firstTimestamp", event.first_timestamp.is_some()),
             ("lastTimestamp", event.last_timestamp.is_some()),
             ("count", event.count.is_some_and(|count| count != 0)),
             ("source", source.into_iter().flatten().flatten().any(|part| !part.is_empty())),
         ];
-        for (field, _) in outdated.into_iter().filter(|(_, is_set)| *is_set) {
+        for (field, _) in deprecated.into_iter().filter(|(_, is_set)| *is_set) {
             errs.invalid(field, "", "needs to be unset");
         }
     }
@@ -110,7 +110,7 @@ impl View for GroupedEvents {
         })
     }
 
-    fn of_hub(event: core::v1::Event) -> Result<events::v1::Event, Status> {
+    fn from_hub(event: core::v1::Event) -> Result<events::v1::Event, Status> {
         // The core group allows a series without `lastObservedTime`; this group does not.
         let series = event.series.and_then(|series| {
             Some(events::v1::EventSeries {
@@ -119,7 +119,7 @@ impl View for GroupedEvents {
             })
         });
         // Unlike the core group, this group omits empty reporting fields.
-        let said = |text: Option<String>| text.filter(|text| !text.is_empty());
+        let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
         Ok(events::v1::Event {
             action: event.action,
             deprecated_count: event.count,
@@ -132,8 +132,8 @@ impl View for GroupedEvents {
             reason: event.reason,
             regarding: Some(event.involved_object),
             related: event.related,
-            reporting_controller: said(event.reporting_component),
-            reporting_instance: said(event.reporting_instance),
+            reporting_controller: non_empty(event.reporting_component),
+            reporting_instance: non_empty(event.reporting_instance),
             series,
             type_: event.type_,
         })

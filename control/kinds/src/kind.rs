@@ -11,7 +11,7 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::{AnyKind, ColumnHead, Deletion, Operation, Proxied, Row, Subresource, WriteContext, meta, net};
+use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresource, WriteContext, meta, net};
 
 /// A kind's declaration and strategy: defaulting, preparation and validation. The defaults suit a kind with no special
 /// behavior.
@@ -41,7 +41,7 @@ pub(crate) trait Kind: Sync + 'static {
     /// Whether a PUT without a resourceVersion overwrites the stored object.
     const UNCONDITIONAL_UPDATE: bool = true;
     /// The target of `/proxy`.
-    const PROXIED: Option<Proxied> = None;
+    const PROXY_TARGET: Option<ProxyTarget> = None;
     /// Whether any component acts on the objects. If not, a create returns a warning.
     const ENFORCED: bool = true;
     /// Deprecation warning sent with every request, if the kind is deprecated.
@@ -51,7 +51,7 @@ pub(crate) trait Kind: Sync + 'static {
     /// Warning for a delete that orphans dependents by default.
     const ORPHAN_WARNING: Option<&'static str> = None;
     /// Whether a delete responds with the object instead of a `Success` status that identifies it.
-    const SHOW_DELETED: bool = false;
+    const RETURN_DELETED_OBJECT: bool = false;
 
     /// One cell per column.
     fn cells(object: &Self::Object, now: Timestamp) -> Vec<Value>;
@@ -78,8 +78,8 @@ pub(crate) trait Kind: Sync + 'static {
     }
     /// Returns the object to store after a subresource update (`/ephemeralcontainers`, `/resize`, `/approval`), merged
     /// from the stored object and the request. `None`, the default, takes metadata and status as `/status` does.
-    fn part(
-        _part: Subresource,
+    fn prepare_subresource(
+        _subresource: Subresource,
         _new: &Self::Object,
         _old: &Self::Object,
         _cx: &WriteContext<'_>,
@@ -87,7 +87,13 @@ pub(crate) trait Kind: Sync + 'static {
         Ok(None)
     }
     /// Validates a subresource update.
-    fn validate_part(_part: Subresource, _new: &Self::Object, _old: &Self::Object, _errs: &mut FieldErrors) {}
+    fn validate_subresource(
+        _subresource: Subresource,
+        _new: &Self::Object,
+        _old: &Self::Object,
+        _errs: &mut FieldErrors,
+    ) {
+    }
     /// Validates a status update.
     fn validate_status(_new: &Self::Object, _old: &Self::Object, _errs: &mut FieldErrors) {}
     /// See [`AnyKind::deletion`].
@@ -97,12 +103,12 @@ pub(crate) trait Kind: Sync + 'static {
     /// See [`AnyKind::mark_deleted`].
     fn mark_deleted(_object: &mut Value) {}
     /// See [`AnyKind::blocks_deletion`].
-    fn held(_object: &Value) -> bool {
+    fn blocks_deletion(_object: &Value) -> bool {
         false
     }
     /// Returns the value of a selectable field in `FIELDS`; by default, the value at its path.
     fn field(object: &Value, name: &str) -> String {
-        plain(at(object, name))
+        selector_value(value_at(object, name))
     }
     /// See [`AnyKind::unknown_field`].
     fn unknown_field(name: &str) -> String {
@@ -115,12 +121,12 @@ pub(crate) trait Kind: Sync + 'static {
 }
 
 /// Returns the value at a dotted field path, or null.
-pub(crate) fn at<'a>(object: &'a Value, path: &str) -> &'a Value {
+pub(crate) fn value_at<'a>(object: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(object, |value, key| value.get(key).unwrap_or(&Value::Null))
 }
 
 /// Formats a scalar for comparison in field selectors.
-pub(crate) fn plain(value: &Value) -> String {
+pub(crate) fn selector_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
@@ -142,20 +148,20 @@ impl<K: Kind> Erased<K> {
     }
 
     /// Serializes the object, incrementing its generation if the spec changed.
-    fn counted(object: &K::Object, old_object: &K::Object, old: &Value) -> Result<Value, Status> {
+    fn with_generation(object: &K::Object, old_object: &K::Object, old: &Value) -> Result<Value, Status> {
         let mut new = object.to_value().map_err(Status::internal)?;
         if K::GENERATION {
             let before = old_object.metadata().generation.unwrap_or(1);
-            let changed = content(&new).ne(content(old)) && {
-                let renewed = renewed::<K>(old)?;
-                content(&new).ne(content(&renewed))
+            let changed = spec_fields(&new).ne(spec_fields(old)) && {
+                let with_defaults = with_defaults::<K>(old)?;
+                spec_fields(&new).ne(spec_fields(&with_defaults))
             };
             set_generation(&mut new, before + i64::from(changed));
         }
         Ok(new)
     }
 
-    fn invalid(object: &K::Object, errs: &FieldErrors) -> Result<(), Status> {
+    fn reject_if_invalid(object: &K::Object, errs: &FieldErrors) -> Result<(), Status> {
         if errs.is_empty() {
             return Ok(());
         }
@@ -202,7 +208,7 @@ impl<K: Kind> AnyKind for Erased<K> {
     }
 
     fn defaulted(&self, object: &Value) -> Result<Value, Status> {
-        renewed::<K>(object)
+        with_defaults::<K>(object)
     }
 
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status> {
@@ -225,7 +231,7 @@ impl<K: Kind> AnyKind for Erased<K> {
                 K::prepare(&mut object, None, cx)?;
                 meta::validate(object.metadata(), None, K::SCOPE, K::NAME_RULE, &mut errs);
                 K::validate(&object, None, &mut errs);
-                Self::invalid(&object, &errs)?;
+                Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, None));
                 if !K::ENFORCED {
                     cx.warnings.extend(vec![format!("a {} is stored, but not enforced yet", K::NAMES.kind)]);
@@ -242,30 +248,30 @@ impl<K: Kind> AnyKind for Erased<K> {
                 K::prepare(&mut object, Some(&old_object), cx)?;
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
                 K::validate(&object, Some(&old_object), &mut errs);
-                net::let_stay(&mut errs, |errs| K::validate(&old_object, None, errs));
-                Self::invalid(&object, &errs)?;
+                net::ratchet(&mut errs, |errs| K::validate(&old_object, None, errs));
+                Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, Some(&old_object)));
-                Self::counted(&object, &old_object, old)
+                Self::with_generation(&object, &old_object, old)
             }
             Operation::UpdateStatus { old } => {
                 let (mut object, old_object) = (Self::typed(with_status_of(old, &new))?, Self::typed(old.clone())?);
                 K::prepare_status(&mut object, &old_object, cx)?;
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
                 K::validate_status(&object, &old_object, &mut errs);
-                net::let_stay(&mut errs, |errs| K::validate_status(&old_object, &old_object, errs));
-                Self::invalid(&object, &errs)?;
+                net::ratchet(&mut errs, |errs| K::validate_status(&old_object, &old_object, errs));
+                Self::reject_if_invalid(&object, &errs)?;
                 object.to_value().map_err(Status::internal)
             }
-            Operation::UpdatePart { old, part } => {
+            Operation::UpdateSubresource { old, subresource } => {
                 let (given, old_object) = (Self::typed(new.clone())?, Self::typed(old.clone())?);
-                let object = match K::part(part, &given, &old_object, cx)? {
+                let object = match K::prepare_subresource(subresource, &given, &old_object, cx)? {
                     Some(object) => object,
                     None => Self::typed(with_status_of(old, &new))?,
                 };
                 meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
-                K::validate_part(part, &object, &old_object, &mut errs);
-                Self::invalid(&object, &errs)?;
-                Self::counted(&object, &old_object, old)
+                K::validate_subresource(subresource, &object, &old_object, &mut errs);
+                Self::reject_if_invalid(&object, &errs)?;
+                Self::with_generation(&object, &old_object, old)
             }
         }
     }
@@ -278,8 +284,8 @@ impl<K: Kind> AnyKind for Erased<K> {
         K::UNCONDITIONAL_UPDATE
     }
 
-    fn proxied(&self) -> Option<Proxied> {
-        K::PROXIED
+    fn proxy_target(&self) -> Option<ProxyTarget> {
+        K::PROXY_TARGET
     }
 
     fn orphans_dependents(&self) -> bool {
@@ -294,8 +300,8 @@ impl<K: Kind> AnyKind for Erased<K> {
         K::DEPRECATION
     }
 
-    fn shows_deleted(&self) -> bool {
-        K::SHOW_DELETED
+    fn returns_deleted_object(&self) -> bool {
+        K::RETURN_DELETED_OBJECT
     }
 
     fn deletion(&self, object: &Value, grace: Option<i64>) -> Deletion {
@@ -306,8 +312,8 @@ impl<K: Kind> AnyKind for Erased<K> {
         K::mark_deleted(object);
     }
 
-    fn held(&self, object: &Value) -> bool {
-        K::held(object)
+    fn blocks_deletion(&self, object: &Value) -> bool {
+        K::blocks_deletion(object)
     }
 
     fn fields(&self, object: &Value) -> Vec<(&'static str, String)> {
@@ -356,16 +362,16 @@ fn with_status_of(old: &Value, new: &Value) -> Value {
 }
 
 /// Applies current defaults to a stored object, so that a newly added default does not count as a change by the client.
-fn renewed<K: Kind>(old: &Value) -> Result<Value, Status> {
+fn with_defaults<K: Kind>(old: &Value) -> Result<Value, Status> {
     let mut object = Erased::<K>::typed(old.clone())?;
     K::default(&mut object);
     object.to_value().map_err(Status::internal)
 }
 
 /// Returns the fields that the generation tracks: all except type information, metadata and status.
-fn content(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let apart = ["apiVersion", "kind", "metadata", "status"];
-    object.as_object().into_iter().flatten().filter(move |(field, _)| !apart.contains(&field.as_str()))
+fn spec_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let excluded = ["apiVersion", "kind", "metadata", "status"];
+    object.as_object().into_iter().flatten().filter(move |(field, _)| !excluded.contains(&field.as_str()))
 }
 
 fn set_generation(object: &mut Value, generation: i64) {
@@ -386,16 +392,16 @@ fn scale(object: &Value) -> Value {
     for key in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         put_or_remove(&mut meta, key, metadata.get(key));
     }
-    let selector = scale_selector(at(object, "spec.selector"));
+    let selector = scale_selector(value_at(object, "spec.selector"));
     let mut scale = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
         "metadata": meta,
         "spec": {},
-        "status": {"replicas": at(object, "status.replicas").as_i64().unwrap_or(0)},
+        "status": {"replicas": value_at(object, "status.replicas").as_i64().unwrap_or(0)},
     });
     // Upstream omits a zero `spec.replicas` and an empty selector, but always writes `status.replicas`.
-    match at(object, "spec.replicas").as_i64().unwrap_or(1) {
+    match value_at(object, "spec.replicas").as_i64().unwrap_or(1) {
         0 => {}
         replicas => scale["spec"]["replicas"] = replicas.into(),
     }

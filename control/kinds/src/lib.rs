@@ -6,11 +6,11 @@
 
 mod access_modes;
 mod admission;
-mod amounts;
 mod api_services;
 mod certificates;
 mod cluster_role_bindings;
 mod cluster_roles;
+mod common_warnings;
 mod conditions;
 mod config_maps;
 mod controller_revisions;
@@ -27,7 +27,6 @@ mod endpoints;
 mod events;
 mod events_k8s_io;
 mod flow;
-mod hints;
 mod horizontal_pod_autoscalers;
 mod jobs;
 mod kind;
@@ -44,6 +43,7 @@ mod pod_disruption_budgets;
 mod pod_templates;
 mod pods;
 mod priority_classes;
+mod quantities;
 mod rbac;
 mod replica_sets;
 mod replication_controllers;
@@ -141,7 +141,7 @@ pub static KINDS: &[&dyn AnyKind] = &[
     // coordination.k8s.io
     &Erased(leases::Leases),
     // events.k8s.io
-    &Viewed(events_k8s_io::GroupedEvents),
+    &Viewed(events_k8s_io::EventsV1),
     // policy
     &Erased(pod_disruption_budgets::PodDisruptionBudgets),
     // discovery.k8s.io
@@ -233,7 +233,7 @@ pub enum Subresource {
 
 /// The target of a kind's `/proxy` subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proxied {
+pub enum ProxyTarget {
     /// The pod itself.
     Pod,
     /// One of the pods of a service.
@@ -258,11 +258,11 @@ pub enum Operation<'a> {
         old: &'a Value,
     },
     /// Updates another subresource; the kind defines which fields may change.
-    UpdatePart {
+    UpdateSubresource {
         /// The stored object.
         old: &'a Value,
         /// The subresource being written.
-        part: Subresource,
+        subresource: Subresource,
     },
 }
 
@@ -309,16 +309,16 @@ pub struct Warnings(Mutex<Vec<String>>);
 
 impl Warnings {
     /// Limits the size of the response headers.
-    const MOST: usize = 256;
+    const MAX: usize = 256;
 
     /// Adds warnings, skipping duplicates.
-    pub fn extend(&self, texts: Vec<String>) {
-        if texts.is_empty() {
+    pub fn extend(&self, warnings: Vec<String>) {
+        if warnings.is_empty() {
             return;
         }
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for text in texts {
-            if all.len() < Self::MOST && !all.contains(&text) {
+        for text in warnings {
+            if all.len() < Self::MAX && !all.contains(&text) {
                 all.push(text);
             }
         }
@@ -332,7 +332,7 @@ impl Warnings {
 }
 
 /// A CIDR: network address and prefix length.
-pub type Range = (std::net::IpAddr, u8);
+pub type Cidr = (std::net::IpAddr, u8);
 
 /// Cluster-wide unique values. A claim is a string such as `clusterip/10.43.0.7`; the commit of the object also
 /// writes its claims, and fails if another object holds one of them.
@@ -342,7 +342,7 @@ pub trait Claims: Send + Sync {
     /// Returns a random number below `bound`, used as the starting offset for allocation.
     fn random(&self, bound: usize) -> usize;
     /// Returns the current cluster IP ranges, such as 10.43.0.0/16: those of all ready ServiceCIDRs.
-    fn service_ranges(&self) -> Vec<Range>;
+    fn service_ranges(&self) -> Vec<Cidr>;
     /// Returns the cluster's service IP families (`IPv4`, `IPv6`), primary first.
     fn service_families(&self) -> &[&'static str];
 }
@@ -385,7 +385,7 @@ pub trait AnyKind: Sync {
         true
     }
     /// Returns the target of `/proxy`, for kinds with that subresource.
-    fn proxied(&self) -> Option<Proxied> {
+    fn proxy_target(&self) -> Option<ProxyTarget> {
         None
     }
     /// Whether a delete without a propagation policy orphans dependents.
@@ -401,7 +401,7 @@ pub trait AnyKind: Sync {
         None
     }
     /// Whether a delete responds with the deleted object.
-    fn shows_deleted(&self) -> bool {
+    fn returns_deleted_object(&self) -> bool {
         false
     }
     /// Whether the kind is namespaced or cluster-scoped.
@@ -429,7 +429,7 @@ pub trait AnyKind: Sync {
     /// Applies the changes that accompany the deletion timestamp (a namespace's phase becomes Terminating).
     fn mark_deleted(&self, object: &mut Value);
     /// Whether removal is blocked even without `metadata.finalizers` (a namespace with `spec.finalizers`).
-    fn held(&self, object: &Value) -> bool;
+    fn blocks_deletion(&self, object: &Value) -> bool;
     /// Values of the field selectors that the kind supports, besides metadata.name and metadata.namespace.
     fn fields(&self, object: &Value) -> Vec<(&'static str, String)>;
     /// Names of those field selectors.

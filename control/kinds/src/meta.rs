@@ -17,11 +17,11 @@ pub(crate) enum NameRule {
     /// RFC 1123 label, at most 63 bytes.
     Label,
     /// A custom function that returns the validation errors of a name.
-    By(fn(&str) -> Vec<String>),
+    Custom(fn(&str) -> Vec<String>),
 }
 
 /// Maximum total size of all annotations, in bytes.
-const ANNOTATION_BYTES: usize = 256 << 10;
+const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const RFC_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
@@ -52,8 +52,8 @@ pub(crate) fn segment_problems(name: &str) -> Vec<String> {
     ["/", "%"].iter().filter(|bad| name.contains(**bad)).map(|bad| format!("may not contain '{bad}'")).collect()
 }
 
-fn too_long(name: &str, most: usize) -> Vec<String> {
-    if name.len() > most { vec![format!("must be no more than {most} bytes")] } else { Vec::new() }
+fn too_long(name: &str, max: usize) -> Vec<String> {
+    if name.len() > max { vec![format!("must be no more than {max} bytes")] } else { Vec::new() }
 }
 
 fn is_label(name: &str) -> bool {
@@ -65,7 +65,7 @@ fn name_problems(name: &str, rule: NameRule) -> Vec<String> {
     match rule {
         NameRule::Subdomain => label::subdomain_problems(name),
         NameRule::Label => label_problems(name),
-        NameRule::By(problems) => problems(name),
+        NameRule::Custom(problems) => problems(name),
     }
 }
 
@@ -77,9 +77,9 @@ pub(crate) fn validate(
     rule: NameRule,
     errs: &mut FieldErrors,
 ) {
-    if let Some(stem) = meta.generate_name.as_deref().filter(|stem| !stem.is_empty()) {
-        for why in name_problems(&with_an_end(stem), rule) {
-            errs.invalid("metadata.generateName", stem, why);
+    if let Some(prefix) = meta.generate_name.as_deref().filter(|prefix| !prefix.is_empty()) {
+        for why in name_problems(&mask_trailing_dash(prefix), rule) {
+            errs.invalid("metadata.generateName", prefix, why);
         }
     }
     match meta.name.as_deref() {
@@ -95,10 +95,10 @@ pub(crate) fn validate(
             errs.invalid("metadata.namespace", namespace, why);
         }
     }
-    labels(meta.labels.iter().flatten(), "metadata.labels", errs);
-    annotations(meta.annotations.iter().flatten(), "metadata.annotations", errs);
+    validate_labels(meta.labels.iter().flatten(), "metadata.labels", errs);
+    validate_annotations(meta.annotations.iter().flatten(), "metadata.annotations", errs);
     let before = old.and_then(|old| old.finalizers.as_deref()).unwrap_or_default();
-    finalizers(meta.finalizers.as_deref().unwrap_or_default(), before, errs);
+    validate_finalizers(meta.finalizers.as_deref().unwrap_or_default(), before, errs);
     let owners = meta.owner_references.as_deref().unwrap_or_default();
     for (index, owner) in owners.iter().enumerate() {
         let path = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
@@ -125,13 +125,13 @@ pub(crate) fn validate(
         }
     }
     if let Some(old) = old {
-        change(meta, old, errs);
+        validate_update(meta, old, errs);
     }
 }
 
 /// Masks the trailing dash of a `generateName` prefix, so that it can be validated as a name.
-fn with_an_end(stem: &str) -> String {
-    let mut name = stem.to_owned();
+fn mask_trailing_dash(prefix: &str) -> String {
+    let mut name = prefix.to_owned();
     if name.len() > 1 && name.ends_with('-') {
         // Replace two characters with one, as upstream does: the length is validated too.
         name.pop();
@@ -141,7 +141,7 @@ fn with_an_end(stem: &str) -> String {
     name
 }
 
-fn finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) {
+fn validate_finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) {
     const PATH: &str = "metadata.finalizers";
     let (orphan, foreground) = ("orphan", "foregroundDeletion");
     for finalizer in finalizers {
@@ -164,7 +164,11 @@ fn finalizers(finalizers: &[String], before: &[String], errs: &mut FieldErrors) 
 }
 
 /// Validates a label map.
-pub(crate) fn labels<'a>(labels: impl Iterator<Item = (&'a String, &'a String)>, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_labels<'a>(
+    labels: impl Iterator<Item = (&'a String, &'a String)>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     for (key, value) in labels {
         for why in label::key_problems(key) {
             errs.invalid(path, key, why);
@@ -176,7 +180,7 @@ pub(crate) fn labels<'a>(labels: impl Iterator<Item = (&'a String, &'a String)>,
 }
 
 /// Validates an annotation map.
-pub(crate) fn annotations<'a>(
+pub(crate) fn validate_annotations<'a>(
     annotations: impl Iterator<Item = (&'a String, &'a String)>,
     path: &str,
     errs: &mut FieldErrors,
@@ -188,19 +192,19 @@ pub(crate) fn annotations<'a>(
             errs.invalid(path, key, why);
         }
     }
-    if bytes > ANNOTATION_BYTES {
-        errs.push(path, corten_api::field::Problem::TooLong(ANNOTATION_BYTES));
+    if bytes > MAX_ANNOTATION_BYTES {
+        errs.push(path, corten_api::field::Problem::TooLong(MAX_ANNOTATION_BYTES));
     }
 }
 
 /// Reverts metadata changes (except `managedFields`) in a status update, for kinds where it may change only the status.
-pub(crate) fn keep_for_status(new: &mut ObjectMeta, old: &ObjectMeta) {
+pub(crate) fn reset_for_status(new: &mut ObjectMeta, old: &ObjectMeta) {
     let managed = new.managed_fields.take();
     *new = ObjectMeta { managed_fields: managed, ..old.clone() };
 }
 
 /// Validates a metadata update.
-fn change(new: &ObjectMeta, old: &ObjectMeta, errs: &mut FieldErrors) {
+fn validate_update(new: &ObjectMeta, old: &ObjectMeta, errs: &mut FieldErrors) {
     let immutable = "field is immutable";
     if new.name != old.name {
         errs.invalid("metadata.name", new.name.as_deref().unwrap_or_default(), immutable);

@@ -77,11 +77,11 @@ impl Kind for Namespaces {
 
     fn validate_status(new: &Namespace, _old: &Namespace, errs: &mut FieldErrors) {
         let phase = new.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
-        let ending = new.metadata.deletion_timestamp.is_some();
-        if !ending && phase != "Active" {
+        let terminating = new.metadata.deletion_timestamp.is_some();
+        if !terminating && phase != "Active" {
             errs.invalid("status.Phase", phase, "may only be 'Active' if `deletionTimestamp` is empty");
         }
-        if ending && phase != "Terminating" {
+        if terminating && phase != "Terminating" {
             errs.invalid("status.Phase", phase, "may only be 'Terminating' if `deletionTimestamp` is not empty");
         }
     }
@@ -90,7 +90,7 @@ impl Kind for Namespaces {
         object["status"]["phase"] = "Terminating".into();
     }
 
-    fn held(object: &Value) -> bool {
+    fn blocks_deletion(object: &Value) -> bool {
         object["spec"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
     }
 }

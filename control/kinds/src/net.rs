@@ -10,23 +10,23 @@ use corten_api::label;
 
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 pub(crate) const PORT_RANGE: &str = "must be between 1 and 65535, inclusive";
-const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-pub(crate) const RANGE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-const ADDRESS_ZEROS: &str = "must not have leading 0s";
-const RANGE_ZEROS: &str = "must not have leading 0s in IP or prefix length";
-const MAPPED_ADDRESS: &str = "must not be an IPv4-mapped IPv6 address";
-const MAPPED_RANGE: &str = "must not have an IPv4-mapped IPv6 address";
+const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+pub(crate) const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+const IP_LEADING_ZEROS: &str = "must not have leading 0s";
+const CIDR_LEADING_ZEROS: &str = "must not have leading 0s in IP or prefix length";
+const MAPPED_IP: &str = "must not be an IPv4-mapped IPv6 address";
+const MAPPED_CIDR: &str = "must not have an IPv4-mapped IPv6 address";
 const HOST_BITS: &str = "must not have bits set beyond the prefix length";
 /// Errors of strict IP and CIDR validation, for values that older versions accepted.
-const STRICT: &[&str] = &[ADDRESS_ZEROS, RANGE_ZEROS, MAPPED_ADDRESS, MAPPED_RANGE, HOST_BITS];
+const STRICT: &[&str] = &[IP_LEADING_ZEROS, CIDR_LEADING_ZEROS, MAPPED_IP, MAPPED_CIDR, HOST_BITS];
 
 /// Validates an IP address. Returns `None`, with an error added, if it cannot be parsed.
-pub(crate) fn address(text: &str, path: &str, errs: &mut FieldErrors) -> Option<IpAddr> {
+pub(crate) fn validate_ip(text: &str, path: &str, errs: &mut FieldErrors) -> Option<IpAddr> {
     let address: Option<IpAddr> = text.parse().ok();
     match address {
-        None if without_zeros(text).parse::<IpAddr>().is_ok() => errs.invalid(path, text, ADDRESS_ZEROS),
-        None => errs.invalid(path, text, ADDRESS),
-        Some(address) if is_mapped(address) => errs.invalid(path, text, MAPPED_ADDRESS),
+        None if strip_leading_zeros(text).parse::<IpAddr>().is_ok() => errs.invalid(path, text, IP_LEADING_ZEROS),
+        None => errs.invalid(path, text, INVALID_IP),
+        Some(address) if is_mapped(address) => errs.invalid(path, text, MAPPED_IP),
         Some(_) => {}
     }
     address
@@ -38,27 +38,27 @@ fn is_mapped(address: IpAddr) -> bool {
 }
 
 /// Strips leading zeros, which some parsers treat as an octal prefix.
-fn without_zeros(text: &str) -> String {
-    let plain = |part: &str| {
+fn strip_leading_zeros(text: &str) -> String {
+    let strip = |part: &str| {
         let rest = part.trim_start_matches('0');
         let is_zero = part.starts_with('0') && !rest.starts_with(|letter: char| letter.is_ascii_digit());
         if is_zero { format!("0{rest}") } else { rest.to_owned() }
     };
-    text.split_inclusive(['.', '/']).map(plain).collect()
+    text.split_inclusive(['.', '/']).map(strip).collect()
 }
 
 /// Ratchets strict IP validation: drops errors that the old object also has. `validate_old` validates the old object.
-pub(crate) fn let_stay(errs: &mut FieldErrors, old: impl FnOnce(&mut FieldErrors)) {
+pub(crate) fn ratchet(errs: &mut FieldErrors, validate_old: impl FnOnce(&mut FieldErrors)) {
     let is_strict = |error: &FieldError| matches!(&error.problem, Problem::Invalid(_, why) if STRICT.contains(&&**why));
     if errs.0.iter().any(is_strict) {
         let mut before = FieldErrors::default();
-        old(&mut before);
+        validate_old(&mut before);
         errs.0.retain(|error| !is_strict(error) || before.0.iter().all(|old| old.problem != error.problem));
     }
 }
 
 /// Parses a CIDR such as 10.0.0.0/8 into its unmasked address and prefix length.
-pub(crate) fn parse_range(text: &str) -> Option<(IpAddr, u8)> {
+pub(crate) fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) = text.split_once('/')?;
     let address: IpAddr = address.parse().ok()?;
     let digits = length.bytes().all(|byte| byte.is_ascii_digit()) && (length == "0" || !length.starts_with('0'));
@@ -67,20 +67,20 @@ pub(crate) fn parse_range(text: &str) -> Option<(IpAddr, u8)> {
 }
 
 /// Validates a CIDR. Returns `None`, with an error added, if it cannot be parsed.
-pub(crate) fn range(text: &str, path: &str, errs: &mut FieldErrors) -> Option<(IpAddr, u8)> {
-    let range = parse_range(text);
-    match range {
-        None if parse_range(&without_zeros(text)).is_some() => errs.invalid(path, text, RANGE_ZEROS),
-        None => errs.invalid(path, text, RANGE),
-        Some((address, _)) if is_mapped(address) => errs.invalid(path, text, MAPPED_RANGE),
+pub(crate) fn validate_cidr(text: &str, path: &str, errs: &mut FieldErrors) -> Option<(IpAddr, u8)> {
+    let cidr = parse_cidr(text);
+    match cidr {
+        None if parse_cidr(&strip_leading_zeros(text)).is_some() => errs.invalid(path, text, CIDR_LEADING_ZEROS),
+        None => errs.invalid(path, text, INVALID_CIDR),
+        Some((address, _)) if is_mapped(address) => errs.invalid(path, text, MAPPED_CIDR),
         Some((address, length)) if network(address, length) != address => errs.invalid(path, text, HOST_BITS),
         Some(_) => {}
     }
-    range
+    cidr
 }
 
 /// Whether the second CIDR is a strict subset of the first.
-pub(crate) fn is_strictly_within((outer, outer_length): (IpAddr, u8), (inner, inner_length): (IpAddr, u8)) -> bool {
+pub(crate) fn strictly_contains((outer, outer_length): (IpAddr, u8), (inner, inner_length): (IpAddr, u8)) -> bool {
     outer_length < inner_length && network(outer, outer_length) == network(inner, outer_length)
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn network(address: IpAddr, length: u8) -> IpAddr {
 }
 
 /// Validates a port number.
-pub(crate) fn port(number: i32, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_port_number(number: i32, path: &str, errs: &mut FieldErrors) {
     if !(1..=65_535).contains(&number) {
         errs.invalid(path, number, PORT_RANGE);
     }
@@ -128,9 +128,9 @@ pub(crate) fn port_name_problems(name: &str) -> Vec<String> {
 }
 
 /// Validates a port number or name.
-pub(crate) fn port_or_name(port: &IntOrString, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_port_or_name(port: &IntOrString, path: &str, errs: &mut FieldErrors) {
     match port {
-        IntOrString::Int(number) => self::port(*number, path, errs),
+        IntOrString::Int(number) => self::validate_port_number(*number, path, errs),
         IntOrString::String(name) => {
             port_name_problems(name).into_iter().for_each(|why| errs.invalid(path, name, why));
         }
@@ -138,7 +138,7 @@ pub(crate) fn port_or_name(port: &IntOrString, path: &str, errs: &mut FieldError
 }
 
 /// Validates a port protocol.
-pub(crate) fn protocol(protocol: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_protocol(protocol: &str, path: &str, errs: &mut FieldErrors) {
     if !PROTOCOLS.contains(&protocol) {
         errs.not_supported(path, protocol, PROTOCOLS);
     }
@@ -146,9 +146,9 @@ pub(crate) fn protocol(protocol: &str, path: &str, errs: &mut FieldErrors) {
 
 /// Returns the validation errors of a wildcard DNS name (`*.example.com`).
 pub(crate) fn wildcard_problems(name: &str) -> Vec<String> {
-    let fits =
+    let is_valid =
         name.len() <= 253 && name.strip_prefix("*.").is_some_and(|rest| label::subdomain_problems(rest).is_empty());
-    if fits {
+    if is_valid {
         return Vec::new();
     }
     vec![
@@ -160,7 +160,7 @@ pub(crate) fn wildcard_problems(name: &str) -> Vec<String> {
 }
 
 /// Validates a domain-prefixed path such as `example.com/path`, as used for controller and signer names.
-pub(crate) fn domain_path(text: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_domain_prefixed_path(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.is_empty() {
         return errs.required(path, "");
     }
@@ -169,8 +169,8 @@ pub(crate) fn domain_path(text: &str, path: &str, errs: &mut FieldErrors) {
         return errs.invalid(path, text, "must be a domain-prefixed path (such as \"acme.io/foo\")");
     };
     label::subdomain_problems(domain).into_iter().for_each(|why| errs.invalid(path, domain, why));
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
-    if !rest.bytes().all(fits) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
+    if !rest.bytes().all(is_allowed) {
         let why = "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";
         errs.invalid(path, rest, why);
     }
@@ -181,12 +181,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_read_and_compared() {
+    fn cidrs_are_parsed_and_compared() {
         for bad in ["10.0.0.0", "10.0.0.0/33", "10.0.0/8", "::/129", "10.0.0.0/+8", "/8", "10.0.0.0/", "10.0.0.0/08"] {
-            assert_eq!(parse_range(bad), None, "{bad}");
+            assert_eq!(parse_cidr(bad), None, "{bad}");
         }
         let within = |outer: &str, inner: &str| {
-            is_strictly_within(parse_range(outer).expect("a range"), parse_range(inner).expect("a range"))
+            strictly_contains(parse_cidr(outer).expect("a range"), parse_cidr(inner).expect("a range"))
         };
         assert!(
             within("10.0.0.0/8", "10.1.0.0/16") && within("0.0.0.0/0", "10.0.0.0/8") && within("::/0", "2001::/16")
@@ -196,13 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_programs_read_otherwise_are_refused_but_may_stay() {
+    fn ambiguous_addresses_are_rejected_with_ratcheting() {
         let mut errs = FieldErrors::default();
         for text in ["x", "10.0.0.1", "010.0.0.1", "::ffff:10.0.0.1", "2001:0db8::1"] {
-            address(text, "ip", &mut errs);
+            validate_ip(text, "ip", &mut errs);
         }
         for text in ["x", "10.0.0.0/8", "10.0.0.1/8", "10.00.0.0/8", "10.0.0.0/08", "::ffff:10.0.0.0/104", "::/0"] {
-            range(text, "cidr", &mut errs);
+            validate_cidr(text, "cidr", &mut errs);
         }
         let lines = |errs: &FieldErrors| errs.0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         expect_test::expect![[r#"
@@ -215,16 +215,16 @@ mod tests {
             cidr: Invalid value: "10.0.0.0/08": must not have leading 0s in IP or prefix length
             cidr: Invalid value: "::ffff:10.0.0.0/104": must not have an IPv4-mapped IPv6 address"#]]
         .assert_eq(&lines(&errs));
-        let_stay(&mut errs, |old| {
+        ratchet(&mut errs, |old| {
             for text in ["x", "10.0.0.1/8", "10.0.0.0/08"] {
-                range(text, "was", old);
+                validate_cidr(text, "was", old);
             }
         });
         assert_eq!(errs.0.len(), 6, "{}", lines(&errs));
     }
 
     #[test]
-    fn port_names_are_judged() {
+    fn port_names_are_validated() {
         for good in ["http", "a", "1a", "a-1", "abcdefghijklmno"] {
             assert_eq!(port_name_problems(good), Vec::<String>::new(), "{good}");
         }

@@ -10,9 +10,9 @@ use corten_api::quantity::Quantity;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::{Kind, at, plain};
+use crate::kind::{Kind, selector_value, value_at};
 use crate::table::{NAME, age, column, or_none, wide};
-use crate::{ColumnHead, Proxied, Subresource, net};
+use crate::{ColumnHead, ProxyTarget, Subresource, net};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// Label whose value is the node's role.
@@ -35,7 +35,7 @@ impl Kind for Nodes {
     const SCOPE: Scope = Scope::Cluster;
     const STORAGE: &'static str = "minions";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Proxy];
-    const PROXIED: Option<Proxied> = Some(Proxied::Node);
+    const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Node);
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         column("Status"),
@@ -55,13 +55,13 @@ impl Kind for Nodes {
     fn cells(node: &Node, now: Timestamp) -> Vec<Value> {
         let status = node.status.clone().unwrap_or_default();
         let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
-        let mut words = vec![match ready.map(|condition| condition.status.as_str()) {
+        let mut states = vec![match ready.map(|condition| condition.status.as_str()) {
             Some("True") => "Ready",
             Some(_) => "NotReady",
             None => "Unknown",
         }];
         if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
-            words.push("SchedulingDisabled");
+            states.push("SchedulingDisabled");
         }
         let labels = node.metadata.labels.iter().flatten();
         let roles =
@@ -79,7 +79,7 @@ impl Kind for Nodes {
         };
         vec![
             json!(node.metadata.name),
-            words.join(",").into(),
+            states.join(",").into(),
             or_none(roles.into_iter().collect::<Vec<_>>().join(",")).into(),
             age(node.metadata.creation_timestamp.as_ref(), now).into(),
             info.kubelet_version.into(),
@@ -110,10 +110,10 @@ impl Kind for Nodes {
     fn validate(node: &Node, old: Option<&Node>, errs: &mut FieldErrors) {
         let empty = NodeSpec::default();
         let spec = node.spec.as_ref().unwrap_or(&empty);
-        taints(spec.taints.as_deref().unwrap_or_default(), errs);
+        validate_taints(spec.taints.as_deref().unwrap_or_default(), errs);
         let ranges = spec.pod_cidrs.as_deref().unwrap_or_default();
         for (index, range) in ranges.iter().enumerate() {
-            net::range(range, &format!("spec.podCIDRs[{index}]"), errs);
+            net::validate_cidr(range, &format!("spec.podCIDRs[{index}]"), errs);
         }
         if ranges.len() > 2 {
             let why = "may specify no more than one CIDR for each IP family";
@@ -145,7 +145,7 @@ impl Kind for Nodes {
             ("allocatable", new.status.as_ref().and_then(|status| status.allocatable.as_ref())),
         ] {
             for (name, amount) in amounts.into_iter().flatten() {
-                if Quantity::of(amount).is_ok_and(Quantity::is_negative) {
+                if Quantity::from_api(amount).is_ok_and(Quantity::is_negative) {
                     let why = "must be greater than or equal to 0";
                     errs.invalid(format!("status.{field}[{name}]"), &amount.0, why);
                 }
@@ -154,7 +154,7 @@ impl Kind for Nodes {
     }
 
     fn field(object: &Value, name: &str) -> String {
-        match plain(at(object, name)) {
+        match selector_value(value_at(object, name)) {
             // A boolean that is not set is false.
             text if text.is_empty() => "false".to_owned(),
             text => text,
@@ -162,7 +162,7 @@ impl Kind for Nodes {
     }
 }
 
-fn taints(taints: &[Taint], errs: &mut FieldErrors) {
+fn validate_taints(taints: &[Taint], errs: &mut FieldErrors) {
     let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
     for (index, taint) in taints.iter().enumerate() {
         let path = |field: &str| format!("spec.taints[{index}].{field}");

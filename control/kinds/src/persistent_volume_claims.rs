@@ -16,9 +16,9 @@ use crate::access_modes::CLASS_ANNOTATION;
 use crate::kind::Kind;
 use crate::persistent_volumes::VOLUME_MODES;
 use crate::table::{NAME, age, column, wide};
-use crate::{ColumnHead, Subresource, WriteContext, access_modes, amounts, hints, text};
+use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, text};
 
-const CONDITION_RESIZING: [&str; 4] =
+const RESIZE_STATUSES: [&str; 4] =
     ["ControllerResizeInProgress", "ControllerResizeInfeasible", "NodeResizePending", "NodeResizeInProgress"];
 
 pub(crate) struct PersistentVolumeClaims;
@@ -36,7 +36,7 @@ impl Kind for PersistentVolumeClaims {
         categories: &[],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         column("Status"),
@@ -54,8 +54,9 @@ impl Kind for PersistentVolumeClaims {
         let status = claim.status.clone().unwrap_or_default();
         let bound = spec.volume_name.as_deref().is_some_and(|name| !name.is_empty());
         let capacity = status.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
-        let capacity = if bound { capacity.map_or_else(|| "0".to_owned(), amounts::shown) } else { String::new() };
-        let modes = if bound { access_modes::shown(status.access_modes.as_ref()) } else { String::new() };
+        let capacity =
+            if bound { capacity.map_or_else(|| "0".to_owned(), quantities::canonical) } else { String::new() };
+        let modes = if bound { access_modes::abbreviate(status.access_modes.as_ref()) } else { String::new() };
         let deleted = claim.metadata.deletion_timestamp.is_some();
         let beta = claim.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION).cloned());
         let unset = || "<unset>".to_owned();
@@ -85,7 +86,7 @@ impl Kind for PersistentVolumeClaims {
         if old.is_none() {
             let phase = Some("Pending".to_owned());
             new.status = Some(PersistentVolumeClaimStatus { phase, ..PersistentVolumeClaimStatus::default() });
-            same_source(new.spec.get_or_insert_default());
+            normalize_data_source(new.spec.get_or_insert_default());
         }
         Ok(())
     }
@@ -94,22 +95,22 @@ impl Kind for PersistentVolumeClaims {
         let Some(spec) = &claim.spec else { return };
         validate_spec(spec, "spec", errs);
         if let Some(old) = old {
-            validate_change(claim, old, errs);
+            validate_update(claim, old, errs);
         }
     }
 
     fn warnings(claim: &PersistentVolumeClaim, _old: Option<&PersistentVolumeClaim>) -> Vec<String> {
-        let class = hints::storage_class(&claim.metadata).into_iter();
-        class.chain(claim.spec.iter().flat_map(|spec| hints::claim(spec, "spec"))).collect()
+        let class = common_warnings::storage_class(&claim.metadata).into_iter();
+        class.chain(claim.spec.iter().flat_map(|spec| common_warnings::claim(spec, "spec"))).collect()
     }
 
     fn validate_status(claim: &PersistentVolumeClaim, _old: &PersistentVolumeClaim, errs: &mut FieldErrors) {
         let status = claim.status.clone().unwrap_or_default();
         for (name, amount) in status.capacity.iter().flatten() {
-            amounts::amount(name, amount, &format!("status.capacity[{name}]"), errs);
+            quantities::validate_quantity(name, amount, &format!("status.capacity[{name}]"), errs);
         }
         for (name, state) in status.allocated_resource_statuses.iter().flatten() {
-            let known = CONDITION_RESIZING.contains(&state.as_str()) || state == "NodeResizeInfeasible";
+            let known = RESIZE_STATUSES.contains(&state.as_str()) || state == "NodeResizeInfeasible";
             if !known {
                 let path = format!("status.allocatedResourceStatuses[{name}]");
                 errs.not_supported(
@@ -126,7 +127,7 @@ impl Kind for PersistentVolumeClaims {
             }
         }
         for (name, amount) in status.allocated_resources.iter().flatten() {
-            amounts::amount(name, amount, &format!("status.allocatedResources[{name}]"), errs);
+            quantities::validate_quantity(name, amount, &format!("status.allocatedResources[{name}]"), errs);
         }
     }
 
@@ -141,7 +142,7 @@ pub(crate) fn default_spec(spec: &mut PersistentVolumeClaimSpec) {
 }
 
 /// Sets `dataSource` from `dataSourceRef` or the reverse, if only one is set.
-fn same_source(spec: &mut PersistentVolumeClaimSpec) {
+fn normalize_data_source(spec: &mut PersistentVolumeClaimSpec) {
     match (&spec.data_source, &spec.data_source_ref) {
         (Some(source), None) => {
             spec.data_source_ref = Some(TypedObjectReference {
@@ -178,8 +179,8 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &str, errs: 
     match storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref())) {
         None => errs.required(at("resources[storage]"), ""),
         Some(amount) => {
-            amounts::amount("storage", amount, &at("resources[storage]"), errs);
-            amounts::positive(amount, &at("resources[storage]"), errs);
+            quantities::validate_quantity("storage", amount, &at("resources[storage]"), errs);
+            quantities::validate_positive(amount, &at("resources[storage]"), errs);
         }
     }
     for (field, class) in [
@@ -193,11 +194,11 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &str, errs: 
     text::one_of(spec.volume_mode.as_deref(), &VOLUME_MODES, &at("volumeMode"), errs);
     if let Some(source) = &spec.data_source {
         let group = source.api_group.as_deref();
-        reference((&source.kind, &source.name, group), &at("dataSource"), errs);
+        validate_data_source((&source.kind, &source.name, group), &at("dataSource"), errs);
     }
     let Some(source) = &spec.data_source_ref else { return };
     let group = source.api_group.as_deref();
-    reference((&source.kind, &source.name, group), &at("dataSourceRef"), errs);
+    validate_data_source((&source.kind, &source.name, group), &at("dataSourceRef"), errs);
     let namespace = source.namespace.as_deref().filter(|namespace| !namespace.is_empty());
     if let Some(namespace) = namespace {
         text::dns_label(namespace, &at("dataSourceRef.namespace"), errs);
@@ -213,12 +214,12 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &str, errs: 
 }
 
 fn storage(
-    amounts: Option<&amounts::Amounts>,
+    amounts: Option<&quantities::ResourceList>,
 ) -> Option<&corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity> {
     amounts.and_then(|amounts| amounts.get("storage"))
 }
 
-fn reference((kind, name, group): (&str, &str, Option<&str>), path: &str, errs: &mut FieldErrors) {
+fn validate_data_source((kind, name, group): (&str, &str, Option<&str>), path: &str, errs: &mut FieldErrors) {
     text::required(name, &format!("{path}.name"), errs);
     text::required(kind, &format!("{path}.kind"), errs);
     match group.unwrap_or_default() {
@@ -233,7 +234,7 @@ fn reference((kind, name, group): (&str, &str, Option<&str>), path: &str, errs: 
 
 /// Validates an update. The spec is immutable, so that quotas and limits stay enforced, except for the fields handled
 /// here.
-fn validate_change(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, errs: &mut FieldErrors) {
+fn validate_update(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, errs: &mut FieldErrors) {
     const WHY: &str =
         "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
     let (Some(spec), Some(before)) = (&claim.spec, &old.spec) else { return };
@@ -260,18 +261,19 @@ fn validate_change(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
     }
     let size = |claim: &PersistentVolumeClaim| -> Quantity {
         let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
-        storage(resources.and_then(|resources| resources.requests.as_ref())).map_or(Quantity::ZERO, amounts::read)
+        storage(resources.and_then(|resources| resources.requests.as_ref()))
+            .map_or(Quantity::ZERO, quantities::parse_or_zero)
     };
-    let has = storage(old.status.as_ref().and_then(|status| status.capacity.as_ref()));
-    if size(claim) < size(old) && size(claim) <= has.map_or(Quantity::ZERO, amounts::read) {
+    let capacity = storage(old.status.as_ref().and_then(|status| status.capacity.as_ref()));
+    if size(claim) < size(old) && size(claim) <= capacity.map_or(Quantity::ZERO, quantities::parse_or_zero) {
         errs.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity");
     }
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
-    if let Some(was) = before.volume_attributes_class_name.as_deref() {
+    if let Some(old_class) = before.volume_attributes_class_name.as_deref() {
         let path = "spec.volumeAttributesClassName";
         match spec.volume_attributes_class_name.as_deref() {
             None => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
-            Some("") if !was.is_empty() => {
+            Some("") if !old_class.is_empty() => {
                 errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
             }
             Some(_) => {}

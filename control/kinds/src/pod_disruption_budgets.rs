@@ -34,11 +34,11 @@ impl Kind for PodDisruptionBudgets {
     fn cells(budget: &PodDisruptionBudget, now: Timestamp) -> Vec<Value> {
         let spec = budget.spec.clone().unwrap_or_default();
         let allowed = budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0);
-        let amount = |value: Option<_>| value.as_ref().map_or_else(|| "N/A".to_owned(), counts::text);
+        let cell = |value: Option<_>| value.as_ref().map_or_else(|| "N/A".to_owned(), counts::format_int_or_string);
         vec![
             json!(budget.metadata.name),
-            amount(spec.min_available).into(),
-            amount(spec.max_unavailable).into(),
+            cell(spec.min_available).into(),
+            cell(spec.max_unavailable).into(),
             json!(allowed),
             age(budget.metadata.creation_timestamp.as_ref(), now).into(),
         ]
@@ -72,12 +72,12 @@ impl Kind for PodDisruptionBudgets {
         }
         for (field, value) in [("minAvailable", &spec.min_available), ("maxUnavailable", &spec.max_unavailable)] {
             if let Some(value) = value {
-                counts::amount(value, &format!("spec.{field}"), errs);
-                counts::at_most_all(value, &format!("spec.{field}"), errs);
+                counts::validate_int_or_percent(value, &format!("spec.{field}"), errs);
+                counts::at_most_100_percent(value, &format!("spec.{field}"), errs);
             }
         }
         if let Some(selector) = &spec.selector {
-            selectors::labels(selector, "spec.selector", errs);
+            selectors::validate_label_selector(selector, "spec.selector", errs);
         }
         let policies = ["AlwaysAllow", "IfHealthyBudget"];
         if let Some(policy) = &spec.unhealthy_pod_eviction_policy
@@ -90,12 +90,12 @@ impl Kind for PodDisruptionBudgets {
     fn validate_status(new: &PodDisruptionBudget, _old: &PodDisruptionBudget, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
         conditions::validate(status.conditions.as_deref().unwrap_or_default(), "status.conditions", errs);
-        let whole = |count: Option<i32>| count.map(i64::from);
+        let widen = |count: Option<i32>| count.map(i64::from);
         let numbers = [
-            ("disruptionsAllowed", whole(status.disruptions_allowed)),
-            ("currentHealthy", whole(status.current_healthy)),
-            ("desiredHealthy", whole(status.desired_healthy)),
-            ("expectedPods", whole(status.expected_pods)),
+            ("disruptionsAllowed", widen(status.disruptions_allowed)),
+            ("currentHealthy", widen(status.current_healthy)),
+            ("desiredHealthy", widen(status.desired_healthy)),
+            ("expectedPods", widen(status.expected_pods)),
         ];
         counts::none_negative("status", &numbers, errs);
     }

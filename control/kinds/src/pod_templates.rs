@@ -27,12 +27,12 @@ impl Kind for PodTemplates {
         categories: &[],
     };
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
 
     fn cells(object: &PodTemplate, _now: Timestamp) -> Vec<Value> {
         let (names, images) = containers(object.template.as_ref().and_then(|template| template.spec.as_ref()));
-        let shown = object.template.as_ref().map(template::labels);
-        vec![json!(object.metadata.name), names.into(), images.into(), labels(shown.as_ref()).into()]
+        let pod_labels = object.template.as_ref().map(template::labels);
+        vec![json!(object.metadata.name), names.into(), images.into(), labels(pod_labels.as_ref()).into()]
     }
 
     fn default(object: &mut PodTemplate) {

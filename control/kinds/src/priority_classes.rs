@@ -12,7 +12,7 @@ use crate::table::{NAME, age, boolean, column, number};
 use crate::{ColumnHead, WriteContext, text};
 
 /// The highest user-definable priority.
-const MOST: i32 = 1_000_000_000;
+const MAX_USER_PRIORITY: i32 = 1_000_000_000;
 /// Built-in priority classes: name, value and description.
 pub const SYSTEM_CLASSES: [(&str, i32, &str); 2] = [
     ("system-cluster-critical", 2_000_000_000, "Pods that keep the cluster working; they may run on another node."),
@@ -64,12 +64,12 @@ impl Kind for PriorityClasses {
     fn validate(class: &PriorityClass, old: Option<&PriorityClass>, errs: &mut FieldErrors) {
         let (name, value) = (class.metadata.name.as_deref().unwrap_or_default(), class.value.unwrap_or(0));
         if name.starts_with("system-") {
-            if let Err(why) = known(name, value, class.global_default == Some(true)) {
+            if let Err(why) = check_system_class(name, value, class.global_default == Some(true)) {
                 let reserved = "priority class names with 'system-' prefix are reserved for system use only. error: ";
                 errs.forbidden("metadata.name", format!("{reserved}{why}"));
             }
-        } else if value > MOST {
-            errs.forbidden("value", format!("maximum allowed value of a user defined priority is {MOST}"));
+        } else if value > MAX_USER_PRIORITY {
+            errs.forbidden("value", format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}"));
         }
         let policies = ["Never", "PreemptLowerPriority"];
         text::one_of(class.preemption_policy.as_deref(), &policies, "preemptionPolicy", errs);
@@ -82,12 +82,12 @@ impl Kind for PriorityClasses {
 }
 
 /// Checks that the class matches one of the built-in system classes.
-fn known(name: &str, value: i32, default: bool) -> Result<(), String> {
-    let Some((_, own, _)) = SYSTEM_CLASSES.iter().find(|(own, ..)| *own == name) else {
+fn check_system_class(name: &str, value: i32, default: bool) -> Result<(), String> {
+    let Some((_, expected, _)) = SYSTEM_CLASSES.iter().find(|(expected, ..)| *expected == name) else {
         return Err(format!("{name} is not a known system priority class"));
     };
-    if *own != value {
-        return Err(format!("value of {name} PriorityClass must be {own}"));
+    if *expected != value {
+        return Err(format!("value of {name} PriorityClass must be {expected}"));
     }
     if default {
         return Err(format!("globalDefault of {name} PriorityClass must be false"));

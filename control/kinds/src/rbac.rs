@@ -85,7 +85,7 @@ impl References<'_> {
     }
 
     /// Formats the names of the subjects of one kind for tables.
-    fn of_kind(&self, kind: &str) -> String {
+    fn subject_names(&self, kind: &str) -> String {
         let subjects = self.subjects.unwrap_or_default().iter().filter(|subject| subject.kind == kind);
         let names = subjects.map(|subject| match (kind, subject.namespace.as_deref()) {
             ("ServiceAccount", Some(namespace)) if !namespace.is_empty() => format!("{namespace}/{}", subject.name),
@@ -98,7 +98,8 @@ impl References<'_> {
     /// Returns the Role, Users, Groups and ServiceAccounts cells.
     pub(crate) fn cells(&self) -> [serde_json::Value; 4] {
         let role = format!("{}/{}", self.role.kind, self.role.name);
-        [role, self.of_kind("User"), self.of_kind("Group"), self.of_kind("ServiceAccount")].map(Into::into)
+        [role, self.subject_names("User"), self.subject_names("Group"), self.subject_names("ServiceAccount")]
+            .map(Into::into)
     }
 }
 

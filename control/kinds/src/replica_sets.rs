@@ -77,7 +77,7 @@ impl Kind for ReplicaSets {
         template::validate_selector(&spec.selector, errs);
         template::validate_replicas(&spec.selector, &spec.template.clone().unwrap_or_default(), errs);
         let before = old.and_then(|old| old.spec.as_ref()).map(|spec| &spec.selector);
-        template::validate_selector_change(&spec.selector, before, errs);
+        template::validate_selector_update(&spec.selector, before, errs);
     }
 
     fn warnings(new: &ReplicaSet, old: Option<&ReplicaSet>) -> Vec<String> {
@@ -90,12 +90,12 @@ impl Kind for ReplicaSets {
 
     fn validate_status(new: &ReplicaSet, _old: &ReplicaSet, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
-        let parts = [
+        let subtotals = [
             ("fullyLabeledReplicas", status.fully_labeled_replicas),
             ("readyReplicas", status.ready_replicas),
             ("availableReplicas", status.available_replicas),
         ];
-        validate_replicas(status.replicas, &parts, status.observed_generation, errs);
+        validate_replicas(status.replicas, &subtotals, status.observed_generation, errs);
         counts::not_negative(status.terminating_replicas, "status.terminatingReplicas", errs);
     }
 }
@@ -107,15 +107,15 @@ fn template_of(object: &ReplicaSet) -> Option<&PodTemplateSpec> {
 /// Validates status replica counts against each other. `subtotals` are the fully labeled, ready and available counts,
 /// in that order.
 pub(crate) fn validate_replicas(
-    all: i32,
-    parts: &[(&str, Option<i32>); 3],
+    total: i32,
+    subtotals: &[(&str, Option<i32>); 3],
     observed: Option<i64>,
     errs: &mut FieldErrors,
 ) {
-    counts::not_negative(Some(all), "status.replicas", errs);
-    counts::none_negative("status", &parts.map(|(field, count)| (field, count.map(i64::from))), errs);
+    counts::not_negative(Some(total), "status.replicas", errs);
+    counts::none_negative("status", &subtotals.map(|(field, count)| (field, count.map(i64::from))), errs);
     counts::not_negative(observed, "status.observedGeneration", errs);
-    counts::none_above(i64::from(all), "cannot be greater than status.replicas", "status", parts, errs);
-    let ready = i64::from(parts[1].1.unwrap_or(0));
-    counts::none_above(ready, "cannot be greater than readyReplicas", "status", &parts[2..], errs);
+    counts::none_above(i64::from(total), "cannot be greater than status.replicas", "status", subtotals, errs);
+    let ready = i64::from(subtotals[1].1.unwrap_or(0));
+    counts::none_above(ready, "cannot be greater than readyReplicas", "status", &subtotals[2..], errs);
 }

@@ -96,9 +96,9 @@ impl Kind for ReplicationControllers {
         counts::not_negative(spec.replicas, "spec.replicas", errs);
         let path = "spec.template";
         let Some(template) = &spec.template else { return errs.required(path, "") };
-        template::validate_plain_match(&selector, template, path, errs);
+        template::validate_map_match(&selector, template, path, errs);
         template::validate(template, path, errs);
-        template::validate_endless(template, "ReplicationController", path, errs);
+        template::validate_long_running(template, "ReplicationController", path, errs);
     }
 
     fn warnings(new: &ReplicationController, old: Option<&ReplicationController>) -> Vec<String> {
@@ -111,12 +111,12 @@ impl Kind for ReplicationControllers {
 
     fn validate_status(new: &ReplicationController, _old: &ReplicationController, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
-        let parts = [
+        let subtotals = [
             ("fullyLabeledReplicas", status.fully_labeled_replicas),
             ("readyReplicas", status.ready_replicas),
             ("availableReplicas", status.available_replicas),
         ];
-        validate_replicas(status.replicas, &parts, status.observed_generation, errs);
+        validate_replicas(status.replicas, &subtotals, status.observed_generation, errs);
     }
 }
 

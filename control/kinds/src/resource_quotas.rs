@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext, amounts, text};
+use crate::{ColumnHead, Subresource, WriteContext, quantities, text};
 
 const SCOPES: [&str; 7] = [
     "Terminating",
@@ -41,7 +41,7 @@ impl Kind for ResourceQuotas {
         categories: &[],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Request"), column("Limit"), column("Age")];
 
     fn cells(quota: &ResourceQuota, now: Timestamp) -> Vec<Value> {
@@ -49,9 +49,9 @@ impl Kind for ResourceQuotas {
         let (mut requests, mut limits) = (Vec::new(), Vec::new());
         for (name, hard) in status.hard.iter().flatten() {
             let used = status.used.as_ref().and_then(|used| used.get(name));
-            let used = used.map_or_else(|| "0".to_owned(), amounts::shown);
+            let used = used.map_or_else(|| "0".to_owned(), quantities::canonical);
             let to = if name.starts_with("limits.") { &mut limits } else { &mut requests };
-            to.push(format!("{name}: {used}/{}", amounts::shown(hard)));
+            to.push(format!("{name}: {used}/{}", quantities::canonical(hard)));
         }
         vec![
             json!(quota.metadata.name),
@@ -70,14 +70,14 @@ impl Kind for ResourceQuotas {
 
     fn validate(quota: &ResourceQuota, old: Option<&ResourceQuota>, errs: &mut FieldErrors) {
         let Some(spec) = &quota.spec else { return };
-        all(spec.hard.as_ref(), "spec.hard", errs);
-        scopes(spec, errs);
+        validate_resource_list(spec.hard.as_ref(), "spec.hard", errs);
+        validate_scopes(spec, errs);
         for (index, requirement) in
             spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()).enumerate()
         {
             // Upstream's field paths have no index here.
             let _ = index;
-            selector(requirement, spec, errs);
+            validate_scope_requirement(requirement, spec, errs);
         }
         let Some(before) = old.and_then(|old| old.spec.as_ref()) else { return };
         let sorted = |spec: &ResourceQuotaSpec| {
@@ -96,43 +96,47 @@ impl Kind for ResourceQuotas {
 
     fn validate_status(quota: &ResourceQuota, _old: &ResourceQuota, errs: &mut FieldErrors) {
         let Some(status) = &quota.status else { return };
-        all(status.hard.as_ref(), "status.hard", errs);
-        all(status.used.as_ref(), "status.used", errs);
+        validate_resource_list(status.hard.as_ref(), "status.hard", errs);
+        validate_resource_list(status.used.as_ref(), "status.used", errs);
     }
 }
 
-fn all(amounts: Option<&amounts::Amounts>, path: &str, errs: &mut FieldErrors) {
+fn validate_resource_list(amounts: Option<&quantities::ResourceList>, path: &str, errs: &mut FieldErrors) {
     for (name, amount) in amounts.into_iter().flatten() {
         let path = format!("{path}[{name}]");
-        amounts::quota_resource(name, &path, errs);
-        amounts::amount(name, amount, &path, errs);
+        quantities::validate_quota_resource_name(name, &path, errs);
+        quantities::validate_quantity(name, amount, &path, errs);
     }
 }
 
-fn scopes(spec: &ResourceQuotaSpec, errs: &mut FieldErrors) {
+fn validate_scopes(spec: &ResourceQuotaSpec, errs: &mut FieldErrors) {
     let scopes = spec.scopes.as_deref().unwrap_or_default();
     let path = "spec.scopes";
     for scope in scopes {
         if !SCOPES.contains(&scope.as_str()) {
             text::invalid_value(&scopes, "unsupported scope", path, errs);
         }
-        for _ in spec.hard.iter().flatten().filter(|(name, _)| !fits(scope, name)) {
+        for _ in spec.hard.iter().flatten().filter(|(name, _)| !is_valid_for_scope(scope, name)) {
             text::invalid_value(&scopes, "unsupported scope applied to resource", path, errs);
         }
     }
-    if in_conflict(|scope| scopes.iter().any(|own| own == scope)) {
+    if in_conflict(|scope| scopes.iter().any(|candidate| candidate == scope)) {
         text::invalid_value(&scopes, "conflicting scopes", path, errs);
     }
 }
 
-fn selector(requirement: &ScopedResourceSelectorRequirement, spec: &ResourceQuotaSpec, errs: &mut FieldErrors) {
+fn validate_scope_requirement(
+    requirement: &ScopedResourceSelectorRequirement,
+    spec: &ResourceQuotaSpec,
+    errs: &mut FieldErrors,
+) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
     let (scope, operator) = (requirement.scope_name.as_str(), requirement.operator.as_str());
     let values = requirement.values.as_deref().unwrap_or_default();
     if !SCOPES.contains(&scope) {
         errs.invalid(format!("{PATH}.scopeName"), scope, "unsupported scope");
     }
-    for _ in spec.hard.iter().flatten().filter(|(name, _)| !fits(scope, name)) {
+    for _ in spec.hard.iter().flatten().filter(|(name, _)| !is_valid_for_scope(scope, name)) {
         text::invalid_value(&spec.scope_selector, "unsupported scope applied to resource", PATH, errs);
     }
     let valued = ["PriorityClass", "VolumeAttributesClass"].contains(&scope);
@@ -153,7 +157,7 @@ fn selector(requirement: &ScopedResourceSelectorRequirement, spec: &ResourceQuot
     }
     let others = spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten());
     let last = others.clone().last() == Some(requirement);
-    if last && in_conflict(|scope| others.clone().any(|own| own.scope_name == scope)) {
+    if last && in_conflict(|scope| others.clone().any(|candidate| candidate.scope_name == scope)) {
         text::invalid_value(&spec.scope_selector, "conflicting scopes", PATH, errs);
     }
 }
@@ -163,8 +167,8 @@ fn in_conflict(has: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Whether the scope can track the resource. Only standard quota resources are restricted.
-fn fits(scope: &str, name: &str) -> bool {
-    if !amounts::is_standard_quota(name) {
+fn is_valid_for_scope(scope: &str, name: &str) -> bool {
+    if !quantities::is_standard_quota(name) {
         return true;
     }
     match scope {

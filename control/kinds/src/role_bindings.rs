@@ -28,7 +28,7 @@ impl Kind for RoleBindings {
     };
     const COLUMNS: &'static [ColumnHead] =
         &[NAME, column("Role"), column("Age"), wide("Users"), wide("Groups"), wide("ServiceAccounts")];
-    const NAME_RULE: NameRule = NameRule::By(segment_problems);
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
     fn cells(binding: &RoleBinding, now: Timestamp) -> Vec<Value> {

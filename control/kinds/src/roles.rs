@@ -10,7 +10,7 @@ use crate::ColumnHead;
 use crate::kind::Kind;
 use crate::meta::{NameRule, segment_problems};
 use crate::rbac::{GROUP, validate_rules};
-use crate::table::{CREATED_AT, NAME, moment};
+use crate::table::{CREATED_AT, NAME, format_time};
 
 pub(crate) struct Roles;
 
@@ -27,11 +27,11 @@ impl Kind for Roles {
         categories: &[],
     };
     const COLUMNS: &'static [ColumnHead] = &[NAME, CREATED_AT];
-    const NAME_RULE: NameRule = NameRule::By(segment_problems);
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
     fn cells(role: &Role, _now: Timestamp) -> Vec<Value> {
-        vec![json!(role.metadata.name), moment(role.metadata.creation_timestamp.as_ref()).into()]
+        vec![json!(role.metadata.name), format_time(role.metadata.creation_timestamp.as_ref()).into()]
     }
 
     fn validate(role: &Role, _old: Option<&Role>, errs: &mut FieldErrors) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
-use crate::{ColumnHead, amounts, hints, text};
+use crate::{ColumnHead, common_warnings, quantities, text};
 
 pub(crate) struct RuntimeClasses;
 
@@ -38,23 +38,23 @@ impl Kind for RuntimeClasses {
 
     fn warnings(class: &RuntimeClass, _old: Option<&RuntimeClass>) -> Vec<String> {
         let selector = class.scheduling.iter().flat_map(|scheduling| scheduling.node_selector.iter().flatten());
-        let outdated = selector.filter_map(|(key, _)| hints::node_label(key));
-        outdated.map(|hint| format!("scheduling.nodeSelector: {hint}")).collect()
+        let deprecated = selector.filter_map(|(key, _)| common_warnings::node_label(key));
+        deprecated.map(|message| format!("scheduling.nodeSelector: {message}")).collect()
     }
 
     fn validate(class: &RuntimeClass, old: Option<&RuntimeClass>, errs: &mut FieldErrors) {
         text::dns_label(&class.handler, "handler", errs);
         for (name, amount) in class.overhead.iter().flat_map(|overhead| overhead.pod_fixed.iter().flatten()) {
             let path = format!("overhead.podFixed[{name}]");
-            amounts::container_resource(name, &path, errs);
-            amounts::amount(name, amount, &path, errs);
+            quantities::validate_container_resource_name(name, &path, errs);
+            quantities::validate_quantity(name, amount, &path, errs);
         }
         if let Some(scheduling) = &class.scheduling {
-            crate::meta::labels(scheduling.node_selector.iter().flatten(), "scheduling.nodeSelector", errs);
+            crate::meta::validate_labels(scheduling.node_selector.iter().flatten(), "scheduling.nodeSelector", errs);
             let tolerations = scheduling.tolerations.as_deref().unwrap_or_default();
             for (index, toleration) in tolerations.iter().enumerate() {
                 let path = format!("scheduling.tolerations[{index}]");
-                crate::pods::toleration(toleration, &path, errs);
+                crate::pods::validate_toleration(toleration, &path, errs);
                 if tolerations[..index].contains(toleration) {
                     errs.push(path, Problem::Duplicate(serde_json::to_string(toleration).unwrap_or_default()));
                 }

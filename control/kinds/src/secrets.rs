@@ -10,7 +10,7 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::ColumnHead;
-use crate::config_maps::{DATA_BYTES, check_key};
+use crate::config_maps::{MAX_DATA_BYTES, validate_key};
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 
@@ -50,18 +50,18 @@ impl Kind for Secrets {
     fn validate(secret: &Secret, old: Option<&Secret>, errs: &mut FieldErrors) {
         let mut bytes = 0;
         for (key, value) in secret.data.iter().flatten() {
-            check_key(key, &format!("data[{key}]"), errs);
+            validate_key(key, &format!("data[{key}]"), errs);
             bytes += value.0.len();
         }
-        if bytes > DATA_BYTES {
-            errs.push("data", Problem::TooLong(DATA_BYTES));
+        if bytes > MAX_DATA_BYTES {
+            errs.push("data", Problem::TooLong(MAX_DATA_BYTES));
         }
-        for key in needed_keys(secret.type_.as_deref().unwrap_or_default()) {
+        for key in required_keys(secret.type_.as_deref().unwrap_or_default()) {
             if !secret.data.as_ref().is_some_and(|data| data.contains_key(*key)) {
                 errs.required(format!("data[{key}]"), "");
             }
         }
-        contents(secret, errs);
+        validate_contents(secret, errs);
         let Some(old) = old else { return };
         if secret.type_ != old.type_ {
             errs.invalid("type", secret.type_.as_deref().unwrap_or_default(), "field is immutable");
@@ -78,7 +78,7 @@ impl Kind for Secrets {
     }
 }
 
-fn needed_keys(kind: &str) -> &'static [&'static str] {
+fn required_keys(kind: &str) -> &'static [&'static str] {
     match kind {
         "kubernetes.io/dockercfg" => &[".dockercfg"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
@@ -89,7 +89,7 @@ fn needed_keys(kind: &str) -> &'static [&'static str] {
 }
 
 /// Validates type-specific requirements other than required keys.
-fn contents(secret: &Secret, errs: &mut FieldErrors) {
+fn validate_contents(secret: &Secret, errs: &mut FieldErrors) {
     let data = |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|bytes| bytes.0.as_slice());
     let json = |key: &str, errs: &mut FieldErrors| {
         if let Some(bytes) = data(key)

@@ -17,21 +17,21 @@ pub(crate) fn invalid_json(errs: &mut FieldErrors, path: impl Into<String>, valu
 }
 
 /// Validates an optional label selector.
-pub(crate) fn optional(selector: Option<&LabelSelector>, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_optional(selector: Option<&LabelSelector>, path: &str, errs: &mut FieldErrors) {
     if let Some(selector) = selector {
-        labels(selector, path, errs);
+        validate_label_selector(selector, path, errs);
     }
 }
 
 /// Validates a label selector.
-pub(crate) fn labels(selector: &LabelSelector, path: &str, errs: &mut FieldErrors) {
-    meta::labels(selector.match_labels.iter().flatten(), &format!("{path}.matchLabels"), errs);
+pub(crate) fn validate_label_selector(selector: &LabelSelector, path: &str, errs: &mut FieldErrors) {
+    meta::validate_labels(selector.match_labels.iter().flatten(), &format!("{path}.matchLabels"), errs);
     for (index, requirement) in selector.match_expressions.iter().flatten().enumerate() {
-        requirement_of_labels(requirement, &format!("{path}.matchExpressions[{index}]"), errs);
+        validate_label_requirement(requirement, &format!("{path}.matchExpressions[{index}]"), errs);
     }
 }
 
-fn requirement_of_labels(requirement: &LabelSelectorRequirement, path: &str, errs: &mut FieldErrors) {
+fn validate_label_requirement(requirement: &LabelSelectorRequirement, path: &str, errs: &mut FieldErrors) {
     let values = requirement.values.as_deref().unwrap_or_default();
     match requirement.operator.as_str() {
         "In" | "NotIn" if values.is_empty() => {
@@ -61,19 +61,19 @@ pub(crate) fn is_empty(selector: &LabelSelector) -> bool {
 }
 
 /// Validates a node selector.
-pub(crate) fn nodes(selector: &NodeSelector, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_node_selector(selector: &NodeSelector, path: &str, errs: &mut FieldErrors) {
     if selector.node_selector_terms.is_empty() {
         return errs.required(format!("{path}.nodeSelectorTerms"), "must have at least one node selector term");
     }
     for (index, term) in selector.node_selector_terms.iter().enumerate() {
-        node_term(term, &format!("{path}.nodeSelectorTerms[{index}]"), errs);
+        validate_node_selector_term(term, &format!("{path}.nodeSelectorTerms[{index}]"), errs);
     }
 }
 
 /// Validates one node selector term.
-pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_node_selector_term(term: &NodeSelectorTerm, path: &str, errs: &mut FieldErrors) {
     for (index, requirement) in term.match_expressions.iter().flatten().enumerate() {
-        node_requirement(requirement, &format!("{path}.matchExpressions[{index}]"), errs);
+        validate_node_requirement(requirement, &format!("{path}.matchExpressions[{index}]"), errs);
     }
     for (index, requirement) in term.match_fields.iter().flatten().enumerate() {
         let path = format!("{path}.matchFields[{index}]");
@@ -98,7 +98,7 @@ pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str, errs: &mut FieldErr
     }
 }
 
-fn node_requirement(requirement: &NodeSelectorRequirement, path: &str, errs: &mut FieldErrors) {
+fn validate_node_requirement(requirement: &NodeSelectorRequirement, path: &str, errs: &mut FieldErrors) {
     let values = requirement.values.as_deref().unwrap_or_default();
     match requirement.operator.as_str() {
         "In" | "NotIn" if values.is_empty() => {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext, hints};
+use crate::{ColumnHead, Subresource, WriteContext, common_warnings};
 
 pub(crate) struct ServiceAccounts;
 
@@ -25,7 +25,7 @@ impl Kind for ServiceAccounts {
         categories: &[],
     };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Token];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
 
     fn cells(account: &ServiceAccount, now: Timestamp) -> Vec<Value> {
@@ -43,6 +43,6 @@ impl Kind for ServiceAccounts {
     fn warnings(account: &ServiceAccount, _old: Option<&ServiceAccount>) -> Vec<String> {
         let key = "kubernetes.io/enforce-mountable-secrets";
         let why = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
-        hints::annotation(&account.metadata, key, why).into_iter().collect()
+        common_warnings::annotation(&account.metadata, key, why).into_iter().collect()
     }
 }

@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 use crate::kind::Kind;
 use crate::meta::NameRule;
 use crate::table::{NAME, age, column, labels, or_none, wide};
-use crate::{Claims, ColumnHead, Proxied, Subresource, WriteContext, net};
+use crate::{Claims, ColumnHead, ProxyTarget, Subresource, WriteContext, net};
 
-mod addresses;
+mod cluster_ips;
 mod families;
 mod rules;
 
-pub(crate) use rules::{endpoint_address, is_own};
+pub(crate) use rules::{is_api_server_service, validate_endpoint_ip};
 
 /// The node port range.
 const NODE_PORTS: std::ops::RangeInclusive<i32> = 30_000..=32_767;
@@ -42,9 +42,9 @@ impl Kind for Services {
     };
     const STORAGE: &'static str = "services/specs";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Proxy];
-    const PROXIED: Option<Proxied> = Some(Proxied::Service);
+    const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Service);
     const CREATE_ON_UPDATE: bool = true;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         column("Type"),
@@ -75,7 +75,7 @@ impl Kind for Services {
             json!(service.metadata.name),
             json!(spec.type_),
             or_none(spec.cluster_ip.clone().unwrap_or_default()).into(),
-            external(service, &spec).into(),
+            external_ip_cell(service, &spec).into(),
             or_none(ports.join(",")).into(),
             age(service.metadata.creation_timestamp.as_ref(), now).into(),
             labels(spec.selector.as_ref()).into(),
@@ -94,27 +94,28 @@ impl Kind for Services {
         let name = new.metadata.name.clone().unwrap_or_default();
         let Some(spec) = new.spec.as_mut() else { return Ok(()) };
         if let Some(before) = before {
-            rules::drop_outdated(spec, before);
+            rules::drop_type_dependent_fields(spec, before);
         }
-        rules::match_fields(spec, before);
+        rules::normalize_cluster_ips(spec, before);
         // Skip allocation for an invalid spec; `validate` reports these errors with the others.
         let mut errs = FieldErrors::default();
         rules::validate(spec, before, &mut errs);
         if let Some(before) = before {
-            net::let_stay(&mut errs, |errs| rules::validate(before, None, errs));
+            net::ratchet(&mut errs, |errs| rules::validate(before, None, errs));
         }
         if !errs.is_empty() {
             return Ok(());
         }
         if spec.type_.as_deref() != Some("ExternalName") {
-            families::settle(spec, before, cx.claims.service_families(), &mut errs);
+            families::init_ip_families(spec, before, cx.claims.service_families(), &mut errs);
             if !errs.is_empty() {
                 return Err(Status::invalid(&Self::NAMES, &name, &errs));
             }
-            addresses::allocate(spec, before, &name, cx.claims)?;
+            cluster_ips::allocate(spec, before, &name, cx.claims)?;
         }
-        allocate_ports(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "node port"))?;
-        allocate_health_check(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "health check node port"))
+        allocate_node_ports(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "node port"))?;
+        allocate_health_check_node_port(spec, before, cx.claims)
+            .ok_or_else(|| exhausted(&name, "health check node port"))
     }
 
     fn validate(service: &Service, old: Option<&Service>, errs: &mut FieldErrors) {
@@ -124,18 +125,18 @@ impl Kind for Services {
 
     fn validate_status(new: &Service, _old: &Service, errs: &mut FieldErrors) {
         let balancer = new.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-        let places = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+        let entries = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
         let balanced = new.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-        if !balanced && !places.is_empty() {
+        if !balanced && !entries.is_empty() {
             errs.forbidden("status.loadBalancer.ingress", "may only be used when `spec.type` is LoadBalancer");
         }
-        for (index, place) in places.iter().enumerate() {
+        for (index, entry) in entries.iter().enumerate() {
             let path = format!("status.loadBalancer.ingress[{index}]");
-            let ip = place.ip.as_deref().filter(|ip| !ip.is_empty());
+            let ip = entry.ip.as_deref().filter(|ip| !ip.is_empty());
             if let Some(ip) = ip {
-                net::address(ip, &format!("{path}.ip"), errs);
+                net::validate_ip(ip, &format!("{path}.ip"), errs);
             }
-            match place.ip_mode.as_deref() {
+            match entry.ip_mode.as_deref() {
                 Some(_) if ip.is_none() => {
                     errs.forbidden(format!("{path}.ipMode"), "may not be specified when `ip` is not set");
                 }
@@ -144,7 +145,7 @@ impl Kind for Services {
                 }
                 _ => {}
             }
-            if let Some(name) = place.hostname.as_deref().filter(|name| !name.is_empty()) {
+            if let Some(name) = entry.hostname.as_deref().filter(|name| !name.is_empty()) {
                 let problems = corten_api::label::subdomain_problems(name);
                 problems.into_iter().for_each(|why| errs.invalid(format!("{path}.hostname"), name, why));
             }
@@ -174,19 +175,19 @@ impl Kind for Services {
     }
 }
 
-fn external(service: &Service, spec: &ServiceSpec) -> String {
+fn external_ip_cell(service: &Service, spec: &ServiceSpec) -> String {
     let ips = spec.external_ips.iter().flatten().cloned();
     match spec.type_.as_deref() {
         Some("ExternalName") => spec.external_name.clone().unwrap_or_default(),
         Some("LoadBalancer") => {
             let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
             let ingress = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
-            let place = |ingress: &LoadBalancerIngress| {
+            let address = |ingress: &LoadBalancerIngress| {
                 let named = [&ingress.ip, &ingress.hostname].into_iter().flatten();
                 named.into_iter().find(|name| !name.is_empty()).cloned()
             };
             // Sorted and deduplicated, as in upstream.
-            let given: BTreeSet<String> = ingress.iter().filter_map(place).collect();
+            let given: BTreeSet<String> = ingress.iter().filter_map(address).collect();
             let all: Vec<String> = given.into_iter().chain(ips).collect();
             if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
         }
@@ -199,19 +200,20 @@ fn exhausted(name: &str, what: &str) -> Status {
 }
 
 /// Allocates a node port for each service port that needs one. Returns `None` if the range is exhausted.
-fn allocate_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
+fn allocate_node_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
     let kind = spec.type_.as_deref().unwrap_or_default();
-    let wanted =
+    let needs_node_ports =
         kind == "NodePort" || (kind == "LoadBalancer" && spec.allocate_load_balancer_node_ports != Some(false));
     let mut taken: HashSet<i32> = spec.ports.iter().flatten().filter_map(|port| port.node_port).collect();
     for port in spec.ports.iter_mut().flatten() {
-        if !wanted || port.node_port.is_some_and(|number| number != 0) {
+        if !needs_node_ports || port.node_port.is_some_and(|number| number != 0) {
             continue;
         }
         let same = |old: &&ServicePort| old.port == port.port && old.protocol == port.protocol;
-        let kept = before.and_then(|before| before.ports.iter().flatten().find(same)).and_then(|old| old.node_port);
+        let previous = before.and_then(|before| before.ports.iter().flatten().find(same)).and_then(|old| old.node_port);
         let protocol = port.protocol.clone().unwrap_or_default();
-        let number = kept.filter(|number| !taken.contains(number)).or_else(|| free_port(&protocol, &taken, claims))?;
+        let number =
+            previous.filter(|number| !taken.contains(number)).or_else(|| free_port(&protocol, &taken, claims))?;
         taken.insert(number);
         port.node_port = Some(number);
     }
@@ -220,7 +222,11 @@ fn allocate_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: 
 
 /// Allocates `healthCheckNodePort`, on which a load balancer with the `Local` traffic policy probes each node for local
 /// endpoints.
-fn allocate_health_check(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
+fn allocate_health_check_node_port(
+    spec: &mut ServiceSpec,
+    before: Option<&ServiceSpec>,
+    claims: &dyn Claims,
+) -> Option<()> {
     if !rules::needs_health_check(spec) {
         return Some(());
     }

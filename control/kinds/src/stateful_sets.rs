@@ -20,7 +20,7 @@ use crate::table::{NAME, age, column, containers, wide};
 use crate::{ColumnHead, Subresource, WriteContext, counts};
 
 const ROLLING: &str = "RollingUpdate";
-const CHANGE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+const FORBIDDEN_UPDATE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 
 pub(crate) struct StatefulSets;
 
@@ -90,9 +90,9 @@ impl Kind for StatefulSets {
         let before = old.and_then(|old| old.spec.as_ref());
         validate_spec(spec, before, errs);
         if let Some(before) = before
-            && kept(spec, before) != *before
+            && reset_mutable_fields(spec, before) != *before
         {
-            errs.forbidden("spec", CHANGE);
+            errs.forbidden("spec", FORBIDDEN_UPDATE);
         }
     }
 
@@ -103,27 +103,27 @@ impl Kind for StatefulSets {
 
     fn validate_status(new: &StatefulSet, old: &StatefulSet, errs: &mut FieldErrors) {
         let status = new.status.clone().unwrap_or_default();
-        let whole = |count: Option<i32>| count.map(i64::from);
+        let widen = |count: Option<i32>| count.map(i64::from);
         let numbers = [
             ("replicas", Some(i64::from(status.replicas))),
-            ("readyReplicas", whole(status.ready_replicas)),
-            ("currentReplicas", whole(status.current_replicas)),
-            ("updatedReplicas", whole(status.updated_replicas)),
-            ("availableReplicas", whole(status.available_replicas)),
+            ("readyReplicas", widen(status.ready_replicas)),
+            ("currentReplicas", widen(status.current_replicas)),
+            ("updatedReplicas", widen(status.updated_replicas)),
+            ("availableReplicas", widen(status.available_replicas)),
             ("observedGeneration", status.observed_generation),
-            ("collisionCount", whole(status.collision_count)),
+            ("collisionCount", widen(status.collision_count)),
         ];
         counts::none_negative("status", &numbers, errs);
-        let parts = [
+        let subtotals = [
             ("readyReplicas", status.ready_replicas),
             ("currentReplicas", status.current_replicas),
             ("updatedReplicas", status.updated_replicas),
             ("availableReplicas", status.available_replicas),
         ];
         let all = i64::from(status.replicas);
-        counts::none_above(all, "cannot be greater than status.replicas", "status", &parts, errs);
+        counts::none_above(all, "cannot be greater than status.replicas", "status", &subtotals, errs);
         let ready = i64::from(status.ready_replicas.unwrap_or(0));
-        counts::none_above(ready, "cannot be greater than status.readyReplicas", "status", &parts[3..], errs);
+        counts::none_above(ready, "cannot be greater than status.readyReplicas", "status", &subtotals[3..], errs);
         let before = old.status.as_ref().and_then(|status| status.collision_count);
         counts::not_decremented(status.collision_count, before, "status.collisionCount", errs);
     }
@@ -140,7 +140,7 @@ fn default_claim(claim: &mut PersistentVolumeClaim) {
 }
 
 /// Returns the new spec with all mutable fields reset to their old values.
-fn kept(new: &StatefulSetSpec, old: &StatefulSetSpec) -> StatefulSetSpec {
+fn reset_mutable_fields(new: &StatefulSetSpec, old: &StatefulSetSpec) -> StatefulSetSpec {
     StatefulSetSpec {
         replicas: old.replicas,
         ordinals: old.ordinals.clone(),
@@ -185,7 +185,7 @@ fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &m
     } else {
         template::validate_metadata(&spec.template, "spec.template", errs);
     }
-    template::validate_endless(&spec.template, "StatefulSet", "spec.template", errs);
+    template::validate_long_running(&spec.template, "StatefulSet", "spec.template", errs);
 }
 
 /// Returns the template with a volume for each claim template, replacing any volume of the same name, as in the set's
@@ -226,11 +226,11 @@ fn validate_rolling(rolling: &RollingUpdateStatefulSetStrategy, errs: &mut Field
     counts::not_negative(rolling.partition, "spec.updateStrategy.rollingUpdate.partition", errs);
     if let Some(unavailable) = &rolling.max_unavailable {
         let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
-        counts::amount(unavailable, path, errs);
-        if counts::number(unavailable) == 0 {
+        counts::validate_int_or_percent(unavailable, path, errs);
+        if counts::int_or_percent_value(unavailable) == 0 {
             counts::invalid(path, unavailable, "cannot be 0", errs);
         }
-        counts::at_most_all(unavailable, path, errs);
+        counts::at_most_100_percent(unavailable, path, errs);
     }
 }
 

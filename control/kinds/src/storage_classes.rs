@@ -14,7 +14,7 @@ use crate::table::{NAME, age, column};
 use crate::{ColumnHead, text};
 
 /// Maximum number of parameters, and their maximum total size in bytes.
-const MOST: (usize, usize) = (512, 256 << 10);
+const PARAMETER_LIMITS: (usize, usize) = (512, 256 << 10);
 
 pub(crate) struct StorageClasses;
 
@@ -31,7 +31,7 @@ impl Kind for StorageClasses {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         column("Provisioner"),
@@ -70,11 +70,11 @@ impl Kind for StorageClasses {
                 }
             }
         }
-        parameters(class.parameters.as_ref(), errs);
+        validate_parameters(class.parameters.as_ref(), errs);
         text::one_of(class.reclaim_policy.as_deref(), &["Delete", "Retain"], "reclaimPolicy", errs);
         let modes = ["Immediate", "WaitForFirstConsumer"];
         text::one_of(class.volume_binding_mode.as_deref(), &modes, "volumeBindingMode", errs);
-        topologies(class.allowed_topologies.as_deref().unwrap_or_default(), "allowedTopologies", errs);
+        validate_topologies(class.allowed_topologies.as_deref().unwrap_or_default(), "allowedTopologies", errs);
         let Some(old) = old else { return };
         let none = BTreeMap::new();
         if class.parameters.as_ref().unwrap_or(&none) != old.parameters.as_ref().unwrap_or(&none) {
@@ -97,21 +97,21 @@ fn is_default(class: &StorageClass) -> bool {
 }
 
 /// Validates provisioner parameters, which are opaque but limited in number and size.
-pub(crate) fn parameters(parameters: Option<&BTreeMap<String, String>>, errs: &mut FieldErrors) {
+pub(crate) fn validate_parameters(parameters: Option<&BTreeMap<String, String>>, errs: &mut FieldErrors) {
     let Some(parameters) = parameters else { return };
-    if parameters.len() > MOST.0 {
-        return errs.push("parameters", Problem::TooLong(MOST.0));
+    if parameters.len() > PARAMETER_LIMITS.0 {
+        return errs.push("parameters", Problem::TooLong(PARAMETER_LIMITS.0));
     }
     if parameters.contains_key("") {
         errs.invalid("parameters", "", "field can not be empty.");
     }
-    if parameters.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MOST.1 {
-        errs.push("parameters", Problem::TooLong(MOST.1));
+    if parameters.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > PARAMETER_LIMITS.1 {
+        errs.push("parameters", Problem::TooLong(PARAMETER_LIMITS.1));
     }
 }
 
 /// Validates `allowedTopologies`.
-fn topologies(terms: &[TopologySelectorTerm], path: &str, errs: &mut FieldErrors) {
+fn validate_topologies(terms: &[TopologySelectorTerm], path: &str, errs: &mut FieldErrors) {
     let mut seen = Vec::new();
     for (index, term) in terms.iter().enumerate() {
         let path = format!("{path}[{index}].matchLabelExpressions");
@@ -127,7 +127,7 @@ fn topologies(terms: &[TopologySelectorTerm], path: &str, errs: &mut FieldErrors
                     errs.duplicate(format!("{path}.values[{at}]"), value);
                 }
             }
-            text::key(&expression.key, &format!("{path}.key"), errs);
+            text::qualified_name(&expression.key, &format!("{path}.key"), errs);
             if keys.contains(&&expression.key) {
                 errs.duplicate(format!("{path}.key"), &expression.key);
             }

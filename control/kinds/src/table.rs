@@ -37,16 +37,16 @@ pub(crate) const fn wide(title: &'static str) -> ColumnHead {
 
 /// Formats the time since a timestamp as `kubectl` does: `5m20s`, `3d4h`; `<unknown>` if there is none.
 pub(crate) fn age(since: Option<&Time>, now: Timestamp) -> String {
-    since.map_or_else(|| "<unknown>".to_owned(), |since| human((now.as_second()) - since.0.as_second()))
+    since.map_or_else(|| "<unknown>".to_owned(), |since| human_duration((now.as_second()) - since.0.as_second()))
 }
 
 /// Formats a timestamp as RFC 3339.
-pub(crate) fn moment(at: Option<&Time>) -> String {
+pub(crate) fn format_time(at: Option<&Time>) -> String {
     at.map_or_else(|| "<unknown>".to_owned(), |at| at.0.to_string())
 }
 
 /// Formats seconds with at most two units, like `HumanDuration` in k8s.io/apimachinery/pkg/util/duration.
-pub(crate) fn human(seconds: i64) -> String {
+pub(crate) fn human_duration(seconds: i64) -> String {
     let pair = |large: i64, large_unit: &str, small: i64, small_unit: &str| match small {
         0 => format!("{large}{large_unit}"),
         small => format!("{large}{large_unit}{small}{small_unit}"),
@@ -98,10 +98,10 @@ pub(crate) fn containers(spec: Option<&PodSpec>) -> (String, String) {
 }
 
 /// Joins the first `max` items and counts the rest: `a,b,c + 2 more...`.
-pub(crate) fn first(items: &[String], most: usize) -> String {
-    let mut text = items.iter().take(most).cloned().collect::<Vec<_>>().join(",");
-    if items.len() > most {
-        let _ = write!(text, " + {} more...", items.len() - most);
+pub(crate) fn join_truncated(items: &[String], max: usize) -> String {
+    let mut text = items.iter().take(max).cloned().collect::<Vec<_>>().join(",");
+    if items.len() > max {
+        let _ = write!(text, " + {} more...", items.len() - max);
     }
     or_none(text)
 }
@@ -109,7 +109,7 @@ pub(crate) fn first(items: &[String], most: usize) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn durations_are_as_kubectl_shows_them() {
+    fn durations_are_formatted_like_kubectl() {
         let cases = [
             (-5, "<invalid>"),
             (-1, "0s"),
@@ -131,7 +131,7 @@ mod tests {
             (252_288_000, "8y"),
         ];
         for (seconds, text) in cases {
-            assert_eq!(super::human(seconds), text);
+            assert_eq!(super::human_duration(seconds), text);
         }
     }
 }

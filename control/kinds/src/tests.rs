@@ -13,11 +13,11 @@ use std::net::IpAddr;
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::{AnyKind, Claims, Deletion, KINDS, Operation, Range, Warnings, WriteContext};
+use crate::{AnyKind, Cidr, Claims, Deletion, KINDS, Operation, Warnings, WriteContext};
 
-struct Free;
+struct FakeClaims;
 
-impl Claims for Free {
+impl Claims for FakeClaims {
     fn is_free(&self, claim: &str) -> bool {
         claim != "clusterip/10.43.1.1"
     }
@@ -26,7 +26,7 @@ impl Claims for Free {
         0
     }
 
-    fn service_ranges(&self) -> Vec<Range> {
+    fn service_ranges(&self) -> Vec<Cidr> {
         vec![(IpAddr::from([10, 43, 0, 0]), 16)]
     }
 
@@ -41,7 +41,11 @@ fn kind(name: &str) -> &'static dyn AnyKind {
 
 fn process(name: &str, new: Value, operation: Operation<'_>) -> Result<Value, Status> {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-    kind(name).process(new, operation, &WriteContext { now, claims: &Free, user: None, warnings: &Warnings::default() })
+    kind(name).process(
+        new,
+        operation,
+        &WriteContext { now, claims: &FakeClaims, user: None, warnings: &Warnings::default() },
+    )
 }
 
 fn create(name: &str, new: Value) -> Value {
@@ -65,7 +69,7 @@ fn deployment() -> Value {
 }
 
 #[test]
-fn every_kind_is_declared_whole() {
+fn every_kind_fills_its_columns_and_fields() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
     for kind in KINDS {
         let names = kind.stored();
@@ -78,8 +82,8 @@ fn every_kind_is_declared_whole() {
 }
 
 #[test]
-fn what_a_deletion_is_answered_with_is_declared() {
-    let shown = KINDS.iter().filter(|kind| kind.shows_deleted()).map(|kind| kind.names().plural);
+fn kinds_declare_delete_response_and_orphaning() {
+    let shown = KINDS.iter().filter(|kind| kind.returns_deleted_object()).map(|kind| kind.names().plural);
     let orphaning = KINDS.iter().filter(|kind| kind.orphans_dependents()).map(|kind| kind.names().plural);
     let mut shown: Vec<&str> = shown.collect();
     shown.sort_unstable();
@@ -89,7 +93,7 @@ fn what_a_deletion_is_answered_with_is_declared() {
 }
 
 #[test]
-fn a_pod_gets_the_defaults_that_clients_expect() {
+fn pod_defaults_are_applied() {
     expect_test::expect![[r#"
         {
           "apiVersion": "v1",
@@ -126,7 +130,7 @@ fn a_pod_gets_the_defaults_that_clients_expect() {
 }
 
 #[test]
-fn processing_again_changes_nothing() {
+fn processing_is_idempotent() {
     let objects = [
         ("Pod", pod()),
         ("Deployment", deployment()),
@@ -144,7 +148,7 @@ fn processing_again_changes_nothing() {
 }
 
 #[test]
-fn mistakes_are_told_with_their_field() {
+fn validation_errors_include_field_paths() {
     let mut lines = Vec::new();
     let mut check = |name: &str, object: Value| lines.push(message(process(name, object, Operation::Create)));
     check("Pod", json!({"metadata": {"name": "A_b"}, "spec": {"containers": []}}));
@@ -178,7 +182,7 @@ fn mistakes_are_told_with_their_field() {
 }
 
 #[test]
-fn paths_of_a_pod_stay_in_its_volumes() {
+fn volume_paths_cannot_escape_the_volume() {
     let mounts = json!([
         {"name": "v", "mountPath": "/a", "subPath": "../.."},
         {"name": "v", "mountPath": "/b", "subPath": "/etc"},
@@ -218,21 +222,21 @@ fn paths_of_a_pod_stay_in_its_volumes() {
 }
 
 #[test]
-fn addresses_of_services_come_from_their_range() {
+fn cluster_ip_must_be_in_service_range() {
     let service = |ip: &str| json!({"metadata": {"name": "a"}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
     assert_eq!(
         message(process("Service", service("1.2.3.4"), Operation::Create)),
         "Service \"a\" is invalid: spec.clusterIPs: Invalid value: [\"1.2.3.4\"]: failed to allocate IP 1.2.3.4: the provided IP (1.2.3.4) is not in the valid range. The range of valid IPs is 10.43.0.0/16"
     );
-    for (ip, fine) in
+    for (ip, valid) in
         [("10.43.0.0", false), ("10.43.255.255", false), ("10.44.0.1", false), ("10.43.0.1", true), ("None", true)]
     {
-        assert_eq!(process("Service", service(ip), Operation::Create).is_ok(), fine, "{ip}");
+        assert_eq!(process("Service", service(ip), Operation::Create).is_ok(), valid, "{ip}");
     }
 }
 
 #[test]
-fn a_service_gets_an_address_and_ports_that_nobody_has() {
+fn service_is_allocated_free_cluster_ip_and_node_ports() {
     let service =
         create("Service", json!({"metadata": {"name": "a"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}}));
     assert_eq!(service["spec"]["clusterIP"], "10.43.1.2");
@@ -252,7 +256,7 @@ fn a_service_gets_an_address_and_ports_that_nobody_has() {
 }
 
 #[test]
-fn the_generation_counts_changes_of_the_spec_alone() {
+fn generation_increments_only_on_spec_changes() {
     let old = create("Deployment", deployment());
     let mut labelled = old.clone();
     labelled["metadata"]["labels"] = json!({"a": "b"});
@@ -271,7 +275,7 @@ fn the_generation_counts_changes_of_the_spec_alone() {
 }
 
 #[test]
-fn what_must_not_change_does_not() {
+fn changes_to_immutable_fields_are_rejected() {
     let old = create("Pod", pod());
     let change = |path: &str, value: Value| {
         let mut new = old.clone();
@@ -292,7 +296,7 @@ fn what_must_not_change_does_not() {
 }
 
 #[test]
-fn a_finalizer_that_is_there_hinders_no_change() {
+fn existing_invalid_finalizer_does_not_block_updates() {
     let mut old = create("ConfigMap", json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}}));
     old["metadata"]["finalizers"] = json!(["mine", "example.com/a"]);
     let change = |finalizers: Value| {
@@ -305,7 +309,7 @@ fn a_finalizer_that_is_there_hinders_no_change() {
 }
 
 #[test]
-fn what_kubernetes_does_not_keep_is_not_kept() {
+fn fields_dropped_upstream_are_dropped() {
     let secret = json!({"name": "s", "namespace": "other", "kind": "Secret"});
     let account = create("ServiceAccount", json!({"metadata": {"name": "a"}, "secrets": [secret]}));
     assert_eq!(account["secrets"], json!([{"name": "s"}]));
@@ -315,7 +319,7 @@ fn what_kubernetes_does_not_keep_is_not_kept() {
 }
 
 #[test]
-fn pods_are_given_time_to_end_only_where_they_run() {
+fn only_scheduled_unfinished_pods_are_deleted_gracefully() {
     let kind = kind("Pod");
     let mut pod = create("Pod", pod());
     assert_eq!(kind.deletion(&pod, None), Deletion::Immediate);
@@ -328,7 +332,7 @@ fn pods_are_given_time_to_end_only_where_they_run() {
 }
 
 #[test]
-fn the_status_column_says_what_is_going_on() {
+fn pod_status_column_reflects_container_state() {
     let now = "2026-01-01T00:10:00Z".parse().expect("a time");
     let show = |status: Value, deleted: bool| {
         let mut pod = create("Pod", pod());
@@ -374,7 +378,7 @@ fn the_status_column_says_what_is_going_on() {
 }
 
 #[test]
-fn cells_tell_what_only_some_objects_have() {
+fn cells_show_optional_fields() {
     let now = "2026-01-01T00:10:00Z".parse().expect("a time");
     let row = |name: &str, object: Value| {
         let cells = kind(name).row(object.to_string().as_bytes(), now).expect("a row").cells;

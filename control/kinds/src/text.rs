@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::meta::label_problems;
 
 /// Maximum length of a CSI or DRA driver name.
-const DRIVER: usize = 63;
+const MAX_DRIVER_NAME_LENGTH: usize = 63;
 /// Error message for a change to an immutable field.
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 
@@ -33,14 +33,14 @@ pub(crate) fn dns_label(text: &str, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates a qualified name, such as a label key.
-pub(crate) fn key(text: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn qualified_name(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label::key_problems(text) {
         errs.invalid(path, text, why);
     }
 }
 
 /// Validates a label value.
-pub(crate) fn value(text: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn label_value(text: &str, path: &str, errs: &mut FieldErrors) {
     for why in label::value_problems(text) {
         errs.invalid(path, text, why);
     }
@@ -54,12 +54,12 @@ pub(crate) fn required(text: &str, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates a CSI or DRA driver name.
-pub(crate) fn driver(name: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn driver_name(name: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         errs.required(path, "");
     }
-    if name.len() > DRIVER {
-        errs.push(path, Problem::TooLong(DRIVER));
+    if name.len() > MAX_DRIVER_NAME_LENGTH {
+        errs.push(path, Problem::TooLong(MAX_DRIVER_NAME_LENGTH));
     }
     for why in label::subdomain_problems(&name.to_lowercase()) {
         errs.invalid(path, name, why);
@@ -67,14 +67,14 @@ pub(crate) fn driver(name: &str, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates an enum value, if it is set.
-pub(crate) fn one_of(word: Option<&str>, words: &[&str], path: &str, errs: &mut FieldErrors) {
-    if let Some(word) = word.filter(|word| !words.contains(word)) {
-        errs.not_supported(path, word, words);
+pub(crate) fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+    if let Some(value) = value.filter(|value| !supported.contains(value)) {
+        errs.not_supported(path, value, supported);
     }
 }
 
 /// Validates that a path has no `..` segments.
-pub(crate) fn no_climbing(text: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn no_backsteps(text: &str, path: &str, errs: &mut FieldErrors) {
     if text.split('/').any(|part| part == "..") {
         errs.invalid(path, text, "must not contain '..'");
     }

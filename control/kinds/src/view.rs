@@ -47,7 +47,7 @@ pub(crate) trait View: Sync + 'static {
     /// Converts to the storage version.
     fn to_hub(view: Self::Object) -> Result<<Self::Hub as Kind>::Object, Status>;
     /// Converts from the storage version.
-    fn of_hub(hub: <Self::Hub as Kind>::Object) -> Result<Self::Object, Status>;
+    fn from_hub(hub: <Self::Hub as Kind>::Object) -> Result<Self::Object, Status>;
 }
 
 /// Adapts a typed `View` to `AnyKind`.
@@ -77,7 +77,7 @@ impl<V: View> AnyKind for Viewed<V> {
 
     fn to_served(&self, object: Value) -> Result<Value, Status> {
         let hub = <V::Hub as Kind>::Object::from_value(object).map_err(Status::internal)?;
-        V::of_hub(hub)?.to_value().map_err(Status::internal)
+        V::from_hub(hub)?.to_value().map_err(Status::internal)
     }
 
     fn scope(&self) -> Scope {
@@ -112,7 +112,9 @@ impl<V: View> AnyKind for Viewed<V> {
         let old = match operation {
             Operation::Create => None,
             Operation::Update { old } => Some(old),
-            Operation::UpdateStatus { .. } | Operation::UpdatePart { .. } => return V::HUB.process(new, operation, cx),
+            Operation::UpdateStatus { .. } | Operation::UpdateSubresource { .. } => {
+                return V::HUB.process(new, operation, cx);
+            }
         };
         let typed = |value: &Value| Erased::<V::Hub>::typed(value.clone());
         let (object, old) = (typed(&new)?, old.map(typed).transpose()?);
@@ -136,8 +138,8 @@ impl<V: View> AnyKind for Viewed<V> {
         V::HUB.orphan_warning()
     }
 
-    fn shows_deleted(&self) -> bool {
-        V::HUB.shows_deleted()
+    fn returns_deleted_object(&self) -> bool {
+        V::HUB.returns_deleted_object()
     }
 
     fn deletion(&self, object: &Value, grace: Option<i64>) -> Deletion {
@@ -148,15 +150,16 @@ impl<V: View> AnyKind for Viewed<V> {
         V::HUB.mark_deleted(object);
     }
 
-    fn held(&self, object: &Value) -> bool {
-        V::HUB.held(object)
+    fn blocks_deletion(&self, object: &Value) -> bool {
+        V::HUB.blocks_deletion(object)
     }
 
     fn fields(&self, object: &Value) -> Vec<(&'static str, String)> {
-        let of_hub = V::HUB.fields(object);
-        let Some(own) = V::FIELDS else { return of_hub };
-        let value = |name| of_hub.iter().find(|(hub, _)| *hub == V::hub_field(name)).map(|(_, value)| value.clone());
-        own.iter().map(|name| (*name, value(name).unwrap_or_default())).collect()
+        let hub_fields = V::HUB.fields(object);
+        let Some(view_fields) = V::FIELDS else { return hub_fields };
+        let value =
+            |name| hub_fields.iter().find(|(hub, _)| *hub == V::hub_field(name)).map(|(_, value)| value.clone());
+        view_fields.iter().map(|name| (*name, value(name).unwrap_or_default())).collect()
     }
 
     fn field_names(&self) -> &'static [&'static str] {

@@ -9,7 +9,7 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::{at, plain};
+use crate::kind::{selector_value, value_at};
 use crate::table::{NAME, age, column, number};
 use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteContext};
 
@@ -29,7 +29,7 @@ const fn names(group: &'static str, kind: &'static str, plural: &'static str, si
 }
 
 /// Declares a kind that supports only `create`.
-const fn order(names: &'static Names, scope: Scope) -> VirtualKind {
+const fn create_only(names: &'static Names, scope: Scope) -> VirtualKind {
     VirtualKind {
         names,
         scope,
@@ -44,7 +44,7 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
 pub(crate) static BINDINGS: VirtualKind =
-    order(&const { names("", "Binding", "bindings", "binding") }, Scope::Namespaced);
+    create_only(&const { names("", "Binding", "bindings", "binding") }, Scope::Namespaced);
 
 pub(crate) static COMPONENT_STATUSES: VirtualKind = VirtualKind {
     names: &Names { short: &["cs"], ..names("", "ComponentStatus", "componentstatuses", "componentstatus") },
@@ -56,24 +56,24 @@ pub(crate) static COMPONENT_STATUSES: VirtualKind = VirtualKind {
 };
 
 pub(crate) static TOKEN_REVIEWS: VirtualKind =
-    order(&const { names(AUTHENTICATION, "TokenReview", "tokenreviews", "tokenreview") }, Scope::Cluster);
-pub(crate) static SELF_SUBJECT_REVIEWS: VirtualKind = order(
+    create_only(&const { names(AUTHENTICATION, "TokenReview", "tokenreviews", "tokenreview") }, Scope::Cluster);
+pub(crate) static SELF_SUBJECT_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHENTICATION, "SelfSubjectReview", "selfsubjectreviews", "selfsubjectreview") },
     Scope::Cluster,
 );
-pub(crate) static SUBJECT_ACCESS_REVIEWS: VirtualKind = order(
+pub(crate) static SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SubjectAccessReview", "subjectaccessreviews", "subjectaccessreview") },
     Scope::Cluster,
 );
-pub(crate) static SELF_SUBJECT_ACCESS_REVIEWS: VirtualKind = order(
+pub(crate) static SELF_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SelfSubjectAccessReview", "selfsubjectaccessreviews", "selfsubjectaccessreview") },
     Scope::Cluster,
 );
-pub(crate) static SELF_SUBJECT_RULES_REVIEWS: VirtualKind = order(
+pub(crate) static SELF_SUBJECT_RULES_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "SelfSubjectRulesReview", "selfsubjectrulesreviews", "selfsubjectrulesreview") },
     Scope::Cluster,
 );
-pub(crate) static LOCAL_SUBJECT_ACCESS_REVIEWS: VirtualKind = order(
+pub(crate) static LOCAL_SUBJECT_ACCESS_REVIEWS: VirtualKind = create_only(
     &const { names(AUTHORIZATION, "LocalSubjectAccessReview", "localsubjectaccessreviews", "localsubjectaccessreview") },
     Scope::Namespaced,
 );
@@ -89,7 +89,7 @@ pub static SCALE: VirtualKind = VirtualKind {
 };
 
 fn scale_cells(scale: &Value, now: Timestamp) -> Vec<Value> {
-    let count = |path: &str| json!(at(scale, path).as_i64().unwrap_or(0));
+    let count = |path: &str| json!(value_at(scale, path).as_i64().unwrap_or(0));
     let since = scale["metadata"]["creationTimestamp"].as_str().and_then(|time| time.parse().ok()).map(Time);
     let name = scale["metadata"]["name"].clone();
     vec![name, count("spec.replicas"), count("status.replicas"), age(since.as_ref(), now).into()]
@@ -98,34 +98,35 @@ fn scale_cells(scale: &Value, now: Timestamp) -> Vec<Value> {
 const METRICS: &str = "metrics.k8s.io";
 
 /// Returns the names of a metrics.k8s.io kind, whose resource is named after the measured resource.
-const fn measured(kind: &'static str, plural: &'static str) -> Names {
+const fn metrics_names(kind: &'static str, plural: &'static str) -> Names {
     Names { version: "v1beta1", ..names(METRICS, kind, plural, "") }
 }
 
 pub(crate) static NODE_METRICS: VirtualKind = VirtualKind {
-    names: &measured("NodeMetrics", "nodes"),
+    names: &metrics_names("NodeMetrics", "nodes"),
     scope: Scope::Cluster,
     verbs: &["get", "list"],
-    columns: USAGE,
+    columns: USAGE_COLUMNS,
     cells: |object, _| usage_cells(object, std::slice::from_ref(object)),
     deprecation: None,
 };
 
 pub(crate) static POD_METRICS: VirtualKind = VirtualKind {
-    names: &measured("PodMetrics", "pods"),
+    names: &metrics_names("PodMetrics", "pods"),
     scope: Scope::Namespaced,
     verbs: &["get", "list"],
-    columns: USAGE,
+    columns: USAGE_COLUMNS,
     cells: |object, _| usage_cells(object, object["containers"].as_array().map(Vec::as_slice).unwrap_or_default()),
     deprecation: None,
 };
 
 /// The same columns as metrics-server.
-const USAGE: &[ColumnHead] = &[NAME, column("cpu"), column("memory"), column("Window")];
+const USAGE_COLUMNS: &[ColumnHead] = &[NAME, column("cpu"), column("memory"), column("Window")];
 
-fn usage_cells(object: &Value, users: &[Value]) -> Vec<Value> {
+fn usage_cells(object: &Value, consumers: &[Value]) -> Vec<Value> {
     let sum = |resource: &str| {
-        let amounts = users.iter().filter_map(|own| own["usage"][resource].as_str()?.parse::<Quantity>().ok());
+        let amounts =
+            consumers.iter().filter_map(|consumer| consumer["usage"][resource].as_str()?.parse::<Quantity>().ok());
         amounts.reduce(|sum, amount| sum + amount).map_or_else(|| "0".to_owned(), |sum| sum.to_string())
     };
     vec![object["metadata"]["name"].clone(), sum("cpu").into(), sum("memory").into(), object["window"].clone()]
@@ -140,7 +141,7 @@ fn component_status(object: &Value, _now: Timestamp) -> Vec<Value> {
         Some("False") => "Unhealthy",
         _ => "Unknown",
     };
-    let text = |field: &str| plain(at(healthy, field)).into();
+    let text = |field: &str| selector_value(value_at(healthy, field)).into();
     vec![object["metadata"]["name"].clone(), json!(status), text("message"), text("error")]
 }
 
@@ -192,7 +193,7 @@ impl AnyKind for VirtualKind {
 
     fn mark_deleted(&self, _object: &mut Value) {}
 
-    fn held(&self, _object: &Value) -> bool {
+    fn blocks_deletion(&self, _object: &Value) -> bool {
         false
     }
 

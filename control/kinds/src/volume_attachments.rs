@@ -12,7 +12,7 @@ use crate::table::{NAME, age, boolean, column};
 use crate::{ColumnHead, Subresource, WriteContext, text};
 
 /// Maximum length of an attach or detach error message, in bytes.
-const LONGEST_ERROR: usize = 1024;
+const MAX_ERROR_MESSAGE_LENGTH: usize = 1024;
 
 pub(crate) struct VolumeAttachments;
 
@@ -31,7 +31,7 @@ impl Kind for VolumeAttachments {
     const UNCONDITIONAL_UPDATE: bool = false;
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         ColumnHead { title: "Attacher", kind: "string", format: "name", wide: false },
@@ -73,7 +73,7 @@ impl Kind for VolumeAttachments {
 
     fn validate(attachment: &VolumeAttachment, old: Option<&VolumeAttachment>, errs: &mut FieldErrors) {
         let spec = &attachment.spec;
-        text::driver(&spec.attacher, "spec.attacher", errs);
+        text::driver_name(&spec.attacher, "spec.attacher", errs);
         match (&spec.source.inline_volume_spec, spec.source.persistent_volume_name.as_deref()) {
             (None, None) => {
                 errs.required("spec.source", "must specify exactly one of inlineVolumeSpec and persistentVolumeName");
@@ -104,8 +104,8 @@ impl Kind for VolumeAttachments {
         }
         for (field, error) in [("attachError", &status.attach_error), ("detachError", &status.detach_error)] {
             let length = error.as_ref().and_then(|error| error.message.as_ref()).map_or(0, String::len);
-            if length > LONGEST_ERROR {
-                errs.push(format!("status.{field}.message"), Problem::TooLong(LONGEST_ERROR));
+            if length > MAX_ERROR_MESSAGE_LENGTH {
+                errs.push(format!("status.{field}.message"), Problem::TooLong(MAX_ERROR_MESSAGE_LENGTH));
             }
         }
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::ColumnHead;
 use crate::kind::Kind;
-use crate::storage_classes::parameters;
+use crate::storage_classes::validate_parameters;
 use crate::table::{NAME, age, column};
 
 pub(crate) struct VolumeAttributesClasses;
@@ -26,7 +26,7 @@ impl Kind for VolumeAttributesClasses {
         categories: &[],
     };
     const SCOPE: Scope = Scope::Cluster;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("DriverName"), column("Age")];
 
     fn cells(class: &VolumeAttributesClass, now: Timestamp) -> Vec<Value> {
@@ -49,7 +49,7 @@ impl Kind for VolumeAttributesClasses {
         if class.parameters.as_ref().is_none_or(std::collections::BTreeMap::is_empty) {
             errs.required("parameters", "must contain at least one key/value pair");
         }
-        parameters(class.parameters.as_ref(), errs);
+        validate_parameters(class.parameters.as_ref(), errs);
         let Some(old) = old else { return };
         if class.driver_name != old.driver_name {
             errs.forbidden("driverName", "updates to driverName are forbidden.");

@@ -74,17 +74,17 @@ impl Default for Profile {
 
 impl Profile {
     /// Whether a plugin is enabled.
-    pub(crate) fn has(&self, plugin: &str) -> bool {
-        !self.disabled.iter().any(|own| own == plugin)
+    pub(crate) fn is_enabled(&self, plugin: &str) -> bool {
+        !self.disabled.iter().any(|name| name == plugin)
     }
 
     /// The weight of each plugin's score, in the order of [`PLUGINS`].
     pub(crate) fn weights(&self) -> Vec<i64> {
-        let of = |plugin: &str, default: i64| {
-            let own = self.weights.iter().find(|(name, _)| name == plugin).map(|(_, weight)| *weight);
-            if self.has(plugin) { own.unwrap_or(default) } else { 0 }
+        let weight_of = |plugin: &str, default: i64| {
+            let configured = self.weights.iter().find(|(name, _)| name == plugin).map(|(_, weight)| *weight);
+            if self.is_enabled(plugin) { configured.unwrap_or(default) } else { 0 }
         };
-        PLUGINS.iter().map(|(plugin, weight)| of(plugin.name(), *weight)).collect()
+        PLUGINS.iter().map(|(plugin, weight)| weight_of(plugin.name(), *weight)).collect()
     }
 }
 
@@ -98,11 +98,11 @@ pub struct AddedAffinity {
 impl AddedAffinity {
     /// Converts the API type.
     #[must_use]
-    pub fn of(affinity: &core::NodeAffinity) -> Self {
+    pub fn from_api(affinity: &core::NodeAffinity) -> Self {
         let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
         Self {
-            required: affinity.required_during_scheduling_ignored_during_execution.as_ref().map(NodeSelector::of),
-            preferred: preferred.map(|term| (i64::from(term.weight), NodeTerm::of(&term.preference))).collect(),
+            required: affinity.required_during_scheduling_ignored_during_execution.as_ref().map(NodeSelector::from_api),
+            preferred: preferred.map(|term| (i64::from(term.weight), NodeTerm::from_api(&term.preference))).collect(),
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::plugins::PLUGINS;
 const TYPE: [(&str, &str); 2] =
     [("apiVersion", "kubescheduler.config.k8s.io/v1"), ("kind", "KubeSchedulerConfiguration")];
 /// Ignored fields: they configure a standalone scheduler process.
-const OF_THE_PROCESS: [&str; 6] = [
+const IGNORED_FIELDS: [&str; 6] = [
     "clientConnection",
     "delayCacheUntilActive",
     "enableContentionProfiling",
@@ -35,22 +35,22 @@ const PERCENT: RangeInclusive<i64> = 0..=100;
 ///
 /// Lists each invalid field, or the first unknown one.
 pub fn profiles(text: &[u8]) -> Result<Vec<Profile>, DecodeError> {
-    let (value, findings) = codec::yaml(text)?;
-    if !findings.is_empty() {
-        return Err(DecodeError(findings.strict_message()));
+    let (value, strict_errors) = codec::yaml(text)?;
+    if !strict_errors.is_empty() {
+        return Err(DecodeError(strict_errors.strict_message()));
     }
     let mut fields = value.as_object().cloned().unwrap_or_default();
-    for (field, wanted) in TYPE {
-        if fields.shift_remove(field).is_none_or(|given| given != wanted) {
-            return Err(DecodeError(format!("{field} must be {wanted}")));
+    for (field, expected) in TYPE {
+        if fields.shift_remove(field).is_none_or(|given| given != expected) {
+            return Err(DecodeError(format!("{field} must be {expected}")));
         }
     }
-    fields.retain(|field, _| !OF_THE_PROCESS.contains(&field.as_str()));
+    fields.retain(|field, _| !IGNORED_FIELDS.contains(&field.as_str()));
     let file: File = serde_json::from_value(fields.into()).map_err(|error| DecodeError(error.to_string()))?;
     let mut errs = FieldErrors::default();
     let profiles = file.into_profiles(&mut errs);
-    let wrong: Vec<String> = errs.0.iter().map(ToString::to_string).collect();
-    if wrong.is_empty() { Ok(profiles) } else { Err(DecodeError(wrong.join("; "))) }
+    let messages: Vec<String> = errs.0.iter().map(ToString::to_string).collect();
+    if messages.is_empty() { Ok(profiles) } else { Err(DecodeError(messages.join("; "))) }
 }
 
 #[derive(Default, Deserialize)]
@@ -63,7 +63,7 @@ struct File {
 impl File {
     fn into_profiles(mut self, errs: &mut FieldErrors) -> Vec<Profile> {
         let percentage_of_nodes = self.percentage_of_nodes_to_score;
-        within("percentageOfNodesToScore", percentage_of_nodes.unwrap_or(0).into(), PERCENT, errs);
+        check_range("percentageOfNodesToScore", percentage_of_nodes.unwrap_or(0).into(), PERCENT, errs);
         if self.profiles.is_empty() {
             self.profiles.push(Entry::default());
         }
@@ -97,7 +97,7 @@ impl Entry {
             profile.name = self.scheduler_name;
         }
         if let Some(percentage) = self.percentage_of_nodes_to_score {
-            within(format!("{path}.percentageOfNodesToScore"), percentage.into(), PERCENT, errs);
+            check_range(format!("{path}.percentageOfNodesToScore"), percentage.into(), PERCENT, errs);
             profile.percentage_of_nodes = Some(percentage);
         }
         self.plugins.apply(profile, &format!("{path}.plugins"), errs);
@@ -124,12 +124,12 @@ impl Plugins {
         }
         for name in plugin_names() {
             let scored = self.score.weight(name);
-            if self.multi_point.leaves_out(name) {
+            if self.multi_point.disables(name) {
                 if scored.is_some() {
                     errs.invalid(format!("{path}.score.enabled"), name, "must not be disabled in multiPoint");
                 }
                 profile.disabled.push(name.to_owned());
-            } else if self.score.leaves_out(name) {
+            } else if self.score.disables(name) {
                 profile.weights.push((name.to_owned(), 0));
             } else if let Some(weight) = scored.or(self.multi_point.weight(name)) {
                 profile.weights.push((name.to_owned(), weight));
@@ -154,7 +154,7 @@ impl PluginSet {
         let known = plugin_names();
         let known_or_all = [&known[..], &[ALL]].concat();
         for (list, plugins, names) in [("enabled", &self.enabled, known), ("disabled", &self.disabled, known_or_all)] {
-            for (index, plugin) in plugins.iter().enumerate().filter(|(_, own)| !names.contains(&&*own.name)) {
+            for (index, plugin) in plugins.iter().enumerate().filter(|(_, plugin)| !names.contains(&&*plugin.name)) {
                 errs.not_supported(format!("{path}.{list}[{index}].name"), &plugin.name, &names);
             }
         }
@@ -162,11 +162,11 @@ impl PluginSet {
 
     /// Returns the weight of a plugin that this set enables.
     fn weight(&self, plugin: &str) -> Option<i64> {
-        self.enabled.iter().find(|own| own.name == plugin).map(Weighted::weight)
+        self.enabled.iter().find(|entry| entry.name == plugin).map(Weighted::weight)
     }
 
-    fn leaves_out(&self, plugin: &str) -> bool {
-        self.weight(plugin).is_none() && self.disabled.iter().any(|own| own.name == plugin || own.name == ALL)
+    fn disables(&self, plugin: &str) -> bool {
+        self.weight(plugin).is_none() && self.disabled.iter().any(|entry| entry.name == plugin || entry.name == ALL)
     }
 }
 
@@ -205,18 +205,22 @@ impl Arguments {
     fn apply(self, profile: &mut Profile, path: &str, errs: &mut FieldErrors) {
         match self {
             Self::InterPodAffinity { hard_pod_affinity_weight: weight } => {
-                profile.hard_affinity_weight = within(format!("{path}.hardPodAffinityWeight"), weight, PERCENT, errs);
+                profile.hard_affinity_weight =
+                    check_range(format!("{path}.hardPodAffinityWeight"), weight, PERCENT, errs);
             }
             Self::NodeAffinity { added_affinity } => match affinity(&added_affinity) {
                 Ok(affinity) => profile.added_affinity = affinity,
-                Err(why) => errs.unacceptable(format!("{path}.addedAffinity"), why),
+                Err(why) => errs.invalid_omit_value(format!("{path}.addedAffinity"), why),
             },
             Self::NodeResourcesFit { scoring_strategy } => {
                 scoring_strategy.apply(profile, &format!("{path}.scoringStrategy"), errs);
             }
             Self::PodTopologySpread { defaulting_type, default_constraints } => {
                 if default_constraints.is_some_and(|all| !all.is_empty()) {
-                    errs.forbidden(format!("{path}.defaultConstraints"), "must be empty: set topologySpreadConstraints on the pods instead");
+                    errs.forbidden(
+                        format!("{path}.defaultConstraints"),
+                        "must be empty: set topologySpreadConstraints on the pods instead",
+                    );
                 }
                 profile.spread_by_default = defaulting_type == Defaulting::System;
             }
@@ -227,11 +231,11 @@ impl Arguments {
 fn affinity(given: &Value) -> Result<AddedAffinity, String> {
     let read = NodeAffinity::deserialize(given).map_err(|error| error.to_string())?;
     // Deserialization ignores unknown fields, and a misspelled one would match all nodes.
-    let understood = serde_json::to_value(&read).map_err(|error| error.to_string())?;
-    if understood == *given {
-        Ok(AddedAffinity::of(&read))
+    let parsed = serde_json::to_value(&read).map_err(|error| error.to_string())?;
+    if parsed == *given {
+        Ok(AddedAffinity::from_api(&read))
     } else {
-        Err(format!("a field is unknown or missing: parsed as {understood}"))
+        Err(format!("a field is unknown or missing: parsed as {parsed}"))
     }
 }
 
@@ -255,8 +259,11 @@ enum StrategyType {
 impl Strategy {
     fn apply(self, profile: &mut Profile, path: &str, errs: &mut FieldErrors) {
         if !self.resources.is_empty() {
-            let scored = self.resources.iter().enumerate().map(|(index, own)| {
-                (own.name.clone(), within(format!("{path}.resources[{index}].weight"), own.weight(), 1..=100, errs))
+            let scored = self.resources.iter().enumerate().map(|(index, resource)| {
+                (
+                    resource.name.clone(),
+                    check_range(format!("{path}.resources[{index}].weight"), resource.weight(), 1..=100, errs),
+                )
             });
             profile.scored_resources = scored.collect();
         }
@@ -289,18 +296,18 @@ impl Ratio {
             errs.required(path, "must have at least one point");
         }
         if !self.shape.is_sorted_by(|left, right| left.utilization < right.utilization) {
-            errs.unacceptable(path, "utilization must be strictly increasing");
+            errs.invalid_omit_value(path, "utilization must be strictly increasing");
         }
         let points = self.shape.iter().enumerate().map(|(index, point)| {
-            let utilization = within(format!("{path}[{index}].utilization"), point.utilization, PERCENT, errs);
-            (utilization, within(format!("{path}[{index}].score"), point.score, 0..=10, errs))
+            let utilization = check_range(format!("{path}[{index}].utilization"), point.utilization, PERCENT, errs);
+            (utilization, check_range(format!("{path}[{index}].score"), point.score, 0..=10, errs))
         });
         Scoring::RequestedToCapacityRatio(points.collect())
     }
 }
 
 /// Returns `value`, adding an error to `errs` if it is out of range.
-fn within(path: impl Into<String>, value: i64, range: RangeInclusive<i64>, errs: &mut FieldErrors) -> i64 {
+fn check_range(path: impl Into<String>, value: i64, range: RangeInclusive<i64>, errs: &mut FieldErrors) -> i64 {
     if !range.contains(&value) {
         errs.invalid(path, value, format!("must be from {} to {}", range.start(), range.end()));
     }

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use corten_base::Timestamp;
 use corten_client::Key;
 
-use crate::cache::{Cache, Dropped};
+use crate::cache::{Cache, DroppedNomination};
 use crate::config::{DEFAULT_SCHEDULER, Profile};
-use crate::decisions::{Decisions, Findings, Record};
-use crate::framework::Change;
-use crate::model::{Alike, NodeFacts, PodInfo, Wants};
-use crate::plugins::{ClaimPlan, plan_claims, waiting};
-use crate::preempt::{NoRoom, make_room};
+use crate::decisions::{Decisions, NodeResults, Record};
+use crate::framework::ClusterEvent;
+use crate::model::{NodeAttributes, PodInfo, SchedulingSpec, SpecInterner};
+use crate::plugins::{ClaimPlan, claim_names, plan_claims};
+use crate::preempt::{PreemptionError, select_candidate};
 use crate::queue::{Entry, Queue};
-use crate::schedule::{Chosen, Unfit, cycle, schedule};
+use crate::schedule::{FitError, ScheduleResult, cycle, schedule};
 
 /// The cache, the queue, and in-flight bindings and preemptions.
 pub(crate) struct Core {
     pub(crate) cache: Cache,
     pub(crate) queue: Queue,
-    alike: Alike,
+    interner: SpecInterner,
     profiles: Vec<Arc<Profile>>,
     decisions: Decisions,
     /// Index of the node at which the next search starts.
@@ -37,20 +37,20 @@ struct Preemption {
     uid: String,
     victims: Vec<Arc<PodInfo>>,
     /// Whether deletion of all victims has been requested.
-    told: bool,
+    deletion_requested: bool,
 }
 
 impl Preemption {
     /// Whether the cache shows all victims as terminating or gone. Until then, no further victims may be selected.
     fn is_over(&self, cache: &Cache) -> bool {
-        self.told && !self.victims.iter().any(|victim| cache.is_staying(victim))
+        self.deletion_requested && !self.victims.iter().any(|victim| cache.is_active(victim))
     }
 }
 
 /// The outcome of a scheduling cycle.
 pub(crate) enum Step {
     Bind(Placement),
-    Reject(Rejected),
+    Reject(UnschedulablePod),
 }
 
 /// A pod and its selected node.
@@ -64,7 +64,7 @@ pub(crate) struct Placement {
 
 /// An unschedulable pod and the result of preemption.
 #[derive(Debug)]
-pub(crate) struct Rejected {
+pub(crate) struct UnschedulablePod {
     pub(crate) pod: Arc<PodInfo>,
     pub(crate) scheduler: String,
     pub(crate) message: String,
@@ -90,7 +90,7 @@ impl Core {
         Self {
             cache,
             queue,
-            alike: Alike::default(),
+            interner: SpecInterner::default(),
             profiles,
             decisions,
             start: 0,
@@ -101,19 +101,19 @@ impl Core {
 
     /// Sets the node index at which the next search starts.
     #[cfg(test)]
-    pub(crate) fn begin_at(&mut self, start: usize) {
+    pub(crate) fn set_start_index(&mut self, start: usize) {
         self.start = start;
     }
 
     /// The profile that serves a pod.
-    fn profile(&self, wants: &Wants) -> Option<&Arc<Profile>> {
-        let name = if wants.scheduler.is_empty() { DEFAULT_SCHEDULER } else { wants.scheduler.as_str() };
+    fn profile(&self, spec: &SchedulingSpec) -> Option<&Arc<Profile>> {
+        let name = if spec.scheduler.is_empty() { DEFAULT_SCHEDULER } else { spec.scheduler.as_str() };
         self.profiles.iter().find(|profile| profile.name == name)
     }
 
     /// Whether this scheduler is responsible for scheduling the pod.
-    pub(crate) fn serves(&self, pod: &PodInfo) -> bool {
-        pod.node.is_empty() && !pod.deleting && pod.wants.as_ref().is_some_and(|wants| self.profile(wants).is_some())
+    pub(crate) fn is_responsible_for(&self, pod: &PodInfo) -> bool {
+        pod.node.is_empty() && !pod.deleting && pod.spec.as_ref().is_some_and(|spec| self.profile(spec).is_some())
     }
 
     /// Updates a pod; `None` if it was deleted or has terminated.
@@ -123,17 +123,17 @@ impl Core {
             self.binding.remove(key);
             self.preempting.remove(key);
             let dropped = self.cache.nominated.remove(key);
-            self.dropped(dropped, "", now);
-            if let Some(gone) = self.cache.remove_pod(key) {
-                self.queue.changed(&Change::PodGone(&gone), &self.cache, now);
+            self.dropped_nomination(dropped, "", now);
+            if let Some(removed) = self.cache.remove_pod(key) {
+                self.queue.on_event(&ClusterEvent::PodRemoved(&removed), &self.cache, now);
                 self.end_preemptions(now);
             }
             return;
         };
-        self.alike.share(&mut pod);
+        self.interner.intern(&mut pod);
         let pod = Arc::new(pod);
         if !pod.node.is_empty() {
-            self.set_placed(&pod, now);
+            self.set_assigned(&pod, now);
             return;
         }
         if self.cache.is_assumed(&pod) {
@@ -141,38 +141,38 @@ impl Core {
         }
         // The cache may still hold a previous pod with this name.
         self.cache.remove_pod(key);
-        if !self.serves(&pod) {
+        if !self.is_responsible_for(&pod) {
             self.queue.remove(key);
             let dropped = self.cache.nominated.remove(key);
-            self.dropped(dropped, "", now);
+            self.dropped_nomination(dropped, "", now);
             return;
         }
         // Adopt a nomination from the status only for a new pod, such as after a restart. Afterwards the cache is more
         // current than the status.
-        if !pod.nominated.is_empty() && !self.queue.knows(key) {
+        if !pod.nominated.is_empty() && !self.queue.contains(key) {
             let dropped = self.cache.nominated.set(&pod, &pod.nominated);
-            self.dropped(dropped, "", now);
+            self.dropped_nomination(dropped, "", now);
         }
         self.cache.nominated.update(&pod);
         self.queue.set(&pod, now);
     }
 
-    fn set_placed(&mut self, pod: &Arc<PodInfo>, now: Timestamp) {
+    fn set_assigned(&mut self, pod: &Arc<PodInfo>, now: Timestamp) {
         self.queue.remove(&pod.key);
         self.binding.remove(&pod.key);
         self.preempting.remove(&pod.key);
         let dropped = self.cache.nominated.remove(&pod.key);
-        let old = self.cache.place(Arc::clone(pod));
-        self.dropped(dropped, &pod.node, now);
+        let old = self.cache.set_pod(Arc::clone(pod));
+        self.dropped_nomination(dropped, &pod.node, now);
         let Some(old) = old.filter(|old| old.uid == pod.uid) else {
-            self.queue.changed(&Change::PodCame(pod), &self.cache, now);
+            self.queue.on_event(&ClusterEvent::PodAdded(pod), &self.cache, now);
             return;
         };
         if old.labels != pod.labels {
-            self.queue.changed(&Change::PodCame(pod), &self.cache, now);
+            self.queue.on_event(&ClusterEvent::PodAdded(pod), &self.cache, now);
         }
         if old.labels != pod.labels || !old.requests.fit_in(&pod.requests) {
-            self.queue.changed(&Change::PodGone(&old), &self.cache, now);
+            self.queue.on_event(&ClusterEvent::PodRemoved(&old), &self.cache, now);
         }
         if pod.deleting && !old.deleting {
             self.end_preemptions(now);
@@ -183,7 +183,7 @@ impl Core {
     /// is requeued when its victims are gone.
     fn end_preemptions(&mut self, now: Timestamp) {
         let cache = &self.cache;
-        for (key, _) in self.preempting.extract_if(|_, own| own.is_over(cache)) {
+        for (key, _) in self.preempting.extract_if(|_, preemption| preemption.is_over(cache)) {
             if cache.nominated.node_of(&key).is_none() {
                 self.queue.retry(&key, now);
             }
@@ -192,64 +192,64 @@ impl Core {
 
     /// Treats a dropped nomination as the pod leaving that node, unless the pod is now assigned to it
     /// (`assigned_node`).
-    fn dropped(&mut self, dropped: Option<Dropped>, placed: &str, now: Timestamp) {
-        let Some((pod, node)) = dropped.filter(|(_, node)| **node != *placed) else { return };
-        let gone = PodInfo { node: node.to_string(), ..PodInfo::clone(&pod) };
-        self.queue.changed(&Change::PodGone(&gone), &self.cache, now);
+    fn dropped_nomination(&mut self, dropped: Option<DroppedNomination>, assigned_node: &str, now: Timestamp) {
+        let Some((pod, node)) = dropped.filter(|(_, node)| **node != *assigned_node) else { return };
+        let removed = PodInfo { node: node.to_string(), ..PodInfo::clone(&pod) };
+        self.queue.on_event(&ClusterEvent::PodRemoved(&removed), &self.cache, now);
     }
 
     /// Updates a node; `None` if it was deleted.
-    pub(crate) fn set_node(&mut self, name: &str, node: Option<NodeFacts>, now: Timestamp) {
+    pub(crate) fn set_node(&mut self, name: &str, node: Option<NodeAttributes>, now: Timestamp) {
         let Some(new) = node else {
             if let Some(old) = self.cache.remove_node(name) {
-                self.queue.changed(&Change::NodeGone(&old), &self.cache, now);
+                self.queue.on_event(&ClusterEvent::NodeDeleted(&old), &self.cache, now);
             }
             return;
         };
         let old = self.cache.set_node(new);
         let Some(slot) = self.cache.slot(name) else { return };
-        let new = Arc::clone(&self.cache.node(slot).facts);
+        let new = Arc::clone(&self.cache.node(slot).attrs);
         match old {
-            None => self.queue.changed(&Change::NodeCame(&new), &self.cache, now),
-            Some(old) if old.decides_as(&new) => {}
-            Some(old) => self.queue.changed(&Change::NodeChanged { old: &old, new: &new }, &self.cache, now),
+            None => self.queue.on_event(&ClusterEvent::NodeAdded(&new), &self.cache, now),
+            Some(old) if old.filters_same_as(&new) => {}
+            Some(old) => self.queue.on_event(&ClusterEvent::NodeUpdated { old: &old, new: &new }, &self.cache, now),
         }
     }
 
     /// A claim has changed.
     pub(crate) fn claim_changed(&mut self, key: &Key, now: Timestamp) {
-        self.queue.changed(&Change::Claim(key), &self.cache, now);
+        self.queue.on_event(&ClusterEvent::Claim(key), &self.cache, now);
     }
 
     /// Something about volumes, classes or limits of drivers has changed.
     pub(crate) fn storage_changed(&mut self, now: Timestamp) {
-        self.queue.changed(&Change::Storage, &self.cache, now);
+        self.queue.on_event(&ClusterEvent::Storage, &self.cache, now);
     }
 
     /// Labels of a namespace have changed.
     pub(crate) fn namespaces_changed(&mut self, now: Timestamp) {
-        self.queue.changed(&Change::Namespaces, &self.cache, now);
+        self.queue.on_event(&ClusterEvent::Namespaces, &self.cache, now);
     }
 
     /// Runs a scheduling cycle for the next pod. `seed` breaks ties.
     pub(crate) fn next(&mut self, now: Timestamp, seed: usize) -> Option<Step> {
         self.queue.tick(now);
         let entry = self.queue.pop()?;
-        self.cache.settle();
+        self.cache.refresh_order();
         let pod = Arc::clone(&entry.pod);
-        let profile = Arc::clone(self.profile(pod.wants.as_deref()?)?);
+        let profile = Arc::clone(self.profile(pod.spec.as_deref()?)?);
         let decided = cycle(&self.cache, &profile, &pod).map(|cycle| schedule(&cycle, self.start, seed))?;
         match decided {
-            Ok(chosen) => Some(self.chosen(entry, &profile, chosen, now)),
-            Err(unfit) => Some(self.unfit(entry, &profile, *unfit, now, seed)),
+            Ok(scheduled) => Some(self.scheduled(entry, &profile, scheduled, now)),
+            Err(fit_error) => Some(self.fit_error(entry, &profile, *fit_error, now, seed)),
         }
     }
 
-    fn chosen(&mut self, entry: Entry, profile: &Profile, chosen: Chosen, now: Timestamp) -> Step {
+    fn scheduled(&mut self, entry: Entry, profile: &Profile, chosen: ScheduleResult, now: Timestamp) -> Step {
         let pod = Arc::clone(&entry.pod);
-        let Chosen { slot, looked_at, rejections, scores, state } = chosen;
-        self.start = (self.start + looked_at) % self.cache.len().max(1);
-        let node = Arc::clone(&self.cache.node(slot).facts.name);
+        let ScheduleResult { slot, evaluated, rejections, scores, state } = chosen;
+        self.start = (self.start + evaluated) % self.cache.len().max(1);
+        let node = Arc::clone(&self.cache.node(slot).attrs.name);
         let plan = cycle(&self.cache, profile, &pod).map(|cycle| plan_claims(&cycle, &state, self.cache.node(slot)));
         let claims = plan.and_then(Result::ok).unwrap_or_default();
         // Release the tallies shared with the cache, so that it can update them without copying.
@@ -257,79 +257,81 @@ impl Core {
         let message = if claims.is_empty() {
             String::new()
         } else {
-            format!("Waiting for volumes to be bound to claims: {}.", waiting(&claims))
+            format!("Waiting for volumes to be bound to claims: {}.", claim_names(&claims))
         };
         self.decisions.record(Record {
             node: Some(Arc::clone(&node)),
             message,
-            evaluated_nodes: looked_at.max(1),
-            findings: Findings::of_choice(&self.cache, slot, &scores, rejections),
+            evaluated_nodes: evaluated.max(1),
+            results: NodeResults::from_scores(&self.cache, slot, &scores, rejections),
             ..self.decision(&entry, now)
         });
         for claim in &claims {
             if let ClaimPlan::Bind { claim, volume, .. } = claim {
-                self.cache.storage.promise(volume, claim.clone());
+                self.cache.storage.assume_volume(volume, claim.clone());
             }
         }
         let dropped = self.cache.nominated.remove(&pod.key);
-        let assumed = Arc::new(PodInfo { node: node.to_string(), wants: None, ..PodInfo::clone(&pod) });
+        let assumed = Arc::new(PodInfo { node: node.to_string(), spec: None, ..PodInfo::clone(&pod) });
         self.cache.assume(Arc::clone(&assumed));
-        self.queue.changed(&Change::PodCame(&assumed), &self.cache, now);
-        self.dropped(dropped, &node, now);
+        self.queue.on_event(&ClusterEvent::PodAdded(&assumed), &self.cache, now);
+        self.dropped_nomination(dropped, &node, now);
         self.binding.insert(pod.key.clone(), entry);
         Step::Bind(Placement { pod, scheduler: profile.name.clone(), node, claims })
     }
 
-    fn unfit(&mut self, entry: Entry, profile: &Profile, mut unfit: Unfit, now: Timestamp, seed: usize) -> Step {
+    fn fit_error(&mut self, entry: Entry, profile: &Profile, mut unfit: FitError, now: Timestamp, seed: usize) -> Step {
         let pod = Arc::clone(&entry.pod);
         let is_preempting = self.is_preempting(&pod);
-        let room = match cycle(&self.cache, profile, &pod) {
+        let candidate = match cycle(&self.cache, profile, &pod) {
             Some(_) if unfit.nodes > 0 && is_preempting => {
-                Err(NoRoom::NotNow("waiting for the preemption for this pod to be finished"))
+                Err(PreemptionError::NotEligible("waiting for the preemption for this pod to be finished"))
             }
-            Some(cycle) if unfit.nodes > 0 => make_room(&cycle, &unfit, seed),
-            _ => Err(NoRoom::NotNow("")),
+            Some(cycle) if unfit.nodes > 0 => select_candidate(&cycle, &unfit, seed),
+            _ => Err(PreemptionError::NotEligible("")),
         };
         let (mut nomination, mut victims, mut displaced) = (Nomination::Keep, Vec::new(), Vec::new());
-        match room {
-            Ok(room) => {
-                let facts = Arc::clone(&self.cache.node(room.slot).facts);
-                let lesser = self.cache.nominated.on(facts.hash).iter();
-                displaced = lesser.filter(|own| own.priority < pod.priority && own.key != pod.key).cloned().collect();
-                for own in &displaced {
-                    let dropped = self.cache.nominated.remove(&own.key);
-                    self.dropped(dropped, "", now);
-                    self.queue.retry(&own.key, now);
+        match candidate {
+            Ok(candidate) => {
+                let attrs = Arc::clone(&self.cache.node(candidate.slot).attrs);
+                let nominated = self.cache.nominated.pods_on(attrs.hash).iter();
+                displaced =
+                    nominated.filter(|other| other.priority < pod.priority && other.key != pod.key).cloned().collect();
+                for other in &displaced {
+                    let dropped = self.cache.nominated.remove(&other.key);
+                    self.dropped_nomination(dropped, "", now);
+                    self.queue.retry(&other.key, now);
                 }
-                let dropped = self.cache.nominated.set(&pod, &facts.name);
-                self.dropped(dropped, "", now);
-                nomination = Nomination::Set(Arc::clone(&facts.name));
-                victims = room.victims;
+                let dropped = self.cache.nominated.set(&pod, &attrs.name);
+                self.dropped_nomination(dropped, "", now);
+                nomination = Nomination::Set(Arc::clone(&attrs.name));
+                victims = candidate.victims;
                 if !victims.is_empty() {
-                    let preemption = Preemption { uid: pod.uid.clone(), victims: victims.clone(), told: false };
+                    let preemption =
+                        Preemption { uid: pod.uid.clone(), victims: victims.clone(), deletion_requested: false };
                     self.preempting.insert(pod.key.clone(), preemption);
                 }
             }
             Err(why) => {
-                if matches!(why, NoRoom::NoWay(_)) && self.cache.nominated.node_of(&pod.key).is_some() {
+                if matches!(why, PreemptionError::NoCandidate(_)) && self.cache.nominated.node_of(&pod.key).is_some() {
                     let dropped = self.cache.nominated.remove(&pod.key);
-                    self.dropped(dropped, "", now);
+                    self.dropped_nomination(dropped, "", now);
                     nomination = Nomination::Clear;
                 }
                 unfit.preemption = format!("no new claims to deallocate, preemption: {why}");
             }
         }
         let message = unfit.to_string();
-        let objectors = unfit.objectors();
+        let rejecting_plugins = unfit.rejecting_plugins();
         self.decisions.record(Record {
             message: message.clone(),
-            preempts: victims.iter().map(|own| own.key.clone()).collect(),
+            preempts: victims.iter().map(|victim| victim.key.clone()).collect(),
             evaluated_nodes: unfit.rejections.len(),
-            findings: Findings::of_rejections(&self.cache, unfit.rejections),
+            results: NodeResults::from_rejections(&self.cache, unfit.rejections),
             ..self.decision(&entry, now)
         });
-        self.queue.rejected(entry, objectors, now);
-        Step::Reject(Rejected { pod, scheduler: profile.name.clone(), message, nomination, victims, displaced })
+        self.queue.add_unschedulable(entry, rejecting_plugins, now);
+        Step::Reject(UnschedulablePod { pod, scheduler: profile.name.clone(), message, nomination, victims, displaced })
     }
 
     /// Returns a decision record with only the pod and attempt filled in.
@@ -346,14 +348,16 @@ impl Core {
 
     /// Whether the pod has preempted victims that are not yet seen terminating.
     fn is_preempting(&self, pod: &PodInfo) -> bool {
-        self.preempting.get(&pod.key).is_some_and(|own| own.uid == pod.uid)
+        self.preempting.get(&pod.key).is_some_and(|preemption| preemption.uid == pod.uid)
     }
 
     /// Records the result of deleting a pod's victims. Unless `all` deletions succeeded, the pod is retried after a
     /// backoff.
-    pub(crate) fn evicted(&mut self, pod: &PodInfo, all: bool, now: Timestamp) {
-        let Some(own) = self.preempting.get_mut(&pod.key).filter(|own| own.uid == pod.uid) else { return };
-        own.told = true;
+    pub(crate) fn finish_eviction(&mut self, pod: &PodInfo, all: bool, now: Timestamp) {
+        let Some(preemption) = self.preempting.get_mut(&pod.key).filter(|preemption| preemption.uid == pod.uid) else {
+            return;
+        };
+        preemption.deletion_requested = true;
         if all {
             self.end_preemptions(now);
         } else {
@@ -363,10 +367,16 @@ impl Core {
     }
 
     /// Records the result of a binding. On failure, `pod` is the latest state from the API, if the pod still exists.
-    pub(crate) fn bound(&mut self, placement: &Placement, succeeded: bool, pod: Option<PodInfo>, now: Timestamp) {
+    pub(crate) fn finish_binding(
+        &mut self,
+        placement: &Placement,
+        succeeded: bool,
+        pod: Option<PodInfo>,
+        now: Timestamp,
+    ) {
         for claim in &placement.claims {
             if let ClaimPlan::Bind { volume, .. } = claim {
-                self.cache.storage.release(volume);
+                self.cache.storage.forget_volume(volume);
             }
         }
         let key = &placement.pod.key;
@@ -376,11 +386,11 @@ impl Core {
         }
         self.cache.forget(&placement.pod);
         let freed = PodInfo { node: placement.node.to_string(), ..PodInfo::clone(&placement.pod) };
-        self.queue.changed(&Change::PodGone(&freed), &self.cache, now);
+        self.queue.on_event(&ClusterEvent::PodRemoved(&freed), &self.cache, now);
         if let Some(entry) = entry
-            && let Some(pod) = pod.filter(|pod| pod.uid == entry.pod.uid && self.serves(pod))
+            && let Some(pod) = pod.filter(|pod| pod.uid == entry.pod.uid && self.is_responsible_for(pod))
         {
-            self.queue.failed(entry.with(pod), now);
+            self.queue.add_after_error(entry.with_pod(pod), now);
         }
     }
 }

@@ -11,13 +11,13 @@ use serde::Serialize;
 use crate::cache::Cache;
 use crate::framework::Rejection;
 use crate::plugins::PLUGINS;
-use crate::schedule::{Rejected, Scores};
+use crate::schedule::{NodeRejection, Scores};
 
 /// Maximum number of retained decisions, and of node results across them. The oldest are evicted first.
-const MOST_DECISIONS: usize = 2048;
-const MOST_NODES: usize = 50_000;
+const MAX_DECISIONS: usize = 2048;
+const MAX_NODES: usize = 50_000;
 /// Maximum node results per decision: the best feasible nodes, and rejected nodes, for which up to half is reserved.
-const MOST_OF_ONE: usize = 100;
+const MAX_NODES_PER_DECISION: usize = 100;
 
 /// The latest decision for each recently scheduled pod. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,7 @@ pub struct Decisions(Arc<Mutex<Store>>);
 struct Store {
     by_pod: HashMap<Key, Arc<Record>>,
     /// Records in insertion order, including superseded ones.
-    ages: VecDeque<Arc<Record>>,
+    by_age: VecDeque<Arc<Record>>,
     nodes: usize,
 }
 
@@ -43,12 +43,12 @@ pub(crate) struct Record {
     pub(crate) preempts: Vec<Key>,
     pub(crate) cluster_nodes: usize,
     pub(crate) evaluated_nodes: usize,
-    pub(crate) findings: Findings,
+    pub(crate) results: NodeResults,
 }
 
 /// Per-node filter and score results.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct NodeResults {
     /// The feasible nodes, their total scores, and each plugin's scores.
     scored: Vec<Arc<str>>,
     totals: Vec<i64>,
@@ -84,13 +84,13 @@ pub struct Decision {
     /// Number of nodes evaluated before the search stopped.
     pub evaluated_nodes: usize,
     /// Per-node results, best first; at most 100.
-    pub nodes: Vec<Verdict>,
+    pub nodes: Vec<NodeResult>,
 }
 
 /// The filter or score result for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Verdict {
+pub struct NodeResult {
     /// Name of the node.
     #[serde(serialize_with = "as_text")]
     pub node: Arc<str>,
@@ -119,12 +119,12 @@ impl Decisions {
         let store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let record = store.by_pod.get(&Key::new(namespace, pod)).cloned();
         drop(store);
-        record.map(|record| record.told())
+        record.map(|record| record.to_decision())
     }
 
     /// Returns the response for a path below `/corten/v1/scheduling`: `namespaces/NAMESPACE/pods/POD`.
     #[must_use]
-    pub fn answer(&self, path: &[&str]) -> Option<serde_json::Value> {
+    pub fn get_json(&self, path: &[&str]) -> Option<serde_json::Value> {
         let ["namespaces", namespace, "pods", pod] = path else { return None };
         serde_json::to_value(self.get(namespace, pod)?).ok()
     }
@@ -132,48 +132,50 @@ impl Decisions {
     pub(crate) fn record(&self, record: Record) {
         let record = Arc::new(record);
         let mut store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        store.nodes += record.findings.len();
-        store.ages.push_back(Arc::clone(&record));
+        store.nodes += record.results.len();
+        store.by_age.push_back(Arc::clone(&record));
         store.by_pod.insert(record.key.clone(), record);
-        while store.ages.len() > MOST_DECISIONS || store.nodes > MOST_NODES {
-            let Some(oldest) = store.ages.pop_front() else { break };
-            store.nodes -= oldest.findings.len();
-            if store.by_pod.get(&oldest.key).is_some_and(|own| Arc::ptr_eq(own, &oldest)) {
+        while store.by_age.len() > MAX_DECISIONS || store.nodes > MAX_NODES {
+            let Some(oldest) = store.by_age.pop_front() else { break };
+            store.nodes -= oldest.results.len();
+            if store.by_pod.get(&oldest.key).is_some_and(|latest| Arc::ptr_eq(latest, &oldest)) {
                 store.by_pod.remove(&oldest.key);
             }
         }
     }
 }
 
-impl Findings {
+impl NodeResults {
     /// Collects the results of a successful scheduling cycle.
-    pub(crate) fn of_choice(cache: &Cache, chosen: u32, scores: &Scores, rejections: Vec<Rejected>) -> Self {
+    pub(crate) fn from_scores(cache: &Cache, chosen: u32, scores: &Scores, rejections: Vec<NodeRejection>) -> Self {
         let Scores { nodes, totals, by_plugin } = scores;
-        let rejected = rejections.len().min((MOST_OF_ONE / 2).max(MOST_OF_ONE.saturating_sub(nodes.len())));
-        let most = MOST_OF_ONE - rejected;
+        let rejected =
+            rejections.len().min((MAX_NODES_PER_DECISION / 2).max(MAX_NODES_PER_DECISION.saturating_sub(nodes.len())));
+        let max_scored = MAX_NODES_PER_DECISION - rejected;
         let mut best: Vec<usize> = (0..nodes.len()).collect();
-        if best.len() > most {
-            let rank = |place: &usize| (nodes[*place] != chosen, Reverse(totals[*place]));
-            best.select_nth_unstable_by_key(most - 1, rank);
-            best.truncate(most);
+        if best.len() > max_scored {
+            let rank = |index: &usize| (nodes[*index] != chosen, Reverse(totals[*index]));
+            best.select_nth_unstable_by_key(max_scored - 1, rank);
+            best.truncate(max_scored);
         }
-        let of = |scores: &[i64]| best.iter().map(|place| scores[*place]).collect();
+        let select = |scores: &[i64]| best.iter().map(|index| scores[*index]).collect();
         Self {
-            scored: best.iter().map(|place| Arc::clone(&cache.node(nodes[*place]).facts.name)).collect(),
-            totals: of(totals),
-            by_plugin: by_plugin.iter().map(|(plugin, scores)| (*plugin, of(scores))).collect(),
-            ..Self::some_rejections(cache, rejections, rejected)
+            scored: best.iter().map(|index| Arc::clone(&cache.node(nodes[*index]).attrs.name)).collect(),
+            totals: select(totals),
+            by_plugin: by_plugin.iter().map(|(plugin, scores)| (*plugin, select(scores))).collect(),
+            ..Self::first_rejections(cache, rejections, rejected)
         }
     }
 
     /// Collects the results of a cycle without feasible nodes.
-    pub(crate) fn of_rejections(cache: &Cache, rejections: Vec<Rejected>) -> Self {
-        Self::some_rejections(cache, rejections, MOST_OF_ONE)
+    pub(crate) fn from_rejections(cache: &Cache, rejections: Vec<NodeRejection>) -> Self {
+        Self::first_rejections(cache, rejections, MAX_NODES_PER_DECISION)
     }
 
-    fn some_rejections(cache: &Cache, rejections: Vec<Rejected>, most: usize) -> Self {
-        let few = rejections.into_iter().take(most);
-        let named = few.map(|own| (Arc::clone(&cache.node(own.slot).facts.name), own.plugin, own.why));
+    fn first_rejections(cache: &Cache, rejections: Vec<NodeRejection>, limit: usize) -> Self {
+        let few = rejections.into_iter().take(limit);
+        let named =
+            few.map(|rejection| (Arc::clone(&cache.node(rejection.slot).attrs.name), rejection.plugin, rejection.why));
         Self { rejected: named.collect(), ..Self::default() }
     }
 
@@ -182,20 +184,20 @@ impl Findings {
     }
 
     /// Formats the results: `chosen` first, then by descending score.
-    fn told(&self, chosen: Option<&Arc<str>>) -> Vec<Verdict> {
+    fn to_results(&self, chosen: Option<&Arc<str>>) -> Vec<NodeResult> {
         let mut order: Vec<usize> = (0..self.scored.len()).collect();
-        order.sort_by_key(|place| (Some(&self.scored[*place]) != chosen, Reverse(self.totals[*place])));
-        let scored = order.into_iter().map(|place| {
-            let given = self.by_plugin.iter().map(|(plugin, scores)| (PLUGINS[*plugin].0.name(), scores[place]));
-            Verdict {
-                node: Arc::clone(&self.scored[place]),
+        order.sort_by_key(|index| (Some(&self.scored[*index]) != chosen, Reverse(self.totals[*index])));
+        let scored = order.into_iter().map(|index| {
+            let given = self.by_plugin.iter().map(|(plugin, scores)| (PLUGINS[*plugin].0.name(), scores[index]));
+            NodeResult {
+                node: Arc::clone(&self.scored[index]),
                 rejected_by: None,
                 reasons: Vec::new(),
                 scores: given.filter(|(_, score)| *score != 0).collect(),
-                score: Some(self.totals[place]),
+                score: Some(self.totals[index]),
             }
         });
-        let rejected = self.rejected.iter().map(|(node, plugin, why)| Verdict {
+        let rejected = self.rejected.iter().map(|(node, plugin, why)| NodeResult {
             node: Arc::clone(node),
             rejected_by: Some(PLUGINS[*plugin].0.name()),
             reasons: why.reasons().chain(why.detail()).map(ToOwned::to_owned).collect(),
@@ -207,7 +209,7 @@ impl Findings {
 }
 
 impl Record {
-    fn told(&self) -> Decision {
+    fn to_decision(&self) -> Decision {
         Decision {
             namespace: self.key.namespace.clone(),
             pod: self.key.name.clone(),
@@ -219,7 +221,7 @@ impl Record {
             preempts: self.preempts.iter().map(ToString::to_string).collect(),
             cluster_nodes: self.cluster_nodes,
             evaluated_nodes: self.evaluated_nodes,
-            nodes: self.findings.told(self.node.as_ref()),
+            nodes: self.results.to_results(self.node.as_ref()),
         }
     }
 }

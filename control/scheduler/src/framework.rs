@@ -6,11 +6,11 @@ use corten_client::Key;
 
 use crate::cache::Cache;
 use crate::config::Profile;
-use crate::model::{NodeFacts, NodeInfo, PodInfo, Wants};
+use crate::model::{NodeAttributes, NodeInfo, PodInfo, SchedulingSpec};
 use crate::plugins::{FitState, ImageState, PodAffinityState, SpreadState, VolumeState};
 
 /// Maximum normalized score of a plugin.
-pub(crate) const MOST: i64 = 100;
+pub(crate) const MAX_NODE_SCORE: i64 = 100;
 
 /// The inputs of one scheduling cycle.
 #[derive(Clone, Copy)]
@@ -18,12 +18,12 @@ pub(crate) struct Cycle<'a> {
     pub(crate) cache: &'a Cache,
     pub(crate) profile: &'a Profile,
     pub(crate) pod: &'a PodInfo,
-    pub(crate) wants: &'a Wants,
+    pub(crate) spec: &'a SchedulingSpec,
 }
 
 /// Plugin state computed in PreFilter and PreScore for use in Filter and Score.
 #[derive(Clone, Default)]
-pub(crate) struct State {
+pub(crate) struct CycleState {
     pub(crate) spread: SpreadState,
     pub(crate) pod_affinity: PodAffinityState,
     pub(crate) volumes: VolumeState,
@@ -32,73 +32,73 @@ pub(crate) struct State {
 }
 
 /// The result of a plugin's PreFilter.
-pub(crate) enum Ahead {
+pub(crate) enum PreFilterResult {
     /// Skip this plugin's Filter.
     Skip,
     /// Run Filter on each node.
-    Look,
+    Filter,
     /// Run Filter, and consider only the nodes with these name hashes.
-    LookAt(Vec<u64>),
+    FilterOnly(Vec<u64>),
     /// The pod is unschedulable on every node.
-    Refuse(Rejection),
+    Reject(Rejection),
 }
 
 /// Why a pod does not fit a node, or any node. Small and usually allocation-free, because one cycle in a large cluster
 /// creates thousands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
-    words: Words,
+    messages: Messages,
     /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
-    pub(crate) final_: bool,
+    pub(crate) unresolvable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Words {
+enum Messages {
     One(&'static str),
     More(Box<(Vec<Cow<'static, str>>, Option<String>)>),
 }
 
 impl Rejection {
     /// Creates a rejection with reasons in upstream's wording. `detail` appears only in the decision's explanation.
-    pub(crate) fn of(reasons: Vec<Cow<'static, str>>, detail: Option<String>, final_: bool) -> Self {
-        let words = match (reasons.as_slice(), &detail) {
-            ([Cow::Borrowed(reason)], None) => Words::One(reason),
-            _ => Words::More(Box::new((reasons, detail))),
+    pub(crate) fn new(reasons: Vec<Cow<'static, str>>, detail: Option<String>, unresolvable: bool) -> Self {
+        let messages = match (reasons.as_slice(), &detail) {
+            ([Cow::Borrowed(reason)], None) => Messages::One(reason),
+            _ => Messages::More(Box::new((reasons, detail))),
         };
-        Self { words, final_ }
+        Self { messages, unresolvable }
     }
 
-    fn one(reason: Cow<'static, str>, final_: bool) -> Self {
+    fn one(reason: Cow<'static, str>, unresolvable: bool) -> Self {
         match reason {
-            Cow::Borrowed(reason) => Self { words: Words::One(reason), final_ },
-            reason @ Cow::Owned(_) => Self::of(vec![reason], None, final_),
+            Cow::Borrowed(reason) => Self { messages: Messages::One(reason), unresolvable },
+            reason @ Cow::Owned(_) => Self::new(vec![reason], None, unresolvable),
         }
     }
 
     /// Creates a rejection that preemption may resolve.
-    pub(crate) fn for_now(reason: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::one(reason.into(), false)
     }
 
     /// Creates a rejection that preemption cannot resolve.
-    pub(crate) fn for_good(reason: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::one(reason.into(), true)
     }
 
     /// Returns the reasons in upstream's wording, for events and conditions.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = &str> {
-        let (one, more) = match &self.words {
-            Words::One(reason) => (Some(*reason), &[][..]),
-            Words::More(more) => (None, more.0.as_slice()),
+        let (one, more) = match &self.messages {
+            Messages::One(reason) => (Some(*reason), &[][..]),
+            Messages::More(more) => (None, more.0.as_slice()),
         };
         one.into_iter().chain(more.iter().map(|reason| &**reason))
     }
 
     /// Returns additional detail for the decision's explanation.
     pub(crate) fn detail(&self) -> Option<&str> {
-        match &self.words {
-            Words::One(_) => None,
-            Words::More(more) => more.1.as_deref(),
+        match &self.messages {
+            Messages::One(_) => None,
+            Messages::More(more) => more.1.as_deref(),
         }
     }
 }
@@ -109,55 +109,63 @@ pub(crate) trait Plugin: Sync {
     fn name(&self) -> &'static str;
 
     /// PreFilter: computes per-pod state before any node is filtered.
-    fn before_filter(&self, _cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        Ahead::Skip
+    fn pre_filter(&self, _cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        PreFilterResult::Skip
     }
 
     /// Filter: checks whether the pod fits the node.
-    fn filter(&self, _cycle: &Cycle<'_>, _state: &State, _node: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, _cycle: &Cycle<'_>, _state: &CycleState, _node: &NodeInfo) -> Result<(), Rejection> {
         Ok(())
     }
 
     /// Updates the state as if `pod` were added to or removed from the node (upstream's `AddPod` and `RemovePod`). Used
     /// for preemption and nominated pods.
-    fn moved(&self, _cycle: &Cycle<'_>, _state: &mut State, _pod: &PodInfo, _node: &NodeInfo, _comes: bool) {}
+    fn add_or_remove_pod(
+        &self,
+        _cycle: &Cycle<'_>,
+        _state: &mut CycleState,
+        _pod: &PodInfo,
+        _node: &NodeInfo,
+        _added: bool,
+    ) {
+    }
 
     /// PreScore: computes state from the feasible nodes. Returns false to skip this plugin's Score.
-    fn before_score(&self, _cycle: &Cycle<'_>, _state: &mut State, _nodes: &[u32]) -> bool {
+    fn pre_score(&self, _cycle: &Cycle<'_>, _state: &mut CycleState, _nodes: &[u32]) -> bool {
         false
     }
 
     /// Score: rates the node, on any scale.
-    fn score(&self, _cycle: &Cycle<'_>, _state: &State, _node: &NodeInfo) -> i64 {
+    fn score(&self, _cycle: &Cycle<'_>, _state: &CycleState, _node: &NodeInfo) -> i64 {
         0
     }
 
     /// NormalizeScore: maps the scores of `nodes` to the range from 0 to [`MAX_NODE_SCORE`].
-    fn normalize(&self, _state: &State, _nodes: &[u32], _scores: &mut [i64]) {}
+    fn normalize(&self, _state: &CycleState, _nodes: &[u32], _scores: &mut [i64]) {}
 
     /// Whether events of this type can affect the plugin. A cheap check that does not depend on the pod.
-    fn heeds(&self, _change: &Change<'_>) -> bool {
+    fn is_relevant(&self, _change: &ClusterEvent<'_>) -> bool {
         false
     }
 
     /// Queueing hint: whether a relevant event may make a pod that this plugin rejected schedulable.
-    fn helps(&self, _pod: &PodInfo, _change: &Change<'_>, _cache: &Cache) -> bool {
+    fn should_requeue(&self, _pod: &PodInfo, _change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
         false
     }
 }
 
 /// A cluster event that may make pods schedulable.
-pub(crate) enum Change<'a> {
-    NodeCame(&'a NodeFacts),
-    NodeChanged {
-        old: &'a NodeFacts,
-        new: &'a NodeFacts,
+pub(crate) enum ClusterEvent<'a> {
+    NodeAdded(&'a NodeAttributes),
+    NodeUpdated {
+        old: &'a NodeAttributes,
+        new: &'a NodeAttributes,
     },
-    NodeGone(&'a NodeFacts),
+    NodeDeleted(&'a NodeAttributes),
     /// A pod was assigned to a node, or an assigned pod's labels changed (new state).
-    PodCame(&'a PodInfo),
+    PodAdded(&'a PodInfo),
     /// A pod or its nomination was removed from a node, or its requests shrank or its labels changed (old state).
-    PodGone(&'a PodInfo),
+    PodRemoved(&'a PodInfo),
     /// A PersistentVolumeClaim changed.
     Claim(&'a Key),
     /// A volume, storage class, CSI driver limit or capacity changed.
@@ -166,18 +174,18 @@ pub(crate) enum Change<'a> {
     Namespaces,
 }
 
-impl<'a> Change<'a> {
+impl<'a> ClusterEvent<'a> {
     /// Returns the old and new node of a node add or update event.
-    pub(crate) fn node(&self) -> Option<(Option<&'a NodeFacts>, &'a NodeFacts)> {
+    pub(crate) fn node(&self) -> Option<(Option<&'a NodeAttributes>, &'a NodeAttributes)> {
         match self {
-            Self::NodeCame(new) => Some((None, new)),
-            Self::NodeChanged { old, new } => Some((Some(old), new)),
+            Self::NodeAdded(new) => Some((None, new)),
+            Self::NodeUpdated { old, new } => Some((Some(old), new)),
             _ => None,
         }
     }
 
     /// Whether the event concerns storage that the pod may use: one of its claims, or any other storage object.
-    pub(crate) fn is_storage_of(&self, pod: &PodInfo) -> bool {
+    pub(crate) fn affects_storage_of(&self, pod: &PodInfo) -> bool {
         match self {
             Self::Storage => true,
             Self::Claim(key) => {
@@ -188,16 +196,16 @@ impl<'a> Change<'a> {
     }
 
     /// Whether the event is for a node that satisfies `accepts` now and did not before.
-    pub(crate) fn makes(&self, accepts: impl Fn(&NodeFacts) -> bool) -> bool {
+    pub(crate) fn node_becomes(&self, accepts: impl Fn(&NodeAttributes) -> bool) -> bool {
         self.node().is_some_and(|(old, new)| accepts(new) && !old.is_some_and(&accepts))
     }
 }
 
 /// Scales scores to the range from 0 to [`MAX_NODE_SCORE`] relative to the highest; `reverse` if lower is better.
-pub(crate) fn normalize_by_greatest(scores: &mut [i64], reverse: bool) {
+pub(crate) fn normalize_by_max(scores: &mut [i64], reverse: bool) {
     let greatest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
-        let share = if greatest == 0 { 0 } else { *score * MOST / greatest };
-        *score = if reverse { MOST - share } else { share };
+        let share = if greatest == 0 { 0 } else { *score * MAX_NODE_SCORE / greatest };
+        *score = if reverse { MAX_NODE_SCORE - share } else { share };
     }
 }

@@ -54,5 +54,5 @@ mod tests;
 
 pub use config::{AddedAffinity, Config, DEFAULT_SCHEDULER, Profile, Scoring};
 pub use config_file::profiles;
-pub use decisions::{Decision, Decisions, Verdict};
+pub use decisions::{Decision, Decisions, NodeResult};
 pub use shell::run;

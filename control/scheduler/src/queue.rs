@@ -15,14 +15,14 @@ use corten_base::Timestamp;
 use corten_client::Key;
 
 use crate::cache::Cache;
-use crate::framework::Change;
+use crate::framework::ClusterEvent;
 use crate::model::{HashMap, PodInfo};
 use crate::plugins::PLUGINS;
 
-const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-const MOST_BACKOFF: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// An unschedulable pod is retried after this time regardless of events, in case a hint was missed.
-const PATIENCE: Duration = Duration::from_secs(300);
+const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A pod that is queued or being scheduled.
 #[derive(Clone, Debug)]
@@ -32,65 +32,67 @@ pub(crate) struct Entry {
     pub(crate) attempts: u32,
     failed_at: Timestamp,
     /// Bit mask of the plugins that rejected the pod.
-    objectors: u32,
-    place: Place,
+    rejecting_plugins: u32,
+    state: QueueState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum QueueState {
     Active(Timestamp),
     Backoff(Timestamp),
-    Penalty(Timestamp),
-    Waiting(Timestamp),
+    ErrorBackoff(Timestamp),
+    Unschedulable(Timestamp),
     Gated,
 }
 
 /// The scheduling queue.
 #[derive(Default)]
 pub(crate) struct Queue {
-    numbers: ByText<Key, u64>,
+    ids: ByText<Key, u64>,
     entries: HashMap<u64, Entry>,
-    last: u64,
+    last_id: u64,
     active: BTreeSet<(Reverse<i32>, Timestamp, u64)>,
     backoff: BTreeSet<(Timestamp, u64)>,
-    penalty: BTreeSet<(Timestamp, u64)>,
-    waiting: BTreeSet<(Timestamp, u64)>,
+    error_backoff: BTreeSet<(Timestamp, u64)>,
+    unschedulable: BTreeSet<(Timestamp, u64)>,
     /// Number of unschedulable pods that each plugin rejected.
-    objections: [usize; 32],
+    rejections: [usize; 32],
 }
 
 impl Entry {
     /// Returns the entry with the pod's latest state.
-    pub(crate) fn with(self, pod: PodInfo) -> Self {
+    pub(crate) fn with_pod(self, pod: PodInfo) -> Self {
         Self { pod: Arc::new(pod), ..self }
     }
 
     fn backoff_ends(&self) -> Timestamp {
         let doublings = self.attempts.saturating_sub(1).min(16);
-        self.failed_at + (FIRST_BACKOFF * (1 << doublings)).min(MOST_BACKOFF)
+        self.failed_at + (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF)
     }
 }
 
 impl Queue {
     /// Adds or updates a pod.
     pub(crate) fn set(&mut self, pod: &Arc<PodInfo>, now: Timestamp) {
-        let gated = pod.wants.as_ref().is_some_and(|wants| wants.gated);
+        let gated = pod.spec.as_ref().is_some_and(|spec| spec.gated);
         let fresh = Entry {
             pod: Arc::clone(pod),
             attempts: 0,
             failed_at: now,
-            objectors: 0,
-            place: if gated { Place::Gated } else { Place::Active(now) },
+            rejecting_plugins: 0,
+            state: if gated { QueueState::Gated } else { QueueState::Active(now) },
         };
         match self.take(&pod.key) {
             Some(old) if old.pod.uid == pod.uid => {
-                let place = match old.place {
-                    Place::Gated if gated => Place::Gated,
+                let state = match old.state {
+                    QueueState::Gated if gated => QueueState::Gated,
                     // A changed spec may make the pod schedulable.
-                    Place::Gated | Place::Waiting(_) if !old.pod.asks_as(pod) => Place::Active(now),
-                    place => place,
+                    QueueState::Gated | QueueState::Unschedulable(_) if !old.pod.schedules_same_as(pod) => {
+                        QueueState::Active(now)
+                    }
+                    state => state,
                 };
-                self.put(Entry { pod: Arc::clone(pod), place, ..old });
+                self.put(Entry { pod: Arc::clone(pod), state, ..old });
             }
             _ => self.put(fresh),
         }
@@ -102,15 +104,15 @@ impl Queue {
     }
 
     /// Whether the pod is in the queue.
-    pub(crate) fn knows(&self, key: &Key) -> bool {
-        self.numbers.contains_key(key)
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        self.ids.contains_key(key)
     }
 
     /// Whether the pod is unschedulable and waiting for an event.
     #[cfg(test)]
-    pub(crate) fn is_waiting(&self, key: &Key) -> bool {
-        let entry = self.numbers.get(key).and_then(|number| self.entries.get(number));
-        entry.is_some_and(|entry| matches!(entry.place, Place::Waiting(_)))
+    pub(crate) fn is_unschedulable(&self, key: &Key) -> bool {
+        let entry = self.ids.get(key).and_then(|number| self.entries.get(number));
+        entry.is_some_and(|entry| matches!(entry.state, QueueState::Unschedulable(_)))
     }
 
     /// Removes and returns the next pod to schedule.
@@ -124,17 +126,17 @@ impl Queue {
     }
 
     /// Requeues an unschedulable pod, with the plugins that rejected it.
-    pub(crate) fn rejected(&mut self, mut entry: Entry, objectors: u32, now: Timestamp) {
-        entry.objectors = objectors;
+    pub(crate) fn add_unschedulable(&mut self, mut entry: Entry, rejecting_plugins: u32, now: Timestamp) {
+        entry.rejecting_plugins = rejecting_plugins;
         entry.failed_at = now;
-        entry.place = Place::Waiting(now);
+        entry.state = QueueState::Unschedulable(now);
         self.put(entry);
     }
 
     /// Requeues a pod after an error.
-    pub(crate) fn failed(&mut self, mut entry: Entry, now: Timestamp) {
+    pub(crate) fn add_after_error(&mut self, mut entry: Entry, now: Timestamp) {
         entry.failed_at = now;
-        entry.place = Place::Penalty(entry.backoff_ends());
+        entry.state = QueueState::ErrorBackoff(entry.backoff_ends());
         self.put(entry);
     }
 
@@ -142,9 +144,9 @@ impl Queue {
     /// preemption failed and may fail again. Pods in other states are unchanged.
     pub(crate) fn postpone(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.take(key) {
-            match entry.place {
-                Place::Waiting(_) | Place::Backoff(_) => self.failed(entry, now),
-                Place::Active(_) | Place::Penalty(_) | Place::Gated => self.put(entry),
+            match entry.state {
+                QueueState::Unschedulable(_) | QueueState::Backoff(_) => self.add_after_error(entry, now),
+                QueueState::Active(_) | QueueState::ErrorBackoff(_) | QueueState::Gated => self.put(entry),
             }
         }
     }
@@ -152,133 +154,133 @@ impl Queue {
     /// Requeues a pod if it is unschedulable.
     pub(crate) fn retry(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.take(key) {
-            let place = match entry.place {
-                Place::Waiting(_) => soonest(&entry, now),
-                place => place,
+            let state = match entry.state {
+                QueueState::Unschedulable(_) => requeue_state(&entry, now),
+                state => state,
             };
-            self.put(Entry { place, ..entry });
+            self.put(Entry { state, ..entry });
         }
     }
 
     /// Requeues the unschedulable pods that the event may make schedulable.
-    pub(crate) fn changed(&mut self, change: &Change<'_>, cache: &Cache, now: Timestamp) {
-        if self.waiting.is_empty() {
+    pub(crate) fn on_event(&mut self, event: &ClusterEvent<'_>, cache: &Cache, now: Timestamp) {
+        if self.unschedulable.is_empty() {
             return;
         }
-        let new_node = matches!(change, Change::NodeCame(_));
-        let mut heeding = 0_u32;
+        let new_node = matches!(event, ClusterEvent::NodeAdded(_));
+        let mut relevant = 0_u32;
         for (number, (plugin, _)) in PLUGINS.iter().enumerate() {
-            if self.objections[number] > 0 && (new_node || plugin.heeds(change)) {
-                heeding |= 1 << number;
+            if self.rejections[number] > 0 && (new_node || plugin.is_relevant(event)) {
+                relevant |= 1 << number;
             }
         }
-        if heeding == 0 {
+        if relevant == 0 {
             return;
         }
-        let helped = |number: &u64| {
+        let should_requeue = |number: &u64| {
             let Some(entry) = self.entries.get(number) else { return false };
             // The pod was rejected because there were no nodes: any new node is worth a retry.
-            if entry.objectors == u32::MAX {
+            if entry.rejecting_plugins == u32::MAX {
                 return new_node;
             }
-            let mut left = entry.objectors & heeding;
-            while left != 0 {
-                let plugin = left.trailing_zeros() as usize;
-                left &= left - 1;
-                if PLUGINS[plugin].0.heeds(change) && PLUGINS[plugin].0.helps(&entry.pod, change, cache) {
+            let mut remaining = entry.rejecting_plugins & relevant;
+            while remaining != 0 {
+                let plugin = remaining.trailing_zeros() as usize;
+                remaining &= remaining - 1;
+                if PLUGINS[plugin].0.is_relevant(event) && PLUGINS[plugin].0.should_requeue(&entry.pod, event, cache) {
                     return true;
                 }
             }
             false
         };
-        let numbers: Vec<u64> = self.waiting.iter().map(|(_, number)| *number).filter(helped).collect();
-        self.wake(&numbers, now);
+        let numbers: Vec<u64> = self.unschedulable.iter().map(|(_, number)| *number).filter(should_requeue).collect();
+        self.requeue(&numbers, now);
     }
 
-    fn wake(&mut self, numbers: &[u64], now: Timestamp) {
+    fn requeue(&mut self, numbers: &[u64], now: Timestamp) {
         for number in numbers {
             if let Some(key) = self.entries.get(number).map(|entry| entry.pod.key.clone())
                 && let Some(entry) = self.take(&key)
             {
-                let place = soonest(&entry, now);
-                self.put(Entry { place, ..entry });
+                let state = requeue_state(&entry, now);
+                self.put(Entry { state, ..entry });
             }
         }
     }
 
     /// Requeues pods whose backoff or unschedulable timeout has expired.
     pub(crate) fn tick(&mut self, now: Timestamp) {
-        while let Some((_, number)) = self.penalty.first().filter(|(ends, _)| *ends <= now).copied() {
+        while let Some((_, number)) = self.error_backoff.first().filter(|(ends, _)| *ends <= now).copied() {
             self.activate(number, now);
         }
         while let Some((_, number)) = self.backoff.first().filter(|(ends, _)| *ends <= now).copied() {
             self.activate(number, now);
         }
-        let long = |(since, _): &&(Timestamp, u64)| *since + PATIENCE <= now;
-        let numbers: Vec<u64> = self.waiting.iter().take_while(long).map(|(_, number)| *number).collect();
-        self.wake(&numbers, now);
+        let expired = |(since, _): &&(Timestamp, u64)| *since + UNSCHEDULABLE_TIMEOUT <= now;
+        let numbers: Vec<u64> = self.unschedulable.iter().take_while(expired).map(|(_, number)| *number).collect();
+        self.requeue(&numbers, now);
     }
 
     /// Returns the next time at which `tick` has work.
     pub(crate) fn next_tick(&self) -> Option<Timestamp> {
-        let waiting = self.waiting.first().map(|(since, _)| *since + PATIENCE);
-        let penalty = self.penalty.first().map(|(ends, _)| *ends);
+        let unschedulable = self.unschedulable.first().map(|(since, _)| *since + UNSCHEDULABLE_TIMEOUT);
+        let error_backoff = self.error_backoff.first().map(|(ends, _)| *ends);
         let backoff = self.backoff.first().map(|(ends, _)| *ends);
-        [waiting, penalty, backoff].into_iter().flatten().min()
+        [unschedulable, error_backoff, backoff].into_iter().flatten().min()
     }
 
     fn activate(&mut self, number: u64, now: Timestamp) {
         let Some(key) = self.entries.get(&number).map(|entry| entry.pod.key.clone()) else { return };
         if let Some(entry) = self.take(&key) {
-            self.put(Entry { place: Place::Active(now), ..entry });
+            self.put(Entry { state: QueueState::Active(now), ..entry });
         }
     }
 
     fn take(&mut self, key: &Key) -> Option<Entry> {
-        let number = self.numbers.remove(key)?;
+        let number = self.ids.remove(key)?;
         let entry = self.entries.remove(&number)?;
-        match entry.place {
-            Place::Active(since) => self.active.remove(&(Reverse(entry.pod.priority), since, number)),
-            Place::Backoff(ends) => self.backoff.remove(&(ends, number)),
-            Place::Penalty(ends) => self.penalty.remove(&(ends, number)),
-            Place::Waiting(since) => {
-                self.count(entry.objectors, false);
-                self.waiting.remove(&(since, number))
+        match entry.state {
+            QueueState::Active(since) => self.active.remove(&(Reverse(entry.pod.priority), since, number)),
+            QueueState::Backoff(ends) => self.backoff.remove(&(ends, number)),
+            QueueState::ErrorBackoff(ends) => self.error_backoff.remove(&(ends, number)),
+            QueueState::Unschedulable(since) => {
+                self.count(entry.rejecting_plugins, false);
+                self.unschedulable.remove(&(since, number))
             }
-            Place::Gated => true,
+            QueueState::Gated => true,
         };
         Some(entry)
     }
 
     fn put(&mut self, entry: Entry) {
         self.take(&entry.pod.key);
-        self.last += 1;
-        let number = self.last;
-        match entry.place {
-            Place::Active(since) => self.active.insert((Reverse(entry.pod.priority), since, number)),
-            Place::Backoff(ends) => self.backoff.insert((ends, number)),
-            Place::Penalty(ends) => self.penalty.insert((ends, number)),
-            Place::Waiting(since) => {
-                self.count(entry.objectors, true);
-                self.waiting.insert((since, number))
+        self.last_id += 1;
+        let number = self.last_id;
+        match entry.state {
+            QueueState::Active(since) => self.active.insert((Reverse(entry.pod.priority), since, number)),
+            QueueState::Backoff(ends) => self.backoff.insert((ends, number)),
+            QueueState::ErrorBackoff(ends) => self.error_backoff.insert((ends, number)),
+            QueueState::Unschedulable(since) => {
+                self.count(entry.rejecting_plugins, true);
+                self.unschedulable.insert((since, number))
             }
-            Place::Gated => true,
+            QueueState::Gated => true,
         };
-        self.numbers.insert(entry.pod.key.clone(), number);
+        self.ids.insert(entry.pod.key.clone(), number);
         self.entries.insert(number, entry);
     }
 
-    fn count(&mut self, objectors: u32, comes: bool) {
-        for (plugin, count) in self.objections.iter_mut().enumerate() {
-            if objectors & (1 << plugin) != 0 {
-                *count = if comes { *count + 1 } else { count.saturating_sub(1) };
+    fn count(&mut self, rejecting_plugins: u32, added: bool) {
+        for (plugin, count) in self.rejections.iter_mut().enumerate() {
+            if rejecting_plugins & (1 << plugin) != 0 {
+                *count = if added { *count + 1 } else { count.saturating_sub(1) };
             }
         }
     }
 }
 
 /// Returns the state for a requeued pod: active, unless its backoff has not expired.
-fn soonest(entry: &Entry, now: Timestamp) -> Place {
+fn requeue_state(entry: &Entry, now: Timestamp) -> QueueState {
     let ends = entry.backoff_ends();
-    if ends > now { Place::Backoff(ends) } else { Place::Active(now) }
+    if ends > now { QueueState::Backoff(ends) } else { QueueState::Active(now) }
 }

@@ -9,7 +9,7 @@ use corten_store::{Op, Options, Store, Txn};
 async fn main() {
     let parent = std::env::args_os().nth(1).unwrap_or_else(|| std::env::temp_dir().into());
     for writers in [1, 16, 64] {
-        let dir = tempfile::tempdir_in(&parent).expect("a folder");
+        let dir = tempfile::tempdir_in(&parent).expect("a directory");
         let options = Options {
             dir: Some(dir.path().to_owned()),
             history: Duration::from_secs(3600),

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes};
 use imbl::OrdSet;
 
 use crate::command::{get_bytes, put_bytes, put_count};
-use crate::machine::{Lease, Machine};
+use crate::machine::{Lease, StateMachine};
 use crate::model::{Entry, OpenError};
 
 const MAGIC: &[u8; 8] = b"CORTCKP1";
@@ -23,9 +23,14 @@ const PREFIX: &str = "checkpoint-";
 const CHUNK: usize = 256 << 10;
 
 /// Writes a checkpoint atomically and durably. Returns its size in bytes.
-pub(crate) fn write(dir: &Path, machine: &Machine) -> io::Result<u64> {
+pub(crate) fn write(dir: &Path, machine: &StateMachine) -> io::Result<u64> {
     let temporary = dir.join("checkpoint.tmp");
-    let mut out = Out { file: File::create(&temporary)?, bytes: Vec::with_capacity(2 * CHUNK), checksum: 0, size: 0 };
+    let mut out = CheckpointWriter {
+        file: File::create(&temporary)?,
+        bytes: Vec::with_capacity(2 * CHUNK),
+        checksum: 0,
+        size: 0,
+    };
     out.bytes.extend_from_slice(MAGIC);
     out.bytes.put_u64_le(machine.applied);
     out.bytes.put_u64_le(machine.revision);
@@ -59,14 +64,14 @@ pub(crate) fn write(dir: &Path, machine: &Machine) -> io::Result<u64> {
 }
 
 /// Streaming checkpoint writer; the file is never held in memory as a whole.
-struct Out {
+struct CheckpointWriter {
     file: File,
     bytes: Vec<u8>,
     checksum: u32,
     size: u64,
 }
 
-impl Out {
+impl CheckpointWriter {
     fn flush(&mut self) -> io::Result<()> {
         self.file.write_all(&self.bytes)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &self.bytes);
@@ -76,7 +81,7 @@ impl Out {
     }
 }
 
-/// Indexes of the checkpoints in a folder, oldest first.
+/// Indexes of the checkpoints in a directory, oldest first.
 pub(crate) fn list(dir: &Path) -> Result<Vec<u64>, OpenError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(OpenError::io("list", dir))? {
@@ -93,7 +98,7 @@ pub(crate) fn remove(dir: &Path, index: u64) -> io::Result<()> {
 }
 
 /// Reads and verifies a checkpoint.
-pub(crate) fn read(dir: &Path, index: u64) -> Result<Machine, OpenError> {
+pub(crate) fn read(dir: &Path, index: u64) -> Result<StateMachine, OpenError> {
     let path = path(dir, index);
     let bytes = Bytes::from(fs::read(&path).map_err(OpenError::io("read", &path))?);
     let corrupt = |what: &str| OpenError::Corrupt { path: path.clone(), offset: 0, what: what.to_owned() };
@@ -105,15 +110,15 @@ pub(crate) fn read(dir: &Path, index: u64) -> Result<Machine, OpenError> {
     decode(body).ok_or_else(|| corrupt("invalid checkpoint format"))
 }
 
-fn decode(mut from: Bytes) -> Option<Machine> {
+fn decode(mut from: Bytes) -> Option<StateMachine> {
     if from.len() < MAGIC.len() || from.split_to(MAGIC.len()) != MAGIC[..] {
         return None;
     }
-    let mut machine = Machine {
+    let mut machine = StateMachine {
         applied: from.try_get_u64_le().ok()?,
         revision: from.try_get_u64_le().ok()?,
         compacted: from.try_get_u64_le().ok()?,
-        ..Machine::default()
+        ..StateMachine::default()
     };
     for _ in 0..from.try_get_u32_le().ok()? {
         let id = from.try_get_i64_le().ok()?;

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_survive_the_round_trip_and_short_input_is_no_entry() {
+    fn entries_round_trip_and_truncated_input_is_rejected() {
         let key = Bytes::from_static(b"key");
         let put = Op::Put { key: key.clone(), value: Bytes::from_static(b"v"), stamp: Some(1), lease: 3 };
         let txn = Txn {

@@ -7,10 +7,10 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::command::{Command, LogEntry};
-use crate::folders::{self, Folder, Folders, Touched};
 use crate::history::History;
-use crate::machine::{Keys, Machine};
+use crate::machine::{Keys, StateMachine};
 use crate::model::{Outcome, Revision, WriteError};
+use crate::prefixes::{self, PrefixState, TouchedPrefixes, WatchedPrefixes};
 
 /// Orders commands identically on all members and applies them in that order.
 ///
@@ -29,25 +29,29 @@ pub(crate) trait Consensus: Send + Sync {
 pub(crate) struct View {
     inner: RwLock<Inner>,
     /// Watch state for the whole key space.
-    everything: Arc<Folder>,
-    folders: Folders,
+    all_keys: Arc<PrefixState>,
+    prefixes: WatchedPrefixes,
 }
 
 #[derive(Debug)]
 pub(crate) struct Inner {
-    pub(crate) machine: Machine,
+    pub(crate) machine: StateMachine,
     pub(crate) history: History,
 }
 
 impl View {
-    pub(crate) fn new(machine: Machine, history: History) -> Arc<Self> {
-        let everything = Folder::new(machine.revision, history.oldest());
-        Arc::new(Self { inner: RwLock::new(Inner { machine, history }), everything, folders: Folders::default() })
+    pub(crate) fn new(machine: StateMachine, history: History) -> Arc<Self> {
+        let all_keys = PrefixState::new(machine.revision, history.oldest());
+        Arc::new(Self {
+            inner: RwLock::new(Inner { machine, history }),
+            all_keys,
+            prefixes: WatchedPrefixes::default(),
+        })
     }
 
     /// Runs `reader` under the read lock; it must return quickly.
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&Inner) -> T) -> T {
-        look(&self.inner.read().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn read<T>(&self, reader: impl FnOnce(&Inner) -> T) -> T {
+        reader(&self.inner.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn keys(&self) -> (Revision, Keys) {
@@ -55,15 +59,15 @@ impl View {
     }
 
     pub(crate) fn revisions(&self) -> watch::Receiver<Revision> {
-        self.everything.subscribe()
+        self.all_keys.subscribe()
     }
 
     /// Returns the watch state that covers all keys with this prefix.
-    pub(crate) fn folder(&self, prefix: &[u8]) -> Arc<Folder> {
-        match folders::name(prefix) {
+    pub(crate) fn prefix_state(&self, prefix: &[u8]) -> Arc<PrefixState> {
+        match prefixes::resource_prefix(prefix) {
             // Hold the read lock while registering, so that no change is missed.
-            Some(name) => self.read(|inner| self.folders.get(name, inner.machine.revision, inner.history.oldest())),
-            None => Arc::clone(&self.everything),
+            Some(name) => self.read(|inner| self.prefixes.get(name, inner.machine.revision, inner.history.oldest())),
+            None => Arc::clone(&self.all_keys),
         }
     }
 
@@ -71,26 +75,26 @@ impl View {
     pub(crate) fn apply(&self, entries: &[LogEntry]) -> Vec<Outcome> {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         let before = inner.machine.revision;
-        let mut touched = Touched::default();
+        let mut touched = TouchedPrefixes::default();
         let outcomes = entries.iter().map(|entry| inner.apply(entry, &mut touched)).collect();
         let revision = inner.machine.revision;
-        let mut changed = self.folders.note(&touched, revision);
-        self.everything.forget(inner.history.oldest());
+        let mut changed = self.prefixes.update(&touched, revision);
+        self.all_keys.set_compacted(inner.history.oldest());
         if revision != before {
-            self.everything.touch(revision);
-            changed.push(Arc::clone(&self.everything));
+            self.all_keys.touch(revision);
+            changed.push(Arc::clone(&self.all_keys));
         }
         drop(inner);
-        changed.iter().for_each(|folder| folder.wake());
+        changed.iter().for_each(|state| state.wake());
         outcomes
     }
 }
 
 impl Inner {
     /// Applies one entry and records the key prefixes that it touches.
-    pub(crate) fn apply(&mut self, entry: &LogEntry, touched: &mut Touched) -> Outcome {
+    pub(crate) fn apply(&mut self, entry: &LogEntry, touched: &mut TouchedPrefixes) -> Outcome {
         let applied = self.machine.apply(entry);
-        touched.change(&applied.events);
+        touched.record_changed(&applied.events);
         if !applied.events.is_empty() {
             self.history.push(applied.events, &self.machine.keys, entry.at_millis, touched);
         }
@@ -101,7 +105,7 @@ impl Inner {
 
 /// Directory, segment size and checkpoint threshold of a durable store.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct DiskOptions {
     pub(crate) dir: PathBuf,
     pub(crate) segment_bytes: u64,
     /// Bytes of log after which a checkpoint is written.

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::folders::Touched;
 use crate::machine::Keys;
 use crate::model::{Event, Revision, RevisionError};
+use crate::prefixes::TouchedPrefixes;
 
 /// Revisions between snapshots. An old revision is rebuilt from the nearest earlier snapshot by replaying at most this
 /// many commits.
-const ROOT_EVERY: Revision = 256;
+const SNAPSHOT_INTERVAL: Revision = 256;
 
 /// The changes of one revision.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct History {
     base: Revision,
     base_keys: Keys,
     commits: VecDeque<Commit>,
-    roots: VecDeque<(Revision, Keys)>,
+    snapshots: VecDeque<(Revision, Keys)>,
     bytes: usize,
     keep_millis: i64,
     keep_bytes: usize,
@@ -34,8 +34,8 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn new(base: Revision, base_keys: Keys, keep_millis: i64, keep_bytes: usize) -> Self {
-        let (commits, roots) = (VecDeque::new(), VecDeque::new());
-        Self { base, base_keys, commits, roots, bytes: 0, keep_millis, keep_bytes }
+        let (commits, snapshots) = (VecDeque::new(), VecDeque::new());
+        Self { base, base_keys, commits, snapshots, bytes: 0, keep_millis, keep_bytes }
     }
 
     /// The oldest revision that can be read.
@@ -48,35 +48,35 @@ impl History {
     }
 
     /// Appends the next revision; `keys` is the resulting state. Compacts commits beyond the age or size limit.
-    pub(crate) fn push(&mut self, events: Vec<Event>, keys: &Keys, at_millis: i64, touched: &mut Touched) {
+    pub(crate) fn push(&mut self, events: Vec<Event>, keys: &Keys, at_millis: i64, touched: &mut TouchedPrefixes) {
         let bytes = events.iter().map(size).sum();
         self.bytes += bytes;
         self.commits.push_back(Commit { at_millis, events: events.into(), bytes });
-        if self.newest().is_multiple_of(ROOT_EVERY) {
-            self.roots.push_back((self.newest(), keys.clone()));
+        if self.newest().is_multiple_of(SNAPSHOT_INTERVAL) {
+            self.snapshots.push_back((self.newest(), keys.clone()));
         }
         let horizon = at_millis.saturating_sub(self.keep_millis);
         while self.commits.front().is_some_and(|first| first.at_millis < horizon || self.bytes > self.keep_bytes)
             && self.commits.len() > 1
         {
-            self.forget_first(touched);
+            self.compact_oldest(touched);
         }
     }
 
     /// Compacts history before `revision`.
-    pub(crate) fn compact(&mut self, revision: Revision, touched: &mut Touched) {
+    pub(crate) fn compact(&mut self, revision: Revision, touched: &mut TouchedPrefixes) {
         while self.base < revision && !self.commits.is_empty() {
-            self.forget_first(touched);
+            self.compact_oldest(touched);
         }
     }
 
-    fn forget_first(&mut self, touched: &mut Touched) {
+    fn compact_oldest(&mut self, touched: &mut TouchedPrefixes) {
         let Some(first) = self.commits.pop_front() else { return };
         self.bytes -= first.bytes;
         self.base += 1;
-        touched.lose(&first.events, self.base);
-        if self.roots.front().is_some_and(|(revision, _)| *revision == self.base) {
-            if let Some((_, keys)) = self.roots.pop_front() {
+        touched.record_compacted(&first.events, self.base);
+        if self.snapshots.front().is_some_and(|(revision, _)| *revision == self.base) {
+            if let Some((_, keys)) = self.snapshots.pop_front() {
                 self.base_keys = keys;
             }
         } else {
@@ -85,14 +85,14 @@ impl History {
     }
 
     /// The state at `revision`, which must not be newer than the newest.
-    pub(crate) fn keys_at(&self, asked: Revision) -> Result<Keys, RevisionError> {
-        if asked < self.base {
-            return Err(RevisionError::Compacted { asked, oldest: self.base });
+    pub(crate) fn keys_at(&self, requested: Revision) -> Result<Keys, RevisionError> {
+        if requested < self.base {
+            return Err(RevisionError::Compacted { requested, oldest: self.base });
         }
-        let root = self.roots.iter().rev().find(|(revision, _)| *revision <= asked);
+        let snapshot = self.snapshots.iter().rev().find(|(revision, _)| *revision <= requested);
         let (from, mut keys) =
-            root.map_or_else(|| (self.base, self.base_keys.clone()), |(at, keys)| (*at, keys.clone()));
-        let range = self.index(from)..self.index(asked);
+            snapshot.map_or_else(|| (self.base, self.base_keys.clone()), |(at, keys)| (*at, keys.clone()));
+        let range = self.index(from)..self.index(requested);
         self.commits.range(range).for_each(|commit| replay(&mut keys, &commit.events));
         Ok(keys)
     }
@@ -105,7 +105,7 @@ impl History {
     /// Returns the first commit after `after` that touches the prefix, or the revision up to which there is none.
     pub(crate) fn next(&self, prefix: &[u8], after: Revision) -> Result<Next, RevisionError> {
         if after < self.base {
-            return Err(RevisionError::Compacted { asked: after, oldest: self.base });
+            return Err(RevisionError::Compacted { requested: after, oldest: self.base });
         }
         let first = self.index(after);
         for (offset, commit) in self.commits.range(first..).enumerate() {

@@ -11,13 +11,13 @@
 mod checkpoint;
 mod command;
 mod engine;
-mod folders;
 mod history;
 mod lease;
 mod log;
 mod machine;
 mod model;
 mod pace;
+mod prefixes;
 mod single;
 mod store;
 #[cfg(test)]

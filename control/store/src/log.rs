@@ -104,7 +104,9 @@ impl Log {
     /// log.
     pub(crate) fn append(&mut self, entries: &[LogEntry]) -> io::Result<u64> {
         if self.failed {
-            return Err(io::Error::other("an earlier sync of the write-ahead log failed: fix the disk, then restart corten"));
+            return Err(io::Error::other(
+                "an earlier sync of the write-ahead log failed: fix the disk, then restart corten",
+            ));
         }
         let Some(first) = entries.first() else { return Ok(0) };
         self.frame.clear();
@@ -149,7 +151,7 @@ impl Log {
     }
 }
 
-/// Removes segments of a folder that hold only entries before `first`.
+/// Removes segments of a directory that hold only entries before `first`.
 pub(crate) fn remove_before(dir: &Path, first: u64) -> io::Result<()> {
     let starts = segments(dir).map_err(io::Error::other)?;
     for pair in starts.windows(2) {
@@ -174,7 +176,7 @@ fn create(path: &Path, bytes: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// First indexes of the segments in a folder, in order.
+/// First indexes of the segments in a directory, in order.
 fn segments(dir: &Path) -> Result<Vec<u64>, OpenError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(OpenError::io("list", dir))? {

@@ -13,7 +13,7 @@ pub(crate) type Keys = OrdMap<Bytes, Entry>;
 
 /// The whole state. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     pub(crate) revision: Revision,
     pub(crate) keys: Keys,
     pub(crate) leases: OrdMap<LeaseId, Lease>,
@@ -38,13 +38,13 @@ pub(crate) struct Applied {
     pub(crate) events: Vec<Event>,
 }
 
-impl Default for Machine {
+impl Default for StateMachine {
     fn default() -> Self {
         Self { revision: 1, keys: Keys::new(), leases: OrdMap::new(), applied: 0, compacted: 0 }
     }
 }
 
-impl Machine {
+impl StateMachine {
     /// Applies one entry. Never fails: an entry that does not apply, such as revoking an unknown lease, is a no-op.
     pub(crate) fn apply(&mut self, entry: &LogEntry) -> Applied {
         self.applied = entry.index;
@@ -83,14 +83,14 @@ impl Machine {
                         lease,
                         stamp: *stamp,
                     };
-                    self.rehang(key, previous.as_ref().map_or(0, |entry| entry.lease), lease);
+                    self.reattach_lease(key, previous.as_ref().map_or(0, |entry| entry.lease), lease);
                     self.keys.insert(key.clone(), entry.clone());
                     puts.push(entry.clone());
                     push(&mut events, Event { key: key.clone(), entry: Some(entry), previous, revision });
                 }
                 Op::Delete { key } => {
                     if let Some(previous) = self.keys.remove(key) {
-                        self.rehang(key, previous.lease, 0);
+                        self.reattach_lease(key, previous.lease, 0);
                         let event = Event { key: key.clone(), entry: None, previous: Some(previous), revision };
                         push(&mut events, event);
                     }
@@ -114,7 +114,7 @@ impl Machine {
     }
 
     /// Moves a key from one lease to another; 0 is none.
-    fn rehang(&mut self, key: &Bytes, from: LeaseId, to: LeaseId) {
+    fn reattach_lease(&mut self, key: &Bytes, from: LeaseId, to: LeaseId) {
         if from == to {
             return;
         }
@@ -159,7 +159,7 @@ mod tests {
         }
     }
 
-    fn apply(machine: &mut Machine, command: Command) -> Applied {
+    fn apply(machine: &mut StateMachine, command: Command) -> Applied {
         machine.apply(&LogEntry { index: machine.applied + 1, term: 1, at_millis: 0, command })
     }
 
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn each_writing_transaction_is_one_revision() {
-        let mut machine = Machine::default();
+        let mut machine = StateMachine::default();
         let applied = apply(&mut machine, txn(vec![], vec![put("a", "1", 0), put("b", "2", 0)]));
         assert_eq!(machine.revision, 2);
         assert_eq!(applied.events.len(), 2);
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_failed_condition_writes_nothing() {
-        let mut machine = Machine::default();
+        let mut machine = StateMachine::default();
         apply(&mut machine, txn(vec![], vec![put("a", "1", 0)]));
         let before = machine.clone();
         let key = Bytes::from_static(b"a");
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_revision_is_stamped_where_asked() {
-        let mut machine = Machine::default();
+        let mut machine = StateMachine::default();
         let value = Bytes::from_static(br#"{"resourceVersion":""}"#);
         let key = Bytes::from_static(b"a");
         apply(&mut machine, txn(vec![], vec![Op::Put { key, value, stamp: Some(20), lease: 0 }]));
@@ -205,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_takes_its_keys_with_it() {
-        let mut machine = Machine::default();
+    fn revoking_a_lease_deletes_its_keys() {
+        let mut machine = StateMachine::default();
         apply(&mut machine, Command::Grant { id: 7, ttl_millis: 1000 });
         apply(&mut machine, txn(vec![], vec![put("a", "1", 7), put("b", "1", 7), put("c", "1", 0)]));
         apply(&mut machine, txn(vec![], vec![put("b", "2", 0)]));

@@ -137,7 +137,7 @@ pub enum OpenError {
     /// Another process has it open.
     #[error("the store in {} is in use by {holder}: stop that process, or choose another data directory", dir.display())]
     InUse {
-        /// The store's folder.
+        /// The store's directory.
         dir: PathBuf,
         /// `pid N`, or `another process`.
         holder: String,
@@ -145,7 +145,7 @@ pub enum OpenError {
     /// The directory has an unsupported format version.
     #[error("the store in {} has format version {found:?}, but only {known:?} is supported", dir.display())]
     Version {
-        /// The store's folder.
+        /// The store's directory.
         dir: PathBuf,
         /// The content of its VERSION file.
         found: String,
@@ -154,7 +154,7 @@ pub enum OpenError {
     },
     /// Acknowledged data can no longer be read.
     #[error(
-        "{} is corrupt at offset {offset} ({what}): restore the folder from a backup, or move the file away to continue with the data written before it",
+        "{} is corrupt at offset {offset} ({what}): restore the directory from a backup, or move the file away to continue with the data written before it",
         path.display()
     )]
     Corrupt {
@@ -189,18 +189,18 @@ impl OpenError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
     /// History before `oldest` has been compacted.
-    #[error("revision {asked} has been compacted; the oldest available is {oldest}")]
+    #[error("revision {requested} has been compacted; the oldest available is {oldest}")]
     Compacted {
         /// The requested revision.
-        asked: Revision,
+        requested: Revision,
         /// The oldest available revision.
         oldest: Revision,
     },
     /// Not reached yet.
-    #[error("revision {asked} is in the future; the store is at {current}")]
+    #[error("revision {requested} is in the future; the store is at {current}")]
     Future {
         /// The requested revision.
-        asked: Revision,
+        requested: Revision,
         /// The current revision.
         current: Revision,
     },

@@ -8,37 +8,41 @@ use std::time::{Duration, Instant};
 /// Time over which writes are counted.
 const WINDOW: Duration = Duration::from_millis(4);
 /// Writes per window that count as heavy load.
-const MANY: usize = 16;
+const BUSY_THRESHOLD: usize = 16;
 /// Minimum interval between the starts of two batches under heavy load.
-const APART: Duration = Duration::from_millis(1);
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Measures the write rate and spaces out batches.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct SyncPacer {
     /// Start of the last batch.
     last: Instant,
     window: Instant,
     in_window: usize,
-    are_many: bool,
+    is_busy: bool,
 }
 
-impl Pace {
+impl SyncPacer {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { last: now, window: now, in_window: 0, are_many: false }
+        Self { last: now, window: now, in_window: 0, is_busy: false }
     }
 
     /// Returns the delay before the next batch.
     pub(crate) fn wait(&self, now: Instant) -> Duration {
         let quiet = now.saturating_duration_since(self.window) > 2 * WINDOW;
-        if quiet || !self.are_many { Duration::ZERO } else { (self.last + APART).saturating_duration_since(now) }
+        if quiet || !self.is_busy {
+            Duration::ZERO
+        } else {
+            (self.last + MIN_BATCH_INTERVAL).saturating_duration_since(now)
+        }
     }
 
     /// Records the start of a batch of `writes` writes.
-    pub(crate) fn begun(&mut self, now: Instant, writes: usize) {
+    pub(crate) fn record_batch(&mut self, now: Instant, writes: usize) {
         self.last = now;
         if now.saturating_duration_since(self.window) >= WINDOW {
             let quiet = now.saturating_duration_since(self.window) > 2 * WINDOW;
-            self.are_many = !quiet && self.in_window >= MANY;
+            self.is_busy = !quiet && self.in_window >= BUSY_THRESHOLD;
             (self.window, self.in_window) = (now, 0);
         }
         self.in_window += writes;
@@ -52,17 +56,17 @@ mod tests {
     /// Returns the delay after `groups` batches of `writes` writes, `micros` microseconds apart.
     fn last_wait(writes: usize, micros: u64, groups: u64) -> Duration {
         let start = Instant::now();
-        let mut pace = Pace::new(start);
+        let mut pace = SyncPacer::new(start);
         let mut now = start;
         for _ in 0..groups {
             now += Duration::from_micros(micros);
-            pace.begun(now, writes);
+            pace.record_batch(now, writes);
         }
         pace.wait(now + Duration::from_micros(100))
     }
 
     #[test]
-    fn only_many_wait_for_each_other() {
+    fn delays_only_under_sustained_load() {
         let table = [
             ("one client, as fast as it can", last_wait(1, 400, 100), 0),
             ("a burst at once", last_wait(500, 400, 3), 0),
@@ -76,11 +80,11 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_after_a_pause() {
+    fn no_delay_after_idle_period() {
         let start = Instant::now();
-        let mut pace = Pace::new(start);
+        let mut pace = SyncPacer::new(start);
         for number in 1..100 {
-            pace.begun(start + Duration::from_millis(number), 20);
+            pace.record_batch(start + Duration::from_millis(number), 20);
         }
         assert!(pace.wait(start + Duration::from_millis(99)) > Duration::ZERO);
         assert_eq!(pace.wait(start + Duration::from_millis(120)), Duration::ZERO);

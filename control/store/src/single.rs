@@ -20,20 +20,20 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::checkpoint;
 use crate::command::{Command, LogEntry};
-use crate::engine::{Consensus, Place, View};
+use crate::engine::{Consensus, DiskOptions, View};
 use crate::log::{self, Log};
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::model::{Outcome, WriteError};
-use crate::pace::Pace;
+use crate::pace::SyncPacer;
 
 /// The only term of a single-member cluster.
 const TERM: u64 = 1;
 /// Capacity of the proposal queue; proposers wait when it is full.
-const QUEUE: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// Maximum number of entries in one group commit.
-const GROUP: usize = 1024;
+const MAX_BATCH: usize = 1024;
 
-type Answer = oneshot::Sender<Result<Outcome, WriteError>>;
+type Responder = oneshot::Sender<Result<Outcome, WriteError>>;
 
 /// Consensus for an in-memory store.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Consensus for InMemory {
 /// Consensus for a durable store.
 #[derive(Debug)]
 pub(crate) struct OnDisk {
-    proposals: Mutex<Option<mpsc::Sender<(Command, Answer)>>>,
+    proposals: Mutex<Option<mpsc::Sender<(Command, Responder)>>>,
     /// Closed when the writer thread exits.
     done: tokio::sync::watch::Receiver<()>,
 }
@@ -88,17 +88,25 @@ impl OnDisk {
     pub(crate) fn start(
         view: Arc<View>,
         clock: Clock,
-        place: Place,
+        disk: DiskOptions,
         log: Log,
         log_bytes: u64,
     ) -> std::io::Result<Self> {
-        let (sender, proposals) = mpsc::channel(QUEUE);
+        let (sender, proposals) = mpsc::channel(QUEUE_CAPACITY);
         let (ended, done) = tokio::sync::watch::channel(());
         let next = view.read(|inner| inner.machine.applied) + 1;
-        let mut writer =
-            Writer { view, clock, place, log, next, since_checkpoint: log_bytes, checkpoint_size: 0, writing: None };
+        let mut writer = Writer {
+            view,
+            clock,
+            disk,
+            log,
+            next,
+            since_checkpoint: log_bytes,
+            checkpoint_size: 0,
+            checkpoint_thread: None,
+        };
         std::thread::Builder::new().name("store-log".to_owned()).spawn(move || {
-            run_at_once();
+            set_realtime_priority();
             writer.run(proposals);
             drop(ended);
         })?;
@@ -110,9 +118,9 @@ impl Consensus for OnDisk {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, WriteError>> {
         let sender = self.proposals.lock().unwrap_or_else(PoisonError::into_inner).clone();
         async move {
-            let (answer, outcome) = oneshot::channel();
+            let (responder, outcome) = oneshot::channel();
             let sender = sender.ok_or(WriteError::Closed)?;
-            sender.send((command, answer)).await.map_err(|_| WriteError::Closed)?;
+            sender.send((command, responder)).await.map_err(|_| WriteError::Closed)?;
             drop(sender);
             outcome.await.map_err(|_| WriteError::Closed)?
         }
@@ -138,7 +146,7 @@ impl Consensus for OnDisk {
 struct Writer {
     view: Arc<View>,
     clock: Clock,
-    place: Place,
+    disk: DiskOptions,
     log: Log,
     /// Index of the next entry.
     next: u64,
@@ -147,36 +155,36 @@ struct Writer {
     /// Size of the last checkpoint.
     checkpoint_size: u64,
     /// The checkpoint in progress.
-    writing: Option<JoinHandle<std::io::Result<u64>>>,
+    checkpoint_thread: Option<JoinHandle<std::io::Result<u64>>>,
 }
 
 impl Writer {
-    fn run(&mut self, mut proposals: mpsc::Receiver<(Command, Answer)>) {
-        let mut group = Vec::with_capacity(GROUP);
-        let mut pace = Pace::new(Instant::now());
-        while proposals.blocking_recv_many(&mut group, GROUP) > 0 {
-            let wait = pace.wait(Instant::now());
+    fn run(&mut self, mut proposals: mpsc::Receiver<(Command, Responder)>) {
+        let mut group = Vec::with_capacity(MAX_BATCH);
+        let mut pacer = SyncPacer::new(Instant::now());
+        while proposals.blocking_recv_many(&mut group, MAX_BATCH) > 0 {
+            let wait = pacer.wait(Instant::now());
             if !wait.is_zero() {
                 std::thread::sleep(wait);
-                while group.len() < GROUP
+                while group.len() < MAX_BATCH
                     && let Ok(proposal) = proposals.try_recv()
                 {
                     group.push(proposal);
                 }
             }
-            pace.begun(Instant::now(), group.len());
+            pacer.record_batch(Instant::now(), group.len());
             self.commit(&mut group);
             // Checkpoint a large state less often, so that checkpoint I/O stays proportional to log I/O.
-            if self.since_checkpoint > self.place.checkpoint_bytes.max(self.checkpoint_size) {
+            if self.since_checkpoint > self.disk.checkpoint_bytes.max(self.checkpoint_size) {
                 self.checkpoint();
             }
         }
-        self.settle();
+        self.join_checkpoint();
     }
 
-    fn commit(&mut self, group: &mut Vec<(Command, Answer)>) {
+    fn commit(&mut self, group: &mut Vec<(Command, Responder)>) {
         let at_millis = self.clock.now().as_millisecond();
-        let (commands, answers): (Vec<Command>, Vec<Answer>) = group.drain(..).unzip();
+        let (commands, responders): (Vec<Command>, Vec<Responder>) = group.drain(..).unzip();
         let entries: Vec<LogEntry> = commands
             .into_iter()
             .zip(self.next..)
@@ -187,16 +195,16 @@ impl Writer {
                 self.next += entries.len() as u64;
                 self.since_checkpoint += bytes;
                 let outcomes = self.view.apply(&entries);
-                for (answer, outcome) in answers.into_iter().zip(outcomes) {
+                for (responder, outcome) in responders.into_iter().zip(outcomes) {
                     // The write is committed even if the proposer has stopped waiting.
-                    let _ = answer.send(Ok(outcome));
+                    let _ = responder.send(Ok(outcome));
                 }
             }
             Err(error) => {
-                tracing::error!(%error, writes = answers.len(), "cannot append to the write-ahead log; rejecting writes");
+                tracing::error!(%error, writes = responders.len(), "cannot append to the write-ahead log; rejecting writes");
                 let error = Arc::new(error);
-                for answer in answers {
-                    let _ = answer.send(Err(WriteError::Log(Arc::clone(&error))));
+                for responder in responders {
+                    let _ = responder.send(Err(WriteError::Log(Arc::clone(&error))));
                 }
             }
         }
@@ -204,30 +212,30 @@ impl Writer {
 
     /// Starts a background checkpoint unless one is in progress. Commits continue meanwhile.
     fn checkpoint(&mut self) {
-        if self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
+        if self.checkpoint_thread.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
         }
-        self.settle();
+        self.join_checkpoint();
         self.since_checkpoint = 0;
         let machine = self.view.read(|inner| inner.machine.clone());
-        let dir = self.place.dir.clone();
+        let dir = self.disk.dir.clone();
         let thread = std::thread::Builder::new().name("store-checkpoint".to_owned());
         let write = move || {
-            run_in_turn();
+            set_normal_priority();
             checkpoint_and_trim(&dir, &machine)
         };
         match thread.spawn(write) {
-            Ok(writing) => self.writing = Some(writing),
-            Err(error) => failed(&error),
+            Ok(writing) => self.checkpoint_thread = Some(writing),
+            Err(error) => log_checkpoint_error(&error),
         }
     }
 
     /// Waits for the checkpoint in progress.
-    fn settle(&mut self) {
-        match self.writing.take().map(JoinHandle::join) {
+    fn join_checkpoint(&mut self) {
+        match self.checkpoint_thread.take().map(JoinHandle::join) {
             Some(Ok(Ok(size))) => self.checkpoint_size = size,
-            Some(Ok(Err(error))) => failed(&error),
-            Some(Err(_)) => failed(&std::io::Error::other("checkpoint thread panicked")),
+            Some(Ok(Err(error))) => log_checkpoint_error(&error),
+            Some(Err(_)) => log_checkpoint_error(&std::io::Error::other("checkpoint thread panicked")),
             None => {}
         }
     }
@@ -236,16 +244,16 @@ impl Writer {
 /// Gives this thread real-time priority. All writers wait for it and it mostly sleeps; under normal scheduling on a
 /// busy host it wakes a tick late (4 ms measured) after each sync. Without permission for this, commits are slower
 /// under load.
-fn run_at_once() {
-    let least = ThreadPriorityValue::try_from(1).map(ThreadPriority::Crossplatform).unwrap_or(ThreadPriority::Min);
+fn set_realtime_priority() {
+    let priority = ThreadPriorityValue::try_from(1).map(ThreadPriority::Crossplatform).unwrap_or(ThreadPriority::Min);
     let policy = ThreadSchedulePolicy::Realtime(RealtimeThreadSchedulePolicy::RoundRobin);
-    if let Err(error) = set_thread_priority_and_policy(thread_native_id(), least, policy) {
+    if let Err(error) = set_thread_priority_and_policy(thread_native_id(), priority, policy) {
         tracing::debug!(?error, "cannot set real-time priority for the write-ahead log thread");
     }
 }
 
 /// Resets this thread to normal scheduling; it inherits the real-time policy of its parent.
-fn run_in_turn() {
+fn set_normal_priority() {
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
     if let Err(error) = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy) {
         tracing::debug!(?error, "cannot reset the scheduling policy of the checkpoint thread");
@@ -256,13 +264,13 @@ fn run_in_turn() {
     }
 }
 
-fn failed(error: &std::io::Error) {
+fn log_checkpoint_error(error: &std::io::Error) {
     tracing::warn!(%error, "cannot write store checkpoint; the write-ahead log grows until one succeeds");
 }
 
 /// Writes a checkpoint and deletes everything older than the previous one. History since the previous checkpoint
 /// survives a restart.
-fn checkpoint_and_trim(dir: &Path, machine: &Machine) -> std::io::Result<u64> {
+fn checkpoint_and_trim(dir: &Path, machine: &StateMachine) -> std::io::Result<u64> {
     let size = checkpoint::write(dir, machine)?;
     let all = checkpoint::list(dir).map_err(std::io::Error::other)?;
     let Some(superseded) = all.len().checked_sub(2) else { return Ok(size) };

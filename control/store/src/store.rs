@@ -12,13 +12,13 @@ use corten_base::Random;
 
 use crate::checkpoint;
 use crate::command::Command;
-use crate::engine::{Consensus, Inner, Place, View};
-use crate::folders::Touched;
+use crate::engine::{Consensus, DiskOptions, Inner, View};
 use crate::history::History;
 use crate::lease::{Deadlines, expire};
 use crate::log::{Log, SEGMENT_BYTES};
-use crate::machine::{Keys, Machine};
+use crate::machine::{Keys, StateMachine};
 use crate::model::{Entry, LeaseId, OpenError, Options, Outcome, Revision, RevisionError, Txn, WriteError};
+use crate::prefixes::TouchedPrefixes;
 use crate::single::{InMemory, OnDisk};
 use crate::watch::Watch;
 
@@ -53,29 +53,29 @@ impl Drop for Shared {
 impl Store {
     /// Opens a store and recovers its state. Only one process may have a directory open.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
-        let place = options.dir.clone().map(|dir| Place {
+        let disk = options.dir.clone().map(|dir| DiskOptions {
             dir,
             segment_bytes: SEGMENT_BYTES,
             checkpoint_bytes: CHECKPOINT_BYTES,
         });
-        Self::open_at(options, place).await
+        Self::open_at(options, disk).await
     }
 
-    pub(crate) async fn open_at(options: Options, place: Option<Place>) -> Result<Self, OpenError> {
-        let (view, consensus, lock): (Arc<View>, Arc<dyn Consensus>, Option<File>) = match place {
+    pub(crate) async fn open_at(options: Options, disk: Option<DiskOptions>) -> Result<Self, OpenError> {
+        let (view, consensus, lock): (Arc<View>, Arc<dyn Consensus>, Option<File>) = match disk {
             None => {
-                let view = new_view(Machine::default(), &options);
+                let view = new_view(StateMachine::default(), &options);
                 let consensus = InMemory::new(Arc::clone(&view), options.clock.clone());
                 (view, Arc::new(consensus), None)
             }
-            Some(place) => {
+            Some(disk) => {
                 let clock = options.clock.clone();
                 let opened = tokio::task::spawn_blocking(move || {
-                    let dir = place.dir.clone();
-                    let lock = take(&dir)?;
-                    let (inner, log, bytes) = recover(&place, &options)?;
+                    let dir = disk.dir.clone();
+                    let lock = lock_dir(&dir)?;
+                    let (inner, log, bytes) = recover(&disk, &options)?;
                     let view = View::new(inner.machine, inner.history);
-                    let writer = OnDisk::start(Arc::clone(&view), clock, place, log, bytes)
+                    let writer = OnDisk::start(Arc::clone(&view), clock, disk, log, bytes)
                         .map_err(OpenError::io("start the writer thread for", dir))?;
                     Ok((view, writer, lock))
                 });
@@ -106,16 +106,16 @@ impl Store {
     }
 
     /// The state at `revision`.
-    pub fn snapshot_at(&self, asked: Revision) -> Result<Snapshot, RevisionError> {
+    pub fn snapshot_at(&self, requested: Revision) -> Result<Snapshot, RevisionError> {
         self.shared.view.read(|inner| {
             let current = inner.machine.revision;
-            if asked > current {
-                return Err(RevisionError::Future { asked, current });
+            if requested > current {
+                return Err(RevisionError::Future { requested, current });
             }
-            if asked == current {
+            if requested == current {
                 return Ok(Snapshot { revision: current, keys: inner.machine.keys.clone() });
             }
-            Ok(Snapshot { revision: asked, keys: inner.history.keys_at(asked)? })
+            Ok(Snapshot { revision: requested, keys: inner.history.keys_at(requested)? })
         })
     }
 
@@ -126,7 +126,7 @@ impl Store {
     }
 
     /// Waits until `revision` is applied here.
-    pub async fn reached(&self, revision: Revision) {
+    pub async fn wait_for_revision(&self, revision: Revision) {
         // The sender lives in the view, so waiting cannot fail.
         let _ = self.shared.view.revisions().wait_for(|&current| current >= revision).await;
     }
@@ -225,33 +225,33 @@ impl Snapshot {
     }
 }
 
-fn new_view(machine: Machine, options: &Options) -> Arc<View> {
+fn new_view(machine: StateMachine, options: &Options) -> Arc<View> {
     let history = new_history(&machine, options);
     View::new(machine, history)
 }
 
-fn new_history(machine: &Machine, options: &Options) -> History {
+fn new_history(machine: &StateMachine, options: &Options) -> History {
     let millis = i64::try_from(options.history.as_millis()).unwrap_or(i64::MAX);
     History::new(machine.revision, machine.keys.clone(), millis, options.history_bytes)
 }
 
 /// Recovers the state as of the last durable write and opens the log for appending.
-fn recover(place: &Place, options: &Options) -> Result<(Inner, Log, u64), OpenError> {
-    let machine = match checkpoint::list(&place.dir)?.first() {
-        Some(&index) => checkpoint::read(&place.dir, index)?,
-        None => Machine::default(),
+fn recover(disk: &DiskOptions, options: &Options) -> Result<(Inner, Log, u64), OpenError> {
+    let machine = match checkpoint::list(&disk.dir)?.first() {
+        Some(&index) => checkpoint::read(&disk.dir, index)?,
+        None => StateMachine::default(),
     };
-    let recovered = Log::open(&place.dir, machine.applied + 1, place.segment_bytes)?;
+    let recovered = Log::open(&disk.dir, machine.applied + 1, disk.segment_bytes)?;
     let history = new_history(&machine, options);
     let mut inner = Inner { machine, history };
     for entry in &recovered.entries {
-        inner.apply(entry, &mut Touched::default());
+        inner.apply(entry, &mut TouchedPrefixes::default());
     }
     Ok((inner, recovered.log, recovered.bytes))
 }
 
 /// Creates and locks the directory, and checks its format version.
-fn take(dir: &Path) -> Result<File, OpenError> {
+fn lock_dir(dir: &Path) -> Result<File, OpenError> {
     fs::create_dir_all(dir).map_err(OpenError::io("create directory", dir))?;
     let path = dir.join("LOCK");
     let mut lock = OpenOptions::new()

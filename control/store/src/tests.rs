@@ -8,7 +8,7 @@ use bytes::Bytes;
 use corten_base::Clock;
 use proptest::prelude::*;
 
-use crate::engine::Place;
+use crate::engine::DiskOptions;
 use crate::{Compare, Op, OpenError, Options, Outcome, RevisionError, Store, Txn};
 
 fn options(dir: Option<&Path>) -> Options {
@@ -25,9 +25,9 @@ async fn in_memory() -> Store {
 }
 
 /// Opens a store with segment and checkpoint sizes small enough for a few writes to exceed.
-async fn small(dir: &Path) -> Result<Store, OpenError> {
-    let place = Place { dir: dir.to_owned(), segment_bytes: 4096, checkpoint_bytes: 8192 };
-    Store::open_at(options(Some(dir)), Some(place)).await
+async fn open_small(dir: &Path) -> Result<Store, OpenError> {
+    let disk = DiskOptions { dir: dir.to_owned(), segment_bytes: 4096, checkpoint_bytes: 8192 };
+    Store::open_at(options(Some(dir)), Some(disk)).await
 }
 
 fn put(key: &str, value: &str) -> Op {
@@ -65,7 +65,7 @@ async fn a_snapshot_never_changes() {
 }
 
 #[tokio::test]
-async fn every_kept_revision_can_be_read() {
+async fn every_retained_revision_can_be_read() {
     let store = in_memory().await;
     for number in 0..600 {
         write(&store, put("a", &number.to_string())).await;
@@ -75,9 +75,9 @@ async fn every_kept_revision_can_be_read() {
         assert_eq!(snapshot.get(b"a").expect("a").value, number.to_string());
     }
     store.compact(300).await.expect("compacts");
-    assert_eq!(store.snapshot_at(299).err(), Some(RevisionError::Compacted { asked: 299, oldest: 300 }));
+    assert_eq!(store.snapshot_at(299).err(), Some(RevisionError::Compacted { requested: 299, oldest: 300 }));
     assert_eq!(store.snapshot_at(300).expect("kept").get(b"a").expect("a").value, "298");
-    assert_eq!(store.snapshot_at(700).err(), Some(RevisionError::Future { asked: 700, current: 601 }));
+    assert_eq!(store.snapshot_at(700).err(), Some(RevisionError::Future { requested: 700, current: 601 }));
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn history_is_bounded_by_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_is_forgotten_with_time() {
+async fn history_is_bounded_by_age() {
     let clock = Clock::virtual_from("2026-01-01T00:00:00Z".parse().expect("a time"));
     let store = Store::open(Options { clock: clock.clone(), ..options(None) }).await.expect("opens");
     let first = write(&store, put("a", "1")).await;
@@ -99,7 +99,7 @@ async fn history_is_forgotten_with_time() {
     assert!(store.snapshot_at(first).is_ok());
     clock.jump(3601);
     write(&store, put("a", "3")).await;
-    assert_eq!(store.snapshot_at(first).err(), Some(RevisionError::Compacted { asked: first, oldest: second }));
+    assert_eq!(store.snapshot_at(first).err(), Some(RevisionError::Compacted { requested: first, oldest: second }));
     assert_eq!(store.snapshot_at(second).expect("the newest of that time").get(b"a").expect("a").value, "2");
 }
 
@@ -123,7 +123,7 @@ async fn a_watch_sees_every_change_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_watch_from_forgotten_history_is_refused_and_a_slow_one_is_told() {
+async fn compaction_fails_old_and_slow_watches() {
     let store = in_memory().await;
     let mut slow = store.watch(Bytes::new(), 1).expect("watches");
     for _ in 0..10 {
@@ -131,7 +131,7 @@ async fn a_watch_from_forgotten_history_is_refused_and_a_slow_one_is_told() {
     }
     store.compact(8).await.expect("compacts");
     assert_eq!(slow.next().await.err(), Some(RevisionError::Slow));
-    assert_eq!(store.watch(Bytes::new(), 3).err(), Some(RevisionError::Compacted { asked: 3, oldest: 8 }));
+    assert_eq!(store.watch(Bytes::new(), 3).err(), Some(RevisionError::Compacted { requested: 3, oldest: 8 }));
     assert!(store.watch(Bytes::new(), 8).is_ok());
 }
 
@@ -154,7 +154,7 @@ async fn a_quiet_watch_is_not_slow() {
 }
 
 #[tokio::test]
-async fn a_watch_begins_where_history_has_forgotten_only_what_others_watch() {
+async fn watch_starts_if_only_other_prefixes_were_compacted() {
     let store = Store::open(Options { history_bytes: 10_000, ..options(None) }).await.expect("opens");
     let nodes = Bytes::from_static(b"/registry/nodes/");
     // Compaction of a key prefix is tracked as long as it has a watcher.
@@ -168,11 +168,14 @@ async fn a_watch_begins_where_history_has_forgotten_only_what_others_watch() {
     let mut late = store.watch(nodes.clone(), before).expect("none of its events are compacted");
     assert_eq!(late.next().await.expect("a change")[0].revision, last);
     let refused = store.watch(nodes, before - 1).err();
-    assert!(matches!(refused, Some(RevisionError::Compacted { asked, .. }) if asked == before - 1), "{refused:?}");
+    assert!(
+        matches!(refused, Some(RevisionError::Compacted { requested: asked, .. }) if asked == before - 1),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_ends_when_it_is_not_renewed() {
+async fn lease_expires_unless_renewed() {
     let store = in_memory().await;
     let lease = store.grant(Duration::from_secs(10)).await.expect("granted");
     let key = Bytes::from_static(b"a");
@@ -189,33 +192,33 @@ async fn a_lease_ends_when_it_is_not_renewed() {
 
 #[tokio::test]
 async fn a_closed_store_refuses_writes() {
-    let dir = tempfile::tempdir().expect("a folder");
-    for store in [in_memory().await, small(dir.path()).await.expect("opens")] {
+    let dir = tempfile::tempdir().expect("a directory");
+    for store in [in_memory().await, open_small(dir.path()).await.expect("opens")] {
         store.close().await;
         assert!(matches!(store.transact(Txn::default()).await, Err(crate::WriteError::Closed)));
     }
 }
 
 #[tokio::test]
-async fn a_folder_has_one_user() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let store = small(dir.path()).await.expect("opens");
-    let error = small(dir.path()).await.err().expect("refused").to_string();
+async fn directory_is_locked_and_version_checked() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open_small(dir.path()).await.expect("opens");
+    let error = open_small(dir.path()).await.err().expect("refused").to_string();
     assert!(error.contains(&format!("in use by pid {}", std::process::id())), "{error}");
     store.close().await;
     drop(store);
-    assert!(small(dir.path()).await.is_ok());
+    assert!(open_small(dir.path()).await.is_ok());
     std::fs::write(dir.path().join("VERSION"), "99\n").expect("written");
-    assert!(matches!(small(dir.path()).await.err(), Some(OpenError::Version { .. })));
+    assert!(matches!(open_small(dir.path()).await.err(), Some(OpenError::Version { .. })));
 }
 
 #[tokio::test]
 async fn everything_survives_a_restart() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut expected = BTreeMap::new();
     let mut revision = 0;
     for round in 0..5 {
-        let store = small(dir.path()).await.expect("opens");
+        let store = open_small(dir.path()).await.expect("opens");
         assert_eq!(contents(&store), expected);
         for number in 0..100 {
             let (key, value) = (format!("k{}", number % 37), format!("{round}-{number}-{}", "x".repeat(100)));
@@ -224,7 +227,7 @@ async fn everything_survives_a_restart() {
         }
         store.close().await;
     }
-    let store = small(dir.path()).await.expect("opens");
+    let store = open_small(dir.path()).await.expect("opens");
     assert_eq!((contents(&store), store.snapshot().revision()), (expected, revision));
     let files = std::fs::read_dir(dir.path()).expect("lists").count();
     assert!(files < 20, "old segments and checkpoints are removed, but {files} files are there");
@@ -232,9 +235,9 @@ async fn everything_survives_a_restart() {
     assert_eq!(watch.next().await.expect("replayed")[0].revision, revision);
 }
 
-/// A copy of a store's folder whose only log segment is changed by `change`.
+/// A copy of a store's directory whose only log segment is changed by `change`.
 fn damaged(from: &Path, change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
-    let copy = tempfile::tempdir().expect("a folder");
+    let copy = tempfile::tempdir().expect("a directory");
     for entry in std::fs::read_dir(from).expect("lists").flatten() {
         let mut bytes = std::fs::read(entry.path()).expect("reads");
         if entry.file_name().to_string_lossy().starts_with("log-") {
@@ -246,10 +249,10 @@ fn damaged(from: &Path, change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir 
     copy
 }
 
-/// A folder with one segment of three frames, and where each frame ends.
+/// A directory with one segment of three frames, and where each frame ends.
 async fn three_frames() -> (tempfile::TempDir, Vec<usize>) {
-    let dir = tempfile::tempdir().expect("a folder");
-    let store = small(dir.path()).await.expect("opens");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open_small(dir.path()).await.expect("opens");
     let mut ends = Vec::new();
     let segment = dir.path().join(format!("log-{:016x}", 1));
     for number in 0..3 {
@@ -263,11 +266,11 @@ async fn three_frames() -> (tempfile::TempDir, Vec<usize>) {
 }
 
 #[tokio::test]
-async fn a_torn_end_loses_nothing_that_was_whole() {
+async fn torn_tail_keeps_complete_frames() {
     let (dir, ends) = three_frames().await;
     for cut in 0..=ends[2] {
         let copy = damaged(dir.path(), |bytes| bytes[cut..].fill(0));
-        let store = small(copy.path()).await.expect("a torn end is repaired");
+        let store = open_small(copy.path()).await.expect("a torn end is repaired");
         // The padding behind a frame is zero, so a cut within it changes nothing.
         let whole = contents(&store).len();
         let expected = ends.iter().filter(|&&end| cut >= end).count();
@@ -275,17 +278,17 @@ async fn a_torn_end_loses_nothing_that_was_whole() {
         write(&store, put("after", "x")).await;
         store.close().await;
         drop(store);
-        let again = small(copy.path()).await.expect("opens");
+        let again = open_small(copy.path()).await.expect("opens");
         assert_eq!(contents(&again).len(), whole + 1, "writes after the repair are kept");
     }
 }
 
 #[tokio::test]
-async fn damage_in_the_middle_is_an_error_and_never_a_silent_loss() {
+async fn corruption_before_the_tail_is_an_error() {
     let (dir, ends) = three_frames().await;
     for offset in 0..ends[2] {
         let copy = damaged(dir.path(), |bytes| bytes[offset] ^= 0x10);
-        match small(copy.path()).await {
+        match open_small(copy.path()).await {
             Err(OpenError::Corrupt { path, .. }) => assert!(path.starts_with(copy.path())),
             Err(other) => panic!("flip at {offset}: {other}"),
             Ok(store) => {
@@ -319,11 +322,11 @@ proptest! {
     /// After any sequence of operations, every revision matches a map model, and so does the state rebuilt from a
     /// watch.
     #[test]
-    fn the_store_is_a_map_with_a_memory(steps in prop::collection::vec(step(), 1..60)) {
+    fn store_matches_versioned_map_model(steps in prop::collection::vec(step(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let dir = tempfile::tempdir().expect("a folder");
-            let mut store = small(dir.path()).await.expect("opens");
+            let dir = tempfile::tempdir().expect("a directory");
+            let mut store = open_small(dir.path()).await.expect("opens");
             let mut model: BTreeMap<String, String> = BTreeMap::new();
             let mut states = BTreeMap::from([(1, model.clone())]);
             for step in steps {
@@ -347,7 +350,7 @@ proptest! {
                     Step::Reopen => {
                         store.close().await;
                         drop(store);
-                        store = small(dir.path()).await.expect("opens again");
+                        store = open_small(dir.path()).await.expect("opens again");
                         store.snapshot().revision()
                     }
                 };

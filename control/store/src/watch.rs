@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::engine::View;
-use crate::folders::Folder;
 use crate::history::Next;
 use crate::model::{Event, Revision, RevisionError};
+use crate::prefixes::PrefixState;
 
 /// Maximum number of commits fetched from history at a time.
 const BATCH: usize = 64;
@@ -26,21 +26,21 @@ pub struct Watch {
     /// Fetched, but not returned yet.
     fetched: VecDeque<(Revision, Arc<[Event]>)>,
     /// State of the tracked prefix that covers `prefix`.
-    folder: Arc<Folder>,
+    prefix_state: Arc<PrefixState>,
     /// Signals changes under the tracked prefix.
     changes: tokio::sync::watch::Receiver<Revision>,
 }
 
 impl Watch {
     pub(crate) fn new(view: Arc<View>, prefix: Bytes, after: Revision) -> Result<Self, RevisionError> {
-        let folder = view.folder(&prefix);
+        let prefix_state = view.prefix_state(&prefix);
         // Compaction of other prefixes does not affect this watch.
-        if after < folder.lost() {
+        if after < prefix_state.compacted() {
             let oldest = view.read(|inner| inner.history.oldest());
-            return Err(RevisionError::Compacted { asked: after, oldest });
+            return Err(RevisionError::Compacted { requested: after, oldest });
         }
-        let changes = folder.subscribe();
-        Ok(Self { view, prefix, position: after, fetched: VecDeque::new(), folder, changes })
+        let changes = prefix_state.subscribe();
+        Ok(Self { view, prefix, position: after, fetched: VecDeque::new(), prefix_state, changes })
     }
 
     /// Returns all matching changes of the next revision that has any. Cancel-safe.
@@ -72,7 +72,7 @@ impl Watch {
         self.view.read(|inner| {
             // Watchers are not woken for other prefixes, so compaction may pass the cursor without losing any of its
             // events.
-            if self.folder.lost() <= self.position {
+            if self.prefix_state.compacted() <= self.position {
                 self.position = self.position.max(inner.history.oldest());
             }
             while self.fetched.len() < BATCH {

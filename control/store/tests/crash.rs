@@ -45,7 +45,7 @@ async fn write_until_killed() {
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut acknowledged: BTreeMap<usize, u64> = BTreeMap::new();
     for round in 1..=5_u64 {
         let mut child = Command::new(std::env::current_exe().expect("this program"))

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_and_written() {
+    fn durations_round_trip() {
         for (text, nanos) in [
             ("0s", 0),
             ("7ns", 7),

@@ -12,7 +12,7 @@ pub enum Problem {
     /// The value is invalid: the formatted value and the detail.
     Invalid(String, String),
     /// The field is invalid; detail only, for values too large to show.
-    Unacceptable(String),
+    InvalidOmitValue(String),
     /// The value is unsupported: the formatted value and the supported values.
     NotSupported(String, Vec<String>),
     /// Another entry has this value.
@@ -33,7 +33,7 @@ impl Problem {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Required(_) => "FieldValueRequired",
-            Self::Invalid(..) | Self::Unacceptable(_) => "FieldValueInvalid",
+            Self::Invalid(..) | Self::InvalidOmitValue(_) => "FieldValueInvalid",
             Self::NotSupported(..) => "FieldValueNotSupported",
             Self::Duplicate(_) => "FieldValueDuplicate",
             Self::NotFound(_) => "FieldValueNotFound",
@@ -50,7 +50,7 @@ impl fmt::Display for Problem {
             Self::Required(why) if why.is_empty() => write!(f, "Required value"),
             Self::Required(why) => write!(f, "Required value: {why}"),
             Self::Invalid(value, why) => write!(f, "Invalid value: {value}: {why}"),
-            Self::Unacceptable(why) => write!(f, "Invalid value: {why}"),
+            Self::InvalidOmitValue(why) => write!(f, "Invalid value: {why}"),
             Self::NotSupported(value, supported) => {
                 let list: Vec<String> = supported.iter().map(|value| format!("{value:?}")).collect();
                 write!(f, "Unsupported value: {value}: supported values: {}", list.join(", "))
@@ -58,8 +58,8 @@ impl fmt::Display for Problem {
             Self::Duplicate(value) => write!(f, "Duplicate value: {value}"),
             Self::NotFound(value) => write!(f, "Not found: {value}"),
             Self::Forbidden(why) => write!(f, "Forbidden: {why}"),
-            Self::TooLong(most) => write!(f, "Too long: may not be more than {most} bytes"),
-            Self::TooMany(have, most) => write!(f, "Too many: {have}: must have at most {most} items"),
+            Self::TooLong(max) => write!(f, "Too long: may not be more than {max} bytes"),
+            Self::TooMany(actual, max) => write!(f, "Too many: {actual}: must have at most {max} items"),
         }
     }
 }
@@ -100,8 +100,8 @@ impl FieldErrors {
     }
 
     /// Adds an `Invalid value` error that omits the value.
-    pub fn unacceptable(&mut self, field: impl Into<String>, why: impl Into<String>) {
-        self.push(field, Problem::Unacceptable(why.into()));
+    pub fn invalid_omit_value(&mut self, field: impl Into<String>, why: impl Into<String>) {
+        self.push(field, Problem::InvalidOmitValue(why.into()));
     }
 
     /// Adds an `Unsupported value` error.
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_read_as_kubernetes_users_know_them() {
+    fn messages_match_upstream() {
         let mut errs = FieldErrors::default();
         errs.required("spec.containers[0].image", "");
         errs.invalid("metadata.name", "A", "must be lower case");

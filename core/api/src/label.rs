@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_values_are_judged() {
+    fn validates_keys_and_values() {
         let long = "a".repeat(64);
         for good in ["a", "A.b_c-9", "example.com/name"] {
             assert_eq!(key_problems(good), Vec::<String>::new(), "{good}");

@@ -12,26 +12,27 @@ type Labels = BTreeMap<String, String>;
 
 /// Whether a node with this name and these labels matches the pod's node selector and required node affinity.
 #[must_use]
-pub fn selects(pod: &PodSpec, name: &str, labels: Option<&Labels>) -> bool {
+pub fn matches_node(pod: &PodSpec, name: &str, labels: Option<&Labels>) -> bool {
     let none = Labels::new();
     let labels = labels.unwrap_or(&none);
     let mut selector = pod.node_selector.iter().flatten();
     selector.all(|(key, value)| labels.get(key) == Some(value))
-        && required(pod).is_none_or(|selector| selects_node(selector, name, labels))
+        && required_node_affinity(pod).is_none_or(|selector| selects_node(selector, name, labels))
 }
 
 /// A pod's required node affinity.
-fn required(pod: &PodSpec) -> Option<&NodeSelector> {
+fn required_node_affinity(pod: &PodSpec) -> Option<&NodeSelector> {
     pod.affinity.as_ref()?.node_affinity.as_ref()?.required_during_scheduling_ignored_during_execution.as_ref()
 }
 
 /// Returns the node that a pod is bound to, or the single node that its affinity names.
 #[must_use]
-pub fn target(pod: &PodSpec) -> Option<&str> {
+pub fn target_node(pod: &PodSpec) -> Option<&str> {
     if let Some(node) = pod.node_name.as_deref().filter(|node| !node.is_empty()) {
         return Some(node);
     }
-    let fields = required(pod)?.node_selector_terms.iter().flat_map(|term| term.match_fields.iter().flatten());
+    let fields =
+        required_node_affinity(pod)?.node_selector_terms.iter().flat_map(|term| term.match_fields.iter().flatten());
     let mut named = fields.filter(|field| field.key == "metadata.name" && field.operator == "In");
     named.find_map(|field| match field.values.as_deref() {
         Some([node]) => Some(node.as_str()),
@@ -42,24 +43,24 @@ pub fn target(pod: &PodSpec) -> Option<&str> {
 /// Whether any of the tolerations matches the taint.
 #[must_use]
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
-    tolerations.iter().any(|toleration| covers(toleration, taint))
+    tolerations.iter().any(|toleration| tolerates_taint(toleration, taint))
 }
 
 /// Whether a toleration matches the taint.
 #[must_use]
-pub fn covers(toleration: &Toleration, taint: &Taint) -> bool {
+pub fn tolerates_taint(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.as_deref().unwrap_or_default();
     let key = toleration.key.as_deref().unwrap_or_default();
-    let wanted = toleration.value.as_deref().unwrap_or_default();
+    let tolerated = toleration.value.as_deref().unwrap_or_default();
     let value = taint.value.as_deref().unwrap_or_default();
-    let numbers = || Some((value.parse::<i64>().ok()?, wanted.parse::<i64>().ok()?));
+    let numbers = || Some((value.parse::<i64>().ok()?, tolerated.parse::<i64>().ok()?));
     (effect.is_empty() || effect == taint.effect)
         && (key.is_empty() || key == taint.key)
         && match toleration.operator.as_deref().unwrap_or_default() {
-            "" | "Equal" => wanted == value,
+            "" | "Equal" => tolerated == value,
             "Exists" => true,
-            "Gt" => numbers().is_some_and(|(value, wanted)| value > wanted),
-            "Lt" => numbers().is_some_and(|(value, wanted)| value < wanted),
+            "Gt" => numbers().is_some_and(|(value, tolerated)| value > tolerated),
+            "Lt" => numbers().is_some_and(|(value, tolerated)| value < tolerated),
             _ => false,
         }
 }
@@ -87,7 +88,7 @@ mod tests {
         let expression = |key: &str, operator: &str, values: Value| {
             affinity(json!([{"matchExpressions": [{"key": key, "operator": operator, "values": values}]}]))
         };
-        for (pod, wanted) in [
+        for (pod, expected) in [
             (pod(json!({})), true),
             (pod(json!({"nodeSelector": {"disk": "ssd"}})), true),
             (pod(json!({"nodeSelector": {"disk": "hdd"}})), false),
@@ -105,22 +106,22 @@ mod tests {
             ),
             (affinity(json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["m"]}]}])), false),
         ] {
-            assert_eq!(selects(&pod, "n", Some(&labels)), wanted, "{pod:?}");
+            assert_eq!(matches_node(&pod, "n", Some(&labels)), expected, "{pod:?}");
         }
     }
 
     #[test]
-    fn a_pods_target_is_its_node_or_the_one_it_names() {
+    fn target_node_comes_from_node_name_or_affinity() {
         let named = affinity(json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]}]));
-        assert_eq!(target(&named), Some("n"));
-        assert_eq!(target(&PodSpec { node_name: Some("m".to_owned()), ..named }), Some("m"));
-        assert_eq!(target(&pod(json!({"nodeSelector": {"disk": "ssd"}}))), None);
+        assert_eq!(target_node(&named), Some("n"));
+        assert_eq!(target_node(&PodSpec { node_name: Some("m".to_owned()), ..named }), Some("m"));
+        assert_eq!(target_node(&pod(json!({"nodeSelector": {"disk": "ssd"}}))), None);
     }
 
     #[test]
-    fn tolerations_are_for_keys_values_and_effects() {
+    fn tolerations_match_key_value_and_effect() {
         let taint = serde_json::from_value(json!({"key": "k", "value": "v", "effect": "NoSchedule"})).expect("a taint");
-        for (toleration, wanted) in [
+        for (toleration, expected) in [
             (json!({"operator": "Exists"}), true),
             (json!({"key": "k", "operator": "Exists"}), true),
             (json!({"key": "k", "operator": "Equal", "value": "v"}), true),
@@ -129,8 +130,8 @@ mod tests {
             (json!({"key": "other", "operator": "Exists"}), false),
             (json!({"key": "k", "operator": "Exists", "effect": "NoExecute"}), false),
         ] {
-            let own: Toleration = serde_json::from_value(toleration.clone()).expect("a toleration");
-            assert_eq!(tolerates(&[own], &taint), wanted, "{toleration}");
+            let parsed: Toleration = serde_json::from_value(toleration.clone()).expect("a toleration");
+            assert_eq!(tolerates(&[parsed], &taint), expected, "{toleration}");
         }
     }
 }

@@ -114,7 +114,7 @@ impl Quantity {
     }
 
     /// Parses the quantity string of a typed object.
-    pub fn of(text: &Text) -> Result<Self, ParseQuantityError> {
+    pub fn from_api(text: &Text) -> Result<Self, ParseQuantityError> {
         text.0.parse()
     }
 }
@@ -218,12 +218,12 @@ fn suffix(text: &str) -> Result<(Family, i32), ParseQuantityError> {
 struct Mantissa {
     value: i128,
     places: i64,
-    cut: bool,
+    truncated: bool,
 }
 
 impl Mantissa {
     fn read(parts: &Parts<'_>) -> Self {
-        let mut mantissa = Self { value: 0, places: 0, cut: false };
+        let mut mantissa = Self { value: 0, places: 0, truncated: false };
         let mut full = false;
         let places = std::iter::repeat_n(0, parts.whole.len()).chain(std::iter::repeat_n(1, parts.fraction.len()));
         for (digit, place) in parts.whole.bytes().chain(parts.fraction.bytes()).zip(places) {
@@ -235,7 +235,7 @@ impl Mantissa {
                 }
                 _ => {
                     full = true;
-                    mantissa.cut |= digit != 0;
+                    mantissa.truncated |= digit != 0;
                     mantissa.places += place - 1;
                 }
             }
@@ -245,7 +245,7 @@ impl Mantissa {
 
     /// Drops the last digit.
     fn shorten(&mut self) {
-        self.cut |= self.value % 10 != 0;
+        self.truncated |= self.value % 10 != 0;
         self.value /= 10;
         self.places -= 1;
     }
@@ -254,14 +254,14 @@ impl Mantissa {
 fn decimal_nanos(parts: &Parts<'_>, exponent: i32) -> i128 {
     let mantissa = Mantissa::read(parts);
     if mantissa.value == 0 {
-        return i128::from(mantissa.cut);
+        return i128::from(mantissa.truncated);
     }
     let power = i64::from(exponent) - mantissa.places + 9;
     let factor = u32::try_from(power.unsigned_abs()).ok().and_then(|power| 10i128.checked_pow(power));
     match (power >= 0, factor) {
         (true, Some(factor)) => mantissa.value.saturating_mul(factor),
         (true, None) => i128::MAX,
-        (false, Some(factor)) => round_up(mantissa.value, factor, mantissa.cut),
+        (false, Some(factor)) => round_up(mantissa.value, factor, mantissa.truncated),
         (false, None) => 1,
     }
 }
@@ -280,7 +280,7 @@ fn binary_nanos(parts: &Parts<'_>, exponent: i32) -> i128 {
         if let (Some(up), Some(down)) = (up, down)
             && let Some(value) = mantissa.value.checked_mul(up)
         {
-            return round_up(value, down, mantissa.cut);
+            return round_up(value, down, mantissa.truncated);
         }
         if mantissa.places == 0 {
             return i128::MAX;
@@ -295,8 +295,8 @@ fn power(base: i128, exponent: i64) -> Option<i128> {
 }
 
 /// Divides a non-negative value, rounding up. `truncated` means that the true value is slightly larger than `value`.
-fn round_up(value: i128, by: i128, more: bool) -> i128 {
-    value / by + i128::from(more || value % by != 0)
+fn round_up(value: i128, by: i128, truncated: bool) -> i128 {
+    value / by + i128::from(truncated || value % by != 0)
 }
 
 /// Division rounding up.
@@ -405,7 +405,7 @@ impl TryFrom<&Text> for Quantity {
     type Error = ParseQuantityError;
 
     fn try_from(text: &Text) -> Result<Self, Self::Error> {
-        Self::of(text)
+        Self::from_api(text)
     }
 }
 
@@ -422,7 +422,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_written_back_as_upstream_writes_it() {
+    fn canonical_form_matches_upstream() {
         for (text, want) in [
             ("0", "0"),
             ("0.0", "0"),
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_text_is_told_apart() {
+    fn distinguishes_format_and_suffix_errors() {
         for text in ["", "1.1.M", "1+1.0M", "aoeu", " 1", "1 ", "0.1am", "1Ki5x", "1KI", "ü", "1ü"] {
             assert_eq!(text.parse::<Quantity>(), Err(ParseQuantityError::Format), "{text:?}");
         }

@@ -8,7 +8,7 @@ use crate::field::FieldErrors;
 use crate::names::Names;
 
 /// Keeps the response to an object with many errors from being far larger than the object.
-const MOST_CAUSES: usize = 100;
+const MAX_CAUSES: usize = 100;
 
 /// An API error response: HTTP code, reason, message and details.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -52,14 +52,14 @@ impl Status {
         } else {
             format!("{resource} \"{name}\" is forbidden: {why}")
         };
-        Self::failure(403, "Forbidden", message).about(names, name)
+        Self::failure(403, "Forbidden", message).with_object_details(names, name)
     }
 
     /// 404 `NotFound` for an object.
     #[must_use]
     pub fn not_found(names: &Names, name: &str) -> Self {
         Self::failure(404, "NotFound", format!("{} \"{name}\" not found", names.qualified_resource()))
-            .about(names, name)
+            .with_object_details(names, name)
     }
 
     /// 404 `NotFound` for a path that is not served.
@@ -80,7 +80,7 @@ impl Status {
     #[must_use]
     pub fn already_exists(names: &Names, name: &str) -> Self {
         let message = format!("{} \"{name}\" already exists", names.qualified_resource());
-        Self::failure(409, "AlreadyExists", message).about(names, name)
+        Self::failure(409, "AlreadyExists", message).with_object_details(names, name)
     }
 
     /// 409 `AlreadyExists` after repeated `generateName` collisions.
@@ -99,7 +99,7 @@ impl Status {
     pub fn conflict(names: &Names, name: &str, why: &str) -> Self {
         let resource = names.qualified_resource();
         let message = format!("Operation cannot be fulfilled on {resource} \"{name}\": {why}");
-        Self::failure(409, "Conflict", message).about(names, name)
+        Self::failure(409, "Conflict", message).with_object_details(names, name)
     }
 
     /// 409 `Conflict`: the object was modified after the client read it.
@@ -126,11 +126,11 @@ impl Status {
     pub fn invalid(names: &Names, name: &str, errs: &FieldErrors) -> Self {
         let kind =
             if names.group.is_empty() { names.kind.to_owned() } else { format!("{}.{}", names.kind, names.group) };
-        let (told, untold) = errs.0.split_at(errs.0.len().min(MOST_CAUSES));
-        let more = (!untold.is_empty()).then(|| format!("and {} more", untold.len()));
-        let lines: Vec<String> = told.iter().map(ToString::to_string).chain(more).collect();
+        let (reported, omitted) = errs.0.split_at(errs.0.len().min(MAX_CAUSES));
+        let more = (!omitted.is_empty()).then(|| format!("and {} more", omitted.len()));
+        let lines: Vec<String> = reported.iter().map(ToString::to_string).chain(more).collect();
         let text = if let [line] = lines.as_slice() { line.clone() } else { format!("[{}]", lines.join(", ")) };
-        let causes: Vec<Value> = told
+        let causes: Vec<Value> = reported
             .iter()
             .map(|err| json!({"reason": err.problem.reason(), "message": err.problem.to_string(), "field": err.field}))
             .collect();
@@ -152,7 +152,7 @@ impl Status {
 
     /// Sets the details that identify the object. As upstream, `kind` holds the resource.
     #[must_use]
-    fn about(mut self, names: &Names, name: &str) -> Self {
+    fn with_object_details(mut self, names: &Names, name: &str) -> Self {
         let mut details = serde_json::Map::new();
         if !name.is_empty() {
             details.insert("name".into(), name.into());

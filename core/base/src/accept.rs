@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::chain;
 
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Idle time before TCP keepalive probes start; the same as in upstream's API server.
 const KEEP_ALIVE: Duration = Duration::from_secs(180);
 
@@ -48,16 +48,16 @@ impl Listener for UnixListener {
 /// failed accept is logged and retried: it may succeed once other connections have closed.
 pub async fn accept<L: Listener>(
     listener: &L,
-    what: &str,
+    listener_name: &str,
     cancel: &CancellationToken,
-    mut take: impl FnMut(L::Connection),
+    mut handle: impl FnMut(L::Connection),
 ) {
     while let Some(accepted) = cancel.run_until_cancelled(listener.next()).await {
         match accepted {
-            Ok(connection) => take(connection),
+            Ok(connection) => handle(connection),
             Err(error) => {
-                tracing::warn!(error = chain(&error), "cannot accept a connection to {what}");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(error = chain(&error), "cannot accept a connection to {listener_name}");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -86,15 +86,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_connection_that_fails_does_not_end_the_others() {
-        let (cancel, taken) = (CancellationToken::new(), Mutex::new(Vec::new()));
+    async fn accept_error_does_not_stop_the_loop() {
+        let (cancel, accepted) = (CancellationToken::new(), Mutex::new(Vec::new()));
         let listener = Flaky(AtomicU32::new(0));
-        let accepting = accept(&listener, "a test", &cancel, |number| taken.lock().expect("not poisoned").push(number));
+        let accepting =
+            accept(&listener, "a test", &cancel, |number| accepted.lock().expect("not poisoned").push(number));
         let end = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             cancel.cancel();
         };
         tokio::join!(accepting, end);
-        assert_eq!(*taken.lock().expect("not poisoned"), [0, 1, 3, 4]);
+        assert_eq!(*accepted.lock().expect("not poisoned"), [0, 1, 3, 4]);
     }
 }

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grows_to_its_limit_and_starts_over() {
+    fn grows_to_max_and_resets() {
         let mut backoff = Backoff::new(Duration::from_secs(10), 2, Duration::from_secs(30));
         let delays: Vec<u64> = (0..4).map(|_| backoff.next_delay().as_secs()).collect();
         assert_eq!(delays, [10, 20, 30, 30]);

@@ -19,12 +19,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_thread_does_it_all() {
+    async fn current_thread_runtime_runs_inline() {
         assert_eq!(blocking(|| thread::current().id()).await.expect("done"), thread::current().id());
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn many_threads_leave_it_to_another() {
+    async fn multi_thread_runtime_uses_blocking_pool() {
         assert_ne!(blocking(|| thread::current().id()).await.expect("done"), thread::current().id());
     }
 }

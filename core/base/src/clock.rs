@@ -21,7 +21,7 @@ enum Source {
         epoch: Timestamp,
         start: Instant,
         /// Offset in seconds added by [`Clock::jump`].
-        ahead: Arc<AtomicI64>,
+        offset: Arc<AtomicI64>,
     },
 }
 
@@ -36,7 +36,7 @@ impl Clock {
     /// Requires a tokio runtime.
     #[must_use]
     pub fn virtual_from(epoch: Timestamp) -> Self {
-        Self(Source::Virtual { epoch, start: Instant::now(), ahead: Arc::default() })
+        Self(Source::Virtual { epoch, start: Instant::now(), offset: Arc::default() })
     }
 
     /// Returns the current time, in UTC.
@@ -44,7 +44,7 @@ impl Clock {
     pub fn now(&self) -> Timestamp {
         match &self.0 {
             Source::System => Timestamp::now(),
-            Source::Virtual { epoch, start, ahead } => {
+            Source::Virtual { epoch, start, offset: ahead } => {
                 *epoch + start.elapsed() + SignedDuration::from_secs(ahead.load(Ordering::Relaxed))
             }
         }
@@ -53,7 +53,7 @@ impl Clock {
     /// Steps a virtual clock and its clones forward or backward, as an administrator or NTP would. Timers are monotonic
     /// and unaffected. Has no effect on the system clock.
     pub fn jump(&self, seconds: i64) {
-        if let Source::Virtual { ahead, .. } = &self.0 {
+        if let Source::Virtual { offset: ahead, .. } = &self.0 {
             ahead.fetch_add(seconds, Ordering::Relaxed);
         }
     }

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strange_names_are_read_as_they_are() {
+    fn decodes_only_octal_escapes() {
         for (field, path) in
             [("/a\\040b", "/a b"), ("/a\\134", "/a\\"), ("/ä", "/ä"), ("/a\\9", "/a\\9"), ("/040", "/040")]
         {

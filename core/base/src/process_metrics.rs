@@ -4,11 +4,11 @@ use std::fmt::Write;
 use std::fs;
 
 /// Clock ticks per second in /proc/PID/stat (`USER_HZ`), fixed by the kernel ABI.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Appends the standard `process_*` metrics. Values that cannot be read are omitted.
 pub fn process_metrics(out: &mut String) {
-    let mut number = |name: &str, kind: &str, help: &str, value: Option<f64>| {
+    let mut metric = |name: &str, kind: &str, help: &str, value: Option<f64>| {
         if let Some(value) = value {
             let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
         }
@@ -18,24 +18,24 @@ pub fn process_metrics(out: &mut String) {
     let fields: Vec<&str> =
         stat.rsplit_once(')').map(|(_, rest)| rest.split_whitespace().collect()).unwrap_or_default();
     let field = |at: usize| fields.get(at).and_then(|text| text.parse::<f64>().ok());
-    let cpu = field(11).zip(field(12)).map(|(user, system)| (user + system) / TICKS);
-    number("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds", cpu);
+    let cpu = field(11).zip(field(12)).map(|(user, system)| (user + system) / TICKS_PER_SECOND);
+    metric("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds", cpu);
     let boot = fs::read_to_string("/proc/stat").ok().and_then(|text| {
         text.lines().find_map(|line| line.strip_prefix("btime ")).and_then(|text| text.trim().parse::<f64>().ok())
     });
-    let start = field(19).zip(boot).map(|(ticks, boot)| boot + ticks / TICKS);
-    number("process_start_time_seconds", "gauge", "Start time of the process since the Unix epoch in seconds", start);
+    let start = field(19).zip(boot).map(|(ticks, boot)| boot + ticks / TICKS_PER_SECOND);
+    metric("process_start_time_seconds", "gauge", "Start time of the process since the Unix epoch in seconds", start);
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kilobytes = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim().split(' ').next()?.parse::<f64>().ok().map(|kilobytes| kilobytes * 1024.0)
     };
-    number("process_resident_memory_bytes", "gauge", "Resident memory size in bytes", kilobytes("VmRSS:"));
-    number("process_virtual_memory_bytes", "gauge", "Virtual memory size in bytes", kilobytes("VmSize:"));
+    metric("process_resident_memory_bytes", "gauge", "Resident memory size in bytes", kilobytes("VmRSS:"));
+    metric("process_virtual_memory_bytes", "gauge", "Virtual memory size in bytes", kilobytes("VmSize:"));
     let open = fs::read_dir("/proc/self/fd").ok().and_then(|all| u32::try_from(all.count()).ok()).map(f64::from);
-    number("process_open_fds", "gauge", "Open file descriptors", open);
+    metric("process_open_fds", "gauge", "Open file descriptors", open);
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let most = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    let most = most.and_then(|rest| rest.split_whitespace().next()).and_then(|text| text.parse().ok());
-    number("process_max_fds", "gauge", "Maximum number of open file descriptors", most);
+    let max_fds = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+    let max_fds = max_fds.and_then(|rest| rest.split_whitespace().next()).and_then(|text| text.parse().ok());
+    metric("process_max_fds", "gauge", "Maximum number of open file descriptors", max_fds);
 }

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_death_of_one_task_stops_the_others() {
+    async fn task_exit_cancels_the_others() {
         let tasks = Tasks::new();
         tasks.spawn("short", async {});
         tasks.cancelled().cancelled().await;

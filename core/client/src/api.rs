@@ -52,7 +52,7 @@ impl<K: Resource<DynamicType = ()>> Api<K> {
 
 type Result<T> = std::result::Result<T, Error>;
 /// A request, or the error caused by conflicting parameters.
-type Built = std::result::Result<http::Request<Vec<u8>>, RequestError>;
+type RequestResult = std::result::Result<http::Request<Vec<u8>>, RequestError>;
 
 #[expect(clippy::missing_errors_doc, reason = "all fail if the server is unreachable or rejects the request")]
 impl<K: Typed> Api<K> {
@@ -103,18 +103,18 @@ impl<K: Typed> Api<K> {
         params: &PatchParams,
         patch: &Patch<P>,
     ) -> Result<K> {
-        self.patch_part("status", name, params, patch).await
+        self.patch_subresource("status", name, params, patch).await
     }
 
     /// Patches a subresource.
-    pub async fn patch_part<P: Serialize + Debug>(
+    pub async fn patch_subresource<P: Serialize + Debug>(
         &self,
-        part: &str,
+        subresource: &str,
         name: &str,
         params: &PatchParams,
         patch: &Patch<P>,
     ) -> Result<K> {
-        self.call(self.request.patch_subresource(part, name, params, patch)).await
+        self.call(self.request.patch_subresource(subresource, name, params, patch)).await
     }
 
     /// Deletes an object. Returns the object if the response contains it rather than a `Status`.
@@ -129,21 +129,23 @@ impl<K: Typed> Api<K> {
     }
 
     /// Posts to a subresource and discards the response body.
-    pub async fn post_part(&self, part: &str, name: &str, body: &impl Typed) -> Result<()> {
-        self.text(self.request.create_subresource(part, name, &PostParams::default(), encode(body)?)).await.map(drop)
+    pub async fn create_subresource(&self, subresource: &str, name: &str, body: &impl Typed) -> Result<()> {
+        self.text(self.request.create_subresource(subresource, name, &PostParams::default(), encode(body)?))
+            .await
+            .map(drop)
     }
 
     /// Requests a token for a ServiceAccount.
-    pub async fn token(&self, name: &str, wanted: &TokenRequest) -> Result<TokenRequest> {
-        let request = self.request.create_subresource("token", name, &PostParams::default(), encode(wanted)?);
+    pub async fn create_token(&self, name: &str, token_request: &TokenRequest) -> Result<TokenRequest> {
+        let request = self.request.create_subresource("token", name, &PostParams::default(), encode(token_request)?);
         decode(&self.text(request).await?)
     }
 
-    async fn call(&self, request: Built) -> Result<K> {
+    async fn call(&self, request: RequestResult) -> Result<K> {
         decode(&self.text(request).await?)
     }
 
-    fn text(&self, request: Built) -> BoxFuture<'_, Result<String>> {
+    fn text(&self, request: RequestResult) -> BoxFuture<'_, Result<String>> {
         text(&self.client, request)
     }
 }
@@ -182,7 +184,7 @@ fn watch(client: &Client, request: http::Result<http::Request<Vec<u8>>>) -> BoxF
 }
 
 /// Sends a request and returns the response body. Boxed, so that it is compiled here and not at every call site.
-fn text(client: &Client, request: Built) -> BoxFuture<'_, Result<String>> {
+fn text(client: &Client, request: RequestResult) -> BoxFuture<'_, Result<String>> {
     Box::pin(async move { client.request_text(request.map_err(Error::BuildRequest)?).await })
 }
 
@@ -203,20 +205,20 @@ mod tests {
     use super::*;
     use crate::testing::client;
 
-    fn api(code: u16, answer: Value) -> Api<ConfigMap> {
-        Api::namespaced(client(move |_, _| (code, answer.clone())), "default")
+    fn api(code: u16, response: Value) -> Api<ConfigMap> {
+        Api::namespaced(client(move |_, _| (code, response.clone())), "default")
     }
 
     #[tokio::test]
-    async fn answers_are_understood() {
+    async fn responses_are_decoded() {
         let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}});
-        let gone = json!({"kind": "Status", "apiVersion": "v1", "status": "Success"});
+        let success = json!({"kind": "Status", "apiVersion": "v1", "status": "Success"});
         let missing =
             json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 404, "reason": "NotFound"});
         let params = DeleteParams::default();
-        let left = api(200, map.clone()).delete("a", &params).await.expect("a deletion");
-        assert_eq!(left.and_then(|map| map.metadata.name).as_deref(), Some("a"));
-        assert_eq!(api(200, gone).delete("a", &params).await.expect("a deletion"), None);
+        let deleted = api(200, map.clone()).delete("a", &params).await.expect("a deletion");
+        assert_eq!(deleted.and_then(|map| map.metadata.name).as_deref(), Some("a"));
+        assert_eq!(api(200, success).delete("a", &params).await.expect("a deletion"), None);
         assert_eq!(api(404, missing.clone()).get_opt("a").await.expect("a response"), None);
         assert!(api(404, missing).get("a").await.is_err());
         let list = async |items| api(200, json!({"items": items})).list(&ListParams::default()).await.expect("a list");
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_go_where_the_object_is() {
+    async fn requests_use_the_object_path() {
         let echo = |method: &http::Method, uri: &str| (200, json!({"metadata": {"name": format!("{method} {uri}")}}));
         let all: Api<ConfigMap> = Api::namespaced(client(echo), "here");
         let name = |map: ConfigMap| map.metadata.name.unwrap_or_default();

@@ -23,13 +23,13 @@ use crate::raw;
 
 const NAMESPACE: &str = "kube-system";
 /// A lease expires after this many seconds without renewal.
-const SECONDS: i32 = 15;
+const LEASE_DURATION_SECONDS: i32 = 15;
 /// Half the lease duration, to minimize writes in an idle cluster.
-const RENEWAL: Duration = Duration::from_secs(7);
+const RENEW_INTERVAL: Duration = Duration::from_secs(7);
 /// A leader that cannot renew its lease within this time stops; it then has `STOP_TIMEOUT` to do so.
-const DEADLINE: Duration = Duration::from_secs(12);
-const STOP: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_secs(1);
+const RENEW_DEADLINE: Duration = Duration::from_secs(12);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// A leader election candidate.
 pub struct Candidate {
@@ -57,92 +57,92 @@ impl Candidate {
     /// Runs `work` whenever this candidate is the leader, until `cancel` fires. Each run gets a token that is cancelled
     /// when it must stop. If a run finishes on its own, this function returns too.
     pub async fn lead<F: Future<Output = ()>>(self, cancel: CancellationToken, work: impl Fn(CancellationToken) -> F) {
-        while let Some(mut term) = cancel.run_until_cancelled(self.elected()).await {
+        while let Some(mut term) = cancel.run_until_cancelled(self.acquire()).await {
             tracing::debug!(lease = self.lease, "leading");
             let stop = cancel.child_token();
             let mut running = Box::pin(work(stop.clone()));
             let lost = tokio::select! {
                 biased;
                 () = cancel.cancelled() => false,
-                () = self.keep(&mut term) => true,
-                () = &mut running => return self.give_back(term).await,
+                () = self.renew_loop(&mut term) => true,
+                () = &mut running => return self.release(term).await,
             };
             stop.cancel();
             // Work that does not stop in time is dropped.
-            let _ = tokio::time::timeout(STOP, &mut running).await;
+            let _ = tokio::time::timeout(STOP_TIMEOUT, &mut running).await;
             drop(running);
             if !lost {
-                return self.give_back(term).await;
+                return self.release(term).await;
             }
             tracing::warn!(lease = self.lease, "failed to renew lease; leadership lost");
         }
     }
 
     /// Returns once this candidate has acquired the lease.
-    async fn elected(&self) -> Term {
-        let (mut seen, mut since) = (self.look().await, Instant::now());
-        let mut time = self.time_of(seen.as_ref());
+    async fn acquire(&self) -> Term {
+        let (mut seen, mut since) = (self.get_lease().await, Instant::now());
+        let mut duration = self.expiry_duration(seen.as_ref());
         let mut changes = None;
         loop {
-            let left = time.saturating_sub(since.elapsed());
-            let now = if left.is_zero() {
-                match self.take(seen.as_ref()).await {
+            let remaining = duration.saturating_sub(since.elapsed());
+            let current = if remaining.is_zero() {
+                match self.try_acquire(seen.as_ref()).await {
                     Ok(term) => return term,
                     Err(error) => tracing::debug!(lease = self.lease, error = chain(&error), "failed to acquire lease"),
                 }
-                tokio::time::sleep(RETRY).await;
-                self.look().await
+                tokio::time::sleep(RETRY_PERIOD).await;
+                self.get_lease().await
             } else {
-                let watch = || raw::one::<Lease>(self.client.clone(), NAMESPACE, self.lease);
+                let watch = || raw::object_events::<Lease>(self.client.clone(), NAMESPACE, self.lease);
                 tokio::select! {
-                    () = tokio::time::sleep(left) => continue,
+                    () = tokio::time::sleep(remaining) => continue,
                     change = changes.get_or_insert_with(watch).next() => match change {
                         Some(Ok(lease)) => lease,
                         _ => continue,
                     },
                 }
             };
-            if version(now.as_ref()) != version(seen.as_ref()) {
+            if version(current.as_ref()) != version(seen.as_ref()) {
                 // Keep the duration if the lease was deleted: its holder still leads and recreates it.
-                if now.is_some() {
-                    time = self.time_of(now.as_ref());
+                if current.is_some() {
+                    duration = self.expiry_duration(current.as_ref());
                 }
-                (seen, since) = (now, Instant::now());
+                (seen, since) = (current, Instant::now());
             }
         }
     }
 
     /// Reads the current lease, retrying on errors.
-    async fn look(&self) -> Option<Lease> {
+    async fn get_lease(&self) -> Option<Lease> {
         loop {
             match self.api.get_opt(self.lease).await {
                 Ok(lease) => return lease,
                 Err(error) => tracing::debug!(lease = self.lease, error = chain(&error), "cannot read the lease"),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PERIOD).await;
         }
     }
 
     /// Returns how long to wait for an unrenewed lease to expire; zero if it is free or held by this candidate.
-    fn time_of(&self, lease: Option<&Lease>) -> Duration {
+    fn expiry_duration(&self, lease: Option<&Lease>) -> Duration {
         let spec = lease.and_then(|lease| lease.spec.as_ref());
         if holder(lease).is_none_or(|holder| *holder == self.identity) {
             return Duration::ZERO;
         }
-        let seconds = spec.and_then(|spec| spec.lease_duration_seconds).unwrap_or(SECONDS);
+        let seconds = spec.and_then(|spec| spec.lease_duration_seconds).unwrap_or(LEASE_DURATION_SECONDS);
         Duration::from_secs(seconds.unsigned_abs().into())
     }
 
     /// Acquires the lease unless it has changed since `before`.
-    async fn take(&self, before: Option<&Lease>) -> Result<Term, kube::Error> {
+    async fn try_acquire(&self, before: Option<&Lease>) -> Result<Term, kube::Error> {
         let (since, now) = (Instant::now(), MicroTime(self.clock.now()));
-        let changes = before.and_then(|lease| lease.spec.as_ref()?.lease_transitions).unwrap_or(0);
+        let transitions = before.and_then(|lease| lease.spec.as_ref()?.lease_transitions).unwrap_or(0);
         let spec = LeaseSpec {
             holder_identity: Some(self.identity.clone()),
-            lease_duration_seconds: Some(SECONDS),
+            lease_duration_seconds: Some(LEASE_DURATION_SECONDS),
             acquire_time: Some(now.clone()),
             renew_time: Some(now),
-            lease_transitions: Some(changes.saturating_add(i32::from(before.is_some()))),
+            lease_transitions: Some(transitions.saturating_add(i32::from(before.is_some()))),
             ..LeaseSpec::default()
         };
         let lease = match before {
@@ -160,16 +160,16 @@ impl Candidate {
     }
 
     /// Renews the lease periodically. Returns when it is, or may be, lost.
-    async fn keep(&self, term: &mut Term) {
-        let mut changes = raw::one(self.client.clone(), NAMESPACE, self.lease);
+    async fn renew_loop(&self, term: &mut Term) {
+        let mut changes = raw::object_events(self.client.clone(), NAMESPACE, self.lease);
         loop {
             tokio::select! {
-                () = tokio::time::sleep_until(term.since + RENEWAL) => {}
+                () = tokio::time::sleep_until(term.since + RENEW_INTERVAL) => {}
                 // Recreate it before a newly started candidate finds it missing and acquires it.
-                () = deleted(&mut changes) => {}
+                () = wait_for_deletion(&mut changes) => {}
             }
-            let renewed = self.renewed(term.lease.clone());
-            match tokio::time::timeout_at(term.since + DEADLINE, renewed).await {
+            let renewed = self.renew(term.lease.clone());
+            match tokio::time::timeout_at(term.since + RENEW_DEADLINE, renewed).await {
                 Ok(Some(renewed)) => *term = renewed,
                 _ => return,
             }
@@ -177,32 +177,32 @@ impl Candidate {
     }
 
     /// Retries the renewal until it succeeds or another candidate holds the lease.
-    async fn renewed(&self, mut lease: Lease) -> Option<Term> {
+    async fn renew(&self, mut lease: Lease) -> Option<Term> {
         loop {
             let since = Instant::now();
             lease.spec.get_or_insert_default().renew_time = Some(MicroTime(self.clock.now()));
             match self.replace(&lease).await {
                 Ok(lease) => return Some(Term { lease, since }),
                 // The lease was modified (possibly just a label) or deleted.
-                Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => match self.look().await {
-                    Some(now) if holder(Some(&now)) == Some(&self.identity) => lease = now,
+                Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => match self.get_lease().await {
+                    Some(current) if holder(Some(&current)) == Some(&self.identity) => lease = current,
                     Some(_) => return None,
                     None => {
-                        if let Ok(term) = self.take(None).await {
+                        if let Ok(term) = self.try_acquire(None).await {
                             return Some(term);
                         }
                     }
                 },
                 Err(error) => {
                     tracing::debug!(lease = self.lease, error = chain(&error), "cannot renew the lease");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_PERIOD).await;
                 }
             }
         }
     }
 
     /// Releases the lease, so that another candidate can acquire it immediately.
-    async fn give_back(&self, term: Term) {
+    async fn release(&self, term: Term) {
         let mut lease = term.lease;
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = None;
@@ -219,7 +219,7 @@ impl Candidate {
 }
 
 /// Returns once the lease does not exist.
-async fn deleted(changes: &mut raw::Events<Option<Lease>>) {
+async fn wait_for_deletion(changes: &mut raw::Events<Option<Lease>>) {
     while let Some(change) = changes.next().await {
         if matches!(change, Ok(None)) {
             return;

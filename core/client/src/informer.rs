@@ -14,9 +14,9 @@ use kube::{Client, Resource, ResourceExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::kept::{Held, Kept, MOST_TYPED, Marks, bits, mark};
 use crate::raw::{Events, events};
-use crate::trim::{trim, without_managers};
+use crate::store::{Cached, IndexKeys, MAX_TYPED, Store, index_key, label_bits};
+use crate::trim::{strip_managed_fields, trim};
 
 /// Namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ impl Key {
 
     /// Returns the key of an object.
     #[must_use]
-    pub fn of(object: &impl ResourceExt) -> Self {
+    pub fn from_object(object: &impl ResourceExt) -> Self {
         Self { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
     }
 }
@@ -69,19 +69,19 @@ impl<K> Clone for Informer<K> {
 }
 
 struct Shared<K> {
-    objects: RwLock<Kept<K>>,
+    objects: RwLock<Store<K>>,
     listeners: RwLock<Vec<(CancellationToken, Listener<K>)>>,
-    seen: watch::Sender<Seen>,
+    progress: watch::Sender<Progress>,
 }
 
 /// Sync progress of a cache.
 #[derive(Clone, Copy, Default)]
-struct Seen {
+struct Progress {
     /// The newest resourceVersion; `None` before the first list is complete.
     version: Option<u64>,
     /// Number of lists started, and the number of the last completed one.
-    begun: u64,
-    listed: u64,
+    lists_started: u64,
+    last_completed_list: u64,
 }
 
 impl<K: Kind> Informer<K> {
@@ -94,10 +94,10 @@ impl<K: Kind> Informer<K> {
     /// Returns an object by key.
     #[must_use]
     pub fn by_key(&self, key: &Key) -> Option<Arc<K>> {
-        let held = self.read().get(key)?;
-        match held {
-            Held::Typed(object) => Some(object),
-            Held::Packed(_) => self.open(vec![(Some(key.clone()), held)], |_| true).pop(),
+        let cached = self.read().get(key)?;
+        match cached {
+            Cached::Typed(object) => Some(object),
+            Cached::Packed(_) => self.decode_matching(vec![(Some(key.clone()), cached)], |_| true).pop(),
         }
     }
 
@@ -115,58 +115,58 @@ impl<K: Kind> Informer<K> {
 
     /// Returns the objects that match `predicate`, sorted by key. Scans every object.
     #[must_use]
-    pub fn find(&self, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        self.search(None, |_| true, wanted)
+    pub fn find(&self, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+        self.search(None, |_| true, predicate)
     }
 
     /// Returns the objects in a namespace that match `predicate`, sorted by name. Scans the whole namespace.
     #[must_use]
-    pub fn find_in(&self, namespace: &str, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        self.search(Some(namespace), |_| true, wanted)
+    pub fn find_in(&self, namespace: &str, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+        self.search(Some(namespace), |_| true, predicate)
     }
 
     /// Returns the objects in a namespace that one of these owners (by UID) controls, and the orphans they could adopt.
     #[must_use]
     pub fn claimable<T: AsRef<str>>(&self, namespace: &str, owners: &[T]) -> Vec<Arc<K>> {
-        let owners: Vec<u64> = owners.iter().map(|uid| mark(uid.as_ref())).collect();
-        self.search(Some(namespace), |marks| marks.is_claimable(&owners), |_| true)
+        let owners: Vec<u64> = owners.iter().map(|uid| index_key(uid.as_ref())).collect();
+        self.search(Some(namespace), |index| index.is_claimable(&owners), |_| true)
     }
 
     /// Returns the objects in a namespace that have all of these labels.
     #[must_use]
     pub fn labelled(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<K>> {
-        let bits = bits(labels);
+        let bits = label_bits(labels);
         let has = |object: &K| {
-            let own = object.meta().labels.as_ref();
-            labels.iter().all(|(key, value)| own.and_then(|own| own.get(key)) == Some(value))
+            let actual = object.meta().labels.as_ref();
+            labels.iter().all(|(key, value)| actual.and_then(|actual| actual.get(key)) == Some(value))
         };
-        self.search(Some(namespace), |marks| marks.may_have(bits), has)
+        self.search(Some(namespace), |index| index.may_have_labels(bits), has)
     }
 
     fn search(
         &self,
         namespace: Option<&str>,
-        marked: impl Fn(&Marks) -> bool,
-        wanted: impl Fn(&K) -> bool,
+        index_filter: impl Fn(&IndexKeys) -> bool,
+        predicate: impl Fn(&K) -> bool,
     ) -> Vec<Arc<K>> {
-        let found = self.read().find(namespace, marked);
-        self.open(found, wanted)
+        let found = self.read().find(namespace, index_filter);
+        self.decode_matching(found, predicate)
     }
 
     /// Decodes the objects one at a time and returns those that match. Only matches stay decoded in the store.
-    fn open(&self, found: Vec<(Option<Key>, Held<K>)>, wanted: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
-        let (mut objects, mut reopened) = (Vec::new(), Vec::new());
-        for (key, held) in found {
-            let Some(object) = held.open().filter(|object| wanted(object)) else { continue };
-            if let (Some(key), Held::Packed(packed)) = (key, held) {
-                reopened.push((key, packed, Arc::clone(&object)));
+    fn decode_matching(&self, found: Vec<(Option<Key>, Cached<K>)>, predicate: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+        let (mut objects, mut unpacked) = (Vec::new(), Vec::new());
+        for (key, cached) in found {
+            let Some(object) = cached.decode().filter(|object| predicate(object)) else { continue };
+            if let (Some(key), Cached::Packed(packed)) = (key, cached) {
+                unpacked.push((key, packed, Arc::clone(&object)));
             }
             objects.push(object);
         }
         // A large scan is unlikely to revisit its objects soon, so do not promote them.
-        if !reopened.is_empty() && reopened.len() <= MOST_TYPED / 2 {
-            let mut kept = self.write();
-            reopened.into_iter().for_each(|(key, packed, object)| kept.reopened(key, &packed, object));
+        if !unpacked.is_empty() && unpacked.len() <= MAX_TYPED / 2 {
+            let mut store = self.write();
+            unpacked.into_iter().for_each(|(key, packed, object)| store.promote(key, &packed, object));
         }
         objects
     }
@@ -174,24 +174,25 @@ impl<K: Kind> Informer<K> {
     /// Returns once the first list is complete.
     pub async fn synced(&self) {
         // `self` owns the sender, so waiting cannot fail.
-        let _ = self.0.seen.subscribe().wait_for(|seen| seen.version.is_some()).await;
+        let _ = self.0.progress.subscribe().wait_for(|seen| seen.version.is_some()).await;
     }
 
     /// Returns once the cache reflects the write with this resourceVersion, usually the caller's own.
-    pub async fn reached(&self, version: u64) {
-        let mut seen = self.0.seen.subscribe();
-        let begun = seen.borrow().begun;
+    pub async fn wait_for_version(&self, version: u64) {
+        let mut progress = self.0.progress.subscribe();
+        let begun = progress.borrow().lists_started;
         // A list that starts after this point reflects the write, even if the object has been deleted since.
-        let shows = |seen: &Seen| seen.version.is_some_and(|seen| seen >= version) || seen.listed > begun;
-        let _ = seen.wait_for(shows).await;
+        let is_visible =
+            |seen: &Progress| seen.version.is_some_and(|seen| seen >= version) || seen.last_completed_list > begun;
+        let _ = progress.wait_for(is_visible).await;
     }
 
     /// Calls `listener` for every existing object, then for every change with the old and new object. It must be fast.
     pub fn on_change(&self, listener: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) {
         // Hold the lock so that no change is missed between the replay and the registration.
         let mut listeners = self.0.listeners.write().unwrap_or_else(PoisonError::into_inner);
-        let known = self.read().find(None, |_| true);
-        for object in known.iter().filter_map(|(_, held)| held.open()) {
+        let existing = self.read().find(None, |_| true);
+        for object in existing.iter().filter_map(|(_, cached)| cached.decode()) {
             listener(None, Some(&object));
         }
         // Drop the listeners of earlier leadership terms.
@@ -199,17 +200,17 @@ impl<K: Kind> Informer<K> {
         listeners.push((self.1.clone(), Box::new(listener)));
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Kept<K>> {
+    fn read(&self) -> RwLockReadGuard<'_, Store<K>> {
         self.0.objects.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Kept<K>> {
+    fn write(&self) -> RwLockWriteGuard<'_, Store<K>> {
         self.0.objects.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn new() -> Self {
         let (objects, listeners) = (RwLock::default(), RwLock::default());
-        let shared = Shared { objects, listeners, seen: watch::Sender::default() };
+        let shared = Shared { objects, listeners, progress: watch::Sender::default() };
         Self(Arc::new(shared), CancellationToken::new())
     }
 
@@ -225,11 +226,11 @@ impl<K: Kind> Informer<K> {
     /// Stores an object, notifies the listeners and returns its resourceVersion.
     fn set(&self, object: K) -> u64 {
         let version = version_of(&object);
-        let (key, object) = (Key::of(&object), Arc::new(object));
+        let (key, object) = (Key::from_object(&object), Arc::new(object));
         let listeners = self.0.listeners.read().unwrap_or_else(PoisonError::into_inner);
         let before = self.write().insert(key, Arc::clone(&object));
         if !listeners.is_empty() {
-            let before = before.and_then(|held| held.open());
+            let before = before.and_then(|cached| cached.decode());
             listeners.iter().for_each(|(_, listener)| listener(before.as_deref(), Some(&object)));
         }
         version
@@ -238,28 +239,28 @@ impl<K: Kind> Informer<K> {
     fn remove(&self, key: &Key) {
         let listeners = self.0.listeners.read().unwrap_or_else(PoisonError::into_inner);
         let before = self.write().remove(key);
-        if let Some(before) = before.and_then(|held| held.open()) {
+        if let Some(before) = before.and_then(|cached| cached.decode()) {
             listeners.iter().for_each(|(_, listener)| listener(Some(&before), None));
         }
     }
 
     /// Completes a list at this version and removes the objects it did not contain.
     fn complete(&self, newest: u64) {
-        let stale = self.read().stale();
+        let stale = self.read().stale_keys();
         stale.iter().for_each(|key| self.remove(key));
-        self.0.seen.send_modify(|seen| {
+        self.0.progress.send_modify(|seen| {
             seen.version = seen.version.max(Some(newest));
-            seen.listed = seen.begun;
+            seen.last_completed_list = seen.lists_started;
         });
     }
 
     fn begin_list(&self) {
-        self.write().begin();
-        self.0.seen.send_modify(|seen| seen.begun += 1);
+        self.write().begin_list();
+        self.0.progress.send_modify(|seen| seen.lists_started += 1);
     }
 
     fn advance(&self, version: u64) {
-        self.0.seen.send_if_modified(|seen| match &mut seen.version {
+        self.0.progress.send_if_modified(|seen| match &mut seen.version {
             Some(seen) if *seen < version => {
                 *seen = version;
                 true
@@ -268,9 +269,9 @@ impl<K: Kind> Informer<K> {
         });
     }
 
-    async fn run(self, mut events: Events<Event<K>>, lean: fn(&mut K)) {
-        let lean = |mut object| {
-            lean(&mut object);
+    async fn run(self, mut events: Events<Event<K>>, transform: fn(&mut K)) {
+        let transform = |mut object| {
+            transform(&mut object);
             object
         };
         let mut newest = 0;
@@ -280,11 +281,11 @@ impl<K: Kind> Informer<K> {
                     newest = 0;
                     self.begin_list();
                 }
-                Ok(Event::InitApply(object)) => newest = newest.max(self.set(lean(object))),
+                Ok(Event::InitApply(object)) => newest = newest.max(self.set(transform(object))),
                 Ok(Event::InitDone) => self.complete(newest),
-                Ok(Event::Apply(object)) => self.advance(self.set(lean(object))),
+                Ok(Event::Apply(object)) => self.advance(self.set(transform(object))),
                 Ok(Event::Delete(object)) => {
-                    self.remove(&Key::of(&object));
+                    self.remove(&Key::from_object(&object));
                     self.advance(version_of(&object));
                 }
                 Err(error) => {
@@ -299,9 +300,9 @@ impl Informer<Pod> {
     /// Returns the pods bound to a node.
     #[must_use]
     pub fn on_node(&self, node: &str) -> Vec<Arc<Pod>> {
-        let here = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
-        let mark = mark(node);
-        self.search(None, |marks| marks.is_on(mark), here)
+        let is_on_node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
+        let node_key = index_key(node);
+        self.search(None, |index| index.is_on_node(node_key), is_on_node)
     }
 }
 
@@ -311,7 +312,7 @@ fn version_of<K: Resource>(object: &K) -> u64 {
 }
 
 /// Caches by type and field selector.
-type Known = HashMap<(TypeId, String), Box<dyn Any + Send>>;
+type InformerMap = HashMap<(TypeId, String), Box<dyn Any + Send>>;
 
 /// Shared informer factory: all caches of a process. Clones share them.
 #[derive(Clone)]
@@ -320,14 +321,14 @@ pub struct Informers {
     cancel: CancellationToken,
     /// Lifetime of the listeners added through informers from this factory.
     listening: CancellationToken,
-    known: Arc<Mutex<Known>>,
+    informers: Arc<Mutex<InformerMap>>,
 }
 
 impl Informers {
     /// Creates a factory whose informers run until `cancel` fires. Each starts on first use.
     #[must_use]
     pub fn new(client: Client, cancel: CancellationToken) -> Self {
-        Self { client, listening: cancel.clone(), cancel, known: Arc::default() }
+        Self { client, listening: cancel.clone(), cancel, informers: Arc::default() }
     }
 
     /// Returns a handle to the same caches whose listeners are dropped after `end` is cancelled.
@@ -345,7 +346,7 @@ impl Informers {
     /// Returns the informer for all objects of a kind. Fields that no plan reads are dropped (`trim.rs`), so patch
     /// these objects; never write one back.
     #[must_use]
-    pub fn of<K: Kind>(&self) -> Informer<K> {
+    pub fn get<K: Kind>(&self) -> Informer<K> {
         self.filtered("")
     }
 
@@ -353,21 +354,21 @@ impl Informers {
     /// empty selector is the same as [`Self::get`].
     #[must_use]
     pub fn filtered<K: Kind>(&self, fields: &str) -> Informer<K> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut informers = self.informers.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (TypeId::of::<K>(), fields.to_owned());
-        if let Some(informer) = known.get(&key).and_then(|any| any.downcast_ref::<Informer<K>>()) {
+        if let Some(informer) = informers.get(&key).and_then(|any| any.downcast_ref::<Informer<K>>()) {
             return Informer(Arc::clone(&informer.0), self.listening.clone());
         }
         let informer = Informer(Informer::new().0, self.listening.clone());
-        known.insert(key, Box::new(informer.clone()));
+        informers.insert(key, Box::new(informer.clone()));
         let mut config = watcher::Config::default();
-        let mut lean: fn(&mut K) = trim;
+        let mut transform: fn(&mut K) = trim;
         if !fields.is_empty() {
             config = config.fields(fields);
-            lean = without_managers;
+            transform = strip_managed_fields;
         }
         let events = events::<K>(self.client.clone(), config);
-        let (task, cancel) = (informer.clone().run(events, lean), self.cancel.clone());
+        let (task, cancel) = (informer.clone().run(events, transform), self.cancel.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = cancel.cancelled() => {}
@@ -386,10 +387,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_write_is_seen_by_a_list_that_began_after_it() {
+    async fn write_is_visible_after_a_list_started_later() {
         let cache = Informer::<ConfigMap>::fixed(Vec::new());
         cache.begin_list();
-        let mut reached = Box::pin(cache.reached(7));
+        let mut reached = Box::pin(cache.wait_for_version(7));
         assert!((&mut reached).now_or_never().is_none());
         cache.complete(0);
         assert!((&mut reached).now_or_never().is_none(), "this list may predate the write");

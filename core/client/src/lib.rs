@@ -12,11 +12,11 @@
 mod api;
 mod election;
 mod informer;
-mod kept;
 mod packer;
 mod queue;
 mod raw;
 mod recorder;
+mod store;
 #[cfg(test)]
 mod testing;
 mod trim;

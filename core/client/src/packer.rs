@@ -26,7 +26,7 @@ pub(crate) struct Packed {
 
 impl Packer {
     /// Creates a packer whose dictionary is built from `samples`.
-    pub(crate) fn like<'a, K: Typed + 'a>(samples: impl Iterator<Item = &'a K>) -> io::Result<Arc<Self>> {
+    pub(crate) fn from_samples<'a, K: Typed + 'a>(samples: impl Iterator<Item = &'a K>) -> io::Result<Arc<Self>> {
         let mut dictionary = Vec::new();
         for sample in samples {
             dictionary.extend(sample.to_json()?);
@@ -44,14 +44,14 @@ impl Packer {
 }
 
 impl Packed {
-    pub(crate) fn open<K: Typed>(&self) -> io::Result<K> {
+    pub(crate) fn unpack<K: Typed>(&self) -> io::Result<K> {
         let length = usize::try_from(self.length).map_err(io::Error::other)?;
         let text = self.packer.0.lock().unwrap_or_else(PoisonError::into_inner).1.decompress(&self.bytes, length)?;
         Ok(K::from_json(&text)?)
     }
 
     /// Whether both share the same allocation.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.bytes, &other.bytes)
     }
 }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_objects_share_costs_each_little() {
+    fn similar_objects_compress_well() {
         let object = |number: usize| {
             let pod = json!({"metadata": {"name": format!("web-{number}"), "uid": format!("{:032x}", number * 7919)},
                 "spec": {"schedulerName": "default-scheduler", "preemptionPolicy": "PreemptLowerPriority",
@@ -72,12 +72,12 @@ mod tests {
             Pod::from_value(pod).expect("a pod")
         };
         let samples: Vec<Pod> = (0..8).map(object).collect();
-        let packer = Packer::like(samples.iter()).expect("a packer");
+        let packer = Packer::from_samples(samples.iter()).expect("a packer");
         let packed = packer.pack(&object(1234)).expect("packs");
-        assert_eq!(packed.open::<Pod>().expect("opens"), object(1234));
+        assert_eq!(packed.unpack::<Pod>().expect("opens"), object(1234));
         assert!(packed.bytes.len() * 3 < object(1234).to_json().expect("text").len(), "{} bytes", packed.bytes.len());
         // An object unlike the samples also round-trips.
         let other = ConfigMap::from_value(json!({"data": {"text": "ä\u{0}".repeat(10_000)}})).expect("a ConfigMap");
-        assert_eq!(packer.pack(&other).expect("packs").open::<ConfigMap>().expect("opens"), other);
+        assert_eq!(packer.pack(&other).expect("packs").unpack::<ConfigMap>().expect("opens"), other);
     }
 }

@@ -14,14 +14,14 @@ use tokio_util::sync::CancellationToken;
 use crate::Key;
 
 /// Backoff after the first failure; doubles with each further failure, as in client-go.
-const FIRST_DELAY: Duration = Duration::from_millis(5);
+const BASE_BACKOFF: Duration = Duration::from_millis(5);
 /// Cap on a requeue delay: user-supplied times could overflow `Instant`.
-const LATEST: Duration = Duration::from_secs(30 * 86_400);
-const MOST_DELAY: Duration = Duration::from_secs(1000);
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(30 * 86_400);
+const MAX_BACKOFF: Duration = Duration::from_secs(1000);
 /// Maximum reconciles of one key per [`THROTTLE_PERIOD`], even if they succeed: two controllers that undo each other's
 /// changes never fail.
-const MOST_TURNS: u32 = 25;
-const PERIOD: Duration = Duration::from_millis(100);
+const MAX_RECONCILES_PER_PERIOD: u32 = 25;
+const THROTTLE_PERIOD: Duration = Duration::from_millis(100);
 
 /// A work queue of unique keys. A key added while it is being processed is processed again afterwards, never
 /// concurrently. Clones share the queue.
@@ -38,19 +38,19 @@ struct Shared {
 struct State {
     waiting: VecDeque<Key>,
     queued: HashSet<Key>,
-    working: HashSet<Key>,
+    processing: HashSet<Key>,
     failures: HashMap<Key, u32>,
     /// Deadlines of delayed keys.
-    later: HashMap<Key, Instant>,
+    delayed: HashMap<Key, Instant>,
     /// End of the current throttle period, and the reconcile count of each key in it.
-    turns: Option<(Instant, HashMap<Key, u32>)>,
+    throttle: Option<(Instant, HashMap<Key, u32>)>,
 }
 
 impl Queue {
     /// Adds a key unless it is already queued.
     pub fn add(&self, key: Key) {
         let mut state = self.state();
-        if !state.queued.insert(key.clone()) || state.working.contains(&key) {
+        if !state.queued.insert(key.clone()) || state.processing.contains(&key) {
             return;
         }
         state.waiting.push_back(key);
@@ -65,20 +65,20 @@ impl Queue {
             return self.add(key);
         }
         // With a longer delay the key is reconciled early and requeued again.
-        let at = Instant::now() + delay.min(LATEST);
-        if self.state().later.get(&key).is_some_and(|sooner| *sooner <= at) {
+        let at = Instant::now() + delay.min(MAX_REQUEUE_DELAY);
+        if self.state().delayed.get(&key).is_some_and(|sooner| *sooner <= at) {
             return;
         }
-        self.state().later.insert(key.clone(), at);
+        self.state().delayed.insert(key.clone(), at);
         let queue = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep_until(at).await;
             let due = {
                 let mut state = queue.state();
                 // A different deadline means that a later call set a sooner one.
-                let due = state.later.get(&key) == Some(&at);
+                let due = state.delayed.get(&key) == Some(&at);
                 if due {
-                    state.later.remove(&key);
+                    state.delayed.remove(&key);
                 }
                 due
             };
@@ -99,7 +99,7 @@ impl Queue {
                 let key = state.waiting.pop_front();
                 if let Some(key) = &key {
                     state.queued.remove(key);
-                    state.working.insert(key.clone());
+                    state.processing.insert(key.clone());
                 }
                 let more = !state.waiting.is_empty();
                 drop(state);
@@ -118,7 +118,7 @@ impl Queue {
 
     fn done(&self, key: &Key) {
         let mut state = self.state();
-        state.working.remove(key);
+        state.processing.remove(key);
         if state.queued.contains(key) {
             state.waiting.push_back(key.clone());
             drop(state);
@@ -127,25 +127,25 @@ impl Queue {
     }
 
     /// Counts a reconcile of a key and returns how long to throttle it.
-    fn had_turn(&self, key: &Key) -> Duration {
+    fn record_reconcile(&self, key: &Key) -> Duration {
         let (mut state, now) = (self.state(), Instant::now());
-        state.turns.take_if(|(end, _)| *end <= now);
-        let (end, turns) = state.turns.get_or_insert_with(|| (now + PERIOD, HashMap::new()));
-        let own = turns.entry(key.clone()).or_default();
-        *own += 1;
-        if *own < MOST_TURNS { Duration::ZERO } else { *end - now }
+        state.throttle.take_if(|(end, _)| *end <= now);
+        let (end, counts) = state.throttle.get_or_insert_with(|| (now + THROTTLE_PERIOD, HashMap::new()));
+        let count = counts.entry(key.clone()).or_default();
+        *count += 1;
+        if *count < MAX_RECONCILES_PER_PERIOD { Duration::ZERO } else { *end - now }
     }
 
     /// Records a failure and returns the backoff.
-    fn failed(&self, key: &Key) -> Duration {
+    fn next_backoff(&self, key: &Key) -> Duration {
         let mut state = self.state();
         let failures = state.failures.entry(key.clone()).or_default();
-        let delay = FIRST_DELAY.saturating_mul(1_u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(MOST_DELAY);
+        let delay = BASE_BACKOFF.saturating_mul(1_u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(MAX_BACKOFF);
         *failures += 1;
         delay
     }
 
-    fn succeeded(&self, key: &Key) {
+    fn reset_backoff(&self, key: &Key) {
         self.state().failures.remove(key);
     }
 }
@@ -156,7 +156,7 @@ pub enum Next {
     /// Wait for the next change.
     Wait,
     /// Requeue after this delay, even without a change.
-    After(Duration),
+    RequeueAfter(Duration),
 }
 
 /// Reconciles the keys of a queue with `workers` tasks until `cancel` fires. Failures are logged and retried with
@@ -166,18 +166,18 @@ pub async fn run_controller<F, R, E>(
     queue: Queue,
     workers: usize,
     cancel: CancellationToken,
-    work: F,
+    reconcile: F,
 ) where
     F: Fn(Key) -> R + Send + Sync + 'static,
     R: Future<Output = Result<Next, E>> + Send + 'static,
     E: Display + Send,
 {
-    let work = move |key| work(key).map_err(|error| error.to_string()).boxed();
-    run_workers(name, queue, workers, cancel, Arc::new(work)).await;
+    let reconcile = move |key| reconcile(key).map_err(|error| error.to_string()).boxed();
+    run_workers(name, queue, workers, cancel, Arc::new(reconcile)).await;
 }
 
 /// Reconcile function. An error causes a retry.
-type Work = dyn Fn(Key) -> BoxFuture<'static, Result<Next, String>> + Send + Sync;
+type ReconcileFn = dyn Fn(Key) -> BoxFuture<'static, Result<Next, String>> + Send + Sync;
 
 /// Type-erased and boxed, so that it is compiled once and not per controller.
 fn run_workers(
@@ -185,12 +185,12 @@ fn run_workers(
     queue: Queue,
     workers: usize,
     cancel: CancellationToken,
-    work: Arc<Work>,
+    reconcile: Arc<ReconcileFn>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..workers {
-            tasks.spawn(run_worker(name, queue.clone(), cancel.clone(), Arc::clone(&work)));
+            tasks.spawn(run_worker(name, queue.clone(), cancel.clone(), Arc::clone(&reconcile)));
         }
         while let Some(result) = tasks.join_next().await {
             if let Err(error) = result
@@ -205,20 +205,20 @@ fn run_workers(
 
 /// Returns how long to throttle a key whose reconcile used `busy` CPU time. Scanning 10,000 pods on every pod change
 /// would starve other work; a short pause batches the changes.
-fn rest_after(busy: Duration) -> Duration {
+fn throttle_delay(busy: Duration) -> Duration {
     // On a shared CPU, even a short reconcile can be preempted for this long.
-    const QUICK: Duration = Duration::from_millis(20);
-    const LONGEST: Duration = Duration::from_secs(2);
-    if busy <= QUICK { Duration::ZERO } else { (busy * 3).min(LONGEST) }
+    const THRESHOLD: Duration = Duration::from_millis(20);
+    const MAX_THROTTLE: Duration = Duration::from_secs(2);
+    if busy <= THRESHOLD { Duration::ZERO } else { (busy * 3).min(MAX_THROTTLE) }
 }
 
-async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken, work: Arc<Work>) {
+async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken, reconcile: Arc<ReconcileFn>) {
     loop {
         let key = tokio::select! {
             () = cancel.cancelled() => return,
             key = queue.take() => key,
         };
-        let (mut working, mut busy) = (work(key.clone()), Duration::ZERO);
+        let (mut working, mut busy) = (reconcile(key.clone()), Duration::ZERO);
         let counted = std::future::poll_fn(|context| {
             let start = Instant::now();
             let result = working.poll_unpin(context);
@@ -230,25 +230,25 @@ async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken,
             result = counted => result,
         };
         drop(working);
-        match rest_after(busy).max(queue.had_turn(&key)) {
+        match throttle_delay(busy).max(queue.record_reconcile(&key)) {
             Duration::ZERO => queue.done(&key),
-            rest => {
+            delay => {
                 let (queue, key) = (queue.clone(), key.clone());
                 tokio::spawn(async move {
-                    tokio::time::sleep(rest).await;
+                    tokio::time::sleep(delay).await;
                     queue.done(&key);
                 });
             }
         }
         match result {
             Ok(next) => {
-                queue.succeeded(&key);
-                if let Next::After(delay) = next {
+                queue.reset_backoff(&key);
+                if let Next::RequeueAfter(delay) = next {
                     queue.add_after(key, delay);
                 }
             }
             Err(error) => {
-                let delay = queue.failed(&key);
+                let delay = queue.next_backoff(&key);
                 tracing::debug!(controller = name, %key, error, ?delay, "reconcile failed; retrying");
                 queue.add_after(key, delay);
             }
@@ -263,40 +263,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_takes_long_is_done_less_often() {
-        for (busy, rest) in [(0, 0), (20, 0), (30, 90), (300, 900), (5000, 2000)] {
-            assert_eq!(rest_after(Duration::from_millis(busy)), Duration::from_millis(rest), "{busy}");
+    fn slow_reconciles_are_throttled() {
+        for (busy, delay) in [(0, 0), (20, 0), (30, 90), (300, 900), (5000, 2000)] {
+            assert_eq!(throttle_delay(Duration::from_millis(busy)), Duration::from_millis(delay), "{busy}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_that_makes_more_work_leaves_time_for_others() {
-        let (queue, turns) = (Queue::default(), Arc::new(Mutex::new(0)));
+    async fn self_requeuing_key_is_throttled() {
+        let (queue, runs) = (Queue::default(), Arc::new(Mutex::new(0)));
         queue.add(Key::default());
-        let (again, counted) = (queue.clone(), Arc::clone(&turns));
+        let (again, counted) = (queue.clone(), Arc::clone(&runs));
         let work = move |key| {
-            let mut turns = counted.lock().expect("not poisoned");
-            *turns += 1;
-            assert!(*turns < 10_000, "hot loop");
+            let mut runs = counted.lock().expect("not poisoned");
+            *runs += 1;
+            assert!(*runs < 10_000, "hot loop");
             again.add(key);
             async { Ok::<_, String>(Next::Wait) }
         };
-        let _ = tokio::time::timeout(PERIOD * 5 / 2, run_controller("test", queue, 1, CancellationToken::new(), work))
-            .await;
-        assert_eq!(*turns.lock().expect("not poisoned"), 3 * MOST_TURNS);
+        let _ = tokio::time::timeout(
+            THROTTLE_PERIOD * 5 / 2,
+            run_controller("test", queue, 1, CancellationToken::new(), work),
+        )
+        .await;
+        assert_eq!(*runs.lock().expect("not poisoned"), 3 * MAX_RECONCILES_PER_PERIOD);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_delay_is_too_long() {
+    async fn huge_delay_is_capped() {
         let queue = Queue::default();
         queue.add_after(Key::new("a", "b"), Duration::MAX);
         let start = Instant::now();
         assert_eq!(queue.take().await, Key::new("a", "b"));
-        assert!(start.elapsed() >= LATEST);
+        assert!(start.elapsed() >= MAX_REQUEUE_DELAY);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_is_worked_on_by_one_at_a_time_and_never_forgotten() {
+    async fn key_added_during_processing_runs_again_but_not_concurrently() {
         let (queue, cancel) = (Queue::default(), CancellationToken::new());
         let (runs, inside) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
         let (counted, entered) = (Arc::clone(&runs), Arc::clone(&inside));
@@ -321,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_has_one_time_at_most_and_the_soonest_counts() {
+    async fn only_the_earliest_deadline_of_a_key_applies() {
         let (queue, key) = (Queue::default(), Key::new("a", "b"));
         let start = Instant::now();
         for seconds in [60, 90, 10, 30] {
@@ -335,16 +338,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_wait_longer_each_time() {
+    async fn backoff_grows_exponentially() {
         let queue = Queue::default();
         let key = Key::new("a", "b");
-        let delays: Vec<u128> = (0..4).map(|_| queue.failed(&key).as_millis()).collect();
+        let delays: Vec<u128> = (0..4).map(|_| queue.next_backoff(&key).as_millis()).collect();
         assert_eq!(delays, [5, 10, 20, 40]);
         for _ in 0..30 {
-            queue.failed(&key);
+            queue.next_backoff(&key);
         }
-        assert_eq!(queue.failed(&key), MOST_DELAY);
-        queue.succeeded(&key);
-        assert_eq!(queue.failed(&key).as_millis(), 5);
+        assert_eq!(queue.next_backoff(&key), MAX_BACKOFF);
+        queue.reset_backoff(&key);
+        assert_eq!(queue.next_backoff(&key).as_millis(), 5);
     }
 }

@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use crate::Kind;
 
 /// Delay before relisting after a list contained an undecodable object.
-const LIST_AGAIN: Duration = Duration::from_secs(10);
+const RELIST_DELAY: Duration = Duration::from_secs(10);
 
 /// An object as raw JSON. Only the resourceVersion is parsed, which a watch needs to resume.
 #[derive(Clone, Debug)]
@@ -34,11 +34,11 @@ impl Raw {
     }
 
     /// Decodes the object, or logs the error.
-    fn understood<K: Kind>(&self) -> Option<K> {
+    fn decode_or_log<K: Kind>(&self) -> Option<K> {
         self.typed().inspect_err(|error| tracing::error!(kind = %K::kind(&()), %error, "cannot decode object")).ok()
     }
 
-    fn known(&self) -> ObjectMeta {
+    fn parse_metadata(&self) -> ObjectMeta {
         #[derive(Default, Deserialize)]
         struct Object {
             metadata: Metadata,
@@ -82,7 +82,7 @@ impl Resource for Raw {
     }
 
     fn meta(&self) -> &ObjectMeta {
-        self.metadata.get_or_init(|| self.known())
+        self.metadata.get_or_init(|| self.parse_metadata())
     }
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
@@ -100,14 +100,14 @@ pub type Events<T> = BoxStream<'static, Result<T, watcher::Error>>;
 /// undecodable watch event is skipped.
 #[must_use]
 pub fn events<K: Kind>(client: Client, config: watcher::Config) -> Events<Event<K>> {
-    let watch = Watch { client, kind: ApiResource::erase::<K>(&()), config, events: None, is_broken: false };
+    let watch = Watch { client, kind: ApiResource::erase::<K>(&()), config, events: None, needs_relist: false };
     stream::unfold(watch, async |mut watch| Some((watch.next().await?, watch))).boxed()
 }
 
 /// Watches one object; yields `None` while it does not exist.
-pub(crate) fn one<K: Kind>(client: Client, namespace: &str, name: &str) -> Events<Option<K>> {
+pub(crate) fn object_events<K: Kind>(client: Client, namespace: &str, name: &str) -> Events<Option<K>> {
     let object = watch_one(client, &ApiResource::erase::<K>(&()), namespace, name);
-    object.map_ok(|object| object.as_ref().and_then(Raw::understood)).boxed()
+    object.map_ok(|object| object.as_ref().and_then(Raw::decode_or_log)).boxed()
 }
 
 fn watch_one(client: Client, kind: &ApiResource, namespace: &str, name: &str) -> Events<Option<Raw>> {
@@ -121,23 +121,23 @@ struct Watch {
     /// Started lazily.
     events: Option<Events<Event<Raw>>>,
     /// The last list could not be decoded.
-    is_broken: bool,
+    needs_relist: bool,
 }
 
 impl Watch {
-    fn begin(&self) -> Events<Event<Raw>> {
+    fn start(&self) -> Events<Event<Raw>> {
         watcher(Api::all_with(self.client.clone(), &self.kind), self.config.clone()).default_backoff().boxed()
     }
 
     async fn next<K: Kind>(&mut self) -> Option<Result<Event<K>, watcher::Error>> {
-        if std::mem::take(&mut self.is_broken) {
-            tokio::time::sleep(LIST_AGAIN).await;
+        if std::mem::take(&mut self.needs_relist) {
+            tokio::time::sleep(RELIST_DELAY).await;
             self.events = None;
         }
         loop {
             let events = match &mut self.events {
                 Some(events) => events,
-                None => self.events.insert(self.begin()),
+                None => self.events.insert(self.start()),
             };
             let event = match events.next().await? {
                 Ok(event) => event,
@@ -149,12 +149,12 @@ impl Watch {
                 Event::InitApply(object) => match object.typed() {
                     Ok(object) => Some(Event::InitApply(object)),
                     Err(error) => {
-                        self.is_broken = true;
+                        self.needs_relist = true;
                         return Some(Err(watcher::Error::InitialListFailed(kube::Error::SerdeError(error))));
                     }
                 },
-                Event::Apply(object) => object.understood().map(Event::Apply),
-                Event::Delete(object) => object.understood().map(Event::Delete),
+                Event::Apply(object) => object.decode_or_log().map(Event::Apply),
+                Event::Delete(object) => object.decode_or_log().map(Event::Delete),
             };
             if event.is_some() {
                 return event.map(Ok);
@@ -174,7 +174,7 @@ mod tests {
     use crate::testing::client;
 
     #[tokio::test(start_paused = true)]
-    async fn a_list_that_cannot_be_understood_is_not_taken_for_less() {
+    async fn undecodable_list_is_an_error_and_is_retried() {
         let map = |data: Value| json!({"metadata": {"name": "a", "resourceVersion": "1"}, "data": data});
         let lists = AtomicUsize::new(0);
         let client = client(move |_, uri| {
@@ -185,7 +185,7 @@ mod tests {
             (200, list)
         });
         let events = events::<ConfigMap>(client, watcher::Config::default()).take(5);
-        let told: Vec<String> = events
+        let received: Vec<String> = events
             .map(|event| match event {
                 Ok(Event::Init) => "begins".to_owned(),
                 Ok(Event::InitApply(map)) => map.metadata.name.unwrap_or_default(),
@@ -195,6 +195,6 @@ mod tests {
             })
             .collect()
             .await;
-        assert_eq!(told, ["begins", "is wrong", "begins", "a", "is complete"]);
+        assert_eq!(received, ["begins", "is wrong", "begins", "a", "is complete"]);
     }
 }

@@ -15,26 +15,26 @@ use tokio::sync::mpsc;
 use crate::api::Api;
 
 /// Maximum queued events. Further ones are dropped, so that recording never blocks.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Number of distinct events cached, so that a repeat increments the count of the existing event.
-const REMEMBERED: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 
 /// Number of names tried when an event name is already taken.
-const NAMES: i128 = 16;
+const NAME_ATTEMPTS: i128 = 16;
 
 /// Burst size and refill interval of the per-object rate limit, as in client-go. Repeated failures must not flood the
 /// store.
 const BURST: u32 = 25;
-const REFILL: Duration = Duration::from_secs(300);
+const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Records events as one component. Clones share a queue.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    sender: mpsc::Sender<Note>,
+    sender: mpsc::Sender<PendingEvent>,
 }
 
 #[derive(Clone, Debug)]
-struct Note {
+struct PendingEvent {
     object: ObjectReference,
     kind: &'static str,
     reason: String,
@@ -58,28 +58,28 @@ pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
 }
 
 /// Spawns the task that writes the events of one component and, optionally, host.
-fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<Note> {
-    let (sender, mut notes) = mpsc::channel::<Note>(QUEUE);
+fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<PendingEvent> {
+    let (sender, mut receiver) = mpsc::channel::<PendingEvent>(QUEUE_CAPACITY);
     let source = EventSource { component: Some(component.to_owned()), host };
     tokio::spawn(async move {
-        let mut known: HashMap<String, (String, i32)> = HashMap::new();
+        let mut recorded: HashMap<String, (String, i32)> = HashMap::new();
         let mut last_stamp = 0;
-        let mut allowances: HashMap<String, Allowance> = HashMap::new();
-        while let Some(note) = notes.recv().await {
-            if known.len() > REMEMBERED {
-                known.clear();
+        let mut buckets: HashMap<String, TokenBucket> = HashMap::new();
+        while let Some(pending) = receiver.recv().await {
+            if recorded.len() > CACHE_CAPACITY {
+                recorded.clear();
             }
-            if allowances.len() > REMEMBERED {
-                allowances.clear();
+            if buckets.len() > CACHE_CAPACITY {
+                buckets.clear();
             }
-            let uid = note.object.uid.clone().unwrap_or_default();
-            if !allowances.entry(uid).or_insert_with(|| Allowance::full(note.at.0)).take(note.at.0) {
+            let uid = pending.object.uid.clone().unwrap_or_default();
+            if !buckets.entry(uid).or_insert_with(|| TokenBucket::full(pending.at.0)).take(pending.at.0) {
                 continue;
             }
             // Event names contain a timestamp, which must be unique.
-            last_stamp = note.clock.now().as_nanosecond().max(last_stamp + 1);
-            if let Err(error) = write(&client, &source, &mut known, &note, last_stamp).await {
-                tracing::debug!(reason = note.reason, error = chain(&error), "cannot record event");
+            last_stamp = pending.clock.now().as_nanosecond().max(last_stamp + 1);
+            if let Err(error) = write(&client, &source, &mut recorded, &pending, last_stamp).await {
+                tracing::debug!(reason = pending.reason, error = chain(&error), "cannot record event");
             }
         }
     });
@@ -87,27 +87,27 @@ fn start(client: Client, component: &str, host: Option<String>) -> mpsc::Sender<
 }
 
 /// Per-object event rate limiter.
-struct Allowance {
-    left: u32,
+struct TokenBucket {
+    tokens: u32,
     /// Start of the current refill interval.
     since: Timestamp,
 }
 
-impl Allowance {
+impl TokenBucket {
     fn full(now: Timestamp) -> Self {
-        Self { left: BURST, since: now }
+        Self { tokens: BURST, since: now }
     }
 
     fn take(&mut self, now: Timestamp) -> bool {
-        while self.left < BURST && now >= self.since + REFILL {
-            self.since += REFILL;
-            self.left += 1;
+        while self.tokens < BURST && now >= self.since + REFILL_INTERVAL {
+            self.since += REFILL_INTERVAL;
+            self.tokens += 1;
         }
-        if self.left == BURST {
+        if self.tokens == BURST {
             self.since = now;
         }
-        let allowed = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let allowed = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         allowed
     }
 }
@@ -121,37 +121,37 @@ impl Recorder {
 
     /// Records a `Normal` event.
     pub fn normal(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
-        self.note(clock, object, "Normal", reason, message.into());
+        self.record(clock, object, "Normal", reason, message.into());
     }
 
     /// Records a `Warning` event.
     pub fn warning(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
-        self.note(clock, object, "Warning", reason, message.into());
+        self.record(clock, object, "Warning", reason, message.into());
     }
 
-    fn note(&self, clock: &Clock, object: ObjectReference, kind: &'static str, reason: &str, message: String) {
+    fn record(&self, clock: &Clock, object: ObjectReference, kind: &'static str, reason: &str, message: String) {
         let at = Time(clock.now());
-        let note = Note { object, kind, reason: reason.to_owned(), message, at, clock: clock.clone() };
-        let _ = self.sender.try_send(note);
+        let pending = PendingEvent { object, kind, reason: reason.to_owned(), message, at, clock: clock.clone() };
+        let _ = self.sender.try_send(pending);
     }
 }
 
 async fn write(
     client: &Client,
     source: &EventSource,
-    known: &mut HashMap<String, (String, i32)>,
-    note: &Note,
+    recorded: &mut HashMap<String, (String, i32)>,
+    pending: &PendingEvent,
     stamp: i128,
 ) -> Result<(), kube::Error> {
-    let object = &note.object;
+    let object = &pending.object;
     let namespace =
         object.namespace.clone().filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "default".to_owned());
     let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
     let uid = object.uid.as_deref().unwrap_or_default();
     let field = object.field_path.as_deref().unwrap_or_default();
-    let identity = format!("{uid} {field} {} {} {}", note.kind, note.reason, note.message);
-    if let Some((name, count)) = known.get_mut(&identity) {
-        let change = json!({"count": *count + 1, "lastTimestamp": note.at, "message": note.message});
+    let identity = format!("{uid} {field} {} {} {}", pending.kind, pending.reason, pending.message);
+    if let Some((name, count)) = recorded.get_mut(&identity) {
+        let change = json!({"count": *count + 1, "lastTimestamp": pending.at, "message": pending.message});
         match api.patch(name, &PatchParams::default(), &Patch::Merge(&change)).await {
             Ok(_) => {
                 *count += 1;
@@ -166,26 +166,26 @@ async fn write(
     let mut event = Event {
         metadata: ObjectMeta { namespace: Some(namespace), ..ObjectMeta::default() },
         involved_object: object.clone(),
-        reason: Some(note.reason.clone()),
-        message: Some(note.message.clone()),
-        type_: Some(note.kind.to_owned()),
+        reason: Some(pending.reason.clone()),
+        message: Some(pending.message.clone()),
+        type_: Some(pending.kind.to_owned()),
         source: Some(source.clone()),
         reporting_component: source.component.clone(),
         reporting_instance: source.host.clone(),
-        first_timestamp: Some(note.at.clone()),
-        last_timestamp: Some(note.at.clone()),
+        first_timestamp: Some(pending.at.clone()),
+        last_timestamp: Some(pending.at.clone()),
         count: Some(1),
         ..Event::default()
     };
     // Another component may have recorded an event for the same object with the same timestamp.
-    for stamp in stamp..stamp + NAMES {
+    for stamp in stamp..stamp + NAME_ATTEMPTS {
         let event_name = format!("{name}.{stamp:x}");
         event.metadata.name = Some(event_name.clone());
         match api.create(&PostParams::default(), &event).await {
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {}
             result => {
                 result?;
-                known.insert(identity, (event_name, 1));
+                recorded.insert(identity, (event_name, 1));
                 break;
             }
         }
@@ -198,13 +198,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_that_keeps_failing_is_told_of_less_often() {
-        let mut own = Allowance::full(Timestamp::UNIX_EPOCH);
+    fn events_are_rate_limited_per_object() {
+        let mut bucket = TokenBucket::full(Timestamp::UNIX_EPOCH);
         // An event every ten seconds for an hour.
-        let told = (0..360).filter(|turn| own.take(Timestamp::UNIX_EPOCH + Duration::from_secs(turn * 10))).count();
-        assert_eq!(told, 25 + 11);
+        let allowed =
+            (0..360).filter(|step| bucket.take(Timestamp::UNIX_EPOCH + Duration::from_secs(step * 10))).count();
+        assert_eq!(allowed, 25 + 11);
         // After a day without events.
         let later = Timestamp::UNIX_EPOCH + Duration::from_secs(90_000);
-        assert_eq!((0..100).filter(|_| own.take(later)).count(), 25);
+        assert_eq!((0..100).filter(|_| bucket.take(later)).count(), 25);
     }
 }

@@ -10,10 +10,10 @@ use kube::client::Body;
 use serde_json::Value;
 
 /// Returns a client whose requests are served by `handler`, which maps method and URI to status code and body.
-pub(crate) fn client(answer: impl Fn(&Method, &str) -> (u16, Value) + Send + Sync + 'static) -> Client {
-    let answer = Arc::new(answer);
+pub(crate) fn client(handler: impl Fn(&Method, &str) -> (u16, Value) + Send + Sync + 'static) -> Client {
+    let handler = Arc::new(handler);
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (code, body) = answer(request.method(), &request.uri().to_string());
+        let (code, body) = handler(request.method(), &request.uri().to_string());
         let mut response = Response::new(Body::from(body.to_string().into_bytes()));
         *response.status_mut() = StatusCode::from_u16(code).expect("a code");
         ready(Ok::<_, Infallible>(response))

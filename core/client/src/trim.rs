@@ -12,13 +12,13 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Drops `managedFields`, which nothing here reads and which is often more than half of an object. Writing the object
 /// back is safe: the server preserves `managedFields` when it is omitted.
-pub(crate) fn without_managers<K: Resource>(object: &mut K) {
+pub(crate) fn strip_managed_fields<K: Resource>(object: &mut K) {
     object.meta_mut().managed_fields = None;
 }
 
 /// Drops the fields no plan reads.
 pub(crate) fn trim<K: Resource + Any>(object: &mut K) {
-    without_managers(object);
+    strip_managed_fields(object);
     if let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() {
         trim_pod(pod);
     }
@@ -37,7 +37,7 @@ fn trim_pod(pod: &mut Pod) {
         spec.security_context = None;
         spec.image_pull_secrets = None;
         if let Some(volumes) = &mut spec.volumes {
-            volumes.retain(decides);
+            volumes.retain(is_relevant_volume);
             shrink(volumes);
         }
         spec.volumes.take_if(|volumes| volumes.is_empty());
@@ -51,21 +51,21 @@ fn trim_pod(pod: &mut Pod) {
 
 /// Keeps only what the scheduler and controllers read: name, image, ports, resources, and resize and restart policies.
 fn trim_container(container: &mut Container) {
-    let whole = std::mem::take(container);
+    let original = std::mem::take(container);
     *container = Container {
-        name: whole.name,
-        image: whole.image,
-        ports: whole.ports,
-        resources: whole.resources,
-        resize_policy: whole.resize_policy,
-        restart_policy: whole.restart_policy,
-        restart_policy_rules: whole.restart_policy_rules,
+        name: original.name,
+        image: original.image,
+        ports: original.ports,
+        resources: original.resources,
+        resize_policy: original.resize_policy,
+        restart_policy: original.restart_policy,
+        restart_policy_rules: original.restart_policy_rules,
         ..Container::default()
     };
 }
 
 /// Whether a volume affects scheduling or protects an object from deletion.
-fn decides(volume: &Volume) -> bool {
+fn is_relevant_volume(volume: &Volume) -> bool {
     let is_claimed = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
     is_claimed || volume.csi.is_some() || volume.image.is_some()
 }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cached_pod_has_what_plans_read() {
+    fn trimmed_pod_keeps_the_fields_plans_read() {
         let mut pod: Pod = serde_json::from_value(serde_json::json!({
             "metadata": {"name": "web", "annotations": {LAST_APPLIED: "{}", "kept": "yes"}, "managedFields": [{}]},
             "spec": {
@@ -106,7 +106,7 @@ mod tests {
         }))
         .expect("a pod");
         trim(&mut pod);
-        let wanted = serde_json::json!({
+        let expected = serde_json::json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "web", "annotations": {"kept": "yes"}},
             "spec": {
@@ -122,6 +122,6 @@ mod tests {
                 "state": {"terminated": {"exitCode": 3}},
             }]},
         });
-        assert_eq!(serde_json::to_value(&pod).expect("encode"), wanted);
+        assert_eq!(serde_json::to_value(&pod).expect("encode"), expected);
     }
 }

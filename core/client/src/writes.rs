@@ -10,7 +10,7 @@ use crate::informer::{Informer, Kind};
 
 /// Maximum wait for a write to appear in the cache. Equal to upstream's `ExpectationsTimeout`; giving up sooner risks
 /// repeating the write.
-const PATIENCE: Duration = Duration::from_secs(300);
+const EXPECTATIONS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The writes of one reconcile. `wait_for_caches` returns once the caches reflect all of them, so that the next
 /// reconcile does not plan them again.
@@ -19,16 +19,16 @@ pub struct Writes(Vec<BoxFuture<'static, ()>>);
 
 impl Writes {
     /// Records an object as the API server returned it.
-    pub fn note<K: Kind>(&mut self, informer: &Informer<K>, written: &K) {
+    pub fn record<K: Kind>(&mut self, informer: &Informer<K>, written: &K) {
         let version = Resource::meta(written).resource_version.as_deref().and_then(|version| version.parse().ok());
         if let Some(version) = version {
             let informer = informer.clone();
-            self.0.push(async move { informer.reached(version).await }.boxed());
+            self.0.push(async move { informer.wait_for_version(version).await }.boxed());
         }
     }
 
     /// Waits until the caches reflect all recorded writes.
-    pub async fn settle(self) {
-        let _ = tokio::time::timeout(PATIENCE, futures::future::join_all(self.0)).await;
+    pub async fn wait_for_caches(self) {
+        let _ = tokio::time::timeout(EXPECTATIONS_TIMEOUT, futures::future::join_all(self.0)).await;
     }
 }

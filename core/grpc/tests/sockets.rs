@@ -36,9 +36,9 @@ fn serve(socket: &Path, name: &'static str) -> (CancellationToken, JoinHandle<()
 }
 
 #[tokio::test]
-async fn calls_reach_a_server_that_has_come_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("plugin.sock");
+async fn client_reconnects_after_a_server_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("plugin.sock");
     let mut client = RegistrationClient::new(corten_grpc::connect(&socket));
     assert_eq!(client.get_info(InfoRequest {}).await.unwrap_err().code(), Code::Unavailable);
 

@@ -10,7 +10,7 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::leaf::{Purpose, set_validity};
+use super::leaf::{CertSpec, set_validity};
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 3650;
@@ -26,10 +26,10 @@ pub(super) struct Authority {
 
 impl Authority {
     /// Loads the CA, or generates one if there is none.
-    pub(super) fn load(folder: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
-        let Some(folder) = folder else { return Self::found(None, now) };
-        let (certificate_file, key_file) = (folder.join("ca.crt"), folder.join("ca.key"));
-        let Some(pem) = files::read(&certificate_file)? else { return Self::found(Some(folder), now) };
+    pub(super) fn load(dir: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
+        let Some(dir) = dir else { return Self::generate(None, now) };
+        let (certificate_file, key_file) = (dir.join("ca.crt"), dir.join("ca.key"));
+        let Some(pem) = files::read(&certificate_file)? else { return Self::generate(Some(dir), now) };
         let Some(key) = files::read(&key_file)? else {
             let why = "the file is missing although ca.crt exists".to_owned();
             return Err(PkiError::Damaged { path: key_file, why });
@@ -53,12 +53,12 @@ impl Authority {
             .and_then(|name| name.as_str().ok())
             .ok_or_else(|| damaged("it has no common name".to_owned()))?
             .to_owned();
-        let own = KeyPair::from_pem(&key.serialize_pem())
+        let key_copy = KeyPair::from_pem(&key.serialize_pem())
             .map_err(|error| PkiError::Damaged { path: key_file.clone(), why: error.to_string() })?;
-        Ok(Self { issuer: Issuer::new(params(&name, now), key), key: own, certificate, pem })
+        Ok(Self { issuer: Issuer::new(params(&name, now), key), key: key_copy, certificate, pem })
     }
 
-    fn found(folder: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
+    fn generate(dir: Option<&Path>, now: Timestamp) -> Result<Self, PkiError> {
         // A unique name distinguishes this CA's certificates from those of an earlier CA.
         let name = format!("corten-ca@{}", now.as_millisecond());
         let issue = |source| PkiError::Issue { subject: name.clone(), source };
@@ -66,12 +66,12 @@ impl Authority {
         let params = params(&name, now);
         let certificate = params.self_signed(&key).map_err(issue)?;
         let pem = certificate.pem();
-        if let Some(folder) = folder {
-            files::write(&folder.join("ca.key"), &key.serialize_pem())?;
-            files::write(&folder.join("ca.crt"), &pem)?;
+        if let Some(dir) = dir {
+            files::write(&dir.join("ca.key"), &key.serialize_pem())?;
+            files::write(&dir.join("ca.crt"), &pem)?;
         }
-        let own = KeyPair::from_pem(&key.serialize_pem()).map_err(issue)?;
-        Ok(Self { issuer: Issuer::new(params, key), key: own, certificate: certificate.into(), pem })
+        let key_copy = KeyPair::from_pem(&key.serialize_pem()).map_err(issue)?;
+        Ok(Self { issuer: Issuer::new(params, key), key: key_copy, certificate: certificate.into(), pem })
     }
 
     /// The private key.
@@ -90,10 +90,10 @@ impl Authority {
     }
 
     /// Issues a certificate.
-    pub(super) fn issue(&self, purpose: &Purpose, now: Timestamp) -> Result<Credentials, PkiError> {
-        let issue = |source| PkiError::Issue { subject: purpose.name.clone(), source };
+    pub(super) fn issue(&self, spec: &CertSpec, now: Timestamp) -> Result<Credentials, PkiError> {
+        let issue = |source| PkiError::Issue { subject: spec.name.clone(), source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue)?;
-        let certificate = purpose.params(now).map_err(issue)?.signed_by(&key, &self.issuer).map_err(issue)?;
+        let certificate = spec.params(now).map_err(issue)?.signed_by(&key, &self.issuer).map_err(issue)?;
         Ok(Credentials { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
@@ -111,8 +111,8 @@ fn params(name: &str, now: Timestamp) -> CertificateParams {
 }
 
 /// Loads or generates the service account token signing key.
-pub(super) fn signing_key(folder: Option<&Path>) -> Result<String, PkiError> {
-    let file = folder.map(|folder| folder.join("sa.key"));
+pub(super) fn signing_key(dir: Option<&Path>) -> Result<String, PkiError> {
+    let file = dir.map(|dir| dir.join("sa.key"));
     if let Some(file) = &file
         && let Some(pem) = files::read(file)?
     {

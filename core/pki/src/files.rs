@@ -7,12 +7,12 @@ use std::path::Path;
 use super::PkiError;
 
 /// Creates the directory with mode 0700.
-pub(super) fn make_folder(folder: &Path) -> Result<(), PkiError> {
+pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
     let make = || -> std::io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700))
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700))
     };
-    make().map_err(|source| PkiError::Write { path: folder.to_owned(), source })
+    make().map_err(|source| PkiError::Write { path: dir.to_owned(), source })
 }
 
 /// Reads a text file. Returns `None` if it does not exist.
@@ -35,8 +35,8 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), PkiError> {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&temporary, path)?;
-        if let Some(folder) = path.parent() {
-            std::fs::File::open(folder)?.sync_all()?;
+        if let Some(dir) = path.parent() {
+            std::fs::File::open(dir)?.sync_all()?;
         }
         Ok(())
     };

@@ -12,7 +12,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 
 use super::authority::Authority;
-use super::live::Live;
+use super::live::ReloadableCert;
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 365;
@@ -21,7 +21,7 @@ const RENEW_BEFORE_SECONDS: i64 = 90 * 86_400;
 
 /// Subject, SANs and extended key usage of a certificate.
 #[derive(Clone, Debug)]
-pub(super) struct Purpose {
+pub(super) struct CertSpec {
     /// Common name.
     pub(super) name: String,
     groups: Vec<String>,
@@ -30,7 +30,7 @@ pub(super) struct Purpose {
     usage: ExtendedKeyUsagePurpose,
 }
 
-impl Purpose {
+impl CertSpec {
     /// Returns the spec of a client certificate.
     pub(super) fn client(user: &str, groups: &[&str]) -> Self {
         Self {
@@ -71,7 +71,13 @@ impl Purpose {
 
     /// Returns whether a certificate matches this spec and `key`, names the CA as its issuer, and is not due for
     /// renewal.
-    fn is_met(&self, certificate: &[u8], key: &KeyPair, authority: &Authority, now: Timestamp) -> Result<bool, String> {
+    fn is_satisfied_by(
+        &self,
+        certificate: &[u8],
+        key: &KeyPair,
+        authority: &Authority,
+        now: Timestamp,
+    ) -> Result<bool, String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
         let (_, issuer) =
             x509_parser::parse_x509_certificate(authority.certificate()).map_err(|error| error.to_string())?;
@@ -91,11 +97,11 @@ impl Purpose {
         let mut groups: Vec<&str> =
             parsed.subject().iter_organization().filter_map(|group| group.as_str().ok()).collect();
         groups.sort_unstable();
-        let mut wanted: Vec<&str> = self.groups.iter().map(String::as_str).collect();
-        wanted.sort_unstable();
+        let mut expected_groups: Vec<&str> = self.groups.iter().map(String::as_str).collect();
+        expected_groups.sort_unstable();
         let subject = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         Ok(subject == Some(self.name.as_str())
-            && groups == wanted
+            && groups == expected_groups
             && names == self.names
             && addresses == self.addresses
             && parsed.issuer().as_raw() == issuer.subject().as_raw()
@@ -123,25 +129,25 @@ pub(super) fn set_validity(params: &mut CertificateParams, now: Timestamp, days:
 /// A renewable leaf certificate.
 pub(super) struct Leaf {
     file: Option<PathBuf>,
-    purpose: Purpose,
-    live: Arc<Live>,
+    spec: CertSpec,
+    live: Arc<ReloadableCert>,
 }
 
 impl Leaf {
     /// Loads `<file>.crt` and `<file>.key`, or issues a new pair if they are missing, expiring or do not match `spec`.
     pub(super) fn load(
-        folder: Option<&Path>,
+        dir: Option<&Path>,
         file: &str,
-        purpose: Purpose,
+        spec: CertSpec,
         authority: &Authority,
         now: Timestamp,
     ) -> Result<Self, PkiError> {
-        let file = folder.map(|folder| folder.join(file));
-        let credentials = match stored(file.as_deref(), &purpose, authority, now)? {
+        let file = dir.map(|dir| dir.join(file));
+        let credentials = match load_if_valid(file.as_deref(), &spec, authority, now)? {
             Some(credentials) => credentials,
-            None => fresh(file.as_deref(), &purpose, authority, now)?,
+            None => issue_and_save(file.as_deref(), &spec, authority, now)?,
         };
-        Ok(Self { file, purpose, live: Live::new(credentials)? })
+        Ok(Self { file, spec, live: ReloadableCert::new(credentials)? })
     }
 
     /// Returns the current certificate and key.
@@ -150,7 +156,7 @@ impl Leaf {
     }
 
     /// A handle that follows renewals.
-    pub(super) fn live(&self) -> Arc<Live> {
+    pub(super) fn live(&self) -> Arc<ReloadableCert> {
         Arc::clone(&self.live)
     }
 
@@ -158,22 +164,24 @@ impl Leaf {
     pub(super) fn renew(&self, authority: &Authority, now: Timestamp) -> Result<bool, PkiError> {
         let current = self.credentials();
         let certificate = CertificateDer::from_pem_slice(current.certificate.as_bytes());
-        let fits = match (certificate, KeyPair::from_pem(&current.key)) {
-            (Ok(certificate), Ok(key)) => self.purpose.is_met(&certificate, &key, authority, now).unwrap_or(false),
+        let is_valid = match (certificate, KeyPair::from_pem(&current.key)) {
+            (Ok(certificate), Ok(key)) => {
+                self.spec.is_satisfied_by(&certificate, &key, authority, now).unwrap_or(false)
+            }
             _ => false,
         };
-        if fits {
+        if is_valid {
             return Ok(false);
         }
-        let credentials = fresh(self.file.as_deref(), &self.purpose, authority, now)?;
+        let credentials = issue_and_save(self.file.as_deref(), &self.spec, authority, now)?;
         self.live.replace(credentials)?;
         Ok(true)
     }
 }
 
-fn stored(
+fn load_if_valid(
     file: Option<&Path>,
-    purpose: &Purpose,
+    spec: &CertSpec,
     authority: &Authority,
     now: Timestamp,
 ) -> Result<Option<Credentials>, PkiError> {
@@ -186,17 +194,17 @@ fn stored(
     let der = CertificateDer::from_pem_slice(certificate.as_bytes())
         .map_err(|error| damaged(&certificate_file, error.to_string()))?;
     let pair = KeyPair::from_pem(&key).map_err(|error| damaged(&key_file, error.to_string()))?;
-    let fits = purpose.is_met(&der, &pair, authority, now).map_err(|why| damaged(&certificate_file, why))?;
-    Ok(fits.then_some(Credentials { certificate, key }))
+    let is_valid = spec.is_satisfied_by(&der, &pair, authority, now).map_err(|why| damaged(&certificate_file, why))?;
+    Ok(is_valid.then_some(Credentials { certificate, key }))
 }
 
-fn fresh(
+fn issue_and_save(
     file: Option<&Path>,
-    purpose: &Purpose,
+    spec: &CertSpec,
     authority: &Authority,
     now: Timestamp,
 ) -> Result<Credentials, PkiError> {
-    let credentials = authority.issue(purpose, now)?;
+    let credentials = authority.issue(spec, now)?;
     if let Some(file) = file {
         files::write(&file.with_extension("key"), &credentials.key)?;
         files::write(&file.with_extension("crt"), &credentials.certificate)?;

@@ -1,7 +1,7 @@
 //! Cluster PKI: keys and certificates are generated on first start, loaded on later starts, and renewed before they
 //! expire.
 //!
-//! Folder layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client` and
+//! Directory layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client` and
 //! `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens.
 //!
 //! Invariant: a key is written before its certificate, each by atomic rename, so a crash leaves either a complete pair
@@ -9,12 +9,12 @@
 //! silently: it causes an error that names the file.
 
 mod authority;
+mod csr;
 mod files;
 mod kubeconfig;
 mod leaf;
 mod live;
 mod node;
-mod request;
 mod tls;
 
 use std::net::IpAddr;
@@ -24,9 +24,9 @@ use std::sync::Arc;
 use corten_base::Timestamp;
 
 use authority::Authority;
-use leaf::{Leaf, Purpose};
+pub use csr::SigningParams;
+use leaf::{CertSpec, Leaf};
 pub use node::NodePki;
-pub use request::SigningOrder;
 
 /// Subject names and SANs for the cluster's certificates.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ pub enum PkiError {
         source: std::io::Error,
     },
     /// A file has invalid contents.
-    #[error("{} is damaged: {why}; restore it from a backup, or remove the pki folder to generate new keys", path.display())]
+    #[error("{} is damaged: {why}; restore it from a backup, or remove the pki directory to generate new keys", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -109,9 +109,9 @@ pub struct Pki {
 impl Pki {
     /// Loads the PKI from `dir`, generating missing files and reissuing certificates that expire soon or do not match
     /// `options`.
-    pub fn open(folder: &Path, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
-        files::make_folder(folder)?;
-        Self::load(Some(folder), options, now)
+    pub fn open(dir: &Path, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
+        files::create_private_dir(dir)?;
+        Self::load(Some(dir), options, now)
     }
 
     /// Generates an in-memory PKI, for tests.
@@ -119,18 +119,18 @@ impl Pki {
         Self::load(None, options, now)
     }
 
-    fn load(folder: Option<&Path>, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
-        let authority = Authority::load(folder, now)?;
-        let leaf = |file: &str, purpose: Purpose| Leaf::load(folder, file, purpose, &authority, now);
+    fn load(dir: Option<&Path>, options: &PkiOptions, now: Timestamp) -> Result<Self, PkiError> {
+        let authority = Authority::load(dir, now)?;
+        let leaf = |file: &str, spec: CertSpec| Leaf::load(dir, file, spec, &authority, now);
         Ok(Self {
-            service_account_key: authority::signing_key(folder)?,
-            apiserver: leaf("apiserver", apiserver_purpose(options))?,
-            admin: leaf("admin", Purpose::client("kubernetes-admin", &["system:masters"]))?,
+            service_account_key: authority::signing_key(dir)?,
+            apiserver: leaf("apiserver", apiserver_spec(options))?,
+            admin: leaf("admin", CertSpec::client("kubernetes-admin", &["system:masters"]))?,
             kubelet_client: leaf(
                 "apiserver-kubelet-client",
-                Purpose::client("kube-apiserver-kubelet-client", &["system:masters"]),
+                CertSpec::client("kube-apiserver-kubelet-client", &["system:masters"]),
             )?,
-            kubelet: leaf("kubelet", kubelet_purpose(options))?,
+            kubelet: leaf("kubelet", kubelet_spec(options))?,
             authority,
         })
     }
@@ -149,7 +149,7 @@ impl Pki {
 
     /// Issues a client certificate for `user` and `groups`, valid for one year.
     pub fn issue_client(&self, user: &str, groups: &[&str], now: Timestamp) -> Result<Credentials, PkiError> {
-        self.authority.issue(&Purpose::client(user, groups), now)
+        self.authority.issue(&CertSpec::client(user, groups), now)
     }
 
     /// Issues a serving certificate, valid for one year.
@@ -160,12 +160,12 @@ impl Pki {
         addresses: &[IpAddr],
         now: Timestamp,
     ) -> Result<Credentials, PkiError> {
-        self.authority.issue(&Purpose::server(name, names, addresses), now)
+        self.authority.issue(&CertSpec::server(name, names, addresses), now)
     }
 
     /// Signs an approved CSR. Returns the PEM certificate or an error message.
-    pub fn sign(&self, order: &SigningOrder<'_>) -> Result<String, String> {
-        request::sign(order, &self.authority)
+    pub fn sign(&self, params: &SigningParams<'_>) -> Result<String, String> {
+        csr::sign(params, &self.authority)
     }
 
     /// The administrator's credentials.
@@ -218,7 +218,7 @@ impl Pki {
     }
 }
 
-fn apiserver_purpose(options: &PkiOptions) -> Purpose {
+fn apiserver_spec(options: &PkiOptions) -> CertSpec {
     let mut names: Vec<String> = ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"]
         .into_iter()
         .map(str::to_owned)
@@ -233,14 +233,14 @@ fn apiserver_purpose(options: &PkiOptions) -> Purpose {
             Err(_) => names.push(name.clone()),
         }
     }
-    Purpose::server("kube-apiserver", &names, &addresses)
+    CertSpec::server("kube-apiserver", &names, &addresses)
 }
 
-fn kubelet_purpose(options: &PkiOptions) -> Purpose {
+fn kubelet_spec(options: &PkiOptions) -> CertSpec {
     let name = format!("system:node:{}", options.node_name);
     let mut addresses = vec![IpAddr::from([127, 0, 0, 1])];
     addresses.extend(&options.addresses);
-    Purpose::server(&name, std::slice::from_ref(&options.node_name), &addresses)
+    CertSpec::server(&name, std::slice::from_ref(&options.node_name), &addresses)
 }
 
 #[cfg(test)]

@@ -11,17 +11,17 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::{Credentials, PkiError};
 
 /// The current certificate; TLS configurations that hold it see its renewal.
-pub(super) struct Live(RwLock<(Credentials, Arc<CertifiedKey>)>);
+pub(super) struct ReloadableCert(RwLock<(Credentials, Arc<CertifiedKey>)>);
 
-impl Live {
+impl ReloadableCert {
     pub(super) fn new(credentials: Credentials) -> Result<Arc<Self>, PkiError> {
-        let key = certified(&credentials)?;
+        let key = certified_key(&credentials)?;
         Ok(Arc::new(Self(RwLock::new((credentials, key)))))
     }
 
     /// Replaces the credentials used for new connections.
     pub(super) fn replace(&self, credentials: Credentials) -> Result<(), PkiError> {
-        let key = certified(&credentials)?;
+        let key = certified_key(&credentials)?;
         *self.0.write() = (credentials, key);
         Ok(())
     }
@@ -36,13 +36,13 @@ impl Live {
     }
 }
 
-impl std::fmt::Debug for Live {
+impl std::fmt::Debug for ReloadableCert {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ReloadableCert")
     }
 }
 
-fn certified(credentials: &Credentials) -> Result<Arc<CertifiedKey>, PkiError> {
+fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKey>, PkiError> {
     let general = |error: rustls_pki_types::pem::Error| PkiError::Tls(rustls::Error::General(error.to_string()));
     let certificate = CertificateDer::from_pem_slice(credentials.certificate.as_bytes()).map_err(general)?;
     let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes()).map_err(general)?;

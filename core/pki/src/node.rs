@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::live::Live;
+use super::live::ReloadableCert;
 use super::{Credentials, PkiError, tls};
 
 /// The CA certificate and the serving certificate of a node.
@@ -13,7 +13,7 @@ use super::{Credentials, PkiError, tls};
 pub struct NodePki {
     pub(super) ca: CertificateDer<'static>,
     pub(super) ca_pem: String,
-    pub(super) serving: Arc<Live>,
+    pub(super) serving: Arc<ReloadableCert>,
 }
 
 impl NodePki {
@@ -21,7 +21,7 @@ impl NodePki {
     pub fn new(ca_pem: String, serving: Credentials) -> Result<Self, PkiError> {
         let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes())
             .map_err(|error| PkiError::Tls(rustls::Error::General(format!("invalid CA certificate: {error}"))))?;
-        Ok(Self { ca, ca_pem, serving: Live::new(serving)? })
+        Ok(Self { ca, ca_pem, serving: ReloadableCert::new(serving)? })
     }
 
     /// Returns the CA certificate as PEM.

@@ -24,30 +24,30 @@ fn days(days: i64) -> Timestamp {
 }
 
 #[test]
-fn a_second_start_loads_what_the_first_made() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let folder = folder.path().join("pki");
-    let first = Pki::open(&folder, &options("n1"), now()).expect("made");
-    let second = Pki::open(&folder, &options("n1"), days(10)).expect("loaded");
+fn second_start_loads_existing_keys() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path().join("pki");
+    let first = Pki::open(&dir, &options("n1"), now()).expect("created");
+    let second = Pki::open(&dir, &options("n1"), days(10)).expect("loaded");
     assert_eq!(first.ca_pem(), second.ca_pem());
     assert_eq!(first.admin().certificate, second.admin().certificate);
     assert_eq!(first.service_account_key(), second.service_account_key());
-    assert_eq!(folder.metadata().expect("a folder").permissions().mode() & 0o777, 0o700);
-    for entry in std::fs::read_dir(&folder).expect("a folder") {
+    assert_eq!(dir.metadata().expect("a directory").permissions().mode() & 0o777, 0o700);
+    for entry in std::fs::read_dir(&dir).expect("a directory") {
         let entry = entry.expect("an entry");
         assert_eq!(entry.metadata().expect("a file").permissions().mode() & 0o777, 0o600, "{entry:?}");
     }
 }
 
 #[test]
-fn what_expires_or_no_longer_fits_is_renewed() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let first = Pki::open(folder.path(), &options("n1"), now()).expect("made");
-    let renamed = Pki::open(folder.path(), &options("n2"), now()).expect("loaded");
+fn expiring_or_mismatched_certificates_are_renewed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let first = Pki::open(dir.path(), &options("n1"), now()).expect("created");
+    let renamed = Pki::open(dir.path(), &options("n2"), now()).expect("loaded");
     assert_ne!(first.apiserver.credentials().certificate, renamed.apiserver.credentials().certificate);
     assert_ne!(first.kubelet.credentials().certificate, renamed.kubelet.credentials().certificate);
     assert_eq!(first.admin().certificate, renamed.admin().certificate);
-    let later = Pki::open(folder.path(), &options("n2"), days(300)).expect("loaded");
+    let later = Pki::open(dir.path(), &options("n2"), days(300)).expect("loaded");
     assert_ne!(renamed.admin().certificate, later.admin().certificate);
     assert_eq!(first.ca_pem(), later.ca_pem());
     assert!(!later.renew(days(301)).expect("nothing to do"));
@@ -55,42 +55,42 @@ fn what_expires_or_no_longer_fits_is_renewed() {
 }
 
 #[test]
-fn a_damaged_file_is_named() {
+fn error_names_the_damaged_file() {
     for file in ["ca.crt", "ca.key", "apiserver.crt", "apiserver.key", "admin.crt", "kubelet.key", "sa.key"] {
-        let folder = tempfile::tempdir().expect("a folder");
-        Pki::open(folder.path(), &options("n1"), now()).expect("made");
-        let path = folder.path().join(file);
+        let dir = tempfile::tempdir().expect("a directory");
+        Pki::open(dir.path(), &options("n1"), now()).expect("created");
+        let path = dir.path().join(file);
         let text = std::fs::read_to_string(&path).expect("text");
         std::fs::write(&path, &text[..text.len() / 2]).expect("written");
-        let error = Pki::open(folder.path(), &options("n1"), now()).err().expect("an error").to_string();
+        let error = Pki::open(dir.path(), &options("n1"), now()).err().expect("an error").to_string();
         assert!(error.contains(file) && error.contains("is damaged"), "{error}");
     }
-    let folder = tempfile::tempdir().expect("a folder");
-    Pki::open(folder.path(), &options("n1"), now()).expect("made");
-    std::fs::remove_file(folder.path().join("ca.key")).expect("removed");
-    let error = Pki::open(folder.path(), &options("n1"), now()).err().expect("an error").to_string();
+    let dir = tempfile::tempdir().expect("a directory");
+    Pki::open(dir.path(), &options("n1"), now()).expect("created");
+    std::fs::remove_file(dir.path().join("ca.key")).expect("removed");
+    let error = Pki::open(dir.path(), &options("n1"), now()).err().expect("an error").to_string();
     assert!(error.contains("ca.key"), "{error}");
 }
 
 #[test]
-fn a_lost_certificate_is_made_again() {
-    let folder = tempfile::tempdir().expect("a folder");
-    Pki::open(folder.path(), &options("n1"), now()).expect("made");
-    std::fs::remove_file(folder.path().join("kubelet.crt")).expect("removed");
-    Pki::open(folder.path(), &options("n1"), now()).expect("made again");
-    assert!(folder.path().join("kubelet.crt").exists());
+fn missing_certificate_is_reissued() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Pki::open(dir.path(), &options("n1"), now()).expect("created");
+    std::fs::remove_file(dir.path().join("kubelet.crt")).expect("removed");
+    Pki::open(dir.path(), &options("n1"), now()).expect("made again");
+    assert!(dir.path().join("kubelet.crt").exists());
 }
 
 #[test]
 fn the_kubeconfig_names_server_and_user() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("made");
+    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
     let text = pki.admin_kubeconfig("https://192.0.2.7:6443");
     assert!(text.contains("server: https://192.0.2.7:6443\n") && text.contains("user: kubernetes-admin\n"), "{text}");
 }
 
 #[test]
 fn all_configurations_can_be_built() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("made");
+    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
     pki.apiserver_tls().expect("server");
     pki.node().kubelet_tls().expect("kubelet");
     pki.kubelet_client_tls().expect("client");
@@ -101,7 +101,7 @@ fn all_configurations_can_be_built() {
 
 #[test]
 fn a_node_serves_with_its_certificate_and_the_ca_certificate_alone() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("made");
+    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
     let serving = pki.issue_server("system:node:n2", &["n2".to_owned()], &[], now()).expect("issued");
     let node = NodePki::new(pki.ca_pem().to_owned(), serving.clone()).expect("valid certificates");
     assert_eq!(node.kubelet_tls().expect("a configuration").alpn_protocols, [b"http/1.1"]);
@@ -114,11 +114,11 @@ fn a_node_serves_with_its_certificate_and_the_ca_certificate_alone() {
 const REQUEST: &str = include_str!("jane.csr");
 
 #[test]
-fn a_request_is_signed_over_its_own_names_and_key() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("made");
+fn signed_certificate_keeps_csr_subject_sans_and_key() {
+    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
     let (request, usages) = (REQUEST, ["digital signature", "client auth"].map(str::to_owned));
     let sign = |lifetime: std::time::Duration| {
-        pki.sign(&SigningOrder {
+        pki.sign(&SigningParams {
             request: request.as_bytes(),
             usages: &usages,
             lifetime,
@@ -137,10 +137,10 @@ fn a_request_is_signed_over_its_own_names_and_key() {
     assert_eq!((now().as_second() - from, until - from), (300, 86_400));
     let names = parsed.subject_alternative_name().expect("readable").expect("there");
     assert_eq!(names.value.general_names.len(), 2);
-    let (_, asked) = x509_parser::pem::parse_x509_pem(request.as_bytes()).expect("PEM");
-    let (_, asked) =
-        x509_parser::certification_request::X509CertificationRequest::from_der(&asked.contents).expect("a request");
-    assert_eq!(parsed.public_key().raw, asked.certification_request_info.subject_pki.raw);
+    let (_, csr_pem) = x509_parser::pem::parse_x509_pem(request.as_bytes()).expect("PEM");
+    let (_, csr) =
+        x509_parser::certification_request::X509CertificationRequest::from_der(&csr_pem.contents).expect("a request");
+    assert_eq!(parsed.public_key().raw, csr.certification_request_info.subject_pki.raw);
     // The certificate verifies against the CA.
     let time = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(
         u64::try_from(now().as_second()).expect("after 1970"),
@@ -155,13 +155,13 @@ fn a_request_is_signed_over_its_own_names_and_key() {
 }
 
 #[test]
-fn a_request_that_somebody_has_changed_is_not_signed() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("made");
+fn tampered_or_invalid_csr_is_rejected() {
+    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
     let text = REQUEST;
     let (_, block) = x509_parser::pem::parse_x509_pem(text.as_bytes()).expect("PEM");
     let mut der = block.contents;
-    let place = der.windows(4).position(|bytes| bytes == b"jane").expect("the name");
-    der[place..place + 4].copy_from_slice(b"root");
+    let offset = der.windows(4).position(|bytes| bytes == b"jane").expect("the name");
+    der[offset..offset + 4].copy_from_slice(b"root");
     use base64::Engine;
     let changed = format!(
         "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
@@ -170,7 +170,7 @@ fn a_request_that_somebody_has_changed_is_not_signed() {
     let sign = |request: &str, usage: &str| {
         let usages = [usage.to_owned()];
         let lifetime = std::time::Duration::from_secs(3600);
-        pki.sign(&SigningOrder { request: request.as_bytes(), usages: &usages, lifetime, serial: [1; 16], now: now() })
+        pki.sign(&SigningParams { request: request.as_bytes(), usages: &usages, lifetime, serial: [1; 16], now: now() })
     };
     let error = sign(&changed, "client auth").expect_err("signature mismatch");
     assert!(error.starts_with("unable to verify certificate request signature"), "{error}");
@@ -181,6 +181,6 @@ fn a_request_that_somebody_has_changed_is_not_signed() {
 #[test]
 fn certificates_issued_under_a_fast_clock_are_replaced() {
     let options = PkiOptions { names: vec!["a.test".into(), "fd00::1".into()], ..options("n1") };
-    let pki = Pki::ephemeral(&options, now()).expect("made");
+    let pki = Pki::ephemeral(&options, now()).expect("created");
     assert_eq!([days(1), days(900), days(2), days(3)].map(|time| pki.renew(time).unwrap()), [false, true, true, false]);
 }

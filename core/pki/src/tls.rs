@@ -14,15 +14,15 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::PkiError;
-use super::live::Live;
+use super::live::ReloadableCert;
 
-impl ResolvesServerCert for Live {
+impl ResolvesServerCert for ReloadableCert {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.key())
     }
 }
 
-impl ResolvesClientCert for Live {
+impl ResolvesClientCert for ReloadableCert {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.key())
     }
@@ -50,7 +50,7 @@ pub(super) fn client_verifier(ca: &CertificateDer<'static>) -> Result<Arc<dyn Cl
         .map_err(PkiError::Verifier)
 }
 
-fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<Live>) -> Result<ServerConfig, PkiError> {
+fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<ReloadableCert>) -> Result<ServerConfig, PkiError> {
     let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(PkiError::Tls)?
@@ -60,22 +60,22 @@ fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<Live>) -> Result<Serve
 }
 
 /// The API server's configuration.
-pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ServerConfig>, PkiError> {
-    let judge_later = Arc::new(JudgeLater(client_verifier(ca)?));
-    let mut config = server(judge_later, key)?;
+pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
+    let verifier = Arc::new(DeferredVerifier(client_verifier(ca)?));
+    let mut config = server(verifier, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// The kubelet's configuration: HTTP/1.1 only, since it serves upgrades and log streams.
-pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ServerConfig>, PkiError> {
+pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let mut config = server(client_verifier(ca)?, key)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// Returns a client configuration that trusts the CA and presents a certificate.
-pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc<ClientConfig>, PkiError> {
+pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ClientConfig>, PkiError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(PkiError::Tls)?
@@ -88,9 +88,9 @@ pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<Live>) -> Result<Arc
 /// Checks during the handshake only that the client holds its certificate's key. The certificate is verified during
 /// authentication, so a client with an expired one gets `Unauthorized` instead of a failed handshake.
 #[derive(Debug)]
-struct JudgeLater(Arc<dyn ClientCertVerifier>);
+struct DeferredVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for JudgeLater {
+impl ClientCertVerifier for DeferredVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

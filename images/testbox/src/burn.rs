@@ -35,8 +35,8 @@ pub(crate) fn memory(mib: usize) -> Result<u8> {
 }
 
 /// Starts up to `limit` sleeping processes, stopping when the kernel refuses. They outlive this process.
-pub(crate) fn processes(most: usize) -> Result<u8> {
-    let started = (0..most).take_while(|_| Command::new("/proc/self/exe").arg("sleep").spawn().is_ok()).count();
+pub(crate) fn processes(limit: usize) -> Result<u8> {
+    let started = (0..limit).take_while(|_| Command::new("/proc/self/exe").arg("sleep").spawn().is_ok()).count();
     println!("{started} started");
     Ok(0)
 }

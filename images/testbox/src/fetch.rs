@@ -51,9 +51,9 @@ fn request(url: &str) -> Result<(u16, String)> {
     let mut text = Vec::new();
     stream.read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text).into_owned();
-    let (head, body) = text.split_once("\r\n\r\n").ok_or("the answer has no end of headers")?;
+    let (head, body) = text.split_once("\r\n\r\n").ok_or("the response has no end of headers")?;
     let code =
-        head.split_whitespace().nth(1).and_then(|code| code.parse().ok()).ok_or("the answer has no status code")?;
+        head.split_whitespace().nth(1).and_then(|code| code.parse().ok()).ok_or("the response has no status code")?;
     Ok((code, body.to_owned()))
 }
 
@@ -63,9 +63,9 @@ pub(crate) fn tcp(target: &str, text: &str) -> Result<u8> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(text.as_bytes())?;
     stream.shutdown(Shutdown::Write)?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    println!("{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    println!("{response}");
     Ok(0)
 }
 

@@ -17,8 +17,8 @@ pub(crate) fn cat(paths: &[&str]) -> Result<u8> {
     Ok(0)
 }
 
-pub(crate) fn list(folder: &str) -> Result<u8> {
-    let entries = std::fs::read_dir(folder).map_err(|error| format!("{folder}: {error}"))?;
+pub(crate) fn list(dir: &str) -> Result<u8> {
+    let entries = std::fs::read_dir(dir).map_err(|error| format!("{dir}: {error}"))?;
     let mut names: Vec<String> =
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -45,8 +45,8 @@ pub(crate) fn write(path: &str, text: &str) -> Result<u8> {
 /// Prints the user, group, capability and seccomp lines of /proc/self/status.
 pub(crate) fn identity() -> Result<u8> {
     let status = std::fs::read_to_string("/proc/self/status")?;
-    let wanted = ["Uid:", "Gid:", "Groups:", "CapEff:", "CapBnd:", "NoNewPrivs:", "Seccomp:"];
-    status.lines().filter(|line| wanted.iter().any(|key| line.starts_with(key))).for_each(|line| println!("{line}"));
+    let keys = ["Uid:", "Gid:", "Groups:", "CapEff:", "CapBnd:", "NoNewPrivs:", "Seccomp:"];
+    status.lines().filter(|line| keys.iter().any(|key| line.starts_with(key))).for_each(|line| println!("{line}"));
     Ok(0)
 }
 

@@ -25,12 +25,12 @@ const USAGE: &str = "usage: testbox COMMAND
   echo TEXT...              print TEXT
   env                       print the environment
   cat FILE...               print files
-  ls FOLDER                 list a folder
+  ls DIR                 list a directory
   write FILE TEXT           write a file
   get URL [N]               fetch http://HOST[:PORT]/PATH N times, print the bodies
   load URL SECONDS [MS]     fetch again and again, print `N ok, M failed`; exits 1 if any failed
   resolve NAME [SERVER]     ask DNS for A records, through resolv.conf's search list
-  tcp HOST:PORT TEXT        send TEXT, print the answer
+  tcp HOST:PORT TEXT        send TEXT, print the response
   udp HOST:PORT TEXT        the same over UDP
   signals                   print every signal that can be caught, stop on none but SIGKILL
   stubborn                  ignore SIGTERM
@@ -77,7 +77,7 @@ fn run(words: &[&str]) -> Result<u8> {
             Ok(0)
         }
         ["cat", paths @ ..] => files::cat(paths),
-        ["ls", folder] => files::list(folder),
+        ["ls", dir] => files::list(dir),
         ["write", path, text] => files::write(path, text),
         ["get", url] => fetch::get(url, 1),
         ["get", url, count] => fetch::get(url, count.parse()?),
@@ -89,12 +89,12 @@ fn run(words: &[&str]) -> Result<u8> {
         ["udp", address, text] => fetch::udp(address, text),
         ["signals"] => signals::print_all(),
         ["stubborn"] => signals::ignore_term(),
-        ["kill", who] => signals::kill(who),
+        ["kill", target] => signals::kill(target),
         ["cat-stdin"] => Ok(std::io::copy(&mut std::io::stdin(), &mut std::io::stdout()).map(|_| 0)?),
         ["cpu"] => burn::cpu(u64::MAX),
         ["cpu", seconds] => burn::cpu(seconds.parse()?),
         ["memory", mib] => burn::memory(mib.parse()?),
-        ["spawn", most] => burn::processes(most.parse()?),
+        ["spawn", limit] => burn::processes(limit.parse()?),
         ["log", count] => burn::log(count.parse()?, 40),
         ["log", count, bytes] => burn::log(count.parse()?, bytes.parse()?),
         ["stat", paths @ ..] => files::stat(paths),

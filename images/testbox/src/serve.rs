@@ -28,8 +28,8 @@ pub(crate) fn run() -> Result<()> {
     if let Ok(socket) = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, udp)).or_else(|_| UdpSocket::bind(("0.0.0.0", udp))) {
         thread::spawn(move || echo_datagrams(&socket));
     }
-    thread::spawn(move || accept(&listener, answer));
-    let signal = signals::wait_for_end()?;
+    thread::spawn(move || accept(&listener, serve_http));
+    let signal = signals::wait_for_termination()?;
     STOPPING.store(true, Ordering::Relaxed);
     let drain = port("DRAIN_SECONDS", 1);
     println!("testbox got {signal}, stops in {drain} s");
@@ -54,7 +54,7 @@ fn version() -> String {
 }
 
 /// Serves the HTTP requests of one connection.
-fn answer(stream: TcpStream) -> std::io::Result<()> {
+fn serve_http(stream: TcpStream) -> std::io::Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
     let peer = stream.peer_addr()?;
     let mut reader = BufReader::new(stream.try_clone()?);

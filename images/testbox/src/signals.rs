@@ -9,7 +9,7 @@ use crate::Result;
 /// Write end of the pipe, to which the handler writes the signal number.
 static PIPE: AtomicI32 = AtomicI32::new(-1);
 
-extern "C" fn note(signal: libc::c_int) {
+extern "C" fn on_signal(signal: libc::c_int) {
     let byte = [u8::try_from(signal).unwrap_or(0)];
     // SAFETY: write(2) is async-signal-safe; the descriptor stays open for the life of the process.
     unsafe { libc::write(PIPE.load(Ordering::Relaxed), byte.as_ptr().cast(), 1) };
@@ -20,7 +20,7 @@ fn catch(signals: &[i32]) -> Result<std::fs::File> {
     PIPE.store(writer.into_raw_fd(), Ordering::Relaxed);
     for &signal in signals {
         // SAFETY: `on_signal` is a handler of the right type and only makes async-signal-safe calls.
-        unsafe { libc::signal(signal, note as extern "C" fn(libc::c_int) as libc::sighandler_t) };
+        unsafe { libc::signal(signal, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t) };
     }
     // SAFETY: the descriptor was just released by its owner.
     Ok(unsafe { std::fs::File::from_raw_fd(reader.into_raw_fd()) })
@@ -38,7 +38,7 @@ fn next(pipe: &mut std::fs::File) -> Result<i32> {
 }
 
 /// Waits for SIGTERM or SIGINT and returns its name.
-pub(crate) fn wait_for_end() -> Result<String> {
+pub(crate) fn wait_for_termination() -> Result<String> {
     let mut pipe = catch(&[libc::SIGTERM, libc::SIGINT])?;
     Ok(name(next(&mut pipe)?))
 }
@@ -55,8 +55,8 @@ pub(crate) fn print_all() -> Result<u8> {
 }
 
 /// Kills a process by PID, or the parent if `target` is `parent`.
-pub(crate) fn kill(who: &str) -> Result<u8> {
-    let pid = if who == "parent" { std::os::unix::process::parent_id().try_into()? } else { who.parse()? };
+pub(crate) fn kill(target: &str) -> Result<u8> {
+    let pid = if target == "parent" { std::os::unix::process::parent_id().try_into()? } else { target.parse()? };
     // SAFETY: the call takes no pointers.
     match unsafe { libc::kill(pid, libc::SIGKILL) } {
         0 => Ok(0),

@@ -8,7 +8,7 @@ use crate::Result;
 
 const BLOCK: usize = 512;
 /// Maximum name length in a header without a prefix.
-const LONGEST_NAME: usize = 100;
+const MAX_NAME_BYTES: usize = 100;
 
 /// Runs `tar cf - PATH` or `tar xf - [-C DIR]`. Other option letters are ignored.
 pub(crate) fn run(words: &[String]) -> Result<u8> {
@@ -19,7 +19,7 @@ pub(crate) fn run(words: &[String]) -> Result<u8> {
         return extract(&mut io::stdin().lock(), Path::new(into)).map(|()| 0);
     }
     if !letters.contains('c') {
-        return Err("tar: it takes `cf - PATH` or `xf - -C FOLDER`".into());
+        return Err("tar: it takes `cf - PATH` or `xf - -C DIR`".into());
     }
     let mut out = io::BufWriter::new(io::stdout().lock());
     for path in words.iter().skip_while(|word| *word != "-").skip(1) {
@@ -52,7 +52,7 @@ fn padding(length: usize) -> usize {
 }
 
 fn header(name: &str, size: usize, kind: u8) -> Result<[u8; BLOCK]> {
-    if name.len() > LONGEST_NAME {
+    if name.len() > MAX_NAME_BYTES {
         return Err(format!("tar: {name}: the name is too long").into());
     }
     let mut header = [0; BLOCK];
@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_packed_comes_out_again_and_stays_inside() {
-        let folder = std::env::temp_dir().join(format!("testbox-tar-{}", std::process::id()));
-        let from = folder.join("from");
-        fs::create_dir_all(from.join("deep")).expect("a folder");
+    fn archives_round_trip_and_cannot_escape_the_target() {
+        let dir = std::env::temp_dir().join(format!("testbox-tar-{}", std::process::id()));
+        let from = dir.join("from");
+        fs::create_dir_all(from.join("deep")).expect("a directory");
         fs::write(from.join("deep/note"), vec![7; 1000]).expect("a file");
         fs::write(from.join("empty"), "").expect("a file");
         let mut packed = Vec::new();
-        std::env::set_current_dir(&folder).expect("there");
+        std::env::set_current_dir(&dir).expect("there");
         add(&mut packed, Path::new("from")).expect("packed");
         packed.extend(header("../../escape", 0, b'0').expect("short"));
         packed.extend([0; 2 * BLOCK]);
@@ -127,6 +127,6 @@ mod tests {
         assert_eq!(fs::read("to/from/deep/note").expect("a file"), vec![7; 1000]);
         assert_eq!(fs::read("to/from/empty").expect("a file"), b"");
         assert!(Path::new("to/escape").exists(), "an escaping path is extracted inside the target");
-        fs::remove_dir_all(&folder).expect("gone");
+        fs::remove_dir_all(&dir).expect("gone");
     }
 }

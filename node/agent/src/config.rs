@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::node::machine::Machine;
 use crate::ports::{Images, Network, Runtime};
 use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
-use crate::shutdown::Grace;
+use crate::shutdown::ShutdownGracePeriod;
 use crate::static_pods::Manifests;
 
 /// The agent's identity, directories, settings and port implementations.
@@ -66,7 +66,7 @@ pub struct Config {
     /// Whether plugins may register through sockets under the data directory.
     pub plugins: bool,
     /// Pod grace periods for graceful node shutdown; see [`Agent::shut_down`](crate::Agent::shut_down).
-    pub shutdown: Vec<Grace>,
+    pub shutdown: Vec<ShutdownGracePeriod>,
 }
 
 /// Versions in `status.nodeInfo`.
@@ -86,14 +86,14 @@ impl Default for Versions {
 
 impl Config {
     /// Returns the applicable settings as a `KubeletConfiguration`, for `/configz`.
-    pub(crate) fn as_document(&self) -> Value {
-        let amounts = |own: &Reserved| -> BTreeMap<String, String> {
-            own.iter().map(|(name, amount)| (name.clone(), amount.to_string())).collect()
+    pub(crate) fn to_configz(&self) -> Value {
+        let amounts = |reserved: &Reserved| -> BTreeMap<String, String> {
+            reserved.iter().map(|(name, amount)| (name.clone(), amount.to_string())).collect()
         };
         let eviction = &self.node.eviction;
-        let shown = |own: &Threshold| (own.signal.name, own.least.to_string());
+        let format_threshold = |threshold: &Threshold| (threshold.signal.name, threshold.min_available.to_string());
         let seconds = |time: Duration| format!("{}s", time.as_secs());
-        let grace = |(own, time): &(Threshold, Duration)| (own.signal.name, seconds(*time));
+        let grace = |(threshold, time): &(Threshold, Duration)| (threshold.signal.name, seconds(*time));
         let (high, low) = self.node.images.thresholds();
         json!({
             "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -109,15 +109,15 @@ impl Config {
             "memoryThrottlingFactor": self.node.memory_qos.throttling,
             "memoryReservationPolicy": if self.node.memory_qos.reserve { "TieredReservation" } else { "None" },
             "kubeReserved": amounts(&self.node.kube_reserved), "systemReserved": amounts(&self.node.system_reserved),
-            "evictionHard": eviction.hard.iter().map(shown).collect::<BTreeMap<_, _>>(),
-            "evictionSoft": eviction.soft.iter().map(|(own, _)| shown(own)).collect::<BTreeMap<_, _>>(),
+            "evictionHard": eviction.hard.iter().map(format_threshold).collect::<BTreeMap<_, _>>(),
+            "evictionSoft": eviction.soft.iter().map(|(threshold, _)| format_threshold(threshold)).collect::<BTreeMap<_, _>>(),
             "evictionSoftGracePeriod": eviction.soft.iter().map(grace).collect::<BTreeMap<_, _>>(),
             "evictionMaxPodGracePeriod": eviction.max_pod_grace.map_or(-1, |time| time.as_secs().cast_signed()),
             "evictionMinimumReclaim": eviction.minimum_reclaim.iter()
                 .map(|(signal, more)| (signal.name, more.to_string())).collect::<BTreeMap<_, _>>(),
             "evictionPressureTransitionPeriod": seconds(eviction.transition),
             "imageGCHighThresholdPercent": high as i64, "imageGCLowThresholdPercent": low as i64,
-            "imageMinimumGCAge": seconds(self.node.images.least_age),
+            "imageMinimumGCAge": seconds(self.node.images.min_age),
         })
     }
 

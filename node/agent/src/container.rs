@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
 
-use crate::devices::Equipment;
-use crate::env::{Given, config_error, environment, expand};
-use crate::facts::NodeFacts;
+use crate::devices::RunOptions;
+use crate::env::{EnvInputs, config_error, environment, expand};
 use crate::files;
-use crate::pods::images::Fetched;
+use crate::node_info::NodeInfo;
+use crate::pods::images::ContainerImages;
 use crate::pods::model::containers;
 use crate::pods::{signals, sysctls};
 use crate::ports::{ContainerSpec, Image, PodSpec, PortError};
@@ -22,10 +22,10 @@ use crate::sources::PodSources;
 use crate::volumes::PodVolumes;
 
 /// How long to wait for a volume's backing server before the container start is postponed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds the sandbox spec of a pod.
-pub(crate) fn pod_spec(pod: &Pod, node: &NodeFacts) -> Result<PodSpec, PortError> {
+pub(crate) fn pod_spec(pod: &Pod, node: &NodeInfo) -> Result<PodSpec, PortError> {
     let name =
         files::host_name(pod, node).map_err(|message| PortError { reason: "CreatePodSandboxConfigError", message })?;
     let flag = |flag: Option<bool>| flag == Some(true);
@@ -41,8 +41,8 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeFacts) -> Result<PodSpec, PortError
         host_ipc: flag(spec.and_then(|spec| spec.host_ipc)),
         share_pid: flag(spec.and_then(|spec| spec.share_process_namespace)),
         sysctls: sysctls::settings(pod),
-        own_users: spec.and_then(|spec| spec.host_users) == Some(false),
-        privileged: spec.is_some_and(|spec| containers(spec).any(|(_, own)| is_privileged(&own))),
+        user_namespace: spec.and_then(|spec| spec.host_users) == Some(false),
+        privileged: spec.is_some_and(|spec| containers(spec).any(|(_, container)| is_privileged(&container))),
         handler: String::new(),
         resources: resources::new_pod(pod, node),
         qos: resources::qos(pod),
@@ -51,18 +51,18 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeFacts) -> Result<PodSpec, PortError
 }
 
 /// Inputs for starting a container.
-pub(crate) struct Start<'a> {
+pub(crate) struct StartParams<'a> {
     /// The pod.
     pub(crate) pod: &'a Arc<Pod>,
     /// The container, one of the pod's.
     pub(crate) container: &'a Container,
     /// Its image and the images of its image volumes, already pulled.
-    pub(crate) images: &'a Fetched,
+    pub(crate) images: &'a ContainerImages,
     /// The ConfigMaps and Secrets that the pod refers to.
     pub(crate) sources: &'a PodSources,
     /// The pod's volumes.
     pub(crate) volumes: &'a Arc<PodVolumes>,
-    /// Folder of the pod's logs.
+    /// Directory of the pod's logs.
     pub(crate) log_dir: &'a Path,
     /// Unique container ID: 64 hex digits.
     pub(crate) id: String,
@@ -71,14 +71,14 @@ pub(crate) struct Start<'a> {
     /// ID of the container whose PID namespace it joins, if any.
     pub(crate) target: Option<String>,
     /// Environment, mounts and device nodes of its allocated devices.
-    pub(crate) equipment: Equipment,
+    pub(crate) device_options: RunOptions,
 }
 
 /// Builds the runtime spec of a container. Creates its log directory and its mount sources.
-pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, PortError> {
-    let Start { pod, container, images, sources, volumes, log_dir, id, attempt, target, equipment } = start;
+pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSpec, PortError> {
+    let StartParams { pod, container, images, sources, volumes, log_dir, id, attempt, target, device_options } = start;
     let image = &images.image;
-    let security = Security::of(pod, container, image, volumes.node())?;
+    let security = Security::resolve(pod, container, image, volumes.node())?;
     let objects = sources.objects().await.map_err(config_error)?;
     let services = volumes.services().await;
     let files = {
@@ -86,8 +86,8 @@ pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, Po
         blocking(move || volumes.files(&container)).await?
     };
     let (ips, node) = (volumes.ips(), volumes.node());
-    let given = Given { pod, ips, node, objects: &objects, services: &services, files: &files };
-    let variables = environment(container, &given)?;
+    let inputs = EnvInputs { pod, ips, node, objects: &objects, services: &services, files: &files };
+    let variables = environment(container, &inputs)?;
     let args = arguments(container, image, &variables)?;
     let hostname = files::host_name(pod, volumes.node()).map_err(config_error)?.hostname;
     let tty = container.tty == Some(true);
@@ -95,7 +95,7 @@ pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, Po
     let log_path = log_dir.join(format!("{attempt}.log"));
     let (mounts, devices) = {
         let (container, variables, images) = (container.clone(), variables.clone(), images.volumes.clone());
-        let made = volumes.patiently(PATIENCE, move |volumes| {
+        let prepared = volumes.run_blocking(VOLUME_TIMEOUT, move |volumes| {
             fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o755)
@@ -103,9 +103,9 @@ pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, Po
                 .map_err(|error| config_error(format!("cannot create {}: {error}", log_dir.display())))?;
             Ok((volumes.mounts(&container, &variables, &images, attempt)?, volumes.devices(&container)?))
         });
-        made.await?
+        prepared.await?
     };
-    let variables: Vec<(String, String)> = equipment.env.clone().into_iter().chain(variables).collect();
+    let variables: Vec<(String, String)> = device_options.env.clone().into_iter().chain(variables).collect();
     Ok(ContainerSpec {
         id,
         pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
@@ -114,10 +114,10 @@ pub(crate) async fn container_spec(start: Start<'_>) -> Result<ContainerSpec, Po
         image: image.id.clone(),
         args,
         env: image.environment(&variables, &hostname, tty),
-        cwd: image.folder(container.working_dir.as_deref().unwrap_or_default()),
-        mounts: equipment.with_mounts(mounts),
+        cwd: image.resolve_working_dir(container.working_dir.as_deref().unwrap_or_default()),
+        mounts: device_options.with_mounts(mounts),
         image_volumes: image.volumes.clone(),
-        devices: devices.into_iter().chain(equipment.devices()).collect(),
+        devices: devices.into_iter().chain(device_options.devices()).collect(),
         user: security.user,
         cap_add: security.cap_add,
         cap_drop: security.cap_drop,
@@ -149,7 +149,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Returns the command line with `$(VAR)` references expanded.
 fn arguments(container: &Container, image: &Image, variables: &[(String, String)]) -> Result<Vec<String>, PortError> {
-    let value = |name: &str| variables.iter().find(|(own, _)| own == name).map(|(_, value)| value.clone());
+    let value = |name: &str| variables.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
     let expanded =
         |list: &Option<Vec<String>>| -> Vec<String> { list.iter().flatten().map(|text| expand(text, value)).collect() };
     image.command(expanded(&container.command), expanded(&container.args))
@@ -168,8 +168,8 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test]
-    async fn all_of_a_container() {
-        let dir = tempfile::tempdir().expect("a folder");
+    async fn builds_a_complete_container_spec() {
+        let dir = tempfile::tempdir().expect("a directory");
         let api = FakeApi::default();
         api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "fast"}}));
         api.put(
@@ -179,7 +179,7 @@ mod tests {
             json!({"spec": {"clusterIP": "10.43.0.1", "ports": [{"port": 443}]}}),
         );
         let informers = Informers::new(api.client(), CancellationToken::new());
-        let sources = Sources::new(&informers, informers.of(), "n1");
+        let sources = Sources::new(&informers, informers.get(), "n1");
         let node = Arc::new(testing::node());
         let recorder = corten_client::Recorder::new(api.client(), "kubelet", None);
         let volumes = Volumes::new(
@@ -199,21 +199,21 @@ mod tests {
                 "volumes": [{"name": "cfg", "configMap": {"name": "cfg"}}]},
         })));
         let ips = ["10.42.0.5".parse().expect("an address")];
-        let used = sources.follow(&pod);
+        let used = sources.watch_pod(&pod);
         let volumes = Arc::new(volumes.mount(&pod, &ips).await.expect("volumes"));
         let image = Image { id: "sha256:1".to_owned(), entrypoint: list(&["/testbox"]), ..Image::default() };
         let log_dir = dir.path().join("logs");
-        let start = Start {
+        let start = StartParams {
             pod: &pod,
             container: &pod.spec.as_ref().expect("a spec").containers[0],
-            images: &Fetched { image, ..Fetched::default() },
+            images: &ContainerImages { image, ..ContainerImages::default() },
             sources: &used,
             volumes: &volumes,
             log_dir: &log_dir,
             id: "c1".to_owned(),
             attempt: 2,
             target: None,
-            equipment: Equipment::default(),
+            device_options: RunOptions::default(),
         };
         let spec = container_spec(start).await.expect("a spec");
         assert!(log_dir.join("main").is_dir());
@@ -348,10 +348,10 @@ mod tests {
     fn command_and_args_against_entrypoint_and_cmd() {
         let image = Image { entrypoint: list(&["/entry"]), cmd: list(&["cmd"]), ..Image::default() };
         let variables = [("NAME".to_owned(), "value".to_owned())];
-        let check = |own: Value, image: &Image, expected: &[&str]| {
-            let mut own = own;
-            own["name"] = "a".into();
-            let container = serde_json::from_value(own).expect("a container");
+        let check = |fields: Value, image: &Image, expected: &[&str]| {
+            let mut fields = fields;
+            fields["name"] = "a".into();
+            let container = serde_json::from_value(fields).expect("a container");
             assert_eq!(arguments(&container, image, &variables).map_err(|error| error.message), Ok(list(expected)));
         };
         check(json!({}), &image, &["/entry", "cmd"]);

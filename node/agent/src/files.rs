@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{HostAlias, Pod, PodDNSConfig};
 
-use crate::facts::NodeFacts;
+use crate::node_info::NodeInfo;
 
 /// Linux allows host names of 64 characters; a DNS label has at most 63.
 const LABEL_MAX: usize = 63;
@@ -19,7 +19,7 @@ const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 /// A longer search domain crashes some C libraries on the first lookup.
 const SEARCH_MAX: usize = 253;
-const SEARCH_LETTERS_MAX: usize = 2048;
+const SEARCH_LIST_CHARS_MAX: usize = 2048;
 
 /// A pod's host name and domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct HostName {
 }
 
 /// Returns the host name and domain of a pod.
-pub(crate) fn host_name(pod: &Pod, node: &NodeFacts) -> Result<HostName, String> {
+pub(crate) fn host_name(pod: &Pod, node: &NodeInfo) -> Result<HostName, String> {
     let spec = pod.spec.clone().unwrap_or_default();
     if let Some(name) = spec.hostname_override.filter(|name| !name.is_empty()) {
         return Ok(HostName { short: name.clone(), hostname: name, domain: String::new() });
@@ -146,23 +146,23 @@ impl Resolver {
                 Some(value) => format!("{name}:{value}"),
                 None => name.to_owned(),
             };
-            let same = |own: &String| own.split_once(':').map_or(own.as_str(), |(name, _)| name) == name;
-            match self.options.iter_mut().find(|own| same(own)) {
-                Some(own) => *own = text,
+            let same = |existing: &String| existing.split_once(':').map_or(existing.as_str(), |(name, _)| name) == name;
+            match self.options.iter_mut().find(|existing| same(existing)) {
+                Some(existing) => *existing = text,
                 None => self.options.push(text),
             }
         }
     }
 
     /// Drops entries beyond the resolver limits and returns warnings about them.
-    fn limit(&mut self) -> Vec<String> {
-        distinct(&mut self.nameservers);
-        distinct(&mut self.searches);
+    fn apply_limits(&mut self) -> Vec<String> {
+        dedup(&mut self.nameservers);
+        dedup(&mut self.searches);
         let (servers, searches) = (self.nameservers.len(), self.searches.len());
         self.nameservers.truncate(NAMESERVERS_MAX);
         self.searches.truncate(SEARCHES_MAX);
         self.searches.retain(|search| search.len() <= SEARCH_MAX);
-        while self.searches.join(" ").len() > SEARCH_LETTERS_MAX {
+        while self.searches.join(" ").len() > SEARCH_LIST_CHARS_MAX {
             self.searches.pop();
         }
         let mut warnings = Vec::new();
@@ -196,34 +196,34 @@ impl Resolver {
     }
 }
 
-fn distinct(list: &mut Vec<String>) {
+fn dedup(list: &mut Vec<String>) {
     let mut seen = std::collections::HashSet::new();
     list.retain(|item| seen.insert(item.clone()));
 }
 
 /// Returns a pod's `/etc/resolv.conf` and any warnings. `host` is the content of the node's file.
-fn resolv_conf(pod: &Pod, node: &NodeFacts, own: &str) -> (String, Vec<String>) {
+fn resolv_conf(pod: &Pod, node: &NodeInfo, host: &str) -> (String, Vec<String>) {
     let spec = pod.spec.clone().unwrap_or_default();
-    let own = Resolver::parse(own);
+    let host = Resolver::parse(host);
     let host_network = spec.host_network == Some(true);
     let mut resolver = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => Resolver::default(),
-        "ClusterFirst" if !host_network && !node.cluster_dns.is_empty() => cluster_first(pod, node, own),
-        "ClusterFirstWithHostNet" if !node.cluster_dns.is_empty() => cluster_first(pod, node, own),
-        _ if host_network => own,
-        _ => own.for_pod_network(&node.cluster_dns),
+        "ClusterFirst" if !host_network && !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
+        "ClusterFirstWithHostNet" if !node.cluster_dns.is_empty() => cluster_first(pod, node, host),
+        _ if host_network => host,
+        _ => host.for_pod_network(&node.cluster_dns),
     };
     if let Some(config) = &spec.dns_config {
         resolver.add(config);
     }
-    let warnings = resolver.limit();
+    let warnings = resolver.apply_limits();
     (resolver.text(), warnings)
 }
 
-fn cluster_first(pod: &Pod, node: &NodeFacts, own: Resolver) -> Resolver {
+fn cluster_first(pod: &Pod, node: &NodeInfo, host: Resolver) -> Resolver {
     let (namespace, domain) = (pod.metadata.namespace.as_deref().unwrap_or_default(), &node.cluster_domain);
     let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
-    searches.extend(own.searches);
+    searches.extend(host.searches);
     Resolver {
         nameservers: node.cluster_dns.iter().map(ToString::to_string).collect(),
         searches,
@@ -231,7 +231,7 @@ fn cluster_first(pod: &Pod, node: &NodeFacts, own: Resolver) -> Resolver {
     }
 }
 
-/// The generated files of a pod, in its folder.
+/// The generated files of a pod, in its directory.
 pub(crate) struct PodFiles;
 
 impl PodFiles {
@@ -243,13 +243,13 @@ impl PodFiles {
     pub(crate) const RESOLV_CONF: &str = "resolv.conf";
 
     /// Writes the files that changed. Returns DNS configuration warnings.
-    pub(crate) fn write(dir: &Path, pod: &Pod, ips: &[IpAddr], node: &NodeFacts) -> Result<Vec<String>, String> {
+    pub(crate) fn write(dir: &Path, pod: &Pod, ips: &[IpAddr], node: &NodeInfo) -> Result<Vec<String>, String> {
         let name = host_name(pod, node)?;
         let host_network = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
         let node_hosts =
             if host_network { fs::read_to_string("/etc/hosts").unwrap_or_default() } else { String::new() };
-        let own = fs::read(&node.resolv_conf).unwrap_or_default();
-        let (resolv_conf, warnings) = resolv_conf(pod, node, &String::from_utf8_lossy(&own));
+        let host = fs::read(&node.resolv_conf).unwrap_or_default();
+        let (resolv_conf, warnings) = resolv_conf(pod, node, &String::from_utf8_lossy(&host));
         for (file, text) in [
             (Self::HOSTS, hosts(pod, &name, ips, &node_hosts)),
             (Self::HOSTNAME, format!("{}\n", name.hostname)),
@@ -278,7 +278,7 @@ pub(crate) fn termination_log(pod_dir: &Path, container: &str, attempt: u32) -> 
 }
 
 /// Creates an empty, world-writable termination message file.
-pub(crate) fn make_termination_log(path: &Path) -> io::Result<()> {
+pub(crate) fn create_termination_log(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(parent)?;
     }
@@ -356,10 +356,10 @@ mod tests {
 
     #[test]
     fn resolver_configurations() {
-        const OWN: &str = "# by hand\nnameserver 192.0.2.53\nsearch corp.example. .\noptions rotate\n";
+        const HOST_CONF: &str = "# by hand\nnameserver 192.0.2.53\nsearch corp.example. .\noptions rotate\n";
         let check = |mut spec: Value, expect: &Expect| {
             spec["containers"] = json!([]);
-            expect.assert_eq(&resolv_conf(&pod(&spec), &testing::node(), OWN).0);
+            expect.assert_eq(&resolv_conf(&pod(&spec), &testing::node(), HOST_CONF).0);
         };
         check(
             json!({}),
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_resolver_reads_is_left_out_and_told() {
+    fn entries_beyond_resolver_limits_are_dropped_with_warnings() {
         let mut searches: Vec<String> = (1..=8).map(|number| format!("{number}{}", "a".repeat(252))).collect();
         let kept = searches.join(" ");
         searches.insert(1, "b".repeat(254));

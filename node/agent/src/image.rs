@@ -29,16 +29,16 @@ impl Image {
     /// Returns the environment as `NAME=value`: the defaults, then the image's variables, then `overrides`. The last
     /// value of a name wins.
     #[must_use]
-    pub fn environment(&self, own: &[(String, String)], hostname: &str, tty: bool) -> Vec<String> {
+    pub fn environment(&self, overrides: &[(String, String)], hostname: &str, tty: bool) -> Vec<String> {
         let mut list: Vec<(&str, &str)> = vec![("PATH", DEFAULT_PATH), ("HOSTNAME", hostname)];
         if tty {
             list.push(("TERM", "xterm"));
         }
         let image = self.env.iter().map(|variable| variable.split_once('=').unwrap_or((variable, "")));
-        let own = own.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        for (name, value) in image.chain(own) {
-            match list.iter_mut().find(|(known, _)| *known == name) {
-                Some((_, known)) => *known = value,
+        let overrides = overrides.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        for (name, value) in image.chain(overrides) {
+            match list.iter_mut().find(|(existing, _)| *existing == name) {
+                Some((_, existing)) => *existing = value,
                 None => list.push((name, value)),
             }
         }
@@ -47,8 +47,8 @@ impl Image {
 
     /// Returns the working directory: `requested`, or the image's if that is empty.
     #[must_use]
-    pub fn folder(&self, own: &str) -> PathBuf {
-        PathBuf::from("/").join(if own.is_empty() { self.working_dir.as_str() } else { own })
+    pub fn resolve_working_dir(&self, requested: &str) -> PathBuf {
+        PathBuf::from("/").join(if requested.is_empty() { self.working_dir.as_str() } else { requested })
     }
 
     /// Returns the number of the stop signal.
@@ -63,18 +63,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_variable_of_a_name_counts() {
-        let own = [("A".to_owned(), "pod".to_owned()), ("B".to_owned(), "1=2".to_owned())];
+    fn the_last_value_of_a_variable_wins() {
+        let overrides = [("A".to_owned(), "pod".to_owned()), ("B".to_owned(), "1=2".to_owned())];
         let env = ["A=image", "PATH=/bin", "ODD"].map(str::to_owned).to_vec();
-        let all = Image { env, ..Image::default() }.environment(&own, "web", true);
+        let all = Image { env, ..Image::default() }.environment(&overrides, "web", true);
         assert_eq!(all, ["PATH=/bin", "HOSTNAME=web", "TERM=xterm", "A=pod", "ODD=", "B=1=2"]);
     }
 
     #[test]
-    fn containers_start_in_a_folder() {
-        let folder = |image: &str, own: &str| {
-            Image { working_dir: image.to_owned(), ..Image::default() }.folder(own).display().to_string()
+    fn working_directory_is_resolved() {
+        let dir = |image: &str, requested: &str| {
+            Image { working_dir: image.to_owned(), ..Image::default() }
+                .resolve_working_dir(requested)
+                .display()
+                .to_string()
         };
-        assert_eq!([folder("", ""), folder("/srv", ""), folder("/srv", "own")], ["/", "/srv", "/own"]);
+        assert_eq!([dir("", ""), dir("/srv", ""), dir("/srv", "own")], ["/", "/srv", "/own"]);
     }
 }

@@ -7,26 +7,26 @@
 //! the traits in [`ports`], which `bin/corten` and the tests implement. Nothing here imports the runtime, image or
 //! network crates.
 
+mod checkpoint;
 mod config;
 mod container;
 mod cpus;
 mod devices;
+mod dir_watch;
 mod env;
-mod facts;
+mod eviction;
 mod files;
-mod folder_watch;
 mod image;
 mod log_files;
 mod lookup;
 mod memory_qos;
 mod node;
+mod node_info;
 mod plugins;
 mod pod_logs;
 mod pods;
 pub mod ports;
-mod pressure;
 mod probes;
-mod record;
 mod resources;
 mod security;
 mod serve;
@@ -53,26 +53,26 @@ pub use config::{Config, Versions, log_root};
 pub use lookup::{ContainerKind, ContainerView, Lookup, PodView};
 pub use node::machine::{Machine, Processor};
 pub use pod_logs::remove_pod_logs;
-pub use pods::permits::pulled_images;
+pub use pods::pull_records::pulled_images;
 pub use pods::sysctls::sysctl_pattern;
-pub use serve::Redeem;
+pub use serve::RedeemToken;
 pub use serve::spdy::client::remote_session;
-pub use shutdown::Grace;
+pub use shutdown::ShutdownGracePeriod;
 pub use static_pods::{Manifests, Reader};
 
-use cpus::Cpus;
-use devices::{Devices, Monitors};
-use facts::NodeFacts;
-use node::{Changes, Keeper};
+use cpus::CpuManager;
+use devices::{DeviceManager, PodResourcesService};
+use eviction::{EvictionManager, Pressure};
+use node::{NodeStatusManager, StatusInputs};
+use node_info::NodeInfo;
 use plugins::Registry;
-use pods::{Grants, Permits, Pods, Pulls, Shared};
-use pressure::{Guard, Pressure};
-use shutdown::Ending;
+use pods::{ImagePuller, PodManager, PullRecords, ResizeAllocations, Shared};
+use shutdown::NodeShutdown;
 use sources::Sources;
 use static_pods::{Mirrors, StaticPods};
 use stats::Stats;
 use suspend::Suspension;
-use volumes::{Janitor, Volumes};
+use volumes::{LocalPathCleaner, Volumes};
 
 /// One node's agent.
 pub struct Agent {
@@ -80,7 +80,7 @@ pub struct Agent {
     lookup: Lookup,
     stats: Arc<Stats>,
     ready: watch::Sender<bool>,
-    ending: Ending,
+    shutdown: NodeShutdown,
     suspension: Suspension,
 }
 
@@ -96,7 +96,7 @@ impl Agent {
             lookup,
             stats,
             ready: watch::Sender::new(false),
-            ending: Ending::default(),
+            shutdown: NodeShutdown::default(),
             suspension: Suspension::default(),
         })
     }
@@ -110,9 +110,9 @@ impl Agent {
             let informers = Informers::new(config.client.clone(), cancel.clone());
             let recorder = Recorder::new(config.client.clone(), "kubelet", Some(name.clone()));
             let machine = config.machine.clone();
-            let node = Arc::new(NodeFacts::new(config, config.node.allocatable(&machine), machine.memory));
-            let devices = Devices::new(config.plugins, &config.data_dir, config.clock.clone());
-            let cpus = Arc::new(Cpus::new(&config.node, &machine.processors, &config.data_dir));
+            let node = Arc::new(NodeInfo::new(config, config.node.allocatable(&machine), machine.memory));
+            let devices = DeviceManager::new(config.plugins, &config.data_dir, config.clock.clone());
+            let cpus = Arc::new(CpuManager::new(&config.node, &machine.processors, &config.data_dir));
             let (clock, random) = (config.clock.clone(), config.random.clone());
             let sources = Sources::new(&informers, config.services.clone(), name);
             let statics = StaticPods::new(Arc::clone(config), Arc::clone(&recorder));
@@ -120,32 +120,36 @@ impl Agent {
             let nodes = informers.filtered::<Node>(&format!("metadata.name={name}"));
             let mirrors = Mirrors {
                 client: config.client.clone(),
-                statics: Arc::clone(&statics),
+                static_pods: Arc::clone(&statics),
                 pods: pods.clone(),
                 nodes: nodes.clone(),
                 lookup: self.lookup(),
             };
-            let (facts, recorded) = (Arc::clone(&node), Arc::clone(&recorder));
-            let volumes = Volumes::new(&config.data_dir, facts, Arc::clone(&sources), recorded, clock, random);
+            let (node_info, volume_recorder) = (Arc::clone(&node), Arc::clone(&recorder));
+            let volumes =
+                Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random);
             // One handler per plugin type.
             let registry =
                 Registry::new(&config.data_dir, vec![Arc::clone(volumes.csi()) as _, Arc::clone(&devices) as _]);
             let csi = Arc::clone(volumes.csi());
-            let monitors =
-                Monitors { devices: Arc::downgrade(&devices), cpus: Arc::clone(&cpus), lookup: self.lookup() };
+            let pod_resources = PodResourcesService {
+                devices: Arc::downgrade(&devices),
+                cpus: Arc::clone(&cpus),
+                lookup: self.lookup(),
+            };
             let with_plugins = async {
                 if config.plugins {
-                    tokio::join!(registry.run(), csi.run(), monitors.run(&config.data_dir));
+                    tokio::join!(registry.run(), csi.run(), pod_resources.run(&config.data_dir));
                 }
                 std::future::pending::<()>().await;
             };
             let pressure = watch::Sender::new(Pressure::default());
-            let permits = Arc::new(Permits::new(&config.data_dir));
-            permits.recover(&*config.images).await;
+            let pull_records = Arc::new(PullRecords::new(&config.data_dir));
+            pull_records.recover(&*config.images).await;
             let shared = Arc::new(Shared {
                 volumes,
                 sources,
-                pulls: Pulls::new(Arc::clone(&config.images), Arc::clone(&permits)),
+                puller: ImagePuller::new(Arc::clone(&config.images), Arc::clone(&pull_records)),
                 node,
                 config: Arc::clone(config),
                 recorder: Arc::clone(&recorder),
@@ -154,25 +158,26 @@ impl Agent {
                 statics: Arc::clone(&statics),
                 nodes: nodes.clone(),
                 pressure: pressure.subscribe(),
-                ending: self.ending.clone(),
+                shutdown: self.shutdown.clone(),
                 suspension: self.suspension.clone(),
-                grants: Grants::default(),
+                allocations: ResizeAllocations::default(),
                 devices: Arc::clone(&devices),
                 cpus: Arc::clone(&cpus),
-                room: watch::Sender::new(()),
+                resources_freed: watch::Sender::new(()),
             });
-            let (stats, recorded) = (Arc::clone(&self.stats), Arc::clone(&recorder));
-            let guard = Guard::new(Arc::clone(config), self.lookup(), stats, recorded);
-            let changes = Changes { pressure: pressure.subscribe(), devices: devices.amounts() };
-            let keeper = Keeper::new(Arc::clone(config), machine, recorder, nodes, changes, self.ending.clone());
-            let janitor = Janitor::new(config.client.clone(), name, volumes::local_folder(&config.data_dir));
+            let (stats, eviction_recorder) = (Arc::clone(&self.stats), Arc::clone(&recorder));
+            let eviction_manager = EvictionManager::new(Arc::clone(config), self.lookup(), stats, eviction_recorder);
+            let changes = StatusInputs { pressure: pressure.subscribe(), devices: devices.counts() };
+            let node_status =
+                NodeStatusManager::new(Arc::clone(config), machine, recorder, nodes, changes, self.shutdown.clone());
+            let janitor = LocalPathCleaner::new(config.client.clone(), name, volumes::local_path_dir(&config.data_dir));
             tokio::select! {
                 () = cancel.cancelled() => {}
-                () = keeper.run(&self.ready) => {}
-                () = Pods::run(shared) => {}
+                () = node_status.run(&self.ready) => {}
+                () = PodManager::run(shared) => {}
                 () = janitor.run() => {}
-                () = guard.run(&pressure) => {}
-                () = permits.run(&*config.images) => {}
+                () = eviction_manager.run(&pressure) => {}
+                () = pull_records.run(&*config.images) => {}
                 () = statics.run() => {}
                 () = mirrors.run() => {}
                 () = devices.run() => {}
@@ -186,7 +191,7 @@ impl Agent {
     /// Graceful node shutdown: terminates the node's pods in priority order and admits no new ones. Returns when all
     /// pods have terminated and their status is written, or their grace period has expired.
     pub async fn shut_down(&self) {
-        self.ending.run(&self.config.shutdown, &self.lookup).await;
+        self.shutdown.run(&self.config.shutdown, &self.lookup).await;
     }
 
     /// Stops all containers gracefully without failing their pods. The caller then stops the agent and removes the
@@ -218,7 +223,7 @@ impl Agent {
     pub fn serve_redeemed(
         &self,
         listener: TcpListener,
-        redeem: Redeem,
+        redeem: RedeemToken,
         cancel: CancellationToken,
     ) -> BoxFuture<'_, ()> {
         async move { serve::serve_redeemed(listener, redeem, self.node(), cancel).await }.boxed()

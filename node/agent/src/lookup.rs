@@ -12,7 +12,7 @@ use corten_base::Timestamp;
 use tokio::sync::watch;
 
 use crate::ports::Runtime;
-use crate::probes::Counts;
+use crate::probes::ProbeMetrics;
 use crate::volumes::PodVolumes;
 
 /// Finds pods by name. Cheap to clone; every clone sees the same pods.
@@ -21,7 +21,7 @@ pub struct Lookup {
     runtime: Arc<dyn Runtime>,
     pods: Arc<RwLock<HashMap<Key, Arc<PodView>>>>,
     changed: watch::Sender<u64>,
-    probes: Arc<Counts>,
+    probes: Arc<ProbeMetrics>,
     /// Keyed by pod UID.
     volumes: Arc<Mutex<HashMap<String, Weak<PodVolumes>>>>,
 }
@@ -114,10 +114,10 @@ impl Lookup {
 
     /// Creates a lookup with a snapshot of one pod that no agent manages, so that the node's server can reach it.
     #[must_use]
-    pub fn of(runtime: Arc<dyn Runtime>, namespace: &str, name: &str, view: PodView) -> Self {
-        let own = Self::new(runtime);
-        own.publish(namespace, name, view);
-        own
+    pub fn with_pod(runtime: Arc<dyn Runtime>, namespace: &str, name: &str, view: PodView) -> Self {
+        let lookup = Self::new(runtime);
+        lookup.publish(namespace, name, view);
+        lookup
     }
 
     /// The pod of that name on this node.
@@ -146,7 +146,7 @@ impl Lookup {
     }
 
     /// Returns the probe result counters.
-    pub(crate) fn probes(&self) -> &Arc<Counts> {
+    pub(crate) fn probes(&self) -> &Arc<ProbeMetrics> {
         &self.probes
     }
 
@@ -156,10 +156,10 @@ impl Lookup {
     }
 
     /// Registers the volumes of a pod.
-    pub(crate) fn note_volumes(&self, uid: &str, volumes: &Arc<PodVolumes>) {
-        let mut known = self.volumes.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, volumes| volumes.strong_count() > 0);
-        known.insert(uid.to_owned(), Arc::downgrade(volumes));
+    pub(crate) fn register_volumes(&self, uid: &str, volumes: &Arc<PodVolumes>) {
+        let mut by_uid = self.volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        by_uid.retain(|_, volumes| volumes.strong_count() > 0);
+        by_uid.insert(uid.to_owned(), Arc::downgrade(volumes));
     }
 
     /// Replaces the view of a pod.

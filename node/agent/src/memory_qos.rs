@@ -22,30 +22,30 @@ pub struct MemoryQos {
 
 impl MemoryQos {
     /// Returns the settings that the machine supports. On cgroup v1, runtimes reject containers with v2-only settings.
-    pub(crate) fn on(self, machine: &Machine) -> Self {
+    pub(crate) fn supported_by(self, machine: &Machine) -> Self {
         if machine.unified_cgroups { self } else { Self::default() }
     }
 
     /// Adds memory QoS to a container's resources. A missing memory limit defaults to `allocatable` bytes.
-    pub(crate) fn treat(self, limits: Resources, pod: &Pod, container: &Container, allocatable: i64) -> Resources {
+    pub(crate) fn apply(self, limits: Resources, pod: &Pod, container: &Container, allocatable: i64) -> Resources {
         let (request, limit) = amounts_of(container, "memory");
         let (request, limit) = (request.units(), limit.units());
         let high = self.throttling.map(|factor| {
-            let most = if limit == 0 { allocatable } else { limit };
-            let above = (most - request).max(0) as f64 * factor;
+            let max = if limit == 0 { allocatable } else { limit };
+            let above = (max - request).max(0) as f64 * factor;
             let high = (request + above as i64) / PAGE * PAGE;
             // Also set for unthrottled containers, to clear a value from before a resize.
             if high > request { high } else { -1 }
         });
-        Resources { memory_high: high, ..self.keep(limits, pod, request) }
+        Resources { memory_high: high, ..self.protect(limits, pod, request) }
     }
 
     /// Adds memory QoS to a pod's resources.
-    pub(crate) fn treat_pod(self, limits: Resources, pod: &Pod) -> Resources {
-        self.keep(limits, pod, requested(pod, "memory").units())
+    pub(crate) fn apply_to_pod(self, limits: Resources, pod: &Pod) -> Resources {
+        self.protect(limits, pod, requested(pod, "memory").units())
     }
 
-    fn keep(self, limits: Resources, pod: &Pod, request: i64) -> Resources {
+    fn protect(self, limits: Resources, pod: &Pod, request: i64) -> Resources {
         match qos(pod) {
             _ if !self.reserve => limits,
             "Guaranteed" => Resources { memory_min: Some(request), ..limits },
@@ -65,33 +65,33 @@ mod tests {
     const MIB: i64 = 1 << 20;
 
     /// Returns high, min and low in MiB, for the container and for its pod; -1 means no limit.
-    fn treated(qos: MemoryQos, requests: Value, limits: Value) -> [[Option<i64>; 3]; 2] {
+    fn applied(qos: MemoryQos, requests: Value, limits: Value) -> [[Option<i64>; 3]; 2] {
         let container = json!({"name": "a", "resources": {"requests": requests, "limits": limits}});
         let pod = testing::pod(json!({"spec": {"containers": [container]}}));
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
         let mib = |bytes: Option<i64>| Some(bytes?.div_euclid(MIB));
-        let own = qos.treat(Resources::default(), &pod, container, 1000 * MIB);
-        let whole = qos.treat_pod(Resources::default(), &pod);
-        [own, whole].map(|own| [own.memory_high, own.memory_min, own.memory_low].map(mib))
+        let resources = qos.apply(Resources::default(), &pod, container, 1000 * MIB);
+        let whole = qos.apply_to_pod(Resources::default(), &pod);
+        [resources, whole].map(|resources| [resources.memory_high, resources.memory_min, resources.memory_low].map(mib))
     }
 
     #[test]
-    fn nothing_is_done_unless_it_is_asked_for() {
+    fn disabled_by_default() {
         let amounts = json!({"cpu": "1", "memory": "100Mi"});
-        assert_eq!(treated(MemoryQos::default(), amounts.clone(), amounts), [[None; 3]; 2]);
+        assert_eq!(applied(MemoryQos::default(), amounts.clone(), amounts), [[None; 3]; 2]);
     }
 
     #[test]
-    fn nothing_is_asked_of_a_machine_that_cannot_do_it() {
+    fn disabled_on_cgroup_v1() {
         let qos = MemoryQos { throttling: Some(0.9), reserve: true };
-        let on = |unified_cgroups| qos.on(&Machine { unified_cgroups, ..Machine::default() });
+        let on = |unified_cgroups| qos.supported_by(&Machine { unified_cgroups, ..Machine::default() });
         assert_eq!([on(false), on(true)], [MemoryQos::default(), qos]);
     }
 
     #[test]
-    fn who_may_take_more_than_he_requests_is_slowed_down_before_his_limit() {
+    fn containers_are_throttled_between_request_and_limit() {
         let qos = MemoryQos { throttling: Some(0.9), reserve: false };
-        let high = |requests, limits| treated(qos, requests, limits)[0][0];
+        let high = |requests, limits| applied(qos, requests, limits)[0][0];
         assert_eq!(high(json!({"memory": "100Mi"}), json!({"memory": "200Mi"})), Some(190));
         assert_eq!(high(json!({"memory": "100Mi"}), json!({})), Some(910));
         assert_eq!(high(json!({}), json!({})), Some(900));
@@ -99,11 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_requested_is_kept_the_better_the_more_is_promised() {
+    fn memory_protection_depends_on_qos_class() {
         let qos = MemoryQos { throttling: None, reserve: true };
         let amounts = json!({"cpu": "1", "memory": "100Mi"});
-        assert_eq!(treated(qos, amounts.clone(), amounts), [[None, Some(100), None]; 2]);
-        assert_eq!(treated(qos, json!({"memory": "100Mi"}), json!({})), [[None, None, Some(100)]; 2]);
-        assert_eq!(treated(qos, json!({}), json!({})), [[None; 3]; 2]);
+        assert_eq!(applied(qos, amounts.clone(), amounts), [[None, Some(100), None]; 2]);
+        assert_eq!(applied(qos, json!({"memory": "100Mi"}), json!({})), [[None, None, Some(100)]; 2]);
+        assert_eq!(applied(qos, json!({}), json!({})), [[None; 3]; 2]);
     }
 }

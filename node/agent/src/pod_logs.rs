@@ -26,7 +26,7 @@ pub(crate) struct PodLogs(pub(crate) PathBuf);
 impl PodLogs {
     /// Creates the pod's directory in `root`, or moves it there. Logs cross mounts only while nothing writes them. After a
     /// failure they are still usable where they were.
-    pub(crate) fn place(&self, root: &Path, has_writers: bool) -> io::Result<()> {
+    pub(crate) fn move_to(&self, root: &Path, has_writers: bool) -> io::Result<()> {
         self.recover()?;
         let (current, target) = (self.directory(), root.join(self.name()));
         if current == target
@@ -185,10 +185,10 @@ mod tests {
     fn logs_in_the_data_directory_move_out_while_they_are_written() {
         let dir = tempfile::tempdir().expect("a directory");
         let (logs, root) = (pod(dir.path(), "u1"), dir.path().join("var/pods"));
-        logs.place(&root, true).expect("moved");
+        logs.move_to(&root, true).expect("moved");
         assert!(has_log(&logs.0) && has_log(&root.join("demo_web_u1")));
         fs::remove_dir_all(&root).expect("removed");
-        logs.place(&root, true).expect("recreated");
+        logs.move_to(&root, true).expect("recreated");
         assert!(logs.0.is_dir() && root.join("demo_web_u1").is_dir());
     }
 
@@ -197,8 +197,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let [ours, theirs, root] = ["ours", "theirs", "pods"].map(|name| dir.path().join(name));
         let (logs, other) = (pod(&ours, "static"), pod(&theirs, "static"));
-        other.place(&root, false).expect("moved");
-        logs.place(&root, false).expect_err("taken");
+        other.move_to(&root, false).expect("moved");
+        logs.move_to(&root, false).expect_err("taken");
         assert!(has_log(&logs.0));
         remove_pod_logs(&ours, &[]).expect("removed");
         assert!(!logs.0.exists() && has_log(&other.0));
@@ -210,12 +210,12 @@ mod tests {
         let root = dir.path().join("pods");
         let [kept, _] = ["kept", "orphan"].map(|uid| {
             let logs = pod(dir.path(), uid);
-            logs.place(&root, true).expect("moved");
+            logs.move_to(&root, true).expect("moved");
             fs::rename(&logs.0, logs.pending()).expect("as before the last step");
             logs
         });
         remove_pod_logs(dir.path(), &["kept".to_owned()]).expect("removed");
-        kept.place(&root, true).expect("completed");
+        kept.move_to(&root, true).expect("completed");
         assert!(has_log(&kept.0));
         assert_eq!(children(&root), [root.join("demo_web_kept")]);
     }

@@ -48,7 +48,7 @@ pub struct PodSpec {
     /// Namespaced sysctls: paths under `/proc/sys` and their values.
     pub sysctls: Vec<(String, String)>,
     /// Runs in a user namespace.
-    pub own_users: bool,
+    pub user_namespace: bool,
     /// One of its containers is privileged.
     pub privileged: bool,
     /// Runtime handler of its RuntimeClass; empty for the default.
@@ -202,7 +202,7 @@ pub struct ContainerSpec {
     pub unmasked: bool,
     /// Container-level cgroup limits.
     pub resources: Resources,
-    /// CRI-format log file; its folder exists.
+    /// CRI-format log file; its directory exists.
     pub log_path: PathBuf,
     /// Allocate a terminal.
     pub tty: bool,
@@ -406,7 +406,7 @@ pub struct PodUsage {
     /// cgroup path, relative to each hierarchy's mount point.
     pub cgroup: PathBuf,
     /// Total usage, including the shim.
-    pub whole: Usage,
+    pub total: Usage,
     /// Its containers, by id.
     pub containers: BTreeMap<String, Usage>,
     /// Non-loopback interfaces; empty with host network.
@@ -417,7 +417,7 @@ pub struct PodUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineUsage {
     /// Total usage.
-    pub whole: Usage,
+    pub total: Usage,
     /// Number of CPUs.
     pub processors: u64,
     /// Bytes of memory.
@@ -435,7 +435,7 @@ pub struct MachineUsage {
     /// File system of images (imagefs), if separate.
     pub images: Option<FileSystem>,
     /// Bytes of memory still available to all pods together, if they have a limit.
-    pub left_for_pods: Option<u64>,
+    pub available_to_pods: Option<u64>,
 }
 
 /// Capacity and free space of a file system.

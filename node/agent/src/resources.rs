@@ -8,7 +8,7 @@ use corten_api::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use corten_api::quantity::Quantity;
 
-use crate::facts::NodeFacts;
+use crate::node_info::NodeInfo;
 use crate::ports::Resources;
 
 /// Prefix of huge page resource names; the page size follows.
@@ -29,9 +29,10 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
     let mut sums = (BTreeMap::new(), BTreeMap::new());
     let mut all_limited = true;
-    let own = spec.resources.as_ref().filter(|own| own.requests.is_some() || own.limits.is_some());
-    let parts: Vec<&ResourceRequirements> = match own {
-        Some(own) => vec![own],
+    let pod_level =
+        spec.resources.as_ref().filter(|pod_level| pod_level.requests.is_some() || pod_level.limits.is_some());
+    let parts: Vec<&ResourceRequirements> = match pod_level {
+        Some(pod_level) => vec![pod_level],
         None => {
             let containers: Vec<_> = all_containers(spec).collect();
             all_limited = containers.iter().all(|container| container.resources.is_some());
@@ -63,28 +64,28 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
 }
 
 /// Returns the cgroup settings of a new container, including the immutable ones.
-pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeFacts) -> Resources {
-    let limits = parts(container.resources.as_ref()).1;
+pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
+    let limits = requests_and_limits(container.resources.as_ref()).1;
     let huge_pages = huge_pages(node, |name| amount(limits, name));
-    Resources { huge_pages, ..treated_container(pod, container, node) }
+    Resources { huge_pages, ..container_with_qos(pod, container, node) }
 }
 
 /// Returns a container's cgroup limits with memory QoS applied.
-pub(crate) fn treated_container(pod: &Pod, container: &Container, node: &NodeFacts) -> Resources {
-    node.memory_qos.treat(self::container(container), pod, container, node.allocatable.memory_bytes)
+pub(crate) fn container_with_qos(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
+    node.memory_qos.apply(self::container(container), pod, container, node.allocatable.memory_bytes)
 }
 
 /// Returns the cgroup settings of a new pod, including the immutable ones.
-pub(crate) fn new_pod(pod: &Pod, node: &NodeFacts) -> Resources {
+pub(crate) fn new_pod(pod: &Pod, node: &NodeInfo) -> Resources {
     let huge_pages = huge_pages(node, |name| requested(pod, name));
-    Resources { pids_limit: node.pod_max_pids, huge_pages, ..node.memory_qos.treat_pod(self::pod(pod), pod) }
+    Resources { pids_limit: node.pod_max_pids, huge_pages, ..node.memory_qos.apply_to_pod(self::pod(pod), pod) }
 }
 
 /// Returns a limit for each huge page size that the node has; sizes not requested are limited to 0.
-fn huge_pages(node: &NodeFacts, asked: impl Fn(&str) -> Quantity) -> Vec<(String, u64)> {
+fn huge_pages(node: &NodeInfo, amount_of: impl Fn(&str) -> Quantity) -> Vec<(String, u64)> {
     let sizes = node.allocatable.huge_pages.iter().filter(|(_, bytes)| **bytes > 0).map(|(size, _)| size);
     let limit = |size: &String| {
-        let bytes = u64::try_from(asked(&format!("{HUGE_PAGES}{size}")).units()).unwrap_or(0);
+        let bytes = u64::try_from(amount_of(&format!("{HUGE_PAGES}{size}")).units()).unwrap_or(0);
         // The kernel writes 2MB for 2Mi.
         (format!("{}B", size.trim_end_matches('i')), bytes)
     };
@@ -111,14 +112,18 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
         return Resources { cpu_shares: Some(shares(0)), ..Resources::default() };
     }
     let limit = |name: &str| {
-        let own = spec.resources.as_ref().and_then(|own| own.limits.as_ref()).map(|limits| amount(Some(limits), name));
-        if let Some(own) = own.filter(|own| !own.is_zero()) {
-            return Some(own + overhead(spec, name));
+        let pod_level = spec
+            .resources
+            .as_ref()
+            .and_then(|pod_level| pod_level.limits.as_ref())
+            .map(|limits| amount(Some(limits), name));
+        if let Some(pod_level) = pod_level.filter(|pod_level| !pod_level.is_zero()) {
+            return Some(pod_level + overhead(spec, name));
         }
-        let of = |container: &Container| amount(parts(container.resources.as_ref()).1, name);
+        let limit_of = |container: &Container| amount(requests_and_limits(container.resources.as_ref()).1, name);
         // If any container has no limit, neither has the pod.
-        let all_limited = all_containers(spec).all(|container| !of(container).is_zero());
-        all_limited.then(|| total(spec, of) + overhead(spec, name))
+        let all_limited = all_containers(spec).all(|container| !limit_of(container).is_zero());
+        all_limited.then(|| total(spec, limit_of) + overhead(spec, name))
     };
     Resources {
         cpu_shares: Some(shares(requested(pod, "cpu").millis())),
@@ -131,10 +136,13 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
 /// Returns a pod's request for a resource, including overhead.
 pub(crate) fn requested(pod: &Pod, name: &str) -> Quantity {
     let Some(spec) = &pod.spec else { return Quantity::ZERO };
-    let own =
-        spec.resources.as_ref().and_then(|own| own.requests.as_ref()).map(|requests| amount(Some(requests), name));
-    let of = |container: &Container| amount(parts(container.resources.as_ref()).0, name);
-    own.filter(|own| !own.is_zero()).unwrap_or_else(|| total(spec, of)) + overhead(spec, name)
+    let pod_level = spec
+        .resources
+        .as_ref()
+        .and_then(|pod_level| pod_level.requests.as_ref())
+        .map(|requests| amount(Some(requests), name));
+    let request_of = |container: &Container| amount(requests_and_limits(container.resources.as_ref()).0, name);
+    pod_level.filter(|pod_level| !pod_level.is_zero()).unwrap_or_else(|| total(spec, request_of)) + overhead(spec, name)
 }
 
 /// Returns a container's `oom_score_adj`: the smaller its memory request, the higher the score.
@@ -145,7 +153,7 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i
         "Guaranteed" => GUARANTEED_SCORE,
         "BestEffort" => BEST_EFFORT_SCORE,
         _ => {
-            let request = i128::from(amount(parts(container.resources.as_ref()).0, "memory").units());
+            let request = i128::from(amount(requests_and_limits(container.resources.as_ref()).0, "memory").units());
             let share = 1000 * request / i128::from(memory_capacity.max(1));
             // Stay between the scores of Guaranteed and BestEffort pods.
             i32::try_from(1000 - share).unwrap_or(0).clamp(BEST_EFFORT_SCORE + GUARANTEED_SCORE, BEST_EFFORT_SCORE - 1)
@@ -154,19 +162,19 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i
 }
 
 /// Returns the larger of the sum over concurrently running containers and the peak during initialization.
-fn total(spec: &PodSpec, of: impl Fn(&Container) -> Quantity) -> Quantity {
+fn total(spec: &PodSpec, amount_of: impl Fn(&Container) -> Quantity) -> Quantity {
     let mut sidecars = Quantity::ZERO;
-    let mut most = Quantity::ZERO;
+    let mut init_peak = Quantity::ZERO;
     for container in spec.init_containers.iter().flatten() {
         if is_sidecar(container) {
-            sidecars += of(container);
-            most = most.max(sidecars);
+            sidecars += amount_of(container);
+            init_peak = init_peak.max(sidecars);
         } else {
-            most = most.max(sidecars + of(container));
+            init_peak = init_peak.max(sidecars + amount_of(container));
         }
     }
-    let main: Quantity = spec.containers.iter().map(of).sum();
-    most.max(main + sidecars)
+    let main: Quantity = spec.containers.iter().map(amount_of).sum();
+    init_peak.max(main + sidecars)
 }
 
 /// Whether an init container keeps running beside the others.
@@ -180,19 +188,22 @@ fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 
 type Amounts = BTreeMap<String, Text>;
 
-fn parts(resources: Option<&ResourceRequirements>) -> (Option<&Amounts>, Option<&Amounts>) {
+fn requests_and_limits(resources: Option<&ResourceRequirements>) -> (Option<&Amounts>, Option<&Amounts>) {
     resources.map_or((None, None), |resources| (resources.requests.as_ref(), resources.limits.as_ref()))
 }
 
 /// Returns a container's request and limit for a resource; zero if unset.
 pub(crate) fn amounts_of(container: &Container, name: &str) -> (Quantity, Quantity) {
-    let (requests, limits) = parts(container.resources.as_ref());
+    let (requests, limits) = requests_and_limits(container.resources.as_ref());
     (amount(requests, name), amount(limits, name))
 }
 
 /// Returns a quantity, or zero if absent. The API server has validated its syntax.
 pub(crate) fn amount(amounts: Option<&Amounts>, name: &str) -> Quantity {
-    amounts.and_then(|amounts| amounts.get(name)).and_then(|text| Quantity::of(text).ok()).unwrap_or(Quantity::ZERO)
+    amounts
+        .and_then(|amounts| amounts.get(name))
+        .and_then(|text| Quantity::from_api(text).ok())
+        .unwrap_or(Quantity::ZERO)
 }
 
 fn overhead(spec: &PodSpec, name: &str) -> Quantity {
@@ -240,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_asked() {
+    fn no_requests_or_limits() {
         check(
             json!({"containers": [{"name": "a"}]}),
             &expect![[r"
@@ -266,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn one_without_limits_frees_the_pod() {
+    fn one_unlimited_container_leaves_the_pod_unlimited() {
         let a = named("a", json!({"cpu": "100m", "memory": "512Mi"}), json!({"cpu": "1", "memory": "1Gi"}));
         check(
             json!({"containers": [a, {"name": "b"}]}),
@@ -297,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_are_for_who_asks_for_them() {
+    fn huge_pages_are_limited_to_the_request() {
         let mut node = crate::testing::node();
         let amounts = json!({"cpu": "1", "memory": "1Mi", "hugepages-2Mi": "4Mi"});
         let spec = json!({"containers": [named("a", amounts.clone(), amounts), {"name": "b"}]});
@@ -313,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_critical_pod_is_spared() {
+    fn critical_pod_gets_the_guaranteed_oom_score() {
         check(
             json!({"priority": 2_000_001_000, "containers": [{"name": "a"}]}),
             &expect![[r"

@@ -3,12 +3,12 @@
 use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext};
 
 use crate::env::config_error;
-use crate::facts::NodeFacts;
+use crate::node_info::NodeInfo;
 use crate::ports::{AppArmor, Image, PortError, Seccomp, User};
 
 /// Whether a container is privileged.
 pub(crate) fn is_privileged(container: &Container) -> bool {
-    container.security_context.as_ref().is_some_and(|own| own.privileged == Some(true))
+    container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))
 }
 
 /// The effective security settings of a container.
@@ -27,11 +27,11 @@ pub(crate) struct Security {
 
 impl Security {
     /// Merges the settings of pod, container and image.
-    pub(crate) fn of(pod: &Pod, container: &Container, image: &Image, node: &NodeFacts) -> Result<Self, PortError> {
-        let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
-        let own = container.security_context.clone().unwrap_or_default();
-        let user = user(&of_pod, &own, image)?;
-        check_not_root(pod, container, &of_pod, &own, image)?;
+    pub(crate) fn resolve(pod: &Pod, container: &Container, image: &Image, node: &NodeInfo) -> Result<Self, PortError> {
+        let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
+        let context = container.security_context.clone().unwrap_or_default();
+        let user = user(&pod_context, &context, image)?;
+        check_not_root(pod, container, &pod_context, &context, image)?;
         let privileged = is_privileged(container);
         let names = |list: Option<Vec<String>>| -> Vec<String> {
             let bare = |name: String| {
@@ -40,36 +40,36 @@ impl Security {
             };
             list.unwrap_or_default().into_iter().map(bare).collect()
         };
-        let capabilities = own.capabilities.clone().unwrap_or_default();
+        let capabilities = context.capabilities.clone().unwrap_or_default();
         Ok(Self {
             user,
             cap_add: names(capabilities.add),
             cap_drop: names(capabilities.drop),
             privileged,
-            read_only_root: own.read_only_root_filesystem == Some(true),
-            no_new_privileges: own.allow_privilege_escalation == Some(false),
-            seccomp: seccomp(&of_pod, &own, privileged, node)?,
+            read_only_root: context.read_only_root_filesystem == Some(true),
+            no_new_privileges: context.allow_privilege_escalation == Some(false),
+            seccomp: seccomp(&pod_context, &context, privileged, node)?,
             app_armor: app_armor(pod, container),
-            unmasked: own.proc_mount.as_deref() == Some("Unmasked"),
+            unmasked: context.proc_mount.as_deref() == Some("Unmasked"),
         })
     }
 }
 
-fn user(of_pod: &PodSecurityContext, own: &SecurityContext, image: &Image) -> Result<User, PortError> {
+fn user(pod_context: &PodSecurityContext, context: &SecurityContext, image: &Image) -> Result<User, PortError> {
     let number = |field: &str, number: Option<i64>| -> Result<Option<u32>, PortError> {
         number
             .map(|number| u32::try_from(number).map_err(|_| config_error(format!("{field} {number} is out of range"))))
             .transpose()
     };
-    let uid = number("runAsUser", own.run_as_user.or(of_pod.run_as_user))?;
-    let gid = number("runAsGroup", own.run_as_group.or(of_pod.run_as_group))?;
+    let uid = number("runAsUser", context.run_as_user.or(pod_context.run_as_user))?;
+    let gid = number("runAsGroup", context.run_as_group.or(pod_context.run_as_group))?;
     let mut groups = Vec::new();
-    for group in of_pod.supplemental_groups.iter().flatten().copied().chain(of_pod.fs_group) {
+    for group in pod_context.supplemental_groups.iter().flatten().copied().chain(pod_context.fs_group) {
         groups.extend(number("supplementalGroups", Some(group))?);
     }
     // The image's group applies only with the image's user, so `runAsUser` overrides both.
     let name = if uid.is_some() { String::new() } else { image.user.clone() };
-    let strict = of_pod.supplemental_groups_policy.as_deref() == Some("Strict");
+    let strict = pod_context.supplemental_groups_policy.as_deref() == Some("Strict");
     Ok(User { name, uid, gid, groups, strict })
 }
 
@@ -77,54 +77,58 @@ fn user(of_pod: &PodSecurityContext, own: &SecurityContext, image: &Image) -> Re
 fn check_not_root(
     pod: &Pod,
     container: &Container,
-    of_pod: &PodSecurityContext,
-    own: &SecurityContext,
+    pod_context: &PodSecurityContext,
+    context: &SecurityContext,
     image: &Image,
 ) -> Result<(), PortError> {
-    if own.run_as_non_root.or(of_pod.run_as_non_root) != Some(true) {
+    if context.run_as_non_root.or(pod_context.run_as_non_root) != Some(true) {
         return Ok(());
     }
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let meta = &pod.metadata;
     let pod = format!("{}_{}({})", text(&meta.name), text(&meta.namespace), text(&meta.uid));
-    let place = format!("(pod: {pod:?}, container: {})", container.name);
-    match own.run_as_user.or(of_pod.run_as_user) {
-        Some(0) => return Err(config_error(format!("container's runAsUser breaks non-root policy {place}"))),
+    let location = format!("(pod: {pod:?}, container: {})", container.name);
+    match context.run_as_user.or(pod_context.run_as_user) {
+        Some(0) => return Err(config_error(format!("container's runAsUser breaks non-root policy {location}"))),
         Some(_) => return Ok(()),
         None => {}
     }
     let name = image.user.split(':').next().unwrap_or_default();
     match (name, name.parse::<i64>()) {
         ("", _) | (_, Ok(0)) => {
-            Err(config_error(format!("container has runAsNonRoot and image will run as root {place}")))
+            Err(config_error(format!("container has runAsNonRoot and image will run as root {location}")))
         }
         (_, Ok(_)) => Ok(()),
         (name, Err(_)) => Err(config_error(format!(
-            "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root {place}"
+            "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root {location}"
         ))),
     }
 }
 
 /// The default profile applies unless the pod specifies another, which is stricter than upstream.
 fn seccomp(
-    of_pod: &PodSecurityContext,
-    own: &SecurityContext,
+    pod_context: &PodSecurityContext,
+    context: &SecurityContext,
     privileged: bool,
-    node: &NodeFacts,
+    node: &NodeInfo,
 ) -> Result<Seccomp, PortError> {
-    let Some(profile) = own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref()).filter(|_| !privileged) else {
+    let Some(profile) =
+        context.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref()).filter(|_| !privileged)
+    else {
         return Ok(if privileged { Seccomp::Unconfined } else { Seccomp::Default });
     };
     match (profile.type_.as_str(), &profile.localhost_profile) {
         ("RuntimeDefault", _) => Ok(Seccomp::Default),
         ("Unconfined", _) => Ok(Seccomp::Unconfined),
         ("Localhost", Some(path)) => Ok(Seccomp::File(node.seccomp_dir.join(path))),
-        (kind, _) => Err(config_error(format!("seccomp profile of type {kind:?} is unsupported or lacks localhostProfile"))),
+        (kind, _) => {
+            Err(config_error(format!("seccomp profile of type {kind:?} is unsupported or lacks localhostProfile")))
+        }
     }
 }
 
 /// Prefix of the legacy AppArmor annotation; the container name follows.
-const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// A container's AppArmor confinement: from its own field, else the pod's, else its annotation.
 pub(crate) fn app_armor(pod: &Pod, container: &Container) -> AppArmor {
@@ -141,7 +145,7 @@ pub(crate) fn app_armor(pod: &Pod, container: &Container) -> AppArmor {
     let of_container = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
     let annotation =
-        pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR}{}", container.name)));
+        pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_ANNOTATION}{}", container.name)));
     of_container.or(of_pod).map(from_field).or(annotation.map(from_annotation)).unwrap_or(AppArmor::Default)
 }
 
@@ -153,22 +157,22 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    fn check(of_pod: Value, own: Value, image_user: &str, expect: &Expect) {
+    fn check(pod_context: Value, context: Value, image_user: &str, expect: &Expect) {
         let pod = testing::pod(json!({
             "metadata": {"name": "web", "namespace": "demo", "uid": "u1"},
-            "spec": {"securityContext": of_pod, "containers": [{"name": "a", "securityContext": own}]},
+            "spec": {"securityContext": pod_context, "containers": [{"name": "a", "securityContext": context}]},
         }));
         let image = Image { user: image_user.to_owned(), ..Image::default() };
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
-        let shown = match Security::of(&pod, container, &image, &testing::node()) {
-            Ok(own) => {
-                let User { name, uid, gid, groups, strict } = own.user;
-                let Security { cap_add, cap_drop, privileged, read_only_root, seccomp, unmasked, .. } = own;
+        let shown = match Security::resolve(&pod, container, &image, &testing::node()) {
+            Ok(security) => {
+                let User { name, uid, gid, groups, strict } = security.user;
+                let Security { cap_add, cap_drop, privileged, read_only_root, seccomp, unmasked, .. } = security;
                 format!(
                     "user={name:?} uid={uid:?} gid={gid:?} groups={groups:?} strict={strict}\n\
                      add={cap_add:?} drop={cap_drop:?} privileged={privileged} read_only={read_only_root} no_new={} \
                      seccomp={seccomp:?} unmasked={unmasked}\n",
-                    own.no_new_privileges
+                    security.no_new_privileges
                 )
             }
             Err(error) => format!("{}: {}\n", error.reason, error.message),
@@ -220,11 +224,11 @@ mod tests {
 
     #[test]
     fn profiles_of_app_armor_are_named_by_field_or_annotation() {
-        let named = |of_pod: Value, own: Value| {
+        let named = |pod_profile: Value, container_profile: Value| {
             let pod = testing::pod(json!({
-                "metadata": {"annotations": {format!("{APP_ARMOR}a"): "localhost/old", format!("{APP_ARMOR}b"): "localhost/other"}},
-                "spec": {"securityContext": {"appArmorProfile": of_pod},
-                    "containers": [{"name": "a", "securityContext": {"appArmorProfile": own}}]},
+                "metadata": {"annotations": {format!("{APP_ARMOR_ANNOTATION}a"): "localhost/old", format!("{APP_ARMOR_ANNOTATION}b"): "localhost/other"}},
+                "spec": {"securityContext": {"appArmorProfile": pod_profile},
+                    "containers": [{"name": "a", "securityContext": {"appArmorProfile": container_profile}}]},
             }));
             app_armor(&pod, &pod.spec.as_ref().expect("a spec").containers[0])
         };

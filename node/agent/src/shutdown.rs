@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::lookup::{Lookup, PodView};
-use crate::pods::{grace_of, is_over};
+use crate::pods::{grace_of, is_terminal};
 
 /// How long to wait for the final pod statuses to reach the API server.
-const TELLING: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shutdown grace period for the pods from this priority up to that of the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grace {
+pub struct ShutdownGracePeriod {
     /// Minimum priority.
     pub priority: i32,
     /// Time for the whole group.
@@ -25,60 +25,63 @@ pub struct Grace {
 }
 
 /// Grace periods of the pods to terminate, by UID.
-pub(crate) type Told = BTreeMap<String, Duration>;
+pub(crate) type GracePeriods = BTreeMap<String, Duration>;
 
 /// State of a node shutdown. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Ending(watch::Sender<Option<Told>>);
+pub(crate) struct NodeShutdown(watch::Sender<Option<GracePeriods>>);
 
-impl Ending {
+impl NodeShutdown {
     /// Whether the shutdown has begun; no pods are admitted after that.
     pub(crate) fn has_begun(&self) -> bool {
         self.0.borrow().is_some()
     }
 
     /// Subscribes to the pods to terminate; `None` until the shutdown begins.
-    pub(crate) fn changes(&self) -> watch::Receiver<Option<Told>> {
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<GracePeriods>> {
         self.0.subscribe()
     }
 
     /// Terminates all pods. Returns when none is running or their grace periods have expired.
-    pub(crate) async fn run(&self, graces: &[Grace], lookup: &Lookup) {
-        self.0.send_modify(|told| *told = Some(Told::new()));
+    pub(crate) async fn run(&self, graces: &[ShutdownGracePeriod], lookup: &Lookup) {
+        self.0.send_modify(|periods| *periods = Some(GracePeriods::new()));
         let mut graces = graces.to_vec();
         graces.sort_by_key(|grace| grace.priority);
         for (index, grace) in graces.iter().enumerate() {
             let mut pods = lookup.pods();
-            pods.retain(|view| place(&graces, &view.pod) == index && !is_over(&view.pod));
+            pods.retain(|view| priority_group(&graces, &view.pod) == index && !is_terminal(&view.pod));
             if pods.is_empty() {
                 continue;
             }
             tracing::info!(pods = pods.len(), priority = grace.priority, time = ?grace.time, "terminating pods for node shutdown");
-            let told: Told = pods.iter().map(|view| (view.uid.clone(), grace.time.min(own_grace(&view.pod)))).collect();
-            self.0.send_modify(|all| all.get_or_insert_default().extend(told.clone()));
-            let runs = |view: &PodView| told.contains_key(&view.uid) && view.containers.iter().any(|own| own.running);
-            none(lookup, grace.time, runs).await;
+            let periods: GracePeriods =
+                pods.iter().map(|view| (view.uid.clone(), grace.time.min(pod_grace_period(&view.pod)))).collect();
+            self.0.send_modify(|all| all.get_or_insert_default().extend(periods.clone()));
+            let runs = |view: &PodView| {
+                periods.contains_key(&view.uid) && view.containers.iter().any(|container| container.running)
+            };
+            wait_until_none(lookup, grace.time, runs).await;
         }
-        none(lookup, TELLING, |view| !is_over(&view.pod)).await;
+        wait_until_none(lookup, STATUS_TIMEOUT, |view| !is_terminal(&view.pod)).await;
     }
 }
 
-fn own_grace(pod: &Pod) -> Duration {
+fn pod_grace_period(pod: &Pod) -> Duration {
     pod.spec.as_ref().map_or(Duration::ZERO, grace_of)
 }
 
 /// Returns the index of a pod's priority group: the last entry at or below its priority, else the first. `graces` is
 /// sorted.
-fn place(graces: &[Grace], pod: &Pod) -> usize {
+fn priority_group(graces: &[ShutdownGracePeriod], pod: &Pod) -> usize {
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
     graces.partition_point(|grace| grace.priority <= priority).saturating_sub(1)
 }
 
 /// Waits until no pod matches the predicate, or the time limit expires.
-async fn none(lookup: &Lookup, patience: Duration, holds: impl Fn(&PodView) -> bool) {
+async fn wait_until_none(lookup: &Lookup, limit: Duration, predicate: impl Fn(&PodView) -> bool) {
     let mut changes = lookup.changes();
-    let holds = || lookup.pods().iter().any(|view| holds(view));
-    let _ = timeout(patience, async { while holds() && changes.changed().await.is_ok() {} }).await;
+    let predicate = || lookup.pods().iter().any(|view| predicate(view));
+    let _ = timeout(limit, async { while predicate() && changes.changed().await.is_ok() {} }).await;
 }
 
 #[cfg(test)]
@@ -88,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_priority_has_its_place() {
-        let grace = |priority| Grace { priority, time: Duration::ZERO };
+    fn pods_are_grouped_by_priority() {
+        let grace = |priority| ShutdownGracePeriod { priority, time: Duration::ZERO };
         let graces = [grace(0), grace(1000), grace(2_000_000_000)];
-        let place = |graces: &[Grace], priority: Option<i32>| {
-            place(graces, &crate::testing::pod(json!({"spec": {"priority": priority, "containers": []}})))
+        let group = |graces: &[ShutdownGracePeriod], priority: Option<i32>| {
+            priority_group(graces, &crate::testing::pod(json!({"spec": {"priority": priority, "containers": []}})))
         };
         let priorities = [Some(-5), None, Some(0), Some(999), Some(1000), Some(2_000_001_000)];
-        assert_eq!(priorities.map(|priority| place(&graces, priority)), [0, 0, 0, 0, 1, 2]);
-        assert_eq!(place(&[grace(10)], Some(5)), 0, "lower priorities fall into the first group");
+        assert_eq!(priorities.map(|priority| group(&graces, priority)), [0, 0, 0, 0, 1, 2]);
+        assert_eq!(group(&[grace(10)], Some(5)), 0, "lower priorities fall into the first group");
     }
 }

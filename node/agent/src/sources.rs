@@ -24,9 +24,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::pods::model::containers;
 
 /// Timeout for the initial fetch of an object.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// A watch that lasted this long is restarted without backoff.
-const HEALTHY: Duration = Duration::from_secs(10);
+const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
 
 /// All objects that pods of this node use.
 pub(crate) struct Sources {
@@ -39,7 +39,7 @@ pub(crate) struct Sources {
     nodes: Informer<Node>,
     node: String,
     /// Signals progress that a pod's volumes may be waiting for. Carries the pod UID, or `None` for all pods.
-    news: broadcast::Sender<Option<String>>,
+    volume_events: broadcast::Sender<Option<String>>,
 }
 
 impl Sources {
@@ -53,14 +53,14 @@ impl Sources {
             services,
             nodes: informers.filtered(&format!("metadata.name={node}")),
             node: node.to_owned(),
-            news: broadcast::Sender::new(64),
+            volume_events: broadcast::Sender::new(64),
         })
     }
 
     /// Wakes the worker of the pod with this UID or, with `None`, of every pod with externally provided volumes.
-    pub(crate) fn tell_of_volumes(&self, uid: Option<&str>) {
+    pub(crate) fn notify_volumes(&self, uid: Option<&str>) {
         // There may be no receivers.
-        let _ = self.news.send(uid.map(str::to_owned));
+        let _ = self.volume_events.send(uid.map(str::to_owned));
     }
 
     /// Returns the API client.
@@ -69,35 +69,36 @@ impl Sources {
     }
 
     /// Lists all Services; if `wait_for_sync`, waits for the informer to sync first.
-    pub(crate) async fn services(&self, waits: bool) -> Vec<Arc<Service>> {
-        if waits {
+    pub(crate) async fn services(&self, wait_for_sync: bool) -> Vec<Arc<Service>> {
+        if wait_for_sync {
             self.services.synced().await;
         }
         self.services.list()
     }
 
     /// Watches every object that a pod references until the result is dropped.
-    pub(crate) fn follow(&self, pod: &Pod) -> PodSources {
+    pub(crate) fn watch_pod(&self, pod: &Pod) -> PodSources {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let names = References::of(pod);
+        let names = References::from_pod(pod);
         let config_maps = names.config_maps.into_iter().map(|name| {
-            let object = self.config_maps.follow(&self.client, namespace, &name);
+            let object = self.config_maps.watch(&self.client, namespace, &name);
             (name, object)
         });
         let secrets = names.secrets.into_iter().map(|name| {
-            let object = self.secrets.follow(&self.client, namespace, &name);
+            let object = self.secrets.watch(&self.client, namespace, &name);
             (name, object)
         });
         let claims = names.claims.into_iter().map(|name| {
-            let object = self.claims.follow(&self.client, namespace, &name);
+            let object = self.claims.watch(&self.client, namespace, &name);
             (name, object)
         });
         let (config_maps, secrets, claims) = (config_maps.collect(), secrets.collect(), claims.collect());
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let is_brought = |own: &Volume| own.csi.is_some() || own.nfs.is_some() || claim_of(pod, own).is_some();
+        let is_external =
+            |volume: &Volume| volume.csi.is_some() || volume.nfs.is_some() || claim_of(pod, volume).is_some();
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let news = volumes.into_iter().any(is_brought).then(|| (uid, self.news.clone()));
-        PodSources { config_maps, secrets, claims, news }
+        let volume_events = volumes.into_iter().any(is_external).then(|| (uid, self.volume_events.clone()));
+        PodSources { config_maps, secrets, claims, volume_events }
     }
 
     /// Fetches a PersistentVolume, uncached; `None` if it does not exist.
@@ -117,7 +118,7 @@ impl Sources {
     }
 
     /// Fetches this Node, uncached.
-    pub(crate) async fn own_node(&self) -> Result<Node, String> {
+    pub(crate) async fn fetch_node(&self) -> Result<Node, String> {
         let api: Api<Node> = Api::all(self.client.clone());
         let found = api.get_opt(&self.node).await.map_err(|error| chain(&error))?;
         found.ok_or_else(|| "this node is not registered yet".to_owned())
@@ -148,11 +149,11 @@ impl Sources {
 /// The objects that one pod references. They are watched until this is dropped.
 #[derive(Clone)]
 pub(crate) struct PodSources {
-    config_maps: BTreeMap<String, Arc<Followed<ConfigMap>>>,
-    secrets: BTreeMap<String, Arc<Followed<Secret>>>,
-    claims: BTreeMap<String, Arc<Followed<PersistentVolumeClaim>>>,
+    config_maps: BTreeMap<String, Arc<Watched<ConfigMap>>>,
+    secrets: BTreeMap<String, Arc<Watched<Secret>>>,
+    claims: BTreeMap<String, Arc<Watched<PersistentVolumeClaim>>>,
     /// Pod UID and volume event channel, if the pod has externally provided volumes.
-    news: Option<(String, broadcast::Sender<Option<String>>)>,
+    volume_events: Option<(String, broadcast::Sender<Option<String>>)>,
 }
 
 impl PodSources {
@@ -186,7 +187,7 @@ impl PodSources {
             config_maps: self.config_maps.values().map(|followed| followed.state.subscribe()).collect(),
             secrets: self.secrets.values().map(|followed| followed.state.subscribe()).collect(),
             claims: self.claims.values().map(|followed| followed.state.subscribe()).collect(),
-            news: self.news.as_ref().map(|(uid, news)| (uid.clone(), news.subscribe())),
+            volume_events: self.volume_events.as_ref().map(|(uid, news)| (uid.clone(), news.subscribe())),
         }
     }
 }
@@ -196,7 +197,7 @@ pub(crate) struct Changes {
     config_maps: Vec<watch::Receiver<State<ConfigMap>>>,
     secrets: Vec<watch::Receiver<State<Secret>>>,
     claims: Vec<watch::Receiver<State<PersistentVolumeClaim>>>,
-    news: Option<(String, broadcast::Receiver<Option<String>>)>,
+    volume_events: Option<(String, broadcast::Receiver<Option<String>>)>,
 }
 
 impl Changes {
@@ -205,12 +206,12 @@ impl Changes {
         let config_maps = any_changed(&mut self.config_maps);
         let secrets = any_changed(&mut self.secrets);
         let claims = any_changed(&mut self.claims);
-        let news = told(&mut self.news);
+        let volume_event = next_volume_event(&mut self.volume_events);
         tokio::select! {
             () = config_maps => {}
             () = secrets => {}
             () = claims => {}
-            () = news => {}
+            () = volume_event => {}
         }
     }
 }
@@ -227,11 +228,11 @@ async fn any_changed<T>(receivers: &mut [watch::Receiver<T>]) {
 }
 
 /// Returns on a volume event for this pod, or when events were missed.
-async fn told(news: &mut Option<(String, broadcast::Receiver<Option<String>>)>) {
-    let Some((own, news)) = news else { return std::future::pending().await };
+async fn next_volume_event(events: &mut Option<(String, broadcast::Receiver<Option<String>>)>) {
+    let Some((pod_uid, events)) = events else { return std::future::pending().await };
     loop {
-        match news.recv().await {
-            Ok(Some(uid)) if uid != *own => {}
+        match events.recv().await {
+            Ok(Some(uid)) if uid != *pod_uid => {}
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
             Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => return,
         }
@@ -258,7 +259,7 @@ impl Objects {
 
     /// Objects given as JSON.
     #[cfg(test)]
-    pub(crate) fn of_test(config_maps: &[serde_json::Value], secrets: &[serde_json::Value]) -> Self {
+    pub(crate) fn from_json(config_maps: &[serde_json::Value], secrets: &[serde_json::Value]) -> Self {
         fn read<K: corten_api::Typed + Resource>(list: &[serde_json::Value]) -> BTreeMap<String, Arc<K>> {
             list.iter()
                 .map(|value| {
@@ -280,11 +281,11 @@ struct References {
 }
 
 impl References {
-    fn of(pod: &Pod) -> Self {
+    fn from_pod(pod: &Pod) -> Self {
         let mut references = Self::default();
         let Some(spec) = &pod.spec else { return references };
         for (_, container) in containers(spec) {
-            references.environment(&container);
+            references.add_env(&container);
         }
         for volume in spec.volumes.iter().flatten() {
             references.config_maps.extend(volume.config_map.iter().map(|source| source.name.clone()));
@@ -299,7 +300,7 @@ impl References {
         references
     }
 
-    fn environment(&mut self, container: &Container) {
+    fn add_env(&mut self, container: &Container) {
         for set in container.env_from.iter().flatten() {
             self.config_maps.extend(set.config_map_ref.iter().map(|source| source.name.clone()));
             self.secrets.extend(set.secret_ref.iter().map(|source| source.name.clone()));
@@ -329,16 +330,16 @@ impl<K: corten_client::Kind + Resource<Scope = NamespaceResourceScope>> Kind for
 type State<K> = Option<Option<Arc<K>>>;
 
 /// A cached object, watched until this is dropped.
-struct Followed<K> {
+struct Watched<K> {
     state: watch::Sender<State<K>>,
     _watch: DropGuard,
 }
 
-impl<K> Followed<K> {
+impl<K> Watched<K> {
     /// Returns the object, waiting for its initial fetch.
     async fn current(&self, kind: &str) -> Result<Option<Arc<K>>, String> {
         let mut state = self.state.subscribe();
-        let found = tokio::time::timeout(PATIENCE, state.wait_for(Option::is_some)).await;
+        let found = tokio::time::timeout(SYNC_TIMEOUT, state.wait_for(Option::is_some)).await;
         match found {
             Ok(Ok(state)) => Ok(state.clone().flatten()),
             _ => Err(format!("failed to sync {kind} cache: timed out waiting for the condition")),
@@ -347,9 +348,9 @@ impl<K> Followed<K> {
 }
 
 /// Objects of one kind by namespace and name. Entries are weak, so unreferenced objects are dropped.
-type Known<K> = HashMap<(String, String), Weak<Followed<K>>>;
+type Entries<K> = HashMap<(String, String), Weak<Watched<K>>>;
 
-struct Cache<K>(Mutex<Known<K>>);
+struct Cache<K>(Mutex<Entries<K>>);
 
 impl<K> Default for Cache<K> {
     fn default() -> Self {
@@ -358,35 +359,35 @@ impl<K> Default for Cache<K> {
 }
 
 impl<K: Kind> Cache<K> {
-    fn follow(&self, client: &Client, namespace: &str, name: &str) -> Arc<Followed<K>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn watch(&self, client: &Client, namespace: &str, name: &str) -> Arc<Watched<K>> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some(followed) = known.get(&key).and_then(Weak::upgrade) {
+        if let Some(followed) = entries.get(&key).and_then(Weak::upgrade) {
             return followed;
         }
         // The map only grows here, so pruning dead entries before it reallocates has constant amortized cost.
-        if known.len() == known.capacity() {
-            known.retain(|_, followed| followed.strong_count() > 0);
+        if entries.len() == entries.capacity() {
+            entries.retain(|_, followed| followed.strong_count() > 0);
         }
         let (state, cancel) = (watch::Sender::new(None), CancellationToken::new());
-        let task = follow(client.clone(), namespace.to_owned(), name.to_owned(), state.clone());
-        let followed = Arc::new(Followed { state, _watch: cancel.clone().drop_guard() });
-        known.insert(key, Arc::downgrade(&followed));
+        let task = watch_object(client.clone(), namespace.to_owned(), name.to_owned(), state.clone());
+        let followed = Arc::new(Watched { state, _watch: cancel.clone().drop_guard() });
+        entries.insert(key, Arc::downgrade(&followed));
         tokio::spawn(cancel.run_until_cancelled_owned(task));
         followed
     }
 }
 
 /// Keeps `state` in sync with the API server. Never returns.
-async fn follow<K: Kind>(client: Client, namespace: String, name: String, state: watch::Sender<State<K>>) {
+async fn watch_object<K: Kind>(client: Client, namespace: String, name: String, state: watch::Sender<State<K>>) {
     let mut backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(30));
     loop {
         let start = tokio::time::Instant::now();
-        if let Err(error) = follow_once(&client, &namespace, &name, &state).await {
+        if let Err(error) = watch_once(&client, &namespace, &name, &state).await {
             let kind = K::kind(&());
             tracing::debug!(%kind, namespace, name, error = chain(&error), "watch failed; restarting");
         }
-        if start.elapsed() > HEALTHY {
+        if start.elapsed() > HEALTHY_WATCH_DURATION {
             backoff.reset();
         } else {
             tokio::time::sleep(backoff.next_delay()).await;
@@ -394,7 +395,7 @@ async fn follow<K: Kind>(client: Client, namespace: String, name: String, state:
     }
 }
 
-async fn follow_once<K: Kind>(
+async fn watch_once<K: Kind>(
     client: &Client,
     namespace: &str,
     name: &str,
@@ -417,14 +418,14 @@ async fn follow_once<K: Kind>(
 
 /// Stores an object and notifies subscribers only if it changed.
 fn set<K: Kind>(state: &watch::Sender<State<K>>, object: Option<K>) {
-    state.send_if_modified(|known| {
+    state.send_if_modified(|cached| {
         let identity = |object: &K| (object.meta().uid.clone(), object.meta().resource_version.clone());
-        if let Some(known) = known
-            && known.as_deref().map(identity) == object.as_ref().map(identity)
+        if let Some(cached) = cached
+            && cached.as_deref().map(identity) == object.as_ref().map(identity)
         {
             return false;
         }
-        *known = Some(object.map(Arc::new));
+        *cached = Some(object.map(Arc::new));
         true
     });
 }
@@ -436,11 +437,11 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn objects_are_followed_while_somebody_uses_them() {
+    async fn objects_are_watched_while_referenced() {
         let api = FakeApi::default();
         api.put("configmaps", "demo", "cfg", json!({"data": {"a": "1"}}));
         let informers = Informers::new(api.client(), CancellationToken::new());
-        let sources = Sources::new(&informers, informers.of(), "n1");
+        let sources = Sources::new(&informers, informers.get(), "n1");
         let pod = testing::pod(json!({
             "metadata": {"name": "web", "namespace": "demo"},
             "spec": {"containers": [{"name": "a", "env": [
@@ -448,8 +449,8 @@ mod tests {
                 "volumes": [{"name": "v", "configMap": {"name": "cfg"}}]},
         }));
         assert!(sources.secret("demo", "later").await.expect("a response").is_none());
-        let used = sources.follow(&pod);
-        let other = sources.follow(&pod);
+        let used = sources.watch_pod(&pod);
+        let other = sources.watch_pod(&pod);
         let objects = used.objects().await.expect("objects");
         assert!(objects.secret("later").is_err());
         let mut changes = used.changes();

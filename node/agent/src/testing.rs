@@ -15,8 +15,8 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
-use crate::facts::{Allocatable, NodeFacts};
 use crate::memory_qos::MemoryQos;
+use crate::node_info::{Allocatable, NodeInfo};
 
 /// A pod from JSON.
 pub(crate) fn pod(value: Value) -> Pod {
@@ -24,8 +24,8 @@ pub(crate) fn pod(value: Value) -> Pod {
 }
 
 /// A node with two CPUs, 4 GiB of memory and 10 GiB of disk.
-pub(crate) fn node() -> NodeFacts {
-    NodeFacts {
+pub(crate) fn node() -> NodeInfo {
+    NodeInfo {
         hostname: "n1".to_owned(),
         ips: vec!["192.0.2.1".parse().expect("an address")],
         allocatable: Allocatable {
@@ -79,13 +79,13 @@ impl FakeApi {
         object["metadata"]["resourceVersion"] = state.version.to_string().into();
         let old = state.objects.insert(format!("{resource}/{namespace}/{name}"), object.clone());
         let kind = if old.is_some() { "MODIFIED" } else { "ADDED" };
-        state.tell(resource, kind, object);
+        state.notify(resource, kind, object);
     }
 
     pub(crate) fn delete(&self, resource: &str, namespace: &str, name: &str) {
         let mut state = self.state();
         if let Some(object) = state.objects.remove(&format!("{resource}/{namespace}/{name}")) {
-            state.tell(resource, "DELETED", object);
+            state.notify(resource, "DELETED", object);
         }
     }
 
@@ -102,7 +102,7 @@ impl FakeApi {
     }
 
     /// Sets the lifetime of tokens issued from now on, overriding the requested one.
-    pub(crate) fn token_seconds(&self, seconds: i64) {
+    pub(crate) fn set_token_seconds(&self, seconds: i64) {
         self.state().token_seconds = Some(seconds);
     }
 
@@ -123,13 +123,13 @@ impl FakeApi {
             async move {
                 let (parts, body) = request.into_parts();
                 let body = body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-                Ok::<_, Infallible>(api.answer(&parts, &body))
+                Ok::<_, Infallible>(api.handle(&parts, &body))
             }
         });
         kube::Client::new(service, "default")
     }
 
-    fn answer(&self, parts: &http::request::Parts, body: &[u8]) -> Response<Body> {
+    fn handle(&self, parts: &http::request::Parts, body: &[u8]) -> Response<Body> {
         let path: Vec<&str> = parts.uri.path().trim_start_matches("/api/v1/").split('/').collect();
         let query = parts.uri.query().unwrap_or_default();
         let mut state = self.state();
@@ -140,8 +140,8 @@ impl FakeApi {
         match path[..] {
             ["namespaces", namespace, resource, name] => {
                 match state.objects.get(&format!("{resource}/{namespace}/{name}")) {
-                    Some(object) => answer(StatusCode::OK, object),
-                    None => missing(resource, name),
+                    Some(object) => json_response(StatusCode::OK, object),
+                    None => not_found(resource, name),
                 }
             }
             ["namespaces", namespace, resource] if query.contains("watch=true") => {
@@ -154,22 +154,22 @@ impl FakeApi {
                 let all = state.objects.iter().filter(|(key, _)| key.starts_with(&prefix));
                 let items: Vec<&Value> = all.map(|(_, object)| object).collect();
                 let metadata = json!({"resourceVersion": state.version.to_string()});
-                answer(
+                json_response(
                     StatusCode::OK,
                     &json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items}),
                 )
             }
             [resource, name] => match state.objects.get(&format!("{resource}//{name}")) {
-                Some(object) => answer(StatusCode::OK, object),
-                None => missing(resource, name),
+                Some(object) => json_response(StatusCode::OK, object),
+                None => not_found(resource, name),
             },
-            _ => missing("paths", parts.uri.path()),
+            _ => not_found("paths", parts.uri.path()),
         }
     }
 }
 
 impl State {
-    fn tell(&mut self, resource: &str, kind: &str, object: Value) {
+    fn notify(&mut self, resource: &str, kind: &str, object: Value) {
         if let Some(watchers) = self.watchers.get(resource) {
             let _ = watchers.send((kind.to_owned(), object));
         }
@@ -178,36 +178,36 @@ impl State {
     fn post(&mut self, path: &[&str], mut posted: Value) -> Response<Body> {
         let ["namespaces", namespace, "serviceaccounts", name, "token"] = path else {
             self.posted.push(posted.clone());
-            return answer(StatusCode::CREATED, &posted);
+            return json_response(StatusCode::CREATED, &posted);
         };
         if !self.objects.contains_key(&format!("serviceaccounts/{namespace}/{name}")) {
-            return missing("serviceaccounts", name);
+            return not_found("serviceaccounts", name);
         }
         self.tokens += 1;
         let seconds = self.token_seconds.or(posted["spec"]["expirationSeconds"].as_i64()).unwrap_or(3600);
         let expires = corten_base::Timestamp::now() + jiff::SignedDuration::from_secs(seconds);
         posted["status"] = json!({"token": format!("token-{}", self.tokens), "expirationTimestamp": expires});
-        answer(StatusCode::CREATED, &posted)
+        json_response(StatusCode::CREATED, &posted)
     }
 
     fn watch(&mut self, resource: &str, namespace: Option<&str>, name: Option<&str>) -> Response<Body> {
         let sender = self.watchers.entry(resource.to_owned()).or_insert_with(|| broadcast::Sender::new(64));
         let receiver = sender.subscribe();
         let (namespace, name) = (namespace.map(str::to_owned), name.map(str::to_owned));
-        let wanted = move |object: &Value| {
-            namespace.as_ref().is_none_or(|own| object["metadata"]["namespace"] == **own)
-                && name.as_ref().is_none_or(|own| object["metadata"]["name"] == **own)
+        let selects = move |object: &Value| {
+            namespace.as_ref().is_none_or(|expected| object["metadata"]["namespace"] == **expected)
+                && name.as_ref().is_none_or(|expected| object["metadata"]["name"] == **expected)
         };
         let prefix = format!("{resource}/");
-        let now = self.objects.iter().filter(|(key, object)| key.starts_with(&prefix) && wanted(object));
+        let now = self.objects.iter().filter(|(key, object)| key.starts_with(&prefix) && selects(object));
         let now: Vec<(String, Value)> = now.map(|(_, object)| ("ADDED".to_owned(), object.clone())).collect();
         let later = futures::stream::unfold(receiver, |mut receiver| async move {
             let event = receiver.recv().await.ok()?;
             Some((event, receiver))
         });
         let events = futures::stream::iter(now).chain(later.filter(move |(_, object)| {
-            let wanted = wanted(object);
-            async move { wanted }
+            let selects = selects(object);
+            async move { selects }
         }));
         let frames = events.map(|(kind, object)| {
             let line = format!("{}\n", json!({"type": kind, "object": object}));
@@ -217,15 +217,15 @@ impl State {
     }
 }
 
-fn answer(status: StatusCode, value: &Value) -> Response<Body> {
+fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
     let mut response = Response::new(Full::new(Bytes::from(value.to_string())).boxed_unsync());
     *response.status_mut() = status;
     response
 }
 
-fn missing(resource: &str, name: &str) -> Response<Body> {
+fn not_found(resource: &str, name: &str) -> Response<Body> {
     let message = format!("{resource} {name:?} not found");
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": message, "reason": "NotFound", "code": 404});
-    answer(StatusCode::NOT_FOUND, &status)
+    json_response(StatusCode::NOT_FOUND, &status)
 }

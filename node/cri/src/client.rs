@@ -10,15 +10,15 @@ use corten_grpc::tonic::transport::Channel;
 use corten_grpc::tonic::{Code, Response, Status};
 
 /// Timeout of a call, matching upstream's longest. Only pulls and exec have no timeout.
-const PATIENCE: Duration = Duration::from_secs(240);
+const CALL_TIMEOUT: Duration = Duration::from_secs(240);
 /// Maximum response size in bytes, as upstream.
-const LIMIT: usize = 16 << 20;
+const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
 /// Parses an endpoint, either `unix:///run/containerd/containerd.sock` or a plain path, into a socket path.
 ///
 /// # Errors
 /// If it has neither form.
-pub fn socket(endpoint: &str) -> Result<PathBuf, String> {
+pub fn parse_endpoint(endpoint: &str) -> Result<PathBuf, String> {
     let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
     if path.is_absolute() && path.file_name().is_some() {
         return Ok(path.to_owned());
@@ -39,8 +39,8 @@ impl Client {
         let channel = corten_grpc::connect(runtime);
         let for_images = if images == runtime { channel.clone() } else { corten_grpc::connect(images) };
         Self {
-            runtime: RuntimeServiceClient::new(channel).max_decoding_message_size(LIMIT),
-            images: ImageServiceClient::new(for_images).max_decoding_message_size(LIMIT),
+            runtime: RuntimeServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_SIZE),
+            images: ImageServiceClient::new(for_images).max_decoding_message_size(MAX_MESSAGE_SIZE),
         }
     }
 
@@ -55,33 +55,33 @@ impl Client {
 }
 
 /// Awaits a call. Any failure, including NotFound, becomes an error with the given reason.
-pub(crate) async fn answer<T>(
+pub(crate) async fn call_required<T>(
     reason: &'static str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, PortError> {
-    found(reason, call)
+    call_optional(reason, call)
         .await?
         .ok_or_else(|| PortError { reason, message: "not found in the container runtime".to_owned() })
 }
 
 /// Awaits a call, mapping NotFound to `None`.
-pub(crate) async fn found<T>(
+pub(crate) async fn call_optional<T>(
     reason: &'static str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Option<T>, PortError> {
-    match tokio::time::timeout(PATIENCE, call).await {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(Some(response.into_inner())),
         Ok(Err(status)) if status.code() == Code::NotFound => Ok(None),
-        Ok(Err(status)) => Err(failed(reason, &status)),
+        Ok(Err(status)) => Err(to_port_error(reason, &status)),
         Err(_) => {
-            let message = format!("the container runtime did not respond within {} s", PATIENCE.as_secs());
+            let message = format!("the container runtime did not respond within {} s", CALL_TIMEOUT.as_secs());
             Err(PortError { reason, message })
         }
     }
 }
 
 /// Converts a gRPC status to an error: the runtime's message, or the transport error if it is unreachable.
-pub(crate) fn failed(reason: &'static str, status: &Status) -> PortError {
+pub(crate) fn to_port_error(reason: &'static str, status: &Status) -> PortError {
     let message = match status.code() {
         Code::Unavailable => format!("the container runtime is unreachable: {}", corten_base::chain(status)),
         _ => status.message().to_owned(),
@@ -96,9 +96,9 @@ mod tests {
     #[test]
     fn endpoints_are_sockets() {
         let path = Ok(PathBuf::from("/run/a.sock"));
-        assert_eq!([socket("unix:///run/a.sock"), socket("/run/a.sock")], [path.clone(), path]);
+        assert_eq!([parse_endpoint("unix:///run/a.sock"), parse_endpoint("/run/a.sock")], [path.clone(), path]);
         for wrong in ["", "unix://", "unix://a.sock", "tcp://127.0.0.1:1", "a.sock", "/"] {
-            assert!(socket(wrong).is_err(), "{wrong:?}");
+            assert!(parse_endpoint(wrong).is_err(), "{wrong:?}");
         }
     }
 }

@@ -37,13 +37,13 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-fn refused(message: String) -> PortError {
+fn create_error(message: String) -> PortError {
     PortError { reason: "CreateContainerError", message }
 }
 
-fn device(own: &ports::Device) -> Device {
+fn device(spec: &ports::Device) -> Device {
     let path = |path: &Path| path.to_string_lossy().into_owned();
-    Device { container_path: path(&own.target), host_path: path(&own.source), permissions: own.access.clone() }
+    Device { container_path: path(&spec.target), host_path: path(&spec.source), permissions: spec.access.clone() }
 }
 
 /// Builds the CRI config of a container. Rejects settings that the runtime would silently ignore.
@@ -53,12 +53,13 @@ pub(crate) fn container(
     features: Features,
 ) -> Result<ContainerConfig, PortError> {
     if spec.user.strict && !features.strict_groups {
-        return Err(refused("the container runtime does not support supplementalGroupsPolicy Strict".to_owned()));
+        return Err(create_error("the container runtime does not support supplementalGroupsPolicy Strict".to_owned()));
     }
     let log_path = spec.log_path.strip_prefix(&pod.log_directory);
-    let log_path = log_path.map_err(|_| refused(format!("log path {:?} is outside the sandbox's log directory", spec.log_path)))?;
-    let mut own = pod.labels.clone();
-    own.insert(CONTAINER_NAME.to_owned(), spec.name.clone());
+    let log_path = log_path
+        .map_err(|_| create_error(format!("log path {:?} is outside the sandbox's log directory", spec.log_path)))?;
+    let mut container_labels = pod.labels.clone();
+    container_labels.insert(CONTAINER_NAME.to_owned(), spec.name.clone());
     let streams = [(spec.stdin, "stdin"), (spec.tty, "tty")].into_iter().filter_map(|(has, name)| has.then_some(name));
     Ok(ContainerConfig {
         metadata: Some(ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
@@ -67,9 +68,9 @@ pub(crate) fn container(
         command: spec.args.clone(),
         working_dir: spec.cwd.to_string_lossy().into_owned(),
         envs: spec.env.iter().map(|variable| key_value(variable)).collect(),
-        mounts: spec.mounts.iter().map(|own| mount(own, features)).collect::<Result<_, _>>()?,
+        mounts: spec.mounts.iter().map(|spec_mount| mount(spec_mount, features)).collect::<Result<_, _>>()?,
         devices: spec.devices.iter().map(device).collect(),
-        labels: own,
+        labels: container_labels,
         annotations: labels([(IMAGE, &spec.image), (STREAMS, &streams.collect::<Vec<_>>().join(" "))]),
         log_path: log_path.to_string_lossy().into_owned(),
         stdin: spec.stdin,
@@ -91,15 +92,17 @@ fn key_value(variable: &str) -> KeyValue {
     KeyValue { key: key.to_owned(), value: value.to_owned() }
 }
 
-fn mount(own: &Mount, features: Features) -> Result<CriMount, PortError> {
-    let Mount { source, target, read_only, recursive, if_possible, propagation, image } = own;
+fn mount(spec: &Mount, features: Features) -> Result<CriMount, PortError> {
+    let Mount { source, target, read_only, recursive, if_possible, propagation, image } = spec;
     let what = target.display();
     let recursive = *read_only && *recursive && (features.recursive_read_only || !if_possible);
     if recursive && !features.recursive_read_only {
-        return Err(refused(format!("the container runtime does not support recursiveReadOnly, which {what} requires")));
+        return Err(create_error(format!(
+            "the container runtime does not support recursiveReadOnly, which {what} requires"
+        )));
     }
     if image.is_none() && source.as_os_str().is_empty() {
-        return Err(refused(format!("the container runtime cannot create a file system for {what}")));
+        return Err(create_error(format!("the container runtime cannot create a file system for {what}")));
     }
     let text = |path: &Path| path.to_string_lossy().into_owned();
     Ok(CriMount {
@@ -120,11 +123,13 @@ fn mount(own: &Mount, features: Features) -> Result<CriMount, PortError> {
 }
 
 fn security(spec: &ContainerSpec, pod: &PodSandboxConfig) -> LinuxContainerSecurityContext {
-    let of_pod = pod.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
-    let of_pod = of_pod.and_then(|own| own.namespace_options.clone()).unwrap_or_default();
+    let pod_context = pod.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
+    let pod_namespaces = pod_context.and_then(|context| context.namespace_options.clone()).unwrap_or_default();
     let namespaces = match &spec.target {
-        Some(target) => NamespaceOption { pid: NamespaceMode::Target.into(), target_id: target.clone(), ..of_pod },
-        None => of_pod,
+        Some(target) => {
+            NamespaceOption { pid: NamespaceMode::Target.into(), target_id: target.clone(), ..pod_namespaces }
+        }
+        None => pod_namespaces,
     };
     let (kind, file) = match &spec.seccomp {
         Seccomp::Unconfined => (ProfileType::Unconfined, String::new()),
@@ -178,9 +183,9 @@ fn number(id: u32) -> Int64Value {
 
 /// Returns the UID or user name to run as. The runtime defaults to the image's user, but accepts a group only together
 /// with a user.
-fn user(own: &User) -> (Option<Int64Value>, String) {
-    let name = own.name.split(':').next().unwrap_or_default();
-    match (own.uid, own.gid) {
+fn user(spec: &User) -> (Option<Int64Value>, String) {
+    let name = spec.name.split(':').next().unwrap_or_default();
+    match (spec.uid, spec.gid) {
         (Some(uid), _) => (Some(number(uid)), String::new()),
         (None, None) => (None, String::new()),
         (None, Some(_)) if name.is_empty() => (Some(number(0)), String::new()),
@@ -193,7 +198,7 @@ fn user(own: &User) -> (Option<Int64Value>, String) {
 
 /// Converts a CRI container status. `pid` is the container's main process, while it runs.
 pub(crate) fn state(status: ContainerStatus, pid: Option<i32>) -> ContainerState {
-    let exit = ended(&status);
+    let exit = exit_of(&status);
     let metadata = status.metadata.unwrap_or_default();
     let started_at = if status.started_at > 0 { status.started_at } else { status.created_at };
     let user = status.user.and_then(|user| user.linux).map(|user| {
@@ -218,7 +223,7 @@ pub(crate) fn state(status: ContainerStatus, pid: Option<i32>) -> ContainerState
 }
 
 /// Returns a container's exit, if it has exited. CRI reports only exit codes, not signals.
-pub(crate) fn ended(status: &ContainerStatus) -> Option<Exit> {
+pub(crate) fn exit_of(status: &ContainerStatus) -> Option<Exit> {
     (status.state() == Phase::ContainerExited).then(|| Exit {
         code: status.exit_code,
         signal: 0,
@@ -244,8 +249,8 @@ pub(crate) mod tests {
 
     /// The lists are duplicated because neither crate may depend on the other.
     #[test]
-    fn other_runtimes_hide_what_ours_does() {
-        assert_eq!((MASKED, READ_ONLY), (corten_shim::MASKED, corten_shim::READ_ONLY));
+    fn masked_paths_match_the_built_in_runtime() {
+        assert_eq!((MASKED, READ_ONLY), (corten_shim::MASKED_PATHS, corten_shim::READ_ONLY_PATHS));
     }
 
     pub(crate) fn spec() -> ContainerSpec {
@@ -286,19 +291,19 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn all_of_a_container() {
-        let told = container(&spec(), &pod(), ALL).expect("a container");
-        let linux = told.linux.clone().expect("Linux");
+    fn container_config_has_all_fields() {
+        let config = container(&spec(), &pod(), ALL).expect("a container");
+        let linux = config.linux.clone().expect("Linux");
         let (resources, security) = (linux.resources.expect("limits"), linux.security_context.expect("security"));
         let shown = format!(
             "{:?} {:?} {} {:?}\n{} {:?} {:?}\nmemory={} shares={} quota={} oom={}\n{:?} read_only={} no_new={} {:?}\n",
-            told.command,
-            told.args,
-            told.working_dir,
-            told.envs,
-            told.log_path,
-            told.annotations.get(STREAMS),
-            told.annotations.get(IMAGE),
+            config.command,
+            config.args,
+            config.working_dir,
+            config.envs,
+            config.log_path,
+            config.annotations.get(STREAMS),
+            config.annotations.get(IMAGE),
             resources.memory_limit_in_bytes,
             resources.cpu_shares,
             resources.cpu_quota,
@@ -319,21 +324,21 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn users_are_told_so_that_the_runtime_takes_them() {
-        let told = |name: &str, uid, gid| {
+    fn group_is_always_sent_with_a_user() {
+        let run_as = |name: &str, uid, gid| {
             let (number, name) = user(&User { name: name.to_owned(), uid, gid, ..User::default() });
             (number.map(|number| number.value), name)
         };
         let none = String::new;
-        assert_eq!(told("app:users", None, None), (None, none()), "the image's own");
-        assert_eq!(told("", Some(7), None), (Some(7), none()));
-        assert_eq!(told("app:users", None, Some(3)), (None, "app".to_owned()));
-        assert_eq!(told("12", None, Some(3)), (Some(12), none()));
-        assert_eq!(told("", None, Some(3)), (Some(0), none()));
+        assert_eq!(run_as("app:users", None, None), (None, none()), "the image's own");
+        assert_eq!(run_as("", Some(7), None), (Some(7), none()));
+        assert_eq!(run_as("app:users", None, Some(3)), (None, "app".to_owned()));
+        assert_eq!(run_as("12", None, Some(3)), (Some(12), none()));
+        assert_eq!(run_as("", None, Some(3)), (Some(0), none()));
     }
 
     #[test]
-    fn what_the_runtime_would_forget_is_refused() {
+    fn unsupported_settings_are_rejected() {
         let none = Features::default();
         assert!(container(&spec(), &pod(), none).is_ok());
         let strict = ContainerSpec { user: User { strict: true, ..User::default() }, ..spec() };
@@ -342,24 +347,25 @@ pub(crate) mod tests {
         let deep = ContainerSpec { mounts: vec![mount.clone()], ..spec() };
         assert!(container(&deep, &pod(), none).is_err() && container(&deep, &pod(), ALL).is_ok());
         let either = ContainerSpec { mounts: vec![Mount { if_possible: true, ..mount }], ..spec() };
-        let is_deep = |features| container(&either, &pod(), features).map(|own| own.mounts[0].recursive_read_only);
+        let is_deep =
+            |features| container(&either, &pod(), features).map(|config| config.mounts[0].recursive_read_only);
         assert!(is_deep(none).is_ok_and(|deep| !deep) && is_deep(ALL).is_ok_and(|deep| deep));
         let elsewhere = ContainerSpec { log_path: "/etc/passwd".into(), ..spec() };
         assert!(container(&elsewhere, &pod(), ALL).is_err());
     }
 
     #[test]
-    fn a_debugger_sees_the_processes_of_its_target() {
+    fn debug_container_joins_its_target_pid_namespace() {
         let spec = ContainerSpec { target: Some("c1".to_owned()), unmasked: true, ..spec() };
-        let told = container(&spec, &pod(), ALL).expect("a container");
-        let security = told.linux.and_then(|linux| linux.security_context).expect("security");
+        let config = container(&spec, &pod(), ALL).expect("a container");
+        let security = config.linux.and_then(|linux| linux.security_context).expect("security");
         let namespaces = security.namespace_options.expect("namespaces");
         assert_eq!((namespaces.pid(), namespaces.target_id.as_str()), (NamespaceMode::Target, "c1"));
         assert!(security.masked_paths.is_empty() && security.readonly_paths.is_empty());
     }
 
     #[test]
-    fn states_are_understood() {
+    fn statuses_are_converted() {
         let image = Some(ImageFiles { id: "sha256:2".to_owned(), path: PathBuf::new() });
         let volumes = [None, image].map(|image| Mount { source: "/v".into(), image, ..Mount::default() });
         let mounting = ContainerSpec { mounts: volumes.to_vec(), ..spec() };

@@ -6,7 +6,7 @@ use corten_grpc::cri::{
     StopContainerRequest,
 };
 
-use crate::client::{Client, answer, found};
+use crate::client::{Client, call_optional, call_required};
 use crate::labels::{OWNER, labels};
 
 /// Lists an owner's containers, optionally only those in one sandbox.
@@ -14,7 +14,7 @@ pub(crate) async fn list(client: &Client, owner: &str, sandbox: Option<&str>) ->
     let pod_sandbox_id = sandbox.unwrap_or_default().to_owned();
     let filter = ContainerFilter { pod_sandbox_id, label_selector: labels([(OWNER, owner)]), ..Default::default() };
     let request = ListContainersRequest { filter: Some(filter) };
-    Ok(answer("RuntimeError", client.runtime().list_containers(request)).await?.containers)
+    Ok(call_required("RuntimeError", client.runtime().list_containers(request)).await?.containers)
 }
 
 /// Returns a container's status, if it exists. As in the kubelet, a container in the unknown state is killed, because
@@ -24,24 +24,28 @@ pub(crate) async fn status(
     id: &str,
     verbose: bool,
 ) -> Result<Option<ContainerStatusResponse>, PortError> {
-    let told = ask(client, id, verbose).await?;
-    let status = told.as_ref().and_then(|told| told.status.as_ref());
+    let response = request_status(client, id, verbose).await?;
+    let status = response.as_ref().and_then(|response| response.status.as_ref());
     if status.is_none_or(|status| status.state() != ContainerState::ContainerUnknown) {
-        return Ok(told);
+        return Ok(response);
     }
     if let Err(error) = stop(client, id, 0).await {
         tracing::warn!(container = id, %error, "cannot kill a container in unknown state");
     }
-    ask(client, id, verbose).await
+    request_status(client, id, verbose).await
 }
 
-async fn ask(client: &Client, id: &str, verbose: bool) -> Result<Option<ContainerStatusResponse>, PortError> {
+async fn request_status(
+    client: &Client,
+    id: &str,
+    verbose: bool,
+) -> Result<Option<ContainerStatusResponse>, PortError> {
     let request = ContainerStatusRequest { container_id: id.to_owned(), verbose };
-    found("ContainerNotFound", client.runtime().container_status(request)).await
+    call_optional("ContainerNotFound", client.runtime().container_status(request)).await
 }
 
 /// Stops a container gracefully, and kills it after `timeout` seconds.
 pub(crate) async fn stop(client: &Client, id: &str, timeout: i64) -> Result<(), PortError> {
     let request = StopContainerRequest { container_id: id.to_owned(), timeout };
-    found("KillContainerError", client.runtime().stop_container(request)).await.map(drop)
+    call_optional("KillContainerError", client.runtime().stop_container(request)).await.map(drop)
 }

@@ -12,54 +12,54 @@ use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 
 #[derive(Clone, Default)]
-pub(crate) struct Fake(Arc<Mutex<World>>);
+pub(crate) struct Fake(Arc<Mutex<FakeState>>);
 
 #[derive(Default)]
-pub(crate) struct World {
+pub(crate) struct FakeState {
     pub(crate) sandbox: Option<PodSandbox>,
     pub(crate) containers: Vec<ContainerStatus>,
     /// Mutating calls, in order.
-    pub(crate) asked: Vec<String>,
+    pub(crate) calls: Vec<String>,
     /// If set, the next start fails and leaves the container in this state.
     pub(crate) fails_as: Option<ContainerState>,
     /// Number of containers created.
-    made: usize,
+    created: usize,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Fake {
     /// Starts a fake runtime on a socket in the given directory.
-    pub(crate) fn serve(folder: &Path) -> (Self, PathBuf) {
-        let (own, socket) = (Self::default(), folder.join("cri.sock"));
+    pub(crate) fn serve(dir: &Path) -> (Self, PathBuf) {
+        let (fake, socket) = (Self::default(), dir.join("cri.sock"));
         let incoming = UnixListenerStream::new(UnixListener::bind(&socket).expect("a socket"));
-        let server = Server::builder().add_service(RuntimeServiceServer::new(own.clone()));
+        let server = Server::builder().add_service(RuntimeServiceServer::new(fake.clone()));
         tokio::spawn(server.serve_with_incoming(incoming));
-        (own, socket)
+        (fake, socket)
     }
 
-    pub(crate) fn world(&self) -> MutexGuard<'_, World> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a call and applies its change to a container.
     fn change(&self, id: &str, what: &str, change: impl FnOnce(&mut ContainerStatus)) -> Result<(), Status> {
-        let mut world = self.world();
-        world.asked.push(format!("{what} {id}"));
-        let found = world.containers.iter_mut().find(|own| own.id == id);
+        let mut state = self.state();
+        state.calls.push(format!("{what} {id}"));
+        let found = state.containers.iter_mut().find(|container| container.id == id);
         found.map(change).ok_or_else(|| Status::not_found(id))
     }
 }
 
 /// Implements the service: first the unimplemented calls (name, request and response type), then the implemented ones.
 macro_rules! service {
-    ({ $($refused:ident: $request:ident, $response:ident;)* } $($answered:tt)*) => {
+    ({ $($unimplemented:ident: $request:ident, $response:ident;)* } $($implemented:tt)*) => {
         #[async_trait]
         impl RuntimeService for Fake {
-            $($answered)*
+            $($implemented)*
 
-            $(async fn $refused(&self, _: Request<$request>) -> Answer<$response> {
-                Err(Status::unimplemented(stringify!($refused)))
+            $(async fn $unimplemented(&self, _: Request<$request>) -> RpcResult<$response> {
+                Err(Status::unimplemented(stringify!($unimplemented)))
             })*
         }
     };
@@ -84,20 +84,20 @@ service! {
         update_runtime_config: UpdateRuntimeConfigRequest, UpdateRuntimeConfigResponse;
     }
 
-    async fn run_pod_sandbox(&self, request: Request<RunPodSandboxRequest>) -> Answer<RunPodSandboxResponse> {
+    async fn run_pod_sandbox(&self, request: Request<RunPodSandboxRequest>) -> RpcResult<RunPodSandboxResponse> {
         let PodSandboxConfig { metadata, labels, .. } = request.into_inner().config.unwrap_or_default();
-        let own = PodSandbox { id: "s1".to_owned(), metadata, labels, ..PodSandbox::default() };
-        self.world().sandbox = Some(own);
+        let sandbox = PodSandbox { id: "s1".to_owned(), metadata, labels, ..PodSandbox::default() };
+        self.state().sandbox = Some(sandbox);
         Ok(Response::new(RunPodSandboxResponse { pod_sandbox_id: "s1".to_owned() }))
     }
 
-    async fn list_pod_sandbox(&self, _: Request<ListPodSandboxRequest>) -> Answer<ListPodSandboxResponse> {
-        let items = self.world().sandbox.iter().cloned().collect();
+    async fn list_pod_sandbox(&self, _: Request<ListPodSandboxRequest>) -> RpcResult<ListPodSandboxResponse> {
+        let items = self.state().sandbox.iter().cloned().collect();
         Ok(Response::new(ListPodSandboxResponse { items }))
     }
 
-    async fn pod_sandbox_status(&self, _: Request<PodSandboxStatusRequest>) -> Answer<PodSandboxStatusResponse> {
-        if self.world().sandbox.is_none() {
+    async fn pod_sandbox_status(&self, _: Request<PodSandboxStatusRequest>) -> RpcResult<PodSandboxStatusResponse> {
+        if self.state().sandbox.is_none() {
             return Err(Status::not_found("the sandbox"));
         }
         let spec = r#"{"runtimeSpec": {"linux": {"namespaces": [{"type": "network", "path": "/run/netns/a"}]}}}"#;
@@ -105,73 +105,73 @@ service! {
         Ok(Response::new(PodSandboxStatusResponse { status: Some(PodSandboxStatus::default()), info }))
     }
 
-    async fn list_containers(&self, _: Request<ListContainersRequest>) -> Answer<ListContainersResponse> {
-        let listed = |own: &ContainerStatus| Container {
-            id: own.id.clone(),
+    async fn list_containers(&self, _: Request<ListContainersRequest>) -> RpcResult<ListContainersResponse> {
+        let listed = |status: &ContainerStatus| Container {
+            id: status.id.clone(),
             pod_sandbox_id: "s1".to_owned(),
-            metadata: own.metadata.clone(),
-            state: own.state,
-            labels: own.labels.clone(),
+            metadata: status.metadata.clone(),
+            state: status.state,
+            labels: status.labels.clone(),
             ..Container::default()
         };
-        let containers = self.world().containers.iter().map(listed).collect();
+        let containers = self.state().containers.iter().map(listed).collect();
         Ok(Response::new(ListContainersResponse { containers }))
     }
 
-    async fn container_status(&self, request: Request<ContainerStatusRequest>) -> Answer<ContainerStatusResponse> {
+    async fn container_status(&self, request: Request<ContainerStatusRequest>) -> RpcResult<ContainerStatusResponse> {
         let id = request.into_inner().container_id;
-        let status = self.world().containers.iter().find(|own| own.id == id).cloned();
+        let status = self.state().containers.iter().find(|container| container.id == id).cloned();
         let status = Some(status.ok_or_else(|| Status::not_found(id))?);
         Ok(Response::new(ContainerStatusResponse { status, info: HashMap::new() }))
     }
 
-    async fn create_container(&self, request: Request<CreateContainerRequest>) -> Answer<CreateContainerResponse> {
+    async fn create_container(&self, request: Request<CreateContainerRequest>) -> RpcResult<CreateContainerResponse> {
         let CreateContainerRequest { config, sandbox_config, .. } = request.into_inner();
         let ContainerConfig { metadata, labels, linux, .. } = config.unwrap_or_default();
-        let mut world = self.world();
-        if world.containers.iter().any(|own| own.metadata == metadata) {
+        let mut world = self.state();
+        if world.containers.iter().any(|container| container.metadata == metadata) {
             return Err(Status::unknown("failed to reserve container name"));
         }
-        let wants = linux.and_then(|own| own.security_context).is_some_and(|own| own.privileged);
-        let may = sandbox_config.and_then(|own| own.linux?.security_context).is_some_and(|own| own.privileged);
-        if wants && !may {
+        let container_privileged = linux.and_then(|config| config.security_context).is_some_and(|config| config.privileged);
+        let sandbox_privileged = sandbox_config.and_then(|config| config.linux?.security_context).is_some_and(|config| config.privileged);
+        if container_privileged && !sandbox_privileged {
             return Err(Status::unknown("no privileged container allowed in sandbox"));
         }
-        world.made += 1;
-        let id = format!("c{}", world.made);
+        world.created += 1;
+        let id = format!("c{}", world.created);
         let state = ContainerState::ContainerCreated.into();
         world.containers.push(ContainerStatus { id: id.clone(), metadata, labels, state, ..Default::default() });
         Ok(Response::new(CreateContainerResponse { container_id: id }))
     }
 
-    async fn start_container(&self, request: Request<StartContainerRequest>) -> Answer<StartContainerResponse> {
-        let fails_as = self.world().fails_as.take();
+    async fn start_container(&self, request: Request<StartContainerRequest>) -> RpcResult<StartContainerResponse> {
+        let fails_as = self.state().fails_as.take();
         let state = fails_as.unwrap_or(ContainerState::ContainerRunning);
-        self.change(&request.into_inner().container_id, "start", |own| own.state = state.into())?;
+        self.change(&request.into_inner().container_id, "start", |container| container.state = state.into())?;
         match fails_as {
             Some(_) => Err(Status::unknown("it does not start")),
             None => Ok(Response::new(StartContainerResponse {})),
         }
     }
 
-    async fn stop_container(&self, request: Request<StopContainerRequest>) -> Answer<StopContainerResponse> {
+    async fn stop_container(&self, request: Request<StopContainerRequest>) -> RpcResult<StopContainerResponse> {
         let StopContainerRequest { container_id, timeout } = request.into_inner();
-        let ended = |own: &mut ContainerStatus| own.state = ContainerState::ContainerExited.into();
-        self.change(&container_id, &format!("stop within {timeout} s"), ended)?;
+        let exit = |container: &mut ContainerStatus| container.state = ContainerState::ContainerExited.into();
+        self.change(&container_id, &format!("stop within {timeout} s"), exit)?;
         Ok(Response::new(StopContainerResponse {}))
     }
 
-    async fn remove_container(&self, request: Request<RemoveContainerRequest>) -> Answer<RemoveContainerResponse> {
+    async fn remove_container(&self, request: Request<RemoveContainerRequest>) -> RpcResult<RemoveContainerResponse> {
         let id = request.into_inner().container_id;
         self.change(&id, "remove", |_| {})?;
-        self.world().containers.retain(|own| own.id != id);
+        self.state().containers.retain(|container| container.id != id);
         Ok(Response::new(RemoveContainerResponse {}))
     }
 
     async fn reopen_container_log(
         &self,
         request: Request<ReopenContainerLogRequest>,
-    ) -> Answer<ReopenContainerLogResponse> {
+    ) -> RpcResult<ReopenContainerLogResponse> {
         self.change(&request.into_inner().container_id, "reopen", |_| {})?;
         Ok(Response::new(ReopenContainerLogResponse {}))
     }

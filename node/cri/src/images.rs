@@ -8,7 +8,7 @@ use corten_grpc::cri::{
 };
 use corten_grpc::tonic::Code;
 
-use crate::client::{Client, answer, failed, found};
+use crate::client::{Client, call_optional, call_required, to_port_error};
 use crate::info::{ImageConfig, image_config};
 use crate::labels::{OWNER, text};
 
@@ -18,15 +18,15 @@ pub(crate) struct Images {
     /// Owner label value of this node's containers.
     pub(crate) owner: String,
     /// The sandbox (pause) image, which every pod needs but no container references.
-    pub(crate) needed: Option<String>,
+    pub(crate) sandbox_image: Option<String>,
 }
 
 fn spec(image: &str) -> Option<ImageSpec> {
     Some(ImageSpec { image: image.to_owned(), ..ImageSpec::default() })
 }
 
-fn image(own: CriImage, config: ImageConfig) -> Image {
-    let CriImage { id, repo_tags, repo_digests, size, .. } = own;
+fn image(cri_image: CriImage, config: ImageConfig) -> Image {
+    let CriImage { id, repo_tags, repo_digests, size, .. } = cri_image;
     let ImageConfig { user, env, entrypoint, cmd, working_dir, stop_signal } = config;
     let (tags, digests, pinned) = (repo_tags, repo_digests, false);
     Image { id, tags, digests, size, entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new(), pinned }
@@ -36,16 +36,17 @@ fn image(own: CriImage, config: ImageConfig) -> Image {
 impl ports::Images for Images {
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
         let request = ImageStatusRequest { image: spec(reference), verbose: true };
-        let Some(answer) = found("ImageInspectError", self.client.images().image_status(request)).await? else {
+        let Some(response) = call_optional("ImageInspectError", self.client.images().image_status(request)).await?
+        else {
             return Ok(None);
         };
-        let Some(own) = answer.image else { return Ok(None) };
+        let Some(cri_image) = response.image else { return Ok(None) };
         // The image config is needed to determine the container's command.
-        let config = image_config(&answer.info).ok_or_else(|| {
+        let config = image_config(&response.info).ok_or_else(|| {
             let message = format!("the container runtime did not return the config of image {reference:?}");
             PortError { reason: "ImageInspectError", message }
         })?;
-        Ok(Some(image(own, config)))
+        Ok(Some(image(cri_image, config)))
     }
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
@@ -53,7 +54,7 @@ impl ports::Images for Images {
         // Pulls have no timeout.
         let pulled = self.client.images().pull_image(request).await.map_err(|status| {
             let is_name = status.code() == Code::InvalidArgument;
-            failed(if is_name { "InvalidImageName" } else { "ErrImagePull" }, &status)
+            to_port_error(if is_name { "InvalidImageName" } else { "ErrImagePull" }, &status)
         })?;
         let id = pulled.into_inner().image_ref;
         let gone = || PortError { reason: "ErrImagePull", message: format!("image {id} vanished") };
@@ -62,29 +63,38 @@ impl ports::Images for Images {
 
     /// Omits images that must not be garbage-collected.
     async fn list(&self) -> Result<Vec<Image>, PortError> {
-        let all = answer("ImageInspectError", self.client.images().list_images(ListImagesRequest::default())).await?;
+        let all =
+            call_required("ImageInspectError", self.client.images().list_images(ListImagesRequest::default())).await?;
         let request = ListContainersRequest::default();
-        let containers = answer("ImageInspectError", self.client.runtime().list_containers(request)).await?.containers;
-        let ours = all.images.into_iter().filter(|own| is_ours(own, &containers, &self.owner, self.needed.as_deref()));
-        Ok(ours.map(|own| image(own, ImageConfig::default())).collect())
+        let containers =
+            call_required("ImageInspectError", self.client.runtime().list_containers(request)).await?.containers;
+        let ours = all
+            .images
+            .into_iter()
+            .filter(|cri_image| is_managed(cri_image, &containers, &self.owner, self.sandbox_image.as_deref()));
+        Ok(ours.map(|cri_image| image(cri_image, ImageConfig::default())).collect())
     }
 
     async fn remove(&self, id: &str) -> Result<(), PortError> {
         let request = RemoveImageRequest { image: spec(id) };
-        found("ImageInspectError", self.client.images().remove_image(request)).await.map(drop)
+        call_optional("ImageInspectError", self.client.images().remove_image(request)).await.map(drop)
     }
 }
 
 /// Returns whether this node manages an image's garbage collection. Images used by this node's containers are always
 /// included, because the garbage collector must know them.
-fn is_ours(image: &CriImage, containers: &[Container], owner: &str, needed: Option<&str>) -> bool {
-    let is = |name: &str| image.repo_tags.iter().chain(&image.repo_digests).chain([&image.id]).any(|own| own == name);
-    let runs_it = |own: &&Container| {
-        is(&own.image_ref) || is(&own.image_id) || own.image.as_ref().is_some_and(|image| is(&image.image))
+fn is_managed(image: &CriImage, containers: &[Container], owner: &str, sandbox_image: Option<&str>) -> bool {
+    let is = |name: &str| {
+        image.repo_tags.iter().chain(&image.repo_digests).chain([&image.id]).any(|reference| reference == name)
+    };
+    let runs_it = |container: &&Container| {
+        is(&container.image_ref)
+            || is(&container.image_id)
+            || container.image.as_ref().is_some_and(|image| is(&image.image))
     };
     let (ours, others): (Vec<_>, Vec<_>) =
-        containers.iter().filter(runs_it).partition(|own| text(&own.labels, OWNER) == owner);
-    !ours.is_empty() || (others.is_empty() && !image.pinned && !needed.is_some_and(is))
+        containers.iter().filter(runs_it).partition(|container| text(&container.labels, OWNER) == owner);
+    !ours.is_empty() || (others.is_empty() && !image.pinned && !sandbox_image.is_some_and(is))
 }
 
 fn auth((username, password): &(String, String)) -> AuthConfig {
@@ -97,7 +107,7 @@ mod tests {
     use crate::labels::labels;
 
     #[test]
-    fn images_of_others_are_not_ours_to_remove() {
+    fn images_used_by_other_owners_are_not_managed() {
         let image = |id: &str, pinned| CriImage { id: id.to_owned(), pinned, ..CriImage::default() };
         let container = |image: &str, owner: &str| Container {
             image_ref: image.to_owned(),
@@ -111,7 +121,7 @@ mod tests {
             container("yours", "you"),
             Container { image_ref: "unowned".to_owned(), ..Container::default() },
         ];
-        let ours = |id: &str, pinned| is_ours(&image(id, pinned), &containers, "me", Some("pause"));
+        let ours = |id: &str, pinned| is_managed(&image(id, pinned), &containers, "me", Some("pause"));
         assert!(ours("mine", false) && ours("mine", true) && ours("shared", false) && ours("unused", false));
         assert!(!ours("yours", false) && !ours("unowned", false) && !ours("pause", false) && !ours("unused", true));
     }

@@ -13,13 +13,13 @@ pub(crate) type Info = HashMap<String, String>;
 /// Key of the info about the requested object.
 const INFO: &str = "info";
 
-fn topic(info: &Info, name: &str) -> Value {
+fn parse_entry(info: &Info, name: &str) -> Value {
     info.get(name).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 /// Returns the PID of a container's or sandbox's main process.
 pub(crate) fn pid(info: &Info) -> Option<i32> {
-    topic(info, INFO)["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 0)
+    parse_entry(info, INFO)["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 0)
 }
 
 /// Returns a sandbox's network namespace: that of its main process or, if there is none, as with VM-based runtimes, the
@@ -28,20 +28,23 @@ pub(crate) fn network(info: &Info) -> Option<PathBuf> {
     if let Some(pid) = pid(info) {
         return Some(format!("/proc/{pid}/ns/net").into());
     }
-    let spec = topic(info, INFO)["runtimeSpec"].take();
+    let spec = parse_entry(info, INFO)["runtimeSpec"].take();
     let namespaces = spec["linux"]["namespaces"].as_array()?;
-    let network = namespaces.iter().find(|own| own["type"] == "network")?;
+    let network = namespaces.iter().find(|namespace| namespace["type"] == "network")?;
     network["path"].as_str().filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Returns why the runtime is not ready, in the kubelet's wording.
-pub(crate) fn unready(status: &RuntimeStatus) -> Option<String> {
+pub(crate) fn not_ready_reason(status: &RuntimeStatus) -> Option<String> {
     let needed = [("RuntimeReady", "container runtime"), ("NetworkReady", "container runtime network")];
     needed.into_iter().find_map(|(name, what)| {
-        let condition = status.conditions.iter().find(|own| own.r#type == name);
+        let condition = status.conditions.iter().find(|condition| condition.r#type == name);
         match condition {
-            Some(own) if own.status => None,
-            Some(own) => Some(format!("{what} not ready: {name}=false reason:{} message:{}", own.reason, own.message)),
+            Some(condition) if condition.status => None,
+            Some(condition) => Some(format!(
+                "{what} not ready: {name}=false reason:{} message:{}",
+                condition.reason, condition.message
+            )),
             None => Some(format!("{what} not ready: condition {name} is missing")),
         }
     })
@@ -61,7 +64,7 @@ pub(crate) struct ImageConfig {
 
 /// Returns the image config; `None` if the runtime does not report it.
 pub(crate) fn image_config(info: &Info) -> Option<ImageConfig> {
-    let mut config = topic(info, INFO)["imageSpec"]["config"].take();
+    let mut config = parse_entry(info, INFO)["imageSpec"]["config"].take();
     // Empty lists are encoded as null.
     if let Some(fields) = config.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -77,11 +80,11 @@ pub(crate) struct Features {
 }
 
 impl Features {
-    pub(crate) fn of(status: &StatusResponse) -> Self {
+    pub(crate) fn from_status(status: &StatusResponse) -> Self {
         let default = status.runtime_handlers.iter().find(|handler| handler.name.is_empty());
         let default = default.and_then(|handler| handler.features).unwrap_or_default();
         Self {
-            strict_groups: status.features.is_some_and(|own| own.supplemental_groups_policy),
+            strict_groups: status.features.is_some_and(|features| features.supplemental_groups_policy),
             recursive_read_only: default.recursive_read_only_mounts,
         }
     }
@@ -89,34 +92,34 @@ impl Features {
 
 /// A runtime's CNI binary and configuration directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CniFolders {
-    pub(crate) programs: PathBuf,
-    pub(crate) settings: PathBuf,
+pub(crate) struct CniDirs {
+    pub(crate) bin_dir: PathBuf,
+    pub(crate) conf_dir: PathBuf,
 }
 
-impl CniFolders {
+impl CniDirs {
     /// Reads the directories from the runtime's config, or returns the conventional defaults.
-    pub(crate) fn of(info: &Info) -> Self {
-        let cni = topic(info, "config")["cni"].take();
+    pub(crate) fn from_info(info: &Info) -> Self {
+        let cni = parse_entry(info, "config")["cni"].take();
         // Newer versions have the list `binDirs` instead of `binDir`.
         let programs = cni["binDirs"][0].as_str().or(cni["binDir"].as_str()).filter(|path| !path.is_empty());
         let settings = cni["confDir"].as_str().filter(|path| !path.is_empty());
         Self {
-            programs: programs.unwrap_or("/opt/cni/bin").into(),
-            settings: settings.unwrap_or("/etc/cni/net.d").into(),
+            bin_dir: programs.unwrap_or("/opt/cni/bin").into(),
+            conf_dir: settings.unwrap_or("/etc/cni/net.d").into(),
         }
     }
 }
 
 /// Returns the sandbox (pause) image, if the runtime reports one.
 pub(crate) fn sandbox_image(info: &Info) -> Option<String> {
-    topic(info, "config")["sandboxImage"].as_str().map(str::to_owned)
+    parse_entry(info, "config")["sandboxImage"].as_str().map(str::to_owned)
 }
 
 /// Returns whether the runtime uses the systemd cgroup driver. Fallback for runtimes without the `RuntimeConfig` call:
 /// containerd before 2.0.
 pub(crate) fn has_systemd_cgroups(info: &Info) -> bool {
-    let containerd = topic(info, "config")["containerd"].take();
+    let containerd = parse_entry(info, "config")["containerd"].take();
     let runtime = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");
     containerd["runtimes"][runtime]["options"]["SystemdCgroup"] == true
 }
@@ -151,27 +154,27 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_needs_itself_and_its_network() {
+    fn runtime_and_network_must_both_be_ready() {
         let condition = |name: &str, status| RuntimeCondition {
             r#type: name.to_owned(),
             status,
             reason: "Why".to_owned(),
             message: "so".to_owned(),
         };
-        let told = |runtime, network| {
+        let reason = |runtime, network| {
             let conditions = vec![condition("RuntimeReady", runtime), condition("NetworkReady", network)];
-            unready(&RuntimeStatus { conditions })
+            not_ready_reason(&RuntimeStatus { conditions })
         };
-        assert_eq!(told(true, true), None);
+        assert_eq!(reason(true, true), None);
         let why = "container runtime network not ready: NetworkReady=false reason:Why message:so";
-        assert_eq!(told(true, false).as_deref(), Some(why));
+        assert_eq!(reason(true, false).as_deref(), Some(why));
         assert!(
-            told(false, false).is_some_and(|why| why.starts_with("container runtime not ready: RuntimeReady=false"))
+            reason(false, false).is_some_and(|why| why.starts_with("container runtime not ready: RuntimeReady=false"))
         );
     }
 
     #[test]
-    fn images_say_how_they_are_run() {
+    fn image_config_is_parsed() {
         let text = r#"{"chainID": "x", "imageSpec": {"os": "linux", "config":
             {"Entrypoint": ["/testbox"], "Cmd": null, "Env": ["A=b"], "StopSignal": "SIGQUIT"}}}"#;
         let config = image_config(&info("info", text)).expect("a config");
@@ -181,26 +184,26 @@ mod tests {
     }
 
     #[test]
-    fn older_runtimes_tell_who_makes_cgroups() {
+    fn cgroup_driver_is_read_from_the_containerd_config() {
         let runtimes = r#""runtimes": {"runc": {"options": {"SystemdCgroup": true}}, "crun": {"options": null}}"#;
-        for (text, wanted) in [
+        for (text, expected) in [
             (format!(r#"{{"containerd": {{"defaultRuntimeName": "runc", {runtimes}}}}}"#), true),
             (format!(r#"{{"containerd": {{"defaultRuntimeName": "crun", {runtimes}}}}}"#), false),
             ("{}".to_owned(), false),
         ] {
-            assert_eq!(has_systemd_cgroups(&info("config", &text)), wanted, "{text}");
+            assert_eq!(has_systemd_cgroups(&info("config", &text)), expected, "{text}");
         }
     }
 
     #[test]
-    fn plugins_go_where_the_runtime_looks() {
-        let folders = |text| {
-            let CniFolders { programs, settings } = CniFolders::of(&info("config", text));
+    fn cni_dirs_come_from_the_runtime_config() {
+        let dirs = |text| {
+            let CniDirs { bin_dir: programs, conf_dir: settings } = CniDirs::from_info(&info("config", text));
             (programs.display().to_string(), settings.display().to_string())
         };
         let pair = |programs: &str, settings: &str| (programs.to_owned(), settings.to_owned());
-        assert_eq!(folders(r#"{"cni": {"binDir": "/b", "confDir": "/c"}}"#), pair("/b", "/c"));
-        assert_eq!(folders(r#"{"cni": {"binDir": "", "binDirs": ["/b2"], "confDir": "/c"}}"#), pair("/b2", "/c"));
-        assert_eq!(folders("{}"), pair("/opt/cni/bin", "/etc/cni/net.d"));
+        assert_eq!(dirs(r#"{"cni": {"binDir": "/b", "confDir": "/c"}}"#), pair("/b", "/c"));
+        assert_eq!(dirs(r#"{"cni": {"binDir": "", "binDirs": ["/b2"], "confDir": "/c"}}"#), pair("/b2", "/c"));
+        assert_eq!(dirs("{}"), pair("/opt/cni/bin", "/etc/cni/net.d"));
     }
 }

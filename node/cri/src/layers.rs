@@ -10,9 +10,9 @@ pub(crate) fn writable_layer<'a>(mounts: &'a str, id: &str) -> Option<&'a Path> 
     }
     mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
-        let place = left.split(' ').nth(4)?;
+        let mount_point = left.split(' ').nth(4)?;
         let mut right = right.split(' ');
-        if right.next() != Some("overlay") || !place.split('/').any(|part| part == id) {
+        if right.next() != Some("overlay") || !mount_point.split('/').any(|part| part == id) {
             return None;
         }
         right.nth(1)?.split(',').find_map(|option| option.strip_prefix("upperdir=")).map(Path::new)
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_upper_folder_of_a_container() {
+    fn upper_dir_is_found_by_container_id() {
         let mounts = "\
 30 20 0:30 / /run/c/task/k8s.io/ab1/rootfs rw - overlay overlay rw,lowerdir=/s/1/fs,upperdir=/s/2/fs,workdir=/s/2/work
 31 20 0:31 / /run/c/task/k8s.io/ab2/rootfs rw - btrfs /dev/x rw

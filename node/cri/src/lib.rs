@@ -45,21 +45,21 @@ use corten_grpc::cri::{
 };
 use tokio::net::UnixStream;
 
-pub use client::socket;
+pub use client::parse_endpoint;
 pub use machine::Machine;
 pub use sandboxes::{purge, running_pods};
-pub use server::{Made, Making, Server, Tickets, in_use};
+pub use server::{CriSandboxDeps, CriSandboxes, Server, StreamTokens, in_use};
 
-use client::{Client, answer};
+use client::{Client, call_required};
 use images::Images;
-use info::{CniFolders, Features, Info};
+use info::{CniDirs, Features, Info};
 use runtime::Runtime;
 
 /// How long to wait for the runtime to start; it may start before or after corten.
-const PATIENCE: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Overall timeout of [`open`], which also covers a runtime that accepts connections but never responds.
-const MOST: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Configuration of the CRI client.
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ pub struct Config {
 }
 
 /// A connected runtime.
-pub struct Opened {
+pub struct Connection {
     /// The agent's runtime port.
     pub runtime: Arc<dyn ports::Runtime>,
     /// The agent's image port.
@@ -91,7 +91,7 @@ pub struct Opened {
     /// Runtime name and version, such as `containerd://1.7.24`.
     pub version: String,
     /// A path on the file system that holds images and writable layers.
-    pub image_folder: PathBuf,
+    pub image_dir: PathBuf,
 }
 
 /// Connects to a runtime and installs the CNI plugin for it.
@@ -99,31 +99,31 @@ pub struct Opened {
 /// # Errors
 /// If the runtime does not respond within a minute, uses the systemd cgroup driver, or runs in another network
 /// namespace.
-pub async fn open(config: Config, machine: Arc<dyn Machine>) -> Result<Opened, PortError> {
-    let late = format!("the container runtime at {} is not responding", config.runtime.display());
-    let opened = tokio::time::timeout(MOST, open_patiently(config, machine)).await;
-    opened.unwrap_or_else(|_| Err(PortError { reason: "RuntimeError", message: late }))
+pub async fn open(config: Config, machine: Arc<dyn Machine>) -> Result<Connection, PortError> {
+    let timeout_message = format!("the container runtime at {} is not responding", config.runtime.display());
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, open_without_timeout(config, machine)).await;
+    opened.unwrap_or_else(|_| Err(PortError { reason: "RuntimeError", message: timeout_message }))
 }
 
-async fn open_patiently(config: Config, machine: Arc<dyn Machine>) -> Result<Opened, PortError> {
+async fn open_without_timeout(config: Config, machine: Arc<dyn Machine>) -> Result<Connection, PortError> {
     let client = Client::new(&config.runtime, &config.images);
     let version = version(&client, &config.runtime).await?;
     check_network(&config.runtime).await?;
     let status = status(&client).await?;
     check_cgroups(&client, &status.info).await?;
-    let folders = CniFolders::of(&status.info);
-    cni::install(&folders, &config.program, &config.cni_socket).map_err(|error| PortError {
+    let dirs = CniDirs::from_info(&status.info);
+    cni::install(&dirs, &config.program, &config.cni_socket).map_err(|error| PortError {
         reason: "RuntimeError",
         message: format!("cannot install the CNI plugin for the container runtime: {error}"),
     })?;
-    let (features, needed) = (Features::of(&status), info::sandbox_image(&status.info));
-    let disk = image_folder(&client).await.unwrap_or_else(|| config.log_root.clone());
+    let (features, sandbox_image) = (Features::from_status(&status), info::sandbox_image(&status.info));
+    let disk = image_dir(&client).await.unwrap_or_else(|| config.log_root.clone());
     let runtime = Runtime::new(client.clone(), features, machine, &config, disk.clone());
     tokio::spawn(runtime.logs.clone().run(runtime.watcher.clone()));
-    Ok(Opened {
+    Ok(Connection {
         runtime: Arc::new(runtime),
-        images: Arc::new(Images { client, owner: config.owner, needed }),
-        image_folder: disk,
+        images: Arc::new(Images { client, owner: config.owner, sandbox_image }),
+        image_dir: disk,
         version: format!("{}://{}", version.runtime_name, version.runtime_version),
     })
 }
@@ -135,33 +135,33 @@ async fn open_patiently(config: Config, machine: Arc<dyn Machine>) -> Result<Ope
 /// If the files cannot be removed.
 pub async fn close(runtime: &Path, cni_socket: &Path) -> std::io::Result<()> {
     let client = Client::new(runtime, runtime);
-    let told = tokio::time::timeout(Duration::from_secs(5), status(&client)).await;
-    let info = told.ok().and_then(Result::ok).map(|status| status.info).unwrap_or_default();
-    cni::uninstall(&CniFolders::of(&info), cni_socket)
+    let result = tokio::time::timeout(Duration::from_secs(5), status(&client)).await;
+    let info = result.ok().and_then(Result::ok).map(|status| status.info).unwrap_or_default();
+    cni::uninstall(&CniDirs::from_info(&info), cni_socket)
 }
 
 /// Returns the mount point of the runtime's image file system, if it reports one.
-async fn image_folder(client: &Client) -> Option<PathBuf> {
-    let told = client.images().image_fs_info(ImageFsInfoRequest {}).await.ok()?.into_inner();
-    let place = told.image_filesystems.into_iter().find_map(|own| own.fs_id)?;
-    Some(PathBuf::from(place.mountpoint)).filter(|place| place.exists())
+async fn image_dir(client: &Client) -> Option<PathBuf> {
+    let response = client.images().image_fs_info(ImageFsInfoRequest {}).await.ok()?.into_inner();
+    let fs_id = response.image_filesystems.into_iter().find_map(|usage| usage.fs_id)?;
+    Some(PathBuf::from(fs_id.mountpoint)).filter(|path| path.exists())
 }
 
 async fn status(client: &Client) -> Result<StatusResponse, PortError> {
-    answer("RuntimeError", client.runtime().status(StatusRequest { verbose: true })).await
+    call_required("RuntimeError", client.runtime().status(StatusRequest { verbose: true })).await
 }
 
 /// Calls `Version`, retrying until the runtime responds or the startup timeout expires.
 async fn version(client: &Client, socket: &Path) -> Result<VersionResponse, PortError> {
     let start = tokio::time::Instant::now();
     loop {
-        match answer("RuntimeError", client.runtime().version(VersionRequest::default())).await {
-            Ok(answer) => return Ok(answer),
-            Err(error) if start.elapsed() > PATIENCE => {
+        match call_required("RuntimeError", client.runtime().version(VersionRequest::default())).await {
+            Ok(response) => return Ok(response),
+            Err(error) if start.elapsed() > STARTUP_TIMEOUT => {
                 let message = format!("cannot use the container runtime at {}: {}", socket.display(), error.message);
                 return Err(PortError { message, ..error });
             }
-            Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
@@ -170,12 +170,12 @@ async fn version(client: &Client, socket: &Path) -> Result<VersionResponse, Port
 async fn check_network(socket: &Path) -> Result<(), PortError> {
     let peer = UnixStream::connect(socket).await.and_then(|stream| stream.peer_cred());
     let Some(pid) = peer.ok().and_then(|peer| peer.pid()) else { return Ok(()) };
-    let namespace = |process: PathBuf| fs::metadata(process.join("ns/net")).map(|own| own.ino()).ok();
+    let namespace = |process: PathBuf| fs::metadata(process.join("ns/net")).map(|metadata| metadata.ino()).ok();
     // Check all threads: individual threads enter pod namespaces from time to time.
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let theirs: Vec<u64> = threads.filter_map(|thread| namespace(thread.path())).collect();
     // Skip the check if the process is not visible from this PID namespace.
-    if theirs.is_empty() || namespace("/proc/self".into()).is_none_or(|own| theirs.contains(&own)) {
+    if theirs.is_empty() || namespace("/proc/self".into()).is_none_or(|ours| theirs.contains(&ours)) {
         return Ok(());
     }
     let message = format!(
@@ -188,8 +188,8 @@ async fn check_network(socket: &Path) -> Result<(), PortError> {
 /// Checks that the runtime uses the cgroupfs driver. The node creates pod cgroups outside systemd's control, whereas
 /// the systemd driver requires a slice as the parent and would reject every pod.
 async fn check_cgroups(client: &Client, info: &Info) -> Result<(), PortError> {
-    let told = client.runtime().runtime_config(RuntimeConfigRequest {}).await;
-    let linux = told.ok().and_then(|told| told.into_inner().linux);
+    let result = client.runtime().runtime_config(RuntimeConfigRequest {}).await;
+    let linux = result.ok().and_then(|response| response.into_inner().linux);
     let by_systemd = linux.map(|linux| linux.cgroup_driver() == CgroupDriver::Systemd);
     if by_systemd.unwrap_or_else(|| info::has_systemd_cgroups(info)) {
         let message = "the container runtime uses the systemd cgroup driver, but corten manages pod cgroups: set its cgroup \

@@ -12,7 +12,7 @@ use std::time::Duration;
 use corten_agent::ports::PortError;
 use corten_grpc::cri::ReopenContainerLogRequest;
 
-use crate::client::{Client, answer};
+use crate::client::{Client, call_required};
 use crate::watch::Watcher;
 
 /// Interval between checks, as upstream.
@@ -20,29 +20,29 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rotates the logs of running containers. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Logs {
+pub(crate) struct LogRotator {
     client: Client,
     /// Size in bytes at which a file is rotated.
-    size: u64,
+    max_size: u64,
     /// Maximum number of files per log, including the current one.
-    files: u64,
+    max_files: u64,
     /// Log paths by container ID.
-    known: Arc<Mutex<HashMap<String, PathBuf>>>,
+    paths: Arc<Mutex<HashMap<String, PathBuf>>>,
 }
 
-impl Logs {
+impl LogRotator {
     pub(crate) fn new(client: Client, (size, files): (u64, u64)) -> Self {
-        Self { client, size, files, known: Arc::default() }
+        Self { client, max_size: size, max_files: files, paths: Arc::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, PathBuf>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn paths(&self) -> MutexGuard<'_, HashMap<String, PathBuf>> {
+        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tracks a container's log for as long as the container is watched.
     pub(crate) fn add(&self, id: &str, log: &str) {
         if !log.is_empty() {
-            self.known().insert(id.to_owned(), log.into());
+            self.paths().insert(id.to_owned(), log.into());
         }
     }
 
@@ -50,16 +50,16 @@ impl Logs {
     pub(crate) async fn run(self, watcher: Watcher) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            self.known().retain(|id, _| watcher.follows(id));
-            self.look().await;
+            self.paths().retain(|id, _| watcher.is_watching(id));
+            self.rotate_full_logs().await;
         }
     }
 
-    pub(crate) async fn look(&self) {
-        let all = self.known().clone();
+    pub(crate) async fn rotate_full_logs(&self) {
+        let all = self.paths().clone();
         for (id, log) in all {
             let rotated = match fs::metadata(&log) {
-                Ok(own) if own.len() >= self.size => self.rotate(&id, &log).await,
+                Ok(metadata) if metadata.len() >= self.max_size => self.rotate(&id, &log).await,
                 // The agent crashed between renaming the file and reopening it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => reopen(&self.client, &id).await,
                 _ => Ok(()),
@@ -72,11 +72,11 @@ impl Logs {
 
     async fn rotate(&self, id: &str, log: &Path) -> Result<(), PortError> {
         let failed = |error: io::Error| PortError { reason: "LogError", message: error.to_string() };
-        let aside = put_aside(log, self.files).map_err(failed)?;
+        let rotated = rotate_file(log, self.max_files).map_err(failed)?;
         let reopened = reopen(&self.client, id).await;
         if reopened.is_err() && !log.exists() {
             // The runtime still writes to the old file, so restore its name.
-            fs::rename(aside, log).map_err(failed)?;
+            fs::rename(rotated, log).map_err(failed)?;
         }
         reopened
     }
@@ -85,19 +85,19 @@ impl Logs {
 /// Makes the runtime reopen a container's log file.
 pub(crate) async fn reopen(client: &Client, id: &str) -> Result<(), PortError> {
     let request = ReopenContainerLogRequest { container_id: id.to_owned() };
-    answer("LogError", client.runtime().reopen_container_log(request)).await.map(drop)
+    call_required("LogError", client.runtime().reopen_container_log(request)).await.map(drop)
 }
 
 /// Renames a log to the next number and removes the oldest files. Returns the new path.
-fn put_aside(log: &Path, files: u64) -> io::Result<PathBuf> {
-    let (Some(folder), Some(name)) = (log.parent(), log.file_name()) else {
+fn rotate_file(log: &Path, files: u64) -> io::Result<PathBuf> {
+    let (Some(dir), Some(name)) = (log.parent(), log.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let prefix = format!("{}.", name.to_string_lossy());
     let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix(&prefix)?.parse::<u64>().ok();
-    let numbers: Vec<u64> = fs::read_dir(folder)?.flatten().filter_map(number).collect();
+    let numbers: Vec<u64> = fs::read_dir(dir)?.flatten().filter_map(number).collect();
     let next = numbers.iter().max().map_or(1, |last| last + 1);
-    let named = |number: u64| folder.join(format!("{prefix}{number}"));
+    let named = |number: u64| dir.join(format!("{prefix}{number}"));
     fs::rename(log, named(next))?;
     for old in numbers.into_iter().filter(|number| number + files <= next + 1) {
         let _ = fs::remove_file(named(old));
@@ -110,14 +110,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_get_numbers_and_the_oldest_go() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let log = folder.path().join("0.log");
+    fn rotation_numbers_files_and_removes_the_oldest() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let log = dir.path().join("0.log");
         for number in 1..=5 {
             fs::write(&log, number.to_string()).expect("written");
-            assert_eq!(put_aside(&log, 3).expect("rotated"), folder.path().join(format!("0.log.{number}")));
+            assert_eq!(rotate_file(&log, 3).expect("rotated"), dir.path().join(format!("0.log.{number}")));
         }
-        let entries = fs::read_dir(folder.path()).expect("read").flatten();
+        let entries = fs::read_dir(dir.path()).expect("read").flatten();
         let mut left: Vec<_> = entries.map(|entry| entry.file_name()).collect();
         left.sort();
         assert_eq!(left, ["0.log.4", "0.log.5"]);

@@ -24,7 +24,7 @@ pub(crate) fn sandbox(
     log_root: &Path,
     attempt: u32,
 ) -> Result<PodSandboxConfig, PortError> {
-    if spec.own_users {
+    if spec.user_namespace {
         // The runtime may not support user namespaces, and would then silently run the pod without one.
         let message = "hostUsers: false is not supported with --container-runtime-endpoint yet".to_owned();
         return Err(PortError { reason: "CreatePodSandboxError", message });
@@ -84,9 +84,9 @@ pub(crate) fn sysctl_name(path: &str) -> String {
 /// Converts resource limits; 0 means unlimited. The PID limit is set only on the pod's cgroup.
 pub(crate) fn resources(limits: Resources) -> LinuxContainerResources {
     let Resources { cpu_shares, cpu_quota, memory_limit, memory_high, memory_min, memory_low, .. } = limits;
-    let treatment = [("memory.high", memory_high), ("memory.min", memory_min), ("memory.low", memory_low)];
-    let most = |bytes: i64| if bytes < 0 { "max".to_owned() } else { bytes.to_string() };
-    let treatment = treatment.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), most(bytes?))));
+    let memory_qos = [("memory.high", memory_high), ("memory.min", memory_min), ("memory.low", memory_low)];
+    let format_bytes = |bytes: i64| if bytes < 0 { "max".to_owned() } else { bytes.to_string() };
+    let memory_qos = memory_qos.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), format_bytes(bytes?))));
     let Resources { cpuset, huge_pages, .. } = limits;
     LinuxContainerResources {
         cpu_period: cpu_quota.map_or(0, |_| PERIOD),
@@ -95,7 +95,7 @@ pub(crate) fn resources(limits: Resources) -> LinuxContainerResources {
         memory_limit_in_bytes: memory_limit.unwrap_or(0),
         cpuset_cpus: cpuset.unwrap_or_default(),
         hugepage_limits: huge_pages.into_iter().map(|(page_size, limit)| HugepageLimit { page_size, limit }).collect(),
-        unified: treatment.collect(),
+        unified: memory_qos.collect(),
         ..LinuxContainerResources::default()
     }
 }
@@ -119,7 +119,7 @@ pub(crate) mod tests {
             host_ipc: false,
             share_pid: false,
             sysctls: vec![("net/ipv4/conf/eth0.1/forwarding".to_owned(), "1".to_owned())],
-            own_users: false,
+            user_namespace: false,
             privileged: false,
             handler: String::new(),
             resources: Resources { cpu_quota: Some(50_000), ..Resources::default() },
@@ -128,24 +128,24 @@ pub(crate) mod tests {
         }
     }
 
-    fn told(spec: &PodSpec) -> PodSandboxConfig {
+    fn config_of(spec: &PodSpec) -> PodSandboxConfig {
         sandbox(spec, "/data", Path::new("corten/pods/podu1"), Path::new("/logs"), 2).expect("a sandbox")
     }
 
     #[test]
-    fn a_pod_of_its_own() {
-        let told = told(&spec());
-        let linux = told.linux.expect("Linux");
-        let labels = std::collections::BTreeMap::from_iter(told.labels);
+    fn sandbox_config_has_all_fields() {
+        let config = config_of(&spec());
+        let linux = config.linux.expect("Linux");
+        let labels = std::collections::BTreeMap::from_iter(config.labels);
         let shown = format!(
             "{:?}\n{} {} {labels:?}\n{} {:?} {:?}\n{:?}\n",
-            told.metadata.expect("metadata"),
-            told.hostname,
-            told.log_directory,
+            config.metadata.expect("metadata"),
+            config.hostname,
+            config.log_directory,
             linux.cgroup_parent,
             linux.sysctls,
-            linux.resources.map(|own| (own.cpu_period, own.cpu_quota, own.memory_limit_in_bytes)),
-            linux.security_context.and_then(|own| own.namespace_options),
+            linux.resources.map(|limits| (limits.cpu_period, limits.cpu_quota, limits.memory_limit_in_bytes)),
+            linux.security_context.and_then(|context| context.namespace_options),
         );
         expect![[r#"
             PodSandboxMetadata { name: "web", uid: "u1", namespace: "demo", attempt: 2 }
@@ -157,34 +157,34 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_pod_of_the_node() {
+    fn host_namespaces_use_node_mode() {
         let spec = PodSpec { host_network: true, host_pid: true, share_pid: true, privileged: true, ..spec() };
-        let told = told(&spec);
-        let security = told.linux.and_then(|linux| linux.security_context).expect("a security context");
+        let config = config_of(&spec);
+        let security = config.linux.and_then(|linux| linux.security_context).expect("a security context");
         let namespaces = security.namespace_options.expect("namespaces");
         let of_node = i32::from(NamespaceMode::Node);
         assert_eq!((namespaces.network, namespaces.pid, namespaces.ipc), (of_node, of_node, 0));
-        assert!(security.privileged && told.hostname.is_empty());
+        assert!(security.privileged && config.hostname.is_empty());
     }
 
     #[test]
     fn a_limit_of_huge_pages_may_be_0() {
         let huge_pages = vec![("1GB".to_owned(), 0), ("2MB".to_owned(), 4 << 20)];
-        let told = resources(Resources { huge_pages, ..Resources::default() }).hugepage_limits;
-        let shown: Vec<_> = told.iter().map(|own| (own.page_size.as_str(), own.limit)).collect();
+        let limits = resources(Resources { huge_pages, ..Resources::default() }).hugepage_limits;
+        let shown: Vec<_> = limits.iter().map(|entry| (entry.page_size.as_str(), entry.limit)).collect();
         assert_eq!(shown, [("1GB", 0), ("2MB", 4 << 20)]);
     }
 
     #[test]
-    fn the_treatment_of_memory_goes_by_the_kernels_names() {
+    fn memory_qos_uses_unified_cgroup_files() {
         assert!(resources(Resources::default()).unified.is_empty());
-        let told = |bytes| resources(Resources { memory_high: Some(bytes), ..Resources::default() }).unified;
-        assert_eq!([7, -1].map(|bytes| told(bytes)["memory.high"].clone()), ["7", "max"]);
+        let unified = |bytes| resources(Resources { memory_high: Some(bytes), ..Resources::default() }).unified;
+        assert_eq!([7, -1].map(|bytes| unified(bytes)["memory.high"].clone()), ["7", "max"]);
     }
 
     #[test]
-    fn users_of_its_own_are_refused_not_forgotten() {
-        let spec = PodSpec { own_users: true, ..spec() };
+    fn user_namespaces_are_rejected() {
+        let spec = PodSpec { user_namespace: true, ..spec() };
         let error =
             sandbox(&spec, "", Path::new("g"), Path::new("/"), 0).expect_err("it would run as the machine's root");
         assert!(error.message.contains("hostUsers"), "{error}");

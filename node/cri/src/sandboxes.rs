@@ -9,15 +9,15 @@ use corten_grpc::cri::{
 };
 use tokio::task::JoinSet;
 
-use crate::client::{Client, answer, found};
+use crate::client::{Client, call_optional, call_required};
 use crate::containers;
 use crate::labels::{OWNER, POD_UID, labels};
 
 /// Grace period in seconds during a purge. Shorter than for pod deletion, because node teardown waits for the slowest
 /// container.
-const MOST_GRACE: u32 = 10;
+const PURGE_GRACE_SECONDS: u32 = 10;
 /// A runtime that does not respond within this time counts as unavailable.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lists an owner's sandboxes, optionally only those of one pod.
 pub(crate) async fn sandboxes(
@@ -28,7 +28,8 @@ pub(crate) async fn sandboxes(
     let mut label_selector = labels([(OWNER, owner)]);
     label_selector.extend(pod_uid.map(|uid| (POD_UID.to_owned(), uid.to_owned())));
     let filter = Some(PodSandboxFilter { label_selector, ..PodSandboxFilter::default() });
-    let listed = answer("RuntimeError", client.runtime().list_pod_sandbox(ListPodSandboxRequest { filter })).await?;
+    let listed =
+        call_required("RuntimeError", client.runtime().list_pod_sandbox(ListPodSandboxRequest { filter })).await?;
     Ok(listed.items)
 }
 
@@ -36,12 +37,12 @@ pub(crate) async fn sandboxes(
 pub(crate) async fn remove(client: &Client, sandbox: &str) -> Result<(), PortError> {
     let pod_sandbox_id = sandbox.to_owned();
     let request = StopPodSandboxRequest { pod_sandbox_id: pod_sandbox_id.clone() };
-    found("RemovePodError", client.runtime().stop_pod_sandbox(request)).await?;
+    call_optional("RemovePodError", client.runtime().stop_pod_sandbox(request)).await?;
     let request = RemovePodSandboxRequest { pod_sandbox_id };
-    found("RemovePodError", client.runtime().remove_pod_sandbox(request)).await.map(drop)
+    call_optional("RemovePodError", client.runtime().remove_pod_sandbox(request)).await.map(drop)
 }
 
-fn silent() -> PortError {
+fn timeout_error() -> PortError {
     PortError { reason: "RuntimeError", message: "the container runtime is not responding".to_owned() }
 }
 
@@ -51,10 +52,10 @@ fn silent() -> PortError {
 /// If the runtime is unreachable. Its containers may still be running.
 pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError> {
     let client = Client::new(socket, socket);
-    let listed = tokio::time::timeout(PATIENCE, containers::list(&client, owner, None)).await;
-    let all = listed.map_err(|_| silent())??;
-    let running = all.iter().filter(|own| own.state() == ContainerState::ContainerRunning);
-    let mut pods: Vec<&str> = running.map(|own| own.pod_sandbox_id.as_str()).collect();
+    let listed = tokio::time::timeout(RESPONSE_TIMEOUT, containers::list(&client, owner, None)).await;
+    let all = listed.map_err(|_| timeout_error())??;
+    let running = all.iter().filter(|container| container.state() == ContainerState::ContainerRunning);
+    let mut pods: Vec<&str> = running.map(|container| container.pod_sandbox_id.as_str()).collect();
     pods.sort_unstable();
     pods.dedup();
     Ok(pods.len())
@@ -66,19 +67,20 @@ pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError
 /// If the runtime is unreachable or cannot remove a sandbox.
 pub async fn purge(socket: &Path, owner: &str) -> Result<(), PortError> {
     let client = Client::new(socket, socket);
-    let listed = tokio::time::timeout(PATIENCE, containers::list(&client, owner, None)).await;
+    let listed = tokio::time::timeout(RESPONSE_TIMEOUT, containers::list(&client, owner, None)).await;
     let mut stopping = JoinSet::new();
-    for own in listed.map_err(|_| silent())?? {
+    for container in listed.map_err(|_| timeout_error())?? {
         let client = client.clone();
         stopping.spawn(async move {
             // A container that cannot be stopped must not block the others; it is removed with its sandbox.
-            let most = Duration::from_secs(MOST_GRACE.into()) + PATIENCE;
-            let _ = tokio::time::timeout(most, containers::stop(&client, &own.id, MOST_GRACE.into())).await;
+            let limit = Duration::from_secs(PURGE_GRACE_SECONDS.into()) + RESPONSE_TIMEOUT;
+            let _ =
+                tokio::time::timeout(limit, containers::stop(&client, &container.id, PURGE_GRACE_SECONDS.into())).await;
         });
     }
     while stopping.join_next().await.is_some() {}
-    for own in sandboxes(&client, owner, None).await? {
-        remove(&client, &own.id).await?;
+    for sandbox in sandboxes(&client, owner, None).await? {
+        remove(&client, &sandbox.id).await?;
     }
     Ok(())
 }

@@ -19,15 +19,16 @@ use tokio::net::unix::pipe::Sender;
 use tokio::sync::{mpsc, oneshot};
 
 /// Timeout for connecting to the streaming server and upgrading.
-const PATIENCE: Duration = Duration::from_secs(30);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of an error response body, in bytes.
-const REFUSAL_LIMIT: usize = 4096;
+const MAX_ERROR_BODY: usize = 4096;
 
 /// Opens a session at a streaming URL returned by the runtime.
 pub(crate) async fn open(url: &str, stdin: bool, tty: bool) -> Result<Session, PortError> {
     let failed = |why: String| PortError { reason: "StartError", message: format!("{url}: {why}") };
-    let connected = tokio::time::timeout(PATIENCE, upgrade(url)).await;
-    let connection = connected.map_err(|_| failed("timed out waiting for the streaming server".to_owned()))?.map_err(failed)?;
+    let connected = tokio::time::timeout(UPGRADE_TIMEOUT, upgrade(url)).await;
+    let connection =
+        connected.map_err(|_| failed("timed out waiting for the streaming server".to_owned()))?.map_err(failed)?;
     corten_agent::remote_session(connection, stdin, tty).map_err(|error| failed(error.to_string()))
 }
 
@@ -50,18 +51,18 @@ async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, String>
         .header("X-Stream-Protocol-Version", "v4.channel.k8s.io")
         .body(Empty::<Bytes>::new())
         .map_err(|error| error.to_string())?;
-    let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let status = answer.status();
-        let said = Limited::new(answer.into_body(), REFUSAL_LIMIT).collect().await;
-        let said = said.map(|said| said.to_bytes()).unwrap_or_default();
-        return Err(format!("{status}: {}", String::from_utf8_lossy(&said).trim()));
+    let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_ERROR_BODY).collect().await;
+        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+        return Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()));
     }
-    hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| error.to_string())
+    hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| error.to_string())
 }
 
 /// Wraps a command that returns all its output at exit in a session. Dropping the session cancels the command.
-pub(crate) fn at_its_end<F>(command: F) -> io::Result<Session>
+pub(crate) fn buffered_session<F>(command: F) -> io::Result<Session>
 where
     F: Future<Output = Result<(Vec<u8>, Vec<u8>, i32), PortError>> + Send + 'static,
 {
@@ -107,8 +108,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_command_said_comes_before_its_exit_code() {
-        let session = at_its_end(async { Ok((vec![b'x'; 200_000], b"oh".to_vec(), 3)) }).expect("a session");
+    async fn output_is_written_before_the_exit_code() {
+        let session = buffered_session(async { Ok((vec![b'x'; 200_000], b"oh".to_vec(), 3)) }).expect("a session");
         let read = |fd: Option<OwnedFd>| {
             let mut text = Vec::new();
             std::fs::File::from(fd.expect("a stream")).read_to_end(&mut text).map(|_| text)
@@ -121,9 +122,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_is_given_up_with_its_session() {
+    async fn dropping_the_session_cancels_the_command() {
         let (alive, mut given_up) = oneshot::channel::<()>();
-        let session = at_its_end(async move {
+        let session = buffered_session(async move {
             let _alive = alive;
             std::future::pending().await
         });

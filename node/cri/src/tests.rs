@@ -22,22 +22,22 @@ use crate::runtime::Runtime;
 use crate::{Config, container, sandbox};
 
 /// Timeout for runtime events.
-const SOON: Duration = Duration::from_secs(10);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Machine stub that reports no usage.
-struct Quiet;
+struct StubMachine;
 
 #[async_trait]
-impl Machine for Quiet {
-    async fn make_group(&self, _: &PodSpec) -> Result<PathBuf, PortError> {
+impl Machine for StubMachine {
+    async fn create_cgroup(&self, _: &PodSpec) -> Result<PathBuf, PortError> {
         Ok("pods/u1".into())
     }
 
-    async fn update_group(&self, _: &str, _: Resources) -> Result<(), PortError> {
+    async fn update_cgroup(&self, _: &str, _: Resources) -> Result<(), PortError> {
         Ok(())
     }
 
-    async fn remove_group(&self, _: &str) -> Result<(), PortError> {
+    async fn remove_cgroup(&self, _: &str) -> Result<(), PortError> {
         Ok(())
     }
 
@@ -45,7 +45,7 @@ impl Machine for Quiet {
         Ok(PodUsage::default())
     }
 
-    async fn look(&self, _: &Path, _: &Path) -> Result<MachineUsage, PortError> {
+    async fn machine_usage(&self, _: &Path, _: &Path) -> Result<MachineUsage, PortError> {
         Ok(MachineUsage::default())
     }
 
@@ -56,8 +56,8 @@ impl Machine for Quiet {
 
 /// Starts a fake runtime with one pod and returns the port over it. Dropping the `TempDir` removes the socket.
 async fn pod() -> (tempfile::TempDir, Fake, Runtime) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (fake, socket) = Fake::serve(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let (fake, socket) = Fake::serve(dir.path());
     let config = Config {
         runtime: socket.clone(),
         images: socket.clone(),
@@ -69,109 +69,113 @@ async fn pod() -> (tempfile::TempDir, Fake, Runtime) {
         clock: Clock::system(),
     };
     let client = Client::new(&socket, &socket);
-    let runtime = Runtime::new(client, Features::default(), Arc::new(Quiet), &config, PathBuf::new());
-    let made = runtime.create_pod(sandbox::tests::spec()).await.expect("a pod");
-    assert_eq!(made.netns.as_deref(), Some(Path::new("/run/netns/a")), "taken from the runtime spec, as there is no process");
-    (folder, fake, runtime)
+    let runtime = Runtime::new(client, Features::default(), Arc::new(StubMachine), &config, PathBuf::new());
+    let created = runtime.create_pod(sandbox::tests::spec()).await.expect("a pod");
+    assert_eq!(
+        created.netns.as_deref(),
+        Some(Path::new("/run/netns/a")),
+        "taken from the runtime spec, as there is no process"
+    );
+    (dir, fake, runtime)
 }
 
 /// Adds a container to the fake runtime, bypassing the port.
 fn add(fake: &Fake, id: &str, attempt: u32, state: Phase) {
     let ContainerSpec { name, .. } = container::tests::spec();
     let metadata = Some(ContainerMetadata { name, attempt });
-    let own = ContainerStatus { id: id.to_owned(), metadata, state: state.into(), ..ContainerStatus::default() };
-    fake.world().containers.push(own);
+    let status = ContainerStatus { id: id.to_owned(), metadata, state: state.into(), ..ContainerStatus::default() };
+    fake.state().containers.push(status);
 }
 
 async fn next(events: &mut mpsc::UnboundedReceiver<RuntimeEvent>) -> RuntimeEvent {
-    tokio::time::timeout(SOON, events.recv()).await.expect("in time").expect("an event")
+    tokio::time::timeout(EVENT_TIMEOUT, events.recv()).await.expect("in time").expect("an event")
 }
 
 #[tokio::test]
-async fn what_was_never_started_does_not_run() {
-    let (_folder, fake, runtime) = pod().await;
+async fn unstarted_containers_are_not_listed() {
+    let (_dir, fake, runtime) = pod().await;
     add(&fake, "made", 3, Phase::ContainerCreated);
     add(&fake, "runs", 4, Phase::ContainerRunning);
     let pods = runtime.list().await.expect("listed");
-    let ids: Vec<&str> = pods[0].containers.iter().map(|own| own.id.as_str()).collect();
+    let ids: Vec<&str> = pods[0].containers.iter().map(|container| container.id.as_str()).collect();
     assert_eq!(ids, ["runs"]);
 }
 
 #[tokio::test]
-async fn what_the_runtime_has_lost_sight_of_is_killed() {
-    let (_folder, fake, runtime) = pod().await;
+async fn containers_in_unknown_state_are_killed() {
+    let (_dir, fake, runtime) = pod().await;
     add(&fake, "lost", 3, Phase::ContainerUnknown);
     let pods = runtime.list().await.expect("listed");
     assert!(pods[0].containers[0].exit.is_some());
-    assert_eq!(fake.world().asked, ["stop within 0 s lost"]);
+    assert_eq!(fake.state().calls, ["stop within 0 s lost"]);
 }
 
 #[tokio::test]
-async fn ends_by_the_hand_of_others_are_told() {
-    let (_folder, fake, runtime) = pod().await;
+async fn external_removals_are_reported() {
+    let (_dir, fake, runtime) = pod().await;
     let mut events = runtime.events();
-    let own = runtime.start_container(container::tests::spec()).await.expect("started");
-    runtime.remove_container("u1", &own.id).await.expect("removed");
+    let first = runtime.start_container(container::tests::spec()).await.expect("started");
+    runtime.remove_container("u1", &first.id).await.expect("removed");
     let other = runtime.start_container(container::tests::spec()).await.expect("started");
-    fake.world().containers.clear();
+    fake.state().containers.clear();
     match next(&mut events).await {
         RuntimeEvent::Exited { id, exit, .. } => assert_eq!((id, exit.code), (other.id, 137)),
         RuntimeEvent::PodLost { .. } => panic!("the pod is there"),
     }
-    fake.world().sandbox = None;
+    fake.state().sandbox = None;
     assert_eq!(next(&mut events).await, RuntimeEvent::PodLost { pod_uid: "u1".to_owned() });
 }
 
 #[tokio::test]
-async fn only_what_has_ended_could_not_be_executed() {
-    let (_folder, fake, runtime) = pod().await;
+async fn start_error_is_reported_only_for_exited_containers() {
+    let (_dir, fake, runtime) = pod().await;
     for (state, reason) in [(Phase::ContainerExited, "StartError"), (Phase::ContainerCreated, "RunContainerError")] {
-        fake.world().fails_as = Some(state);
+        fake.state().fails_as = Some(state);
         let error = runtime.start_container(container::tests::spec()).await.expect_err("it fails");
         assert_eq!((error.reason, error.message.as_str()), (reason, "it does not start"));
-        assert!(fake.world().containers.is_empty(), "its name is free again");
+        assert!(fake.state().containers.is_empty(), "its name is free again");
     }
 }
 
 #[tokio::test]
-async fn what_a_lost_answer_left_behind_makes_room() {
-    let (_folder, fake, runtime) = pod().await;
+async fn conflicting_containers_are_removed_before_start() {
+    let (_dir, fake, runtime) = pod().await;
     add(&fake, "before", 1, Phase::ContainerExited);
     add(&fake, "beside", 2, Phase::ContainerRunning);
     add(&fake, "same", 3, Phase::ContainerExited);
     runtime.start_container(container::tests::spec()).await.expect("the conflicts were removed");
-    assert_eq!(fake.world().asked, ["remove beside", "remove same", "start c1"]);
+    assert_eq!(fake.state().calls, ["remove beside", "remove same", "start c1"]);
 }
 
 #[tokio::test]
-async fn a_debugger_may_be_privileged_where_the_pod_is_not() {
-    let (_folder, _fake, runtime) = pod().await;
+async fn privileged_container_can_join_an_unprivileged_pod() {
+    let (_dir, _fake, runtime) = pod().await;
     let spec = ContainerSpec { privileged: true, ..container::tests::spec() };
     runtime.start_container(spec).await.expect("accepted");
 }
 
 #[tokio::test]
-async fn full_logs_are_put_aside() {
-    let (folder, fake, runtime) = pod().await;
+async fn full_logs_are_rotated() {
+    let (dir, fake, runtime) = pod().await;
     add(&fake, "runs", 3, Phase::ContainerRunning);
-    let log = folder.path().join("3.log");
+    let log = dir.path().join("3.log");
     runtime.logs.add("runs", &log.to_string_lossy());
     fs::write(&log, "short").expect("written");
-    runtime.logs.look().await;
-    assert!(log.exists() && fake.world().asked.is_empty());
+    runtime.logs.rotate_full_logs().await;
+    assert!(log.exists() && fake.state().calls.is_empty());
     fs::write(&log, "long enough").expect("written");
-    runtime.logs.look().await;
-    assert!(!log.exists() && folder.path().join("3.log.1").exists());
-    assert_eq!(fake.world().asked, ["reopen runs"]);
-    fake.world().containers.clear();
+    runtime.logs.rotate_full_logs().await;
+    assert!(!log.exists() && dir.path().join("3.log.1").exists());
+    assert_eq!(fake.state().calls, ["reopen runs"]);
+    fake.state().containers.clear();
     fs::write(&log, "long enough").expect("written");
-    runtime.logs.look().await;
+    runtime.logs.rotate_full_logs().await;
     assert!(log.exists(), "the file is restored if reopening fails");
 }
 
 #[tokio::test]
-async fn a_runtime_may_be_restarted_and_not_be_gone() {
-    let (_folder, _fake, runtime) = pod().await;
+async fn runtime_is_down_only_after_the_grace_period() {
+    let (_dir, _fake, runtime) = pod().await;
     runtime.check().await.expect("within the grace period");
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(31)).await;

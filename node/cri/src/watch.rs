@@ -13,14 +13,14 @@ use corten_base::Clock;
 use corten_grpc::cri::{PodSandboxState, PodSandboxStatusRequest};
 use tokio::sync::mpsc;
 
-use crate::client::{Client, found};
-use crate::container::ended;
+use crate::client::{Client, call_optional};
+use crate::container::exit_of;
 use crate::containers;
 use crate::process::Process;
 
 /// Initial and maximum poll interval. The runtime notices an exit at about the same time as the agent.
-const SOON: Duration = Duration::from_millis(2);
-const LATER: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Exit code reported when the real one is unknown: most likely SIGKILL.
 const KILLED: i32 = 137;
 
@@ -31,7 +31,7 @@ pub(crate) struct Watcher {
     clock: Clock,
     events: mpsc::UnboundedSender<RuntimeEvent>,
     /// IDs being watched.
-    followed: Arc<Mutex<HashSet<String>>>,
+    watched: Arc<Mutex<HashSet<String>>>,
 }
 
 /// Type of a watched object.
@@ -44,44 +44,44 @@ pub(crate) enum Kind {
 
 impl Watcher {
     pub(crate) fn new(client: Client, clock: Clock, events: mpsc::UnboundedSender<RuntimeEvent>) -> Self {
-        Self { client, clock, events, followed: Arc::default() }
+        Self { client, clock, events, watched: Arc::default() }
     }
 
-    fn followed(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn watched(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether an ID is still being watched.
-    pub(crate) fn follows(&self, id: &str) -> bool {
-        self.followed().contains(id)
+    pub(crate) fn is_watching(&self, id: &str) -> bool {
+        self.watched().contains(id)
     }
 
     /// Stops watching an ID without sending an event. Call before removing the object.
-    pub(crate) fn forget(&self, id: &str) {
-        self.followed().remove(id);
+    pub(crate) fn unwatch(&self, id: &str) {
+        self.watched().remove(id);
     }
 
     /// Sends one event when the object exits, or immediately if it already has. `pid` is its main process.
-    pub(crate) fn follow(&self, kind: Kind, pod_uid: &str, id: &str, pid: Option<i32>) {
-        if !self.followed().insert(id.to_owned()) {
+    pub(crate) fn watch(&self, kind: Kind, pod_uid: &str, id: &str, pid: Option<i32>) {
+        if !self.watched().insert(id.to_owned()) {
             return;
         }
-        let (own, pod_uid, id) = (self.clone(), pod_uid.to_owned(), id.to_owned());
+        let (watcher, pod_uid, id) = (self.clone(), pod_uid.to_owned(), id.to_owned());
         tokio::spawn(async move {
             let mut process = pid.and_then(|pid| Process::find(pid, &id));
-            let mut pause = SOON;
-            while own.follows(&id) {
-                if let Some(event) = own.end(kind, &pod_uid, &id).await {
-                    if own.followed().remove(&id) {
-                        let _ = own.events.send(event);
+            let mut pause = MIN_POLL_INTERVAL;
+            while watcher.is_watching(&id) {
+                if let Some(event) = watcher.exit_event(kind, &pod_uid, &id).await {
+                    if watcher.watched().remove(&id) {
+                        let _ = watcher.events.send(event);
                     }
                     return;
                 }
                 if let Some(process) = process.take() {
-                    let _ = process.ended().await;
+                    let _ = process.wait().await;
                 } else {
                     tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(LATER);
+                    pause = (pause * 2).min(MAX_POLL_INTERVAL);
                 }
             }
         });
@@ -89,21 +89,22 @@ impl Watcher {
 
     /// Returns the exit event if the object has exited. Returns `None` while the runtime is down, because the container
     /// may still be running.
-    async fn end(&self, kind: Kind, pod_uid: &str, id: &str) -> Option<RuntimeEvent> {
+    async fn exit_event(&self, kind: Kind, pod_uid: &str, id: &str) -> Option<RuntimeEvent> {
         let pod_uid = pod_uid.to_owned();
         match kind {
             Kind::Container => {
                 let exit = match containers::status(&self.client, id, false).await.ok()? {
-                    Some(told) => ended(&told.status?)?,
+                    Some(response) => exit_of(&response.status?)?,
                     None => Exit { code: KILLED, signal: 0, oom_killed: false, at: self.clock.now() },
                 };
                 Some(RuntimeEvent::Exited { pod_uid, id: id.to_owned(), exit })
             }
             Kind::Sandbox => {
                 let request = PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
-                let told = found("RuntimeError", self.client.runtime().pod_sandbox_status(request)).await.ok()?;
-                let ready = match told {
-                    Some(told) => told.status?.state() == PodSandboxState::SandboxReady,
+                let response =
+                    call_optional("RuntimeError", self.client.runtime().pod_sandbox_status(request)).await.ok()?;
+                let ready = match response {
+                    Some(response) => response.status?.state() == PodSandboxState::SandboxReady,
                     None => false,
                 };
                 (!ready).then_some(RuntimeEvent::PodLost { pod_uid })

@@ -12,16 +12,16 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::machine::{Machine, Options};
 
 /// Number of nodes that register concurrently.
-const AT_ONCE: usize = 32;
+const START_CONCURRENCY: usize = 32;
 /// Number of nodes per client. Each keeps a few watches open, and HTTP/2 allows a few hundred streams per connection.
-const A_CLIENT: u32 = 16;
+const NODES_PER_CLIENT: u32 = 16;
 /// Address of the first node, in the IPv4 range reserved for network benchmarks (RFC 2544).
-const ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// Label of hollow nodes.
 pub const LABEL: &str = "corten.dev/hollow";
 
 /// Configuration of a fleet.
-pub struct Plan {
+pub struct FleetConfig {
     /// Number of nodes.
     pub nodes: u32,
     /// Node name prefix, followed by the node's number, starting at 1.
@@ -33,7 +33,7 @@ pub struct Plan {
     /// Maximum number of pods per node.
     pub pods: u32,
     /// Parent of the per-node directories.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// A set of hollow nodes. Dropping it stops their agents.
@@ -45,30 +45,34 @@ pub struct Fleet {
 impl Fleet {
     /// Starts the nodes and waits until all are Ready. `connect` is called several times; each client has its own
     /// connection.
-    pub async fn start(plan: Plan, mut connect: impl FnMut() -> anyhow::Result<Client>) -> anyhow::Result<Self> {
+    pub async fn start(
+        config: FleetConfig,
+        mut connect: impl FnMut() -> anyhow::Result<Client>,
+    ) -> anyhow::Result<Self> {
         let cancel = CancellationToken::new();
         let mut client = connect()?;
         // All nodes share one Service informer.
-        let services = Informers::new(client.clone(), cancel.clone()).of::<Service>();
+        let services = Informers::new(client.clone(), cancel.clone()).get::<Service>();
         let (clock, random) = (Clock::system(), Random::system());
         let mut machines = Vec::new();
-        for number in 1..=plan.nodes {
-            if number % A_CLIENT == 0 {
+        for number in 1..=config.nodes {
+            if number % NODES_PER_CLIENT == 0 {
                 client = connect()?;
             }
-            let name = format!("{}{number}", plan.prefix);
-            let folder = plan.folder.join(&name);
+            let name = format!("{}{number}", config.prefix);
+            let dir = config.dir.join(&name);
             machines.push(Machine::new(Options {
-                address: Ipv4Addr::from(u32::from(ADDRESSES) + number - 1),
-                cpus: plan.cpus,
-                memory: plan.memory,
-                pods: plan.pods,
+                address: Ipv4Addr::from(u32::from(FIRST_ADDRESS) + number - 1),
+                cpus: config.cpus,
+                memory: config.memory,
+                pods: config.pods,
                 labels: [(LABEL.to_owned(), "true".to_owned())].into(),
                 services: Some(services.clone()),
-                ..Options::new(&name, client.clone(), clock.clone(), random.clone(), folder)
+                ..Options::new(&name, client.clone(), clock.clone(), random.clone(), dir)
             }));
         }
-        let mut starting = futures::stream::iter(machines.iter().map(Machine::start_agent)).buffer_unordered(AT_ONCE);
+        let mut starting =
+            futures::stream::iter(machines.iter().map(Machine::start_agent)).buffer_unordered(START_CONCURRENCY);
         while starting.next().await.is_some() {}
         drop(starting);
         Ok(Self { _machines: machines, _services: cancel.drop_guard() })

@@ -48,7 +48,7 @@ impl FakeImages {
     }
 
     /// Removes the image from the machine and allows only `user` to pull it.
-    pub fn reserve(&self, reference: &str, user: &str) {
+    pub fn make_private(&self, reference: &str, user: &str) {
         self.evict(reference);
         lock(&self.state).private.insert(reference.to_owned(), user.to_owned());
     }
@@ -104,7 +104,7 @@ impl Images for FakeImages {
         };
         tokio::time::sleep(delay).await;
         let mut state = lock(&self.state);
-        let is_refused = |user: &String| credential.is_none_or(|(own, _)| own != user);
+        let is_refused = |user: &String| credential.is_none_or(|(username, _)| username != user);
         if state.unknown.contains(reference) || state.private.get(reference).is_some_and(is_refused) {
             let message = format!("failed to resolve reference \"{reference}\": not found");
             return Err(PortError { reason: "ErrImagePull", message });

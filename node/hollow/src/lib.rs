@@ -12,7 +12,7 @@ mod runtime;
 
 pub use corten_agent::Manifests;
 pub use corten_agent::ports::PodState;
-pub use fleet::{Fleet, LABEL, Plan};
+pub use fleet::{Fleet, FleetConfig, LABEL};
 pub use images::FakeImages;
 pub use machine::{Machine, Options};
 pub use network::FakeNetwork;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use corten_agent::settings::{CpuPolicy, NodeSettings};
-use corten_agent::{Agent, Config, Grace, Manifests, Processor, Versions};
+use corten_agent::{Agent, Config, Manifests, Processor, ShutdownGracePeriod, Versions};
 use corten_api::api::core::v1::Service;
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informer, Informers};
@@ -19,7 +19,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{FakeImages, FakeNetwork, FakeRuntime, lock};
 
 /// Default maximum number of pods per node, as upstream.
-const MOST_PODS: u32 = 110;
+const MAX_PODS: u32 = 110;
 
 /// Graceful node shutdown periods: minimum pod priority and seconds.
 const SHUTDOWN: [(i32, u64); 2] = [(0, 20), (2_000_000_000, 10)];
@@ -36,7 +36,7 @@ pub struct Options {
     /// Random number source.
     pub random: Random,
     /// Directory for the machine's files.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// InternalIP of the node.
     pub address: Ipv4Addr,
     /// Number of CPUs.
@@ -56,17 +56,17 @@ pub struct Options {
 impl Options {
     /// Returns options for a machine with 4 CPUs and 8 GiB of memory.
     #[must_use]
-    pub fn new(name: &str, client: Client, clock: Clock, random: Random, folder: PathBuf) -> Self {
+    pub fn new(name: &str, client: Client, clock: Clock, random: Random, dir: PathBuf) -> Self {
         Self {
             name: name.to_owned(),
             client,
             clock,
             random,
-            folder,
+            dir,
             address: Ipv4Addr::new(172, 30, 0, 1),
             cpus: 4,
             memory: 8 << 30,
-            pods: MOST_PODS,
+            pods: MAX_PODS,
             labels: BTreeMap::new(),
             services: None,
             manifests: None,
@@ -83,7 +83,7 @@ pub struct Machine {
     pub images: Arc<FakeImages>,
     /// Pod network.
     pub network: Arc<FakeNetwork>,
-    gives_processors: AtomicBool,
+    static_cpu_policy: AtomicBool,
     agent: Mutex<Option<(DropGuard, JoinHandle<()>)>>,
 }
 
@@ -95,7 +95,7 @@ impl Machine {
             runtime: FakeRuntime::new(options.clock.clone()),
             images: Arc::new(FakeImages::new(options.clock.clone())),
             network: Arc::default(),
-            gives_processors: AtomicBool::new(false),
+            static_cpu_policy: AtomicBool::new(false),
             options,
             agent: Mutex::default(),
         }
@@ -108,13 +108,13 @@ impl Machine {
     }
 
     /// Enables or disables the static CPU policy, with CPU 0 reserved. Takes effect at the next agent start.
-    pub fn give_processors(&self, gives: bool) {
-        self.gives_processors.store(gives, Ordering::Relaxed);
+    pub fn set_static_cpu_policy(&self, enabled: bool) {
+        self.static_cpu_policy.store(enabled, Ordering::Relaxed);
     }
 
     fn settings(&self) -> NodeSettings {
         let mut settings = NodeSettings { max_pods: self.options.pods, ..NodeSettings::default() };
-        if self.gives_processors.load(Ordering::Relaxed) {
+        if self.static_cpu_policy.load(Ordering::Relaxed) {
             settings.cpu_policy = CpuPolicy::Static;
             settings.reserved_cpus = "0".parse().unwrap_or_default();
         }
@@ -122,60 +122,62 @@ impl Machine {
     }
 
     fn config(&self, cancel: &CancellationToken) -> Config {
-        let own = self.options.clone();
-        let processors = 0..u32::try_from(own.cpus).unwrap_or(0);
-        let services = own.services.unwrap_or_else(|| Informers::new(own.client.clone(), cancel.clone()).of());
+        let options = self.options.clone();
+        let processors = 0..u32::try_from(options.cpus).unwrap_or(0);
+        let services = options.services.unwrap_or_else(|| Informers::new(options.client.clone(), cancel.clone()).get());
         Config {
-            node_name: own.name.clone(),
-            data_dir: own.folder.join("data"),
+            node_name: options.name.clone(),
+            data_dir: options.dir.join("data"),
             pod_logs_dir: None,
-            run_dir: own.folder.join("run"),
-            client: own.client,
+            run_dir: options.dir.join("run"),
+            client: options.client,
             services,
             machine: corten_agent::Machine {
-                cpus: own.cpus,
+                cpus: options.cpus,
                 processors: processors.map(|id| Processor { id, core: id, socket: 0 }).collect(),
-                memory: own.memory,
+                memory: options.memory,
                 storage: 100 << 30,
-                machine_id: own.name.clone(),
-                system_uuid: own.name.clone(),
-                boot_id: own.name,
+                machine_id: options.name.clone(),
+                system_uuid: options.name.clone(),
+                boot_id: options.name,
                 kernel: "hollow".to_owned(),
                 os_image: "hollow".to_owned(),
                 ..corten_agent::Machine::default()
             },
-            clock: own.clock,
-            random: own.random,
+            clock: options.clock,
+            random: options.random,
             runtime: Arc::new(self.runtime.clone()),
             images: Arc::clone(&self.images) as _,
             network: Arc::clone(&self.network) as _,
-            node_ip: IpAddr::V4(own.address),
+            node_ip: IpAddr::V4(options.address),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
-            resolv_conf: own.folder.join("resolv.conf"),
+            resolv_conf: options.dir.join("resolv.conf"),
             versions: Versions::default(),
             node: self.settings(),
             port: 10250,
             unsafe_sysctls: Vec::new(),
-            labels: own.labels,
-            manifests: own.manifests,
+            labels: options.labels,
+            manifests: options.manifests,
             plugins: false,
-            shutdown: SHUTDOWN.map(|(priority, seconds)| Grace { priority, time: Duration::from_secs(seconds) }).into(),
+            shutdown: SHUTDOWN
+                .map(|(priority, seconds)| ShutdownGracePeriod { priority, time: Duration::from_secs(seconds) })
+                .into(),
         }
     }
 
     /// Starts an agent, as after an upgrade or a crash, and waits until the node is Ready.
     pub async fn start_agent(&self) {
-        let agent = self.start_agent_alone();
+        let agent = self.spawn_agent();
         agent.ready().await;
     }
 
     /// Starts an agent without waiting for the API server.
-    pub fn start_agent_alone(&self) -> Arc<Agent> {
+    pub fn spawn_agent(&self) -> Arc<Agent> {
         let cancel = CancellationToken::new();
         let agent = Agent::new(self.config(&cancel));
-        let (running, own) = (Arc::clone(&agent), cancel.clone());
-        let task = tokio::spawn(async move { Box::pin(running.run(own)).await });
+        let (running, token) = (Arc::clone(&agent), cancel.clone());
+        let task = tokio::spawn(async move { Box::pin(running.run(token)).await });
         *lock(&self.agent) = Some((cancel.drop_guard(), task));
         agent
     }
@@ -209,14 +211,15 @@ impl Machine {
     }
 
     /// Writes the termination message of a container attempt.
-    pub fn say_last_words(&self, uid: &str, container: &str, attempt: u32, words: &str) -> Result<()> {
-        let dir = self.options.folder.join("data").join("pods").join(uid).join("containers").join(container);
-        std::fs::write(dir.join(format!("{attempt}.termination-log")), words).context("cannot write the termination message")
+    pub fn write_termination_message(&self, uid: &str, container: &str, attempt: u32, message: &str) -> Result<()> {
+        let dir = self.options.dir.join("data").join("pods").join(uid).join("containers").join(container);
+        std::fs::write(dir.join(format!("{attempt}.termination-log")), message)
+            .context("cannot write the termination message")
     }
 
     /// Returns whether the pod's directory still exists on this machine.
     #[must_use]
-    pub fn has_files_of(&self, uid: &str) -> bool {
-        self.options.folder.join("data").join("pods").join(uid).exists()
+    pub fn has_pod_dir(&self, uid: &str) -> bool {
+        self.options.dir.join("data").join("pods").join(uid).exists()
     }
 }

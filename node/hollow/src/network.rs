@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::lock;
 
 /// How long to wait for a pod CIDR, as in the real network.
-const RANGE_PATIENCE: Duration = Duration::from_secs(30);
+const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// In-memory pod network.
 #[derive(Default)]
@@ -26,13 +26,13 @@ pub struct FakeNetwork {
 struct State {
     links: BTreeMap<String, Ipv4Addr>,
     host_ports: BTreeMap<String, Vec<HostPort>>,
-    refusal: Option<String>,
+    attach_error: Option<String>,
 }
 
 impl FakeNetwork {
     /// Makes subsequent attaches fail with the given message; `None` clears the fault.
-    pub fn refuse(&self, why: Option<&str>) {
-        lock(&self.state).refusal = why.map(str::to_owned);
+    pub fn set_attach_error(&self, why: Option<&str>) {
+        lock(&self.state).attach_error = why.map(str::to_owned);
     }
 
     /// Returns the UIDs of the attached pods.
@@ -63,21 +63,21 @@ fn failed(message: &str) -> PortError {
 #[async_trait]
 impl Network for FakeNetwork {
     async fn attach(&self, pod_uid: &str, _netns: &Path) -> Result<Vec<IpAddr>, PortError> {
-        if let Some(why) = lock(&self.state).refusal.clone() {
+        if let Some(why) = lock(&self.state).attach_error.clone() {
             return Err(failed(&why));
         }
         if let Some(address) = lock(&self.state).links.get(pod_uid) {
             return Ok(vec![IpAddr::V4(*address)]);
         }
         let mut range = self.range.subscribe();
-        let base = match tokio::time::timeout(RANGE_PATIENCE, range.wait_for(Option::is_some)).await {
+        let base = match tokio::time::timeout(POD_CIDR_TIMEOUT, range.wait_for(Option::is_some)).await {
             Ok(Ok(range)) => *range,
             _ => None,
         };
         let base = u32::from(base.ok_or_else(|| failed("the node has no pod range yet"))?);
         let mut state = lock(&self.state);
         let free = (2..255).map(|number| Ipv4Addr::from(base + number));
-        let address = free.into_iter().find(|address| !state.links.values().any(|own| own == address));
+        let address = free.into_iter().find(|address| !state.links.values().any(|assigned| assigned == address));
         let address = address.ok_or_else(|| failed("the node's pod range is used up"))?;
         state.links.insert(pod_uid.to_owned(), address);
         Ok(vec![IpAddr::V4(address)])

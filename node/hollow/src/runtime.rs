@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::lock;
 
 /// Maximum number of journal entries.
-const REMEMBERED: usize = 1000;
+const JOURNAL_CAPACITY: usize = 1000;
 const SIGKILL: i32 = 9;
 
 /// In-memory container runtime. Clones share its state.
@@ -40,19 +40,19 @@ struct State {
     pods: BTreeMap<String, Pod>,
     events: Option<mpsc::UnboundedSender<RuntimeEvent>>,
     /// Exit codes of exec commands; 0 by default.
-    answers: BTreeMap<String, i32>,
+    exec_exit_codes: BTreeMap<String, i32>,
     /// Injected start errors by container name.
-    refusals: BTreeMap<String, String>,
+    start_errors: BTreeMap<String, String>,
     /// Containers whose next start fails with a missing image.
     imageless: BTreeSet<String>,
     /// Containers whose next start panics.
-    bombs: BTreeSet<String>,
+    panic_on_start: BTreeSet<String>,
     /// Executed commands, as `web/c` followed by the arguments.
     commands: Vec<String>,
     /// Injected error for resource updates.
-    rigid: Option<String>,
+    resize_error: Option<String>,
     /// Injected error for pod removal.
-    clinging: Option<String>,
+    remove_error: Option<String>,
     journal: VecDeque<(Timestamp, String)>,
     last_pid: i32,
     machine: MachineUsage,
@@ -61,18 +61,18 @@ struct State {
 }
 
 /// Returns the usage of a mostly idle machine.
-fn roomy() -> MachineUsage {
+fn idle_machine() -> MachineUsage {
     let disk = FileSystem { size: 100 << 30, available: 50 << 30, inodes: 1_000_000, free_inodes: 500_000 };
     MachineUsage { processors: 4, memory: 8 << 30, processes: 30_000, disk, ..MachineUsage::default() }
 }
 
 struct Pod {
     spec: PodSpec,
-    containers: Vec<Running>,
+    containers: Vec<FakeContainer>,
     broken: bool,
 }
 
-struct Running {
+struct FakeContainer {
     state: ContainerState,
     command: Vec<String>,
     limits: Resources,
@@ -82,7 +82,7 @@ impl FakeRuntime {
     /// Creates a runtime without pods.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
-        let state = State { machine: roomy(), ..State::default() };
+        let state = State { machine: idle_machine(), ..State::default() };
         Self { clock, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -96,45 +96,45 @@ impl FakeRuntime {
     /// Returns the times of all journal entries equal to `line`.
     #[must_use]
     pub fn times(&self, line: &str) -> Vec<Timestamp> {
-        self.journal().into_iter().filter(|(_, own)| own == line).map(|(at, _)| at).collect()
+        self.journal().into_iter().filter(|(_, entry)| entry == line).map(|(at, _)| at).collect()
     }
 
     /// Returns all pods, running or not.
     #[must_use]
     pub fn pods(&self) -> Vec<PodState> {
-        lock(&self.state).pods.values().map(shown).collect()
+        lock(&self.state).pods.values().map(pod_state).collect()
     }
 
     /// Returns the latest attempt of a container.
     pub fn container(&self, pod: &str, name: &str) -> Result<ContainerState> {
         let state = lock(&self.state);
-        let pod = state.pods.values().find(|own| own.spec.name == pod).context("there is no such pod")?;
-        let newest = pod.containers.iter().rfind(|own| own.state.name == name);
+        let pod = state.pods.values().find(|candidate| candidate.spec.name == pod).context("there is no such pod")?;
+        let newest = pod.containers.iter().rfind(|container| container.state.name == name);
         Ok(newest.context("there is no such container")?.state.clone())
     }
 
     /// Returns the resource limits of a pod, or of the latest attempt of one of its containers.
     pub fn limits(&self, pod: &str, container: Option<&str>) -> Result<Resources> {
         let state = lock(&self.state);
-        let pod = state.pods.values().find(|own| own.spec.name == pod).context("there is no such pod")?;
+        let pod = state.pods.values().find(|candidate| candidate.spec.name == pod).context("there is no such pod")?;
         let Some(name) = container else { return Ok(pod.spec.resources.clone()) };
-        let newest = pod.containers.iter().rfind(|own| own.state.name == name);
+        let newest = pod.containers.iter().rfind(|candidate| candidate.state.name == name);
         Ok(newest.context("there is no such container")?.limits.clone())
     }
 
     /// Makes a running container exit on its own with the given code.
-    pub fn end(&self, pod: &str, name: &str, code: i32) -> Result<()> {
+    pub fn exit_container(&self, pod: &str, name: &str, code: i32) -> Result<()> {
         let container = self.container(pod, name)?;
         if container.exit.is_some() {
             bail!("{pod}/{name} has already exited");
         }
-        self.ended(&container.id, code, 0);
+        self.mark_exited(&container.id, code, 0);
         Ok(())
     }
 
     /// Sets the exit code of an exec command, given as its arguments joined by spaces, in all containers.
-    pub fn answer(&self, command: &str, code: i32) {
-        lock(&self.state).answers.insert(command.to_owned(), code);
+    pub fn set_exec_exit_code(&self, command: &str, code: i32) {
+        lock(&self.state).exec_exit_codes.insert(command.to_owned(), code);
     }
 
     /// Returns the commands executed in containers so far, such as `web/c ready`.
@@ -144,16 +144,16 @@ impl FakeRuntime {
     }
 
     /// Makes resource updates fail with the given message; `None` clears the fault.
-    pub fn stiffen(&self, why: Option<&str>) {
-        lock(&self.state).rigid = why.map(str::to_owned);
+    pub fn set_resize_error(&self, why: Option<&str>) {
+        lock(&self.state).resize_error = why.map(str::to_owned);
     }
 
     /// Makes containers with this name fail to start with the given message; `None` clears the fault.
-    pub fn refuse(&self, container: &str, why: Option<&str>) {
+    pub fn set_start_error(&self, container: &str, why: Option<&str>) {
         let mut state = lock(&self.state);
         match why {
-            Some(why) => drop(state.refusals.insert(container.to_owned(), why.to_owned())),
-            None => drop(state.refusals.remove(container)),
+            Some(why) => drop(state.start_errors.insert(container.to_owned(), why.to_owned())),
+            None => drop(state.start_errors.remove(container)),
         }
     }
 
@@ -163,24 +163,25 @@ impl FakeRuntime {
     }
 
     /// Makes the next start of a container with this name panic.
-    pub fn plant_bomb(&self, container: &str) {
-        lock(&self.state).bombs.insert(container.to_owned());
+    pub fn panic_on_next_start(&self, container: &str) {
+        lock(&self.state).panic_on_start.insert(container.to_owned());
     }
 
     /// Makes pod removal fail with the given message; `None` clears the fault.
-    pub fn cling(&self, why: Option<&str>) {
-        lock(&self.state).clinging = why.map(str::to_owned);
+    pub fn set_remove_error(&self, why: Option<&str>) {
+        lock(&self.state).remove_error = why.map(str::to_owned);
     }
 
     /// Simulates a crash of a pod's shim, which takes all its containers with it.
-    pub fn lose(&self, pod: &str) -> Result<()> {
+    pub fn crash_shim(&self, pod: &str) -> Result<()> {
         let mut state = lock(&self.state);
-        let (uid, pod) = state.pods.iter_mut().find(|(_, own)| own.spec.name == pod).context("there is no such pod")?;
+        let (uid, pod) =
+            state.pods.iter_mut().find(|(_, candidate)| candidate.spec.name == pod).context("there is no such pod")?;
         let pod_uid = uid.clone();
         pod.broken = true;
         // The exit status of the running containers is lost.
-        pod.containers.retain(|own| own.state.exit.is_some());
-        state.tell(RuntimeEvent::PodLost { pod_uid });
+        pod.containers.retain(|container| container.state.exit.is_some());
+        state.emit(RuntimeEvent::PodLost { pod_uid });
         Ok(())
     }
 
@@ -201,33 +202,36 @@ impl FakeRuntime {
         state.events = None;
     }
 
-    fn ended(&self, id: &str, code: i32, signal: i32) {
+    fn mark_exited(&self, id: &str, code: i32, signal: i32) {
         let mut state = lock(&self.state);
         let found = state.pods.iter_mut().find_map(|(uid, pod)| {
-            let own = pod.containers.iter_mut().find(|own| own.state.id == id && own.state.exit.is_none())?;
-            Some((uid.clone(), own))
+            let container = pod
+                .containers
+                .iter_mut()
+                .find(|container| container.state.id == id && container.state.exit.is_none())?;
+            Some((uid.clone(), container))
         });
         let Some((pod_uid, container)) = found else { return };
         let exit = Exit { code, signal, oom_killed: false, at: self.clock.now() };
         container.state.exit = Some(exit.clone());
         container.state.pid = None;
         let id = id.to_owned();
-        state.tell(RuntimeEvent::Exited { pod_uid, id, exit });
+        state.emit(RuntimeEvent::Exited { pod_uid, id, exit });
     }
 
-    fn ends_after(&self, id: &str, code: i32, delay: Duration) {
-        let (own, id) = (self.clone(), id.to_owned());
+    fn exit_after(&self, id: &str, code: i32, delay: Duration) {
+        let (runtime, id) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
-            own.ended(&id, code, 0);
+            runtime.mark_exited(&id, code, 0);
         });
     }
 
-    fn signalled(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError> {
+    fn deliver_signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError> {
         let command = {
             let mut state = lock(&self.state);
             let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
-            let container = pod.containers.iter().find(|own| own.state.id == id);
+            let container = pod.containers.iter().find(|candidate| candidate.state.id == id);
             let container = container.ok_or_else(|| failed("ContainerNotFound", "there is no such container"))?;
             if container.state.exit.is_some() {
                 return Err(failed("ContainerNotRunning", "the container has ended"));
@@ -236,29 +240,29 @@ impl FakeRuntime {
             let tail = if signal == SIGKILL { String::new() } else { format!(" {signal}") };
             let (line, command) =
                 (format!("{what} {}/{}{tail}", pod.spec.name, container.state.name), container.command.clone());
-            state.note(self.clock.now(), line);
+            state.record(self.clock.now(), line);
             command
         };
-        let words: Vec<&str> = command.iter().map(String::as_str).collect();
-        match (signal, words.as_slice()) {
-            (SIGKILL, _) => self.ended(id, 128 + SIGKILL, SIGKILL),
+        let args: Vec<&str> = command.iter().map(String::as_str).collect();
+        match (signal, args.as_slice()) {
+            (SIGKILL, _) => self.mark_exited(id, 128 + SIGKILL, SIGKILL),
             (_, ["stubborn", ..]) => {}
-            (_, ["slow", seconds]) => self.ends_after(id, 0, seconds_of(seconds)),
-            _ => self.ended(id, 0, 0),
+            (_, ["slow", seconds]) => self.exit_after(id, 0, seconds_of(seconds)),
+            _ => self.mark_exited(id, 0, 0),
         }
         Ok(())
     }
 }
 
 impl State {
-    fn tell(&self, event: RuntimeEvent) {
+    fn emit(&self, event: RuntimeEvent) {
         if let Some(events) = &self.events {
             let _ = events.send(event);
         }
     }
 
-    fn note(&mut self, now: Timestamp, line: String) {
-        if self.journal.len() == REMEMBERED {
+    fn record(&mut self, now: Timestamp, line: String) {
+        if self.journal.len() == JOURNAL_CAPACITY {
             self.journal.pop_front();
         }
         self.journal.push_back((now, line));
@@ -277,13 +281,13 @@ fn unsupported<T>() -> Result<T, PortError> {
     Err(failed("RuntimeError", "a fake container has no streams"))
 }
 
-fn shown(pod: &Pod) -> PodState {
+fn pod_state(pod: &Pod) -> PodState {
     PodState {
         uid: pod.spec.uid.clone(),
         namespace: pod.spec.namespace.clone(),
         name: pod.spec.name.clone(),
         netns: (!pod.spec.host_network).then(|| PathBuf::from(format!("/fake/{}", pod.spec.uid))),
-        containers: pod.containers.iter().map(|own| own.state.clone()).collect(),
+        containers: pod.containers.iter().map(|container| container.state.clone()).collect(),
         broken: pod.broken,
     }
 }
@@ -293,22 +297,22 @@ impl Runtime for FakeRuntime {
     async fn create_pod(&self, spec: PodSpec) -> Result<PodState, PortError> {
         let mut state = lock(&self.state);
         if let Some(pod) = state.pods.get(&spec.uid).filter(|pod| !pod.broken) {
-            return Ok(shown(pod));
+            return Ok(pod_state(pod));
         }
-        state.note(self.clock.now(), format!("create {}", spec.name));
+        state.record(self.clock.now(), format!("create {}", spec.name));
         let pod = Pod { spec, containers: Vec::new(), broken: false };
-        let answer = shown(&pod);
-        state.pods.insert(answer.uid.clone(), pod);
-        Ok(answer)
+        let created = pod_state(&pod);
+        state.pods.insert(created.uid.clone(), pod);
+        Ok(created)
     }
 
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError> {
         let mut state = lock(&self.state);
-        if let Some(why) = &state.clinging {
+        if let Some(why) = &state.remove_error {
             return Err(failed("RemovePodError", why));
         }
         if let Some(pod) = state.pods.remove(uid) {
-            state.note(self.clock.now(), format!("remove {}", pod.spec.name));
+            state.record(self.clock.now(), format!("remove {}", pod.spec.name));
         }
         Ok(())
     }
@@ -317,9 +321,9 @@ impl Runtime for FakeRuntime {
         let now = self.clock.now();
         let state = {
             let mut state = lock(&self.state);
-            let bomb = state.bombs.remove(&spec.name);
+            let bomb = state.panic_on_start.remove(&spec.name);
             assert!(!bomb, "panic injected by the test");
-            if let Some(why) = state.refusals.get(&spec.name) {
+            if let Some(why) = state.start_errors.get(&spec.name) {
                 return Err(failed("CreateContainerError", why));
             }
             if state.imageless.remove(&spec.name) {
@@ -345,19 +349,19 @@ impl Runtime for FakeRuntime {
             };
             // Strip the image's entrypoint; the remaining arguments select the behaviour.
             let command = spec.args.iter().filter(|word| *word != "/program").cloned().collect();
-            pod.containers.push(Running { state: container.clone(), command, limits: spec.resources });
-            let beside = |own: &&Running| Some(&own.state.id) == spec.target.as_ref();
-            let target = pod.containers.iter().find(beside).map(|own| format!(" beside {}", own.state.name));
+            pod.containers.push(FakeContainer { state: container.clone(), command, limits: spec.resources });
+            let is_target = |candidate: &&FakeContainer| Some(&candidate.state.id) == spec.target.as_ref();
+            let target = pod.containers.iter().find(is_target).map(|found| format!(" beside {}", found.state.name));
             let target = target.unwrap_or_default();
             let line = format!("start {}/{} {}{target}", pod.spec.name, spec.name, spec.attempt);
-            state.note(now, line);
+            state.record(now, line);
             container
         };
-        let words: Vec<&str> = spec.args.iter().map(String::as_str).collect();
-        match words.as_slice() {
-            [.., "exit", code] => self.ended(&spec.id, code.parse().unwrap_or(0), 0),
+        let args: Vec<&str> = spec.args.iter().map(String::as_str).collect();
+        match args.as_slice() {
+            [.., "exit", code] => self.mark_exited(&spec.id, code.parse().unwrap_or(0), 0),
             [.., "exit", code, "after", seconds] => {
-                self.ends_after(&spec.id, code.parse().unwrap_or(0), seconds_of(seconds));
+                self.exit_after(&spec.id, code.parse().unwrap_or(0), seconds_of(seconds));
             }
             _ => {}
         }
@@ -366,31 +370,31 @@ impl Runtime for FakeRuntime {
 
     async fn update(&self, pod_uid: &str, id: Option<&str>, limits: Resources) -> Result<(), PortError> {
         let mut state = lock(&self.state);
-        if let Some(why) = &state.rigid {
+        if let Some(why) = &state.resize_error {
             return Err(failed("ResizeError", why));
         }
         let pod = state.pods.get_mut(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
-        let mut container = id.and_then(|id| pod.containers.iter_mut().find(|own| own.state.id == id));
-        if let (Some(own), Some(_)) = (&mut container, &limits.cpuset) {
-            own.limits.cpuset.clone_from(&limits.cpuset);
+        let mut container = id.and_then(|id| pod.containers.iter_mut().find(|candidate| candidate.state.id == id));
+        if let (Some(container), Some(_)) = (&mut container, &limits.cpuset) {
+            container.limits.cpuset.clone_from(&limits.cpuset);
         }
-        let name = container.map(|own| format!("/{}", own.state.name)).unwrap_or_default();
+        let name = container.map(|container| format!("/{}", container.state.name)).unwrap_or_default();
         let line = format!("resize {}{name} {}", pod.spec.name, limits.cpu_shares.unwrap_or(0));
-        state.note(self.clock.now(), line);
+        state.record(self.clock.now(), line);
         Ok(())
     }
 
     async fn signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError> {
-        self.signalled(pod_uid, id, signal)
+        self.deliver_signal(pod_uid, id, signal)
     }
 
     async fn kill(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
-        self.signalled(pod_uid, id, SIGKILL)
+        self.deliver_signal(pod_uid, id, SIGKILL)
     }
 
     async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
         if let Some(pod) = lock(&self.state).pods.get_mut(pod_uid) {
-            pod.containers.retain(|own| own.state.id != id);
+            pod.containers.retain(|container| container.state.id != id);
         }
         Ok(())
     }
@@ -408,13 +412,14 @@ impl Runtime for FakeRuntime {
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError> {
         let mut state = lock(&self.state);
         let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
-        let container = pod.containers.iter().find(|own| own.state.id == id && own.state.exit.is_none());
+        let container =
+            pod.containers.iter().find(|candidate| candidate.state.id == id && candidate.state.exit.is_none());
         let container = container.ok_or_else(|| failed("ContainerNotRunning", "the container does not run"))?;
-        let words = spec.args.join(" ");
-        let line = format!("{}/{} {words}", pod.spec.name, container.state.name);
+        let command = spec.args.join(" ");
+        let line = format!("{}/{} {command}", pod.spec.name, container.state.name);
         state.commands.push(line);
         let (sender, exit) = oneshot::channel();
-        let _ = sender.send(state.answers.get(&words).copied().unwrap_or(0));
+        let _ = sender.send(state.exec_exit_codes.get(&command).copied().unwrap_or(0));
         Ok(Session { stdin: None, stdout: None, stderr: None, resize: mpsc::channel(1).0, exit })
     }
 
@@ -435,16 +440,16 @@ impl Runtime for FakeRuntime {
         let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
         let memory = state.memory.get(&pod.spec.name).copied().unwrap_or(0);
         let usage = Usage { memory, working_set: memory, ..Usage::default() };
-        let containers = pod.containers.iter().map(|own| (own.state.id.clone(), usage)).collect();
-        Ok(PodUsage { whole: usage, containers, ..PodUsage::default() })
+        let containers = pod.containers.iter().map(|container| (container.state.id.clone(), usage)).collect();
+        Ok(PodUsage { total: usage, containers, ..PodUsage::default() })
     }
 
     async fn machine(&self) -> Result<MachineUsage, PortError> {
         let state = lock(&self.state);
-        let runs = |pod: &&Pod| pod.containers.iter().any(|own| own.state.exit.is_none());
+        let runs = |pod: &&Pod| pod.containers.iter().any(|container| container.state.exit.is_none());
         let used = state.pods.values().filter(runs).filter_map(|pod| state.memory.get(&pod.spec.name)).sum();
         let mut usage = state.machine.clone();
-        usage.whole.working_set = used;
+        usage.total.working_set = used;
         Ok(usage)
     }
 

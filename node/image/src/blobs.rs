@@ -8,14 +8,14 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 
 use crate::manifest::MAX_DOCUMENT_BYTES;
-use crate::temporary::{Unfinished, Workplace};
+use crate::temporary::{ScratchDir, TempPath};
 use crate::{Error, Result};
 
-/// A folder of blobs named by their SHA-256.
+/// A directory of blobs named by their SHA-256.
 #[derive(Clone, Debug)]
 pub(crate) struct Blobs {
-    folder: PathBuf,
-    workplace: Arc<Workplace>,
+    dir: PathBuf,
+    scratch: Arc<ScratchDir>,
 }
 
 /// A blob that was just written.
@@ -30,15 +30,15 @@ pub(crate) struct Written {
 }
 
 impl Blobs {
-    pub(crate) fn open(root: &Path, workplace: Arc<Workplace>) -> Result<Self> {
-        let folder = root.join("blobs/sha256");
-        fs::create_dir_all(&folder).map_err(Error::io("create", &folder))?;
-        Ok(Self { folder, workplace })
+    pub(crate) fn open(root: &Path, scratch: Arc<ScratchDir>) -> Result<Self> {
+        let dir = root.join("blobs/sha256");
+        fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
+        Ok(Self { dir, scratch })
     }
 
     /// Returns the path of a blob, whether or not it exists.
     pub(crate) fn path(&self, digest: &str) -> Result<PathBuf> {
-        Ok(self.folder.join(digest_hex(digest)?.to_ascii_lowercase()))
+        Ok(self.dir.join(digest_hex(digest)?.to_ascii_lowercase()))
     }
 
     pub(crate) fn contains(&self, digest: &str) -> bool {
@@ -71,18 +71,18 @@ impl Blobs {
 
     /// Stores all of `content` under its digest.
     pub(crate) fn write(&self, content: &mut dyn Read) -> Result<Written> {
-        let unfinished = self.workplace.place();
-        let mut sink = Hashing { sink: unfinished.create()?, hash: Sha256::new() };
+        let temporary = self.scratch.temp_path();
+        let mut sink = Hashing { sink: temporary.create()?, hash: Sha256::new() };
         let written = io::copy(content, &mut sink).and_then(|size| sink.sink.sync_data().map(|()| size));
-        let size = written.map_err(Error::io("write", unfinished.path()))?;
+        let size = written.map_err(Error::io("write", temporary.path()))?;
         let digest = format!("sha256:{}", hex::encode(sink.hash.finalize()));
-        let new = self.adopt(&unfinished, &digest)?;
+        let new = self.commit(&temporary, &digest)?;
         Ok(Written { digest, size, new })
     }
 
     /// Renames a complete file into the store. Returns false if the blob already existed. The content must be synced,
     /// because a named blob is assumed to be complete even after a power loss.
-    pub(crate) fn adopt(&self, complete: &Unfinished<'_>, digest: &str) -> Result<bool> {
+    pub(crate) fn commit(&self, complete: &TempPath<'_>, digest: &str) -> Result<bool> {
         let target = self.path(digest)?;
         let new = !target.exists();
         fs::rename(complete.path(), &target).map_err(Error::io("rename to", target))?;

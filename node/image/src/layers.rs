@@ -54,14 +54,14 @@ impl ImageStore {
         if directory.exists() {
             return Ok(());
         }
-        let temporary = self.workplace.place();
+        let temporary = self.scratch.temp_path();
         fs::create_dir(temporary.path()).map_err(Error::io("create", temporary.path()))?;
         let found = unpack::layer(&blob, temporary.path(), parents)?;
         if found != diff_id {
             let why = format!("its content is {found}, the config says {diff_id}");
             return Err(Error::invalid(format!("layer {digest}"), why));
         }
-        self.fresh.mark(directory)?;
+        self.unsynced.mark(directory)?;
         match fs::rename(temporary.path(), directory) {
             // The same layer may have been unpacked from a blob with other compression.
             Err(error) if !directory.exists() => Err(Error::io("rename to", directory)(error)),

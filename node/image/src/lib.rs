@@ -22,7 +22,6 @@
 mod blobs;
 mod compression;
 mod download;
-mod fresh;
 mod import;
 mod layers;
 mod manifest;
@@ -34,6 +33,7 @@ mod remove;
 mod store;
 mod temporary;
 mod unpack;
+mod unsynced;
 
 pub use pull::{Progress, PullOptions};
 pub use reference::ImageRef;

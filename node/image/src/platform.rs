@@ -23,7 +23,7 @@ pub(crate) struct Platform {
 }
 
 /// A document that [`select`] needs.
-pub(crate) enum Wanted {
+pub(crate) enum DocumentRequest {
     /// A manifest or index, by digest.
     Manifest(String),
     Config(Descriptor),
@@ -39,7 +39,11 @@ pub(crate) struct Selected {
 ///
 /// An entry without a platform ranks last and is checked against its config. A single manifest outside any index is
 /// accepted for any platform, because the host may have an emulator for it.
-pub(crate) async fn select<F>(name: &str, roots: Vec<Descriptor>, mut load: impl FnMut(Wanted) -> F) -> Result<Selected>
+pub(crate) async fn select<F>(
+    name: &str,
+    roots: Vec<Descriptor>,
+    mut load: impl FnMut(DocumentRequest) -> F,
+) -> Result<Selected>
 where
     F: Future<Output = Result<Vec<u8>>>,
 {
@@ -54,7 +58,7 @@ where
                 format!("no match for platform linux/{} (found: {found})", architecture()),
             ));
         };
-        let content = load(Wanted::Manifest(digest.clone())).await?;
+        let content = load(DocumentRequest::Manifest(digest.clone())).await?;
         match Document::parse(&format!("manifest {digest}"), &content)? {
             Document::Index(entries) => {
                 has_choice = true;
@@ -62,7 +66,7 @@ where
             }
             Document::Manifest(manifest) => {
                 if has_choice && platform.is_none() {
-                    let config = load(Wanted::Config(manifest.config.clone())).await?;
+                    let config = load(DocumentRequest::Config(manifest.config.clone())).await?;
                     // The config of an artifact need not be JSON.
                     let platform: Platform = manifest::parse("image config", &config).unwrap_or_default();
                     if platform.rank(architecture()).is_none() {

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::blobs::digest_hex;
 use crate::download::{Download, DownloadError};
 use crate::manifest::{Descriptor, Manifest};
-use crate::platform::{self, Selected, Wanted};
+use crate::platform::{self, DocumentRequest, Selected};
 use crate::registry::{Client, Failover, Resolved};
 use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result};
 
@@ -91,7 +91,7 @@ impl Pull<'_> {
         let known = self.blocking(move |store| store.selected_manifest(&name)).await?;
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
         let Selected { digest, manifest, content } =
-            platform::select(&self.reference.to_string(), vec![start], |wanted| self.load(wanted, &root)).await?;
+            platform::select(&self.reference.to_string(), vec![start], |request| self.load(request, &root)).await?;
         let mut names = vec![(self.reference.clone(), digest.clone())];
         if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
@@ -128,11 +128,11 @@ impl Pull<'_> {
         }
     }
 
-    async fn load(&self, wanted: Wanted, root: &Resolved) -> Result<Vec<u8>> {
-        match (wanted, &root.content) {
-            (Wanted::Manifest(digest), Some(content)) if digest == root.digest => Ok(content.clone()),
-            (Wanted::Manifest(digest), _) => self.manifest(&digest).await,
-            (Wanted::Config(config), _) => {
+    async fn load(&self, request: DocumentRequest, root: &Resolved) -> Result<Vec<u8>> {
+        match (request, &root.content) {
+            (DocumentRequest::Manifest(digest), Some(content)) if digest == root.digest => Ok(content.clone()),
+            (DocumentRequest::Manifest(digest), _) => self.manifest(&digest).await,
+            (DocumentRequest::Config(config), _) => {
                 self.download(&config).await?;
                 self.blocking(move |store| store.blobs.read(&config.digest)).await
             }
@@ -180,12 +180,12 @@ impl Pull<'_> {
         let urls = blob.urls.iter().take(MAX_EXTERNAL_URLS);
         let external: Vec<_> = urls.filter_map(|url| Client::external(url, self.options.stall_timeout)).collect();
         let mut endpoints = Failover::new(self.clients.iter().chain(&external));
-        let temporary = self.store.workplace.place();
+        let temporary = self.store.scratch.temp_path();
         let mut download = Download::new(blob, temporary.create()?);
         loop {
             let client = endpoints.next().await.map_err(|why| self.error(format!("blob {}: {why}", blob.digest)))?;
             match download.attempt(client, |received| self.report(blob, received)).await {
-                Ok(()) => return self.store.blobs.adopt(&temporary, &blob.digest).map(drop),
+                Ok(()) => return self.store.blobs.commit(&temporary, &blob.digest).map(drop),
                 Err(DownloadError::Remote(failure)) => endpoints.failed(failure),
                 Err(DownloadError::Disk(error)) => return Err(Error::io("write", temporary.path())(error)),
             }

@@ -122,7 +122,8 @@ fn split(name: &str) -> (&str, &str) {
     match name.split_once('/') {
         Some((DOCKER_INDEX, rest)) => (DOCKER_HUB, rest),
         Some((host, rest))
-            if host == "localhost" || host.contains(|own: char| ".:".contains(own) || own.is_ascii_uppercase()) =>
+            if host == "localhost"
+                || host.contains(|letter: char| ".:".contains(letter) || letter.is_ascii_uppercase()) =>
         {
             (host, rest)
         }
@@ -133,7 +134,7 @@ fn split(name: &str) -> (&str, &str) {
 /// Returns whether `text` is a domain or an IP address (IPv6 in brackets), with an optional port.
 pub(crate) fn is_host(text: &str) -> bool {
     let is_port = |text: &str| match text.strip_prefix(':') {
-        Some(port) => !port.is_empty() && port.bytes().all(|own| own.is_ascii_digit()),
+        Some(port) => !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()),
         None => text.is_empty(),
     };
     if let Some((address, port)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -141,8 +142,8 @@ pub(crate) fn is_host(text: &str) -> bool {
     }
     let (domain, port) = text.split_at(text.find(':').unwrap_or(text.len()));
     let is_label = |label: &str| {
-        let has_end = label.starts_with('-') || label.ends_with('-');
-        !label.is_empty() && !has_end && label.bytes().all(|own| own.is_ascii_alphanumeric() || own == b'-')
+        let has_outer_dash = label.starts_with('-') || label.ends_with('-');
+        !label.is_empty() && !has_outer_dash && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     domain.split('.').all(is_label) && is_port(port)
 }
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_completed_as_docker_does() {
+    fn names_are_normalized_like_docker() {
         let digest = format!("sha256:{}", "0".repeat(64));
         for (name, full) in [
             ("web", "docker.io/library/web:latest"),
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_names_are_refused_with_upstreams_words() {
+    fn invalid_names_are_rejected_with_upstream_messages() {
         let (hex, upper, long) = ("a".repeat(64), "A".repeat(64), "a".repeat(256));
         let format = "invalid reference format";
         let paths = ["", "a b", "/web", "web/", "a//b", "a___b", "a-", "_a", "a.-b", "a/../b", "a?b"];

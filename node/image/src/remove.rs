@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::store::Target;
-use crate::temporary::Unfinished;
+use crate::temporary::TempPath;
 use crate::{Error, ImageRef, ImageStore, Result, import, pull};
 
 const USE_LOCK: &str = "use.lock";
@@ -61,7 +61,7 @@ impl ImageStore {
                 return Err(refuse(format!("it may share layers with the damaged image of {container}")));
             }
         }
-        let parts = self.forget(|target| target.config == *id)?;
+        let parts = self.remove_references(|target| target.config == *id)?;
         let trash = self.move_to_trash(parts)?;
         drop(use_lock);
         drop(trash);
@@ -71,19 +71,19 @@ impl ImageStore {
     /// Removes an image under all its names, with the blobs and layers that no other image has. Idempotent. Its layers
     /// must not be in use.
     pub fn remove(&self, id: &str) -> Result<()> {
-        self.discard(self.forget(|target| target.config == id)?)
+        self.discard(self.remove_references(|target| target.config == id)?)
     }
 
     /// Removes references, and returns the blobs and layers that they referred to.
-    fn forget(&self, is_meant: impl Fn(&Target) -> bool) -> Result<BTreeSet<PathBuf>> {
+    fn remove_references(&self, predicate: impl Fn(&Target) -> bool) -> Result<BTreeSet<PathBuf>> {
         let lock = self.lock()?;
-        let mut gone = self.targets()?;
-        gone.retain(is_meant);
+        let mut removed = self.targets()?;
+        removed.retain(predicate);
         // Collect their blobs and layers before the references are deleted.
-        let parts = self.parts(&gone)?;
-        for target in &gone {
+        let parts = self.parts(&removed)?;
+        for target in &removed {
             let path = self.reference_path(&target.name);
-            fs::remove_file(&path).or_else(unless_gone).map_err(Error::io("remove", path))?;
+            fs::remove_file(&path).or_else(ignore_not_found).map_err(Error::io("remove", path))?;
         }
         drop(lock);
         Ok(parts)
@@ -96,11 +96,11 @@ impl ImageStore {
         if locks.iter().any(|lock| lock.try_lock().is_err()) {
             return Ok(());
         }
-        self.forget(|target| matches!(lasting(self.describe(target)), Ok(None)))?;
+        self.remove_references(|target| matches!(none_if_damaged(self.describe(target)), Ok(None)))?;
         let mut parts = BTreeSet::new();
-        for folder in ["blobs/sha256", "layers"].map(|name| self.root().join(name)) {
-            for entry in fs::read_dir(&folder).map_err(Error::io("read", &folder))? {
-                parts.insert(entry.map_err(Error::io("read", &folder))?.path());
+        for dir in ["blobs/sha256", "layers"].map(|name| self.root().join(name)) {
+            for entry in fs::read_dir(&dir).map_err(Error::io("read", &dir))? {
+                parts.insert(entry.map_err(Error::io("read", &dir))?.path());
             }
         }
         self.discard(parts)
@@ -112,10 +112,10 @@ impl ImageStore {
     }
 
     /// The fast half of `discard`. The files are deleted when the result is dropped.
-    fn move_to_trash(&self, parts: BTreeSet<PathBuf>) -> Result<Vec<Unfinished<'_>>> {
+    fn move_to_trash(&self, parts: BTreeSet<PathBuf>) -> Result<Vec<TempPath<'_>>> {
         let lock = self.lock()?;
         let used = self.parts(&self.targets()?)?;
-        let mut gone = Vec::new();
+        let mut trash = Vec::new();
         for path in parts.difference(&used) {
             // A locked part is being unpacked, or is the parent of a layer that is.
             let part = File::open(path);
@@ -123,23 +123,25 @@ impl ImageStore {
                 continue;
             }
             // Rename first, because a named part is assumed to be complete. It is deleted after the lock is released.
-            let place = self.workplace.place();
-            fs::rename(path, place.path()).or_else(unless_gone).map_err(Error::io("remove", path))?;
-            gone.push(place);
+            let temp_path = self.scratch.temp_path();
+            fs::rename(path, temp_path.path()).or_else(ignore_not_found).map_err(Error::io("remove", path))?;
+            trash.push(temp_path);
         }
         drop(lock);
-        Ok(gone)
+        Ok(trash)
     }
 
     /// Returns the paths of the images' blobs and layers, skipping damaged documents.
     pub(crate) fn parts(&self, targets: &[Target]) -> Result<BTreeSet<PathBuf>> {
         let mut parts = BTreeSet::new();
         for target in targets {
-            parts.extend([&target.manifest, &target.config].into_iter().filter_map(|own| self.blobs.path(own).ok()));
-            if let Some(manifest) = lasting(self.manifest(&target.manifest))? {
+            parts.extend(
+                [&target.manifest, &target.config].into_iter().filter_map(|digest| self.blobs.path(digest).ok()),
+            );
+            if let Some(manifest) = none_if_damaged(self.manifest(&target.manifest))? {
                 parts.extend(manifest.layers.iter().filter_map(|layer| self.blobs.path(&layer.digest).ok()));
             }
-            if let Some(config) = lasting(self.config(&target.config))? {
+            if let Some(config) = none_if_damaged(self.config(&target.config))? {
                 parts.extend(self.layer_directories(&config.rootfs.diff_ids));
             }
         }
@@ -147,7 +149,7 @@ impl ImageStore {
     }
 
     /// Discards the leftovers of a failed or partial import or pull. Errors are only logged.
-    pub(crate) fn give_up(&self, parts: BTreeSet<PathBuf>) {
+    pub(crate) fn discard_leftovers(&self, parts: BTreeSet<PathBuf>) {
         if let Err(error) = self.discard(parts) {
             tracing::warn!(error = %error, "cannot remove unreferenced blobs and layers");
         }
@@ -169,7 +171,7 @@ fn by_id_prefix<'a>(targets: &'a [Target], text: &str) -> Result<&'a String, Str
 
 /// Maps a damaged or missing document to `None`. Transient errors stay errors: running out of descriptors must not make
 /// an image appear to have no layers.
-fn lasting<T>(read: Result<T>) -> Result<Option<T>> {
+fn none_if_damaged<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(Error::Invalid { .. }) => Ok(None),
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -178,6 +180,6 @@ fn lasting<T>(read: Result<T>) -> Result<Option<T>> {
 }
 
 /// Treats `NotFound` as success, for removals.
-fn unless_gone(error: io::Error) -> io::Result<()> {
+fn ignore_not_found(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }

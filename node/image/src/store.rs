@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Blobs;
-use crate::fresh::Fresh;
 use crate::manifest::{self, Config, Manifest};
 use crate::pull::KeyedMutex;
-use crate::temporary::Workplace;
+use crate::temporary::ScratchDir;
+use crate::unsynced::UnsyncedLayers;
 use crate::{Error, ImageRef, Result};
 
 /// Maximum length of a file name in bytes.
-const LONGEST: usize = 255;
+const MAX_FILE_NAME_BYTES: usize = 255;
 
 /// An image and its run configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,25 +85,25 @@ pub struct ImageStore {
     root: PathBuf,
     pub(crate) blobs: Blobs,
     pub(crate) downloads: KeyedMutex,
-    pub(crate) workplace: Arc<Workplace>,
-    pub(crate) fresh: Fresh,
+    pub(crate) scratch: Arc<ScratchDir>,
+    pub(crate) unsynced: UnsyncedLayers,
 }
 
 impl ImageStore {
     /// Opens the store in `root`, creating it if necessary.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
-        let workplace = Arc::new(Workplace::open(&root)?);
-        let blobs = Blobs::open(&root, Arc::clone(&workplace))?;
-        for folder in ["refs", "layers"] {
-            let path = root.join(folder);
+        let scratch = Arc::new(ScratchDir::open(&root)?);
+        let blobs = Blobs::open(&root, Arc::clone(&scratch))?;
+        for dir in ["refs", "layers"] {
+            let path = root.join(dir);
             fs::create_dir_all(&path).map_err(Error::io("create", path))?;
         }
         // Layers contain set-user-ID programs and device nodes, which host users must not reach.
         let layers = root.join("layers");
         fs::set_permissions(&layers, fs::Permissions::from_mode(0o700)).map_err(Error::io("chmod", layers))?;
-        let fresh = Fresh::open(&root)?;
-        Ok(Self { root, blobs, downloads: KeyedMutex::default(), workplace, fresh })
+        let unsynced = UnsyncedLayers::open(&root)?;
+        Ok(Self { root, blobs, downloads: KeyedMutex::default(), scratch, unsynced })
     }
 
     /// Finds an image by name or image ID.
@@ -158,16 +158,16 @@ impl ImageStore {
             .into_iter()
             .find(|target| target.config == id)
             .ok_or_else(|| Error::invalid(format!("image {id}"), "it is not in the store"))?;
-        let mut folders = self.unpack(&target)?;
-        folders.reverse();
-        if folders.is_empty() {
+        let mut dirs = self.unpack(&target)?;
+        dirs.reverse();
+        if dirs.is_empty() {
             // An image may have no layers, but an overlay needs a lower directory.
             let empty = self.root.join("empty");
             fs::create_dir_all(&empty).map_err(Error::io("create", &empty))?;
-            folders.push(empty);
+            dirs.push(empty);
         }
-        self.fresh.settle_later();
-        Ok(folders)
+        self.unsynced.sync_later();
+        Ok(dirs)
     }
 
     /// Takes the cross-process lock for changing references. Hold it briefly, because pulls wait for it.
@@ -196,25 +196,27 @@ impl ImageStore {
     /// concurrently.
     pub(crate) fn tag(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Image>>> {
         let lock = self.lock()?;
-        let Some(targets) = self.whole(named, origin)? else { return Ok(None) };
+        let Some(targets) = self.complete_targets(named, origin)? else { return Ok(None) };
         // Do not hold the lock while unpacking. Concurrent removals are detected below.
         drop(lock);
         let unpacked = targets.iter().try_for_each(|target| self.unpack(target).map(drop));
         let lock = self.lock()?;
-        if self.whole(named, origin)?.is_none() {
+        if self.complete_targets(named, origin)?.is_none() {
             return Ok(None);
         }
         if let Err(error) = unpacked {
             drop(lock);
             // The image may be damaged, or too large for the disk.
-            self.give_up(self.parts(&targets).unwrap_or_default());
+            self.discard_leftovers(self.parts(&targets).unwrap_or_default());
             return Err(error);
         }
         let images = targets.iter().map(|target| self.describe(target)).collect::<Result<Vec<_>>>()?;
         for ((name, _), target) in named.iter().zip(&targets) {
-            let before = self.targets()?.into_iter().find(|own| own.name == target.name);
+            let before = self.targets()?.into_iter().find(|existing| existing.name == target.name);
             // Do not keep a damaged image, which would only cause warnings.
-            if let Some(before) = before.filter(|own| own.manifest != target.manifest && self.describe(own).is_ok()) {
+            if let Some(before) =
+                before.filter(|previous| previous.manifest != target.manifest && self.describe(previous).is_ok())
+            {
                 self.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
             }
             self.write(target)?;
@@ -223,7 +225,7 @@ impl ImageStore {
     }
 
     /// Builds the references for these names. Returns `None` if any blob is missing.
-    fn whole(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Target>>> {
+    fn complete_targets(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Target>>> {
         let mut targets = Vec::new();
         for (name, digest) in named {
             if !self.blobs.contains(digest) {
@@ -251,10 +253,10 @@ impl ImageStore {
             return Ok(());
         }
         let bytes = serde_json::to_vec(&target).map_err(|error| Error::invalid(target.name.clone(), error))?;
-        let place = self.workplace.place();
-        let mut file = place.create()?;
-        file.write_all(&bytes).and_then(|()| file.sync_data()).map_err(Error::io("write", place.path()))?;
-        fs::rename(place.path(), &path).map_err(Error::io("rename to", path))
+        let temp_path = self.scratch.temp_path();
+        let mut file = temp_path.create()?;
+        file.write_all(&bytes).and_then(|()| file.sync_data()).map_err(Error::io("write", temp_path.path()))?;
+        fs::rename(temp_path.path(), &path).map_err(Error::io("rename to", path))
     }
 
     /// Removes one name. The image stays under its digest, which keeps the record of its origin.
@@ -270,10 +272,10 @@ impl ImageStore {
     }
 
     pub(crate) fn targets(&self) -> Result<Vec<Target>> {
-        let folder = self.root.join("refs");
+        let dir = self.root.join("refs");
         let mut targets = Vec::new();
-        for entry in fs::read_dir(&folder).map_err(Error::io("read", &folder))? {
-            let path = entry.map_err(Error::io("read", &folder))?.path();
+        for entry in fs::read_dir(&dir).map_err(Error::io("read", &dir))? {
+            let path = entry.map_err(Error::io("read", &dir))?.path();
             let bytes = match fs::read(&path) {
                 // Removed concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -329,5 +331,5 @@ impl ImageStore {
 /// Converts an image name to a file name.
 fn escape(name: &str) -> String {
     let escaped = name.replace('%', "%25").replace('/', "%2F");
-    if escaped.len() <= LONGEST { escaped } else { hex::encode(Sha256::digest(name)) }
+    if escaped.len() <= MAX_FILE_NAME_BYTES { escaped } else { hex::encode(Sha256::digest(name)) }
 }

@@ -13,51 +13,51 @@ use crate::{Error, Result};
 
 /// The temporary directory of one store handle, removed on drop.
 #[derive(Debug)]
-pub(crate) struct Workplace {
-    folder: PathBuf,
-    taken: AtomicU64,
+pub(crate) struct ScratchDir {
+    dir: PathBuf,
+    next_number: AtomicU64,
     _lock: File,
 }
 
-impl Workplace {
+impl ScratchDir {
     /// Removes stale directories and creates a new one.
     pub(crate) fn open(root: &Path) -> Result<Self> {
         let all = root.join("tmp");
         fs::create_dir_all(&all).map_err(Error::io("create", &all))?;
         // Serialize this, because a new directory looks stale until it is locked.
-        let _turn = locked(&all)?;
+        let _parent_lock = lock_dir(&all)?;
         sweep(&all);
         let mut number = 0_u64;
         while all.join(number.to_string()).exists() {
             number += 1;
         }
-        let folder = all.join(number.to_string());
+        let dir = all.join(number.to_string());
         // A partially unpacked layer may also contain set-user-ID programs, which host users must not reach.
-        DirBuilder::new().mode(0o700).create(&folder).map_err(Error::io("create", &folder))?;
-        Ok(Self { _lock: locked(&folder)?, folder, taken: AtomicU64::new(0) })
+        DirBuilder::new().mode(0o700).create(&dir).map_err(Error::io("create", &dir))?;
+        Ok(Self { _lock: lock_dir(&dir)?, dir, next_number: AtomicU64::new(0) })
     }
 
     /// Allocates a path for a temporary file or directory.
-    pub(crate) fn place(&self) -> Unfinished<'_> {
-        let number = self.taken.fetch_add(1, Ordering::Relaxed);
-        Unfinished { path: self.folder.join(number.to_string()), _place: self }
+    pub(crate) fn temp_path(&self) -> TempPath<'_> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        TempPath { path: self.dir.join(number.to_string()), _scratch: self }
     }
 }
 
-impl Drop for Workplace {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        remove(&self.folder);
+        remove(&self.dir);
     }
 }
 
 /// A temporary file or directory. It is removed on drop unless it was renamed, including when its writer is cancelled.
-pub(crate) struct Unfinished<'a> {
+pub(crate) struct TempPath<'a> {
     path: PathBuf,
     /// Keeps the directory locked, so that no other handle reuses the path.
-    _place: &'a Workplace,
+    _scratch: &'a ScratchDir,
 }
 
-impl Unfinished<'_> {
+impl TempPath<'_> {
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -68,15 +68,15 @@ impl Unfinished<'_> {
     }
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for TempPath<'_> {
     fn drop(&mut self) {
         remove(&self.path);
     }
 }
 
 /// Takes an exclusive lock on a directory, blocking until it is free.
-pub(crate) fn locked(folder: &Path) -> Result<File> {
-    File::open(folder).and_then(|own| own.lock().map(|()| own)).map_err(Error::io("lock", folder))
+pub(crate) fn lock_dir(dir: &Path) -> Result<File> {
+    File::open(dir).and_then(|file| file.lock().map(|()| file)).map_err(Error::io("lock", dir))
 }
 
 fn sweep(all: &Path) {
@@ -104,22 +104,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_holds_any_more_is_removed() {
-        let root = tempfile::tempdir().expect("a folder");
-        let left = || fs::read_dir(root.path().join("tmp")).expect("a folder").count();
-        let alive = Workplace::open(root.path()).expect("opened");
-        let writing = alive.place();
+    fn unlocked_directories_are_removed() {
+        let root = tempfile::tempdir().expect("a directory");
+        let left = || fs::read_dir(root.path().join("tmp")).expect("a directory").count();
+        let alive = ScratchDir::open(root.path()).expect("opened");
+        let writing = alive.temp_path();
         fs::write(writing.path(), "x").expect("written");
         // Simulate a crashed process: no lock, and no cleanup.
         let killed = root.path().join("tmp/1/0/etc");
-        fs::create_dir_all(&killed).expect("made");
+        fs::create_dir_all(&killed).expect("created");
         fs::write(killed.join("passwd"), "x").expect("written");
-        let next = Workplace::open(root.path()).expect("opened");
+        let next = ScratchDir::open(root.path()).expect("opened");
         assert!(!killed.exists() && writing.path().exists());
         assert_eq!(left(), 2);
         drop(next);
         drop(writing);
-        assert_eq!(fs::read_dir(&alive.folder).expect("a folder").count(), 0);
+        assert_eq!(fs::read_dir(&alive.dir).expect("a directory").count(), 0);
         drop(alive);
         assert_eq!(left(), 0);
     }

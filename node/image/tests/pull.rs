@@ -110,12 +110,12 @@ fn blob(content: &Content, tag: &str, part: &str) -> String {
     format!("/v2/app/blobs/{digest}")
 }
 
-fn count(folder: &Path) -> usize {
-    std::fs::read_dir(folder).expect("a folder").count()
+fn count(dir: &Path) -> usize {
+    std::fs::read_dir(dir).expect("a directory").count()
 }
 
 async fn pull(port: u16, name: &str) -> (tempfile::TempDir, ImageStore, Result<corten_image::Image, Error>) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let store = ImageStore::open(dir.path().join("images")).expect("a store");
     let reference: ImageRef = format!("127.0.0.1:{port}/{name}").parse().expect("a reference");
     let result = store.pull(&reference, PullOptions::default()).await;
@@ -123,7 +123,7 @@ async fn pull(port: u16, name: &str) -> (tempfile::TempDir, ImageStore, Result<c
 }
 
 #[tokio::test]
-async fn a_pulled_image_is_there_with_its_files() {
+async fn a_pulled_image_is_stored_and_unpacked() {
     let port = serve(image(<[u8]>::to_vec));
     let (_dir, store, pulled) = pull(port, "app:v1").await;
     let pulled = pulled.expect("pulled");
@@ -134,7 +134,7 @@ async fn a_pulled_image_is_there_with_its_files() {
 }
 
 #[tokio::test]
-async fn an_image_of_many_platforms_is_found_by_the_digest_of_their_list() {
+async fn a_multi_platform_image_is_found_by_its_index_digest() {
     const INDEX: &str = "application/vnd.oci.image.index.v1+json";
     let mut content = image(<[u8]>::to_vec);
     let (kind, manifest) = content["/v2/app/manifests/v1"].clone();
@@ -156,16 +156,16 @@ async fn an_image_of_many_platforms_is_found_by_the_digest_of_their_list() {
 }
 
 #[tokio::test]
-async fn what_goes_with_another_image_during_a_pull_is_fetched_again() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = ImageStore::open(folder.path()).expect("a store");
+async fn blobs_removed_during_a_pull_are_fetched_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
     let content: Content = ["v1", "v2", "v3"].into_iter().flat_map(|tag| tagged(tag, <[u8]>::to_vec)).collect();
     let last = ["v2", "v3"].map(|tag| blob(&content, tag, "config"));
-    let (own, first) = (store.clone(), Arc::new(OnceLock::<String>::new()));
+    let (server_store, first) = (store.clone(), Arc::new(OnceLock::<String>::new()));
     let id = Arc::clone(&first);
     let port = serve_after(content, move |path| {
-        if let Some(id) = id.get().filter(|_| last.iter().any(|own| own == path)) {
-            own.remove(id).expect("removed");
+        if let Some(id) = id.get().filter(|_| last.iter().any(|config_path| config_path == path)) {
+            server_store.remove(id).expect("removed");
         }
     });
     let name = |tag: &str| format!("127.0.0.1:{port}/app:{tag}").parse::<ImageRef>().expect("a reference");
@@ -180,26 +180,26 @@ async fn what_goes_with_another_image_during_a_pull_is_fetched_again() {
         assert_eq!(std::fs::read_to_string(layers[0].join("hello")).expect("a file"), "world");
         store.remove(&id).expect("removed");
     }
-    for place in ["refs", "blobs/sha256", "layers", "tmp/0"] {
-        assert_eq!(count(&folder.path().join(place)), 0, "{place}");
+    for subdir in ["refs", "blobs/sha256", "layers", "tmp/0"] {
+        assert_eq!(count(&dir.path().join(subdir)), 0, "{subdir}");
     }
 }
 
 #[tokio::test]
-async fn what_a_pull_fetched_before_it_failed_is_for_the_next_one_until_it_is_swept() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = ImageStore::open(folder.path()).expect("a store");
+async fn blobs_of_a_failed_pull_are_reused_until_swept() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
     let mut content: Content = ["v1", "v2"].into_iter().flat_map(|tag| tagged(tag, <[u8]>::to_vec)).collect();
     let (layer, missing) = (blob(&content, "v1", "layers/0"), blob(&content, "v2", "config"));
     content.remove(&missing);
-    let (own, fetched) = (store.clone(), Arc::new(AtomicUsize::new(0)));
-    let asked = Arc::clone(&fetched);
+    let (server_store, fetched) = (store.clone(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&fetched);
     let port = serve_after(content, move |path| {
         if path == layer {
-            asked.fetch_add(1, Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
         } else if path.contains("/manifests/") {
             // A sweep does nothing during a pull.
-            own.sweep().expect("swept");
+            server_store.sweep().expect("swept");
         }
     });
     let [whole, broken] =
@@ -209,7 +209,7 @@ async fn what_a_pull_fetched_before_it_failed_is_for_the_next_one_until_it_is_sw
     assert_eq!(fetched.load(Ordering::Relaxed), 1);
     store.remove(&id).expect("removed");
     store.pull(&broken, PullOptions::default()).await.expect_err("its config is missing");
-    let blobs = folder.path().join("blobs/sha256");
+    let blobs = dir.path().join("blobs/sha256");
     assert_eq!(count(&blobs), 1, "the layer");
     store.sweep().expect("swept");
     assert_eq!(count(&blobs), 0);
@@ -217,8 +217,8 @@ async fn what_a_pull_fetched_before_it_failed_is_for_the_next_one_until_it_is_sw
 
 #[tokio::test]
 async fn a_layer_of_two_images_is_fetched_once() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = ImageStore::open(folder.path()).expect("a store");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
     let content: Content = [tagged("v1", <[u8]>::to_vec), tagged("v2", <[u8]>::to_vec)].into_iter().flatten().collect();
     let layer = blob(&content, "v1", "layers/0");
     let fetched = Arc::new(AtomicUsize::new(0));
@@ -239,24 +239,24 @@ async fn a_layer_of_two_images_is_fetched_once() {
 }
 
 #[tokio::test]
-async fn a_pull_that_is_given_up_leaves_no_half_of_a_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = ImageStore::open(folder.path()).expect("a store");
+async fn a_cancelled_pull_leaves_no_partial_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = ImageStore::open(dir.path()).expect("a store");
     let content = image(<[u8]>::to_vec);
-    let (layer, asked) = (blob(&content, "v1", "layers/0"), Arc::new(Notify::new()));
-    let tell = Arc::clone(&asked);
+    let (layer, requested) = (blob(&content, "v1", "layers/0"), Arc::new(Notify::new()));
+    let notifier = Arc::clone(&requested);
     let port = serve_after(content, move |path| {
         if path == layer {
-            tell.notify_one();
+            notifier.notify_one();
             std::thread::sleep(Duration::from_secs(1));
         }
     });
     let name: ImageRef = format!("127.0.0.1:{port}/app:v1").parse().expect("a reference");
     tokio::select! {
         pulled = store.pull(&name, PullOptions::default()) => panic!("{pulled:?}"),
-        () = asked.notified() => {}
+        () = requested.notified() => {}
     }
-    assert_eq!(count(&folder.path().join("tmp/0")), 0);
+    assert_eq!(count(&dir.path().join("tmp/0")), 0);
 }
 
 #[tokio::test]
@@ -274,7 +274,7 @@ async fn a_name_with_tag_and_digest_means_the_digest() {
 }
 
 #[tokio::test]
-async fn what_a_registry_does_not_deliver_is_an_error_and_leaves_nothing() {
+async fn registry_failures_are_errors_and_leave_no_image() {
     let message = |result: Result<corten_image::Image, Error>| result.expect_err("not pulled").to_string();
     let port = serve(image(<[u8]>::to_vec));
     let (_dir, _, missing) = pull(port, "app:v2").await;

@@ -20,47 +20,47 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::directory::Directory;
+use crate::service_cache::ServiceCache;
 
 /// Time limit for one request and its response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum concurrent connections per listener; further ones are closed.
-const MOST: usize = 32;
+const MAX_CONNECTIONS: usize = 32;
 /// Delay before retrying a failed bind.
-const RETRY: Duration = Duration::from_secs(5);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state that one health-check listener reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Health {
+pub(crate) struct ServiceHealth {
     service: Key,
     /// Number of ready endpoints on this node.
-    local: usize,
+    local_endpoints: usize,
 }
 
 /// Returns the desired health-check listeners, by port.
-pub(crate) fn plan(directory: &Directory, node: &str) -> BTreeMap<u16, Health> {
-    let asked = directory.services().filter(|(_, service)| !service.foreign);
-    let ports = asked.filter_map(|(key, service)| {
-        let endpoints = directory.slices(key).flat_map(|slice| &slice.endpoints);
+pub(crate) fn plan(cache: &ServiceCache, node: &str) -> BTreeMap<u16, ServiceHealth> {
+    let services = cache.services().filter(|(_, service)| !service.foreign);
+    let ports = services.filter_map(|(key, service)| {
+        let endpoints = cache.slices(key).flat_map(|slice| &slice.endpoints);
         let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node));
         // An endpoint is in more than one slice if its ports have different names.
         let local = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
-        Some((service.health_port?, Health { service: key.clone(), local }))
+        Some((service.health_port?, ServiceHealth { service: key.clone(), local_endpoints: local }))
     });
     ports.collect()
 }
 
 /// The running health-check listeners. Dropping this closes them.
 #[derive(Default)]
-pub(crate) struct Doors(BTreeMap<u16, (watch::Sender<Health>, AbortOnDropHandle<()>)>);
+pub(crate) struct HealthCheckListeners(BTreeMap<u16, (watch::Sender<ServiceHealth>, AbortOnDropHandle<()>)>);
 
-impl Doors {
+impl HealthCheckListeners {
     /// Opens, updates and closes listeners to match `desired`.
-    pub(crate) fn keep(&mut self, wanted: BTreeMap<u16, Health>) {
-        self.0.retain(|port, _| wanted.contains_key(port));
-        for (port, health) in wanted {
-            if let Some((known, _)) = self.0.get(&port) {
-                known.send_replace(health);
+    pub(crate) fn sync(&mut self, desired: BTreeMap<u16, ServiceHealth>) {
+        self.0.retain(|port, _| desired.contains_key(port));
+        for (port, health) in desired {
+            if let Some((existing, _)) = self.0.get(&port) {
+                existing.send_replace(health);
             } else {
                 let (sender, health) = watch::channel(health);
                 let serving = AbortOnDropHandle::new(tokio::spawn(serve(port, health)));
@@ -71,40 +71,40 @@ impl Doors {
 }
 
 /// Serves health checks on `port` until the future is dropped.
-async fn serve(port: u16, health: watch::Receiver<Health>) {
+async fn serve(port: u16, health: watch::Receiver<ServiceHealth>) {
     let listener = loop {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
             Ok(listener) => break listener,
             Err(error) => {
                 let service = health.borrow().service.clone();
                 tracing::warn!(%service, port, %error, "cannot bind the health-check node port; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
         }
     };
-    let mut answers = JoinSet::new();
+    let mut connections = JoinSet::new();
     corten_base::accept(&listener, "a health-check node port", &CancellationToken::new(), |stream| {
-        while answers.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
         // Load balancers never need this many connections.
-        if answers.len() < MOST {
-            answers.spawn(answer(stream, health.clone()));
+        if connections.len() < MAX_CONNECTIONS {
+            connections.spawn(serve_connection(stream, health.clone()));
         }
     })
     .await;
 }
 
-async fn answer(stream: TcpStream, health: watch::Receiver<Health>) {
+async fn serve_connection(stream: TcpStream, health: watch::Receiver<ServiceHealth>) {
     let service = service_fn(move |_| {
         let response = response(&health.borrow());
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
     // The client sees any failure, so it is not logged.
-    let _ = tokio::time::timeout(PATIENCE, connection).await;
+    let _ = tokio::time::timeout(TIMEOUT, connection).await;
 }
 
-fn response(health: &Health) -> Response<String> {
-    let Health { service, local } = health;
+fn response(health: &ServiceHealth) -> Response<String> {
+    let ServiceHealth { service, local_endpoints: local } = health;
     let body = serde_json::json!({
         "service": {"namespace": service.namespace, "name": service.name},
         "localEndpoints": local,
@@ -124,7 +124,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::directory::directory_of;
+    use crate::service_cache::cache_of;
 
     fn service(name: &str, port: u16) -> Value {
         json!({"kind": "Service", "metadata": {"namespace": "a", "name": name}, "spec": {"type": "LoadBalancer",
@@ -138,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_count_that_are_ready_here() {
-        let directory = directory_of(&[
+    fn counts_ready_local_endpoints() {
+        let cache = cache_of(&[
             service("web", 31000),
             slice(
                 "web-1",
@@ -150,10 +150,10 @@ mod tests {
             service("empty", 31001),
             service("unasked", 0),
         ]);
-        let found: Vec<String> = plan(&directory, "here")
+        let found: Vec<String> = plan(&cache, "here")
             .into_iter()
             .map(|(port, health)| {
-                format!("{port} {} {} {}", health.service, health.local, response(&health).status().as_u16())
+                format!("{port} {} {} {}", health.service, health.local_endpoints, response(&health).status().as_u16())
             })
             .collect();
         assert_eq!(found, ["31000 a/web 2 200", "31001 a/empty 0 503"]);

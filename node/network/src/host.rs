@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rustix::io::Errno;
 
-use crate::netlink::{Batch, Events, Message, Socket, finish};
-use crate::routing::{self, Link, OUR_PROTOCOL, Route, Setting, Via};
+use crate::netlink::{Batch, Events, Message, Socket, first_error};
+use crate::routing::{self, Link, ROUTE_PROTOCOL, Route, Setting, Via};
 use crate::{Config, Problem, Range, in_range, links};
 
 /// Dummy link that holds the cluster DNS address and the route for the service CIDR.
@@ -36,13 +36,14 @@ pub(crate) fn events() -> io::Result<Events> {
 
 /// Filters out the routes and neighbours of other networks, which change all the time.
 pub(crate) fn is_relevant(config: &Config, message: &Message) -> bool {
-    let is_ours = |address| in_range(config.cluster_range, address) || in_range(config.service_range, address);
+    let is_cluster_address =
+        |address| in_range(config.cluster_range, address) || in_range(config.service_range, address);
     match message.kind {
         libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
-            routing::read_route(message).is_some_and(|route| is_ours(route.to.0))
+            routing::read_route(message).is_some_and(|route| is_cluster_address(route.to.0))
         }
         libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH => {
-            routing::read_neighbour(message).is_some_and(|(_, address)| is_ours(address))
+            routing::read_neighbour(message).is_some_and(|(_, address)| is_cluster_address(address))
         }
         _ => true,
     }
@@ -66,12 +67,12 @@ pub(crate) fn reconcile(
     let is_intact =
         |link: &Link| is_routed(config.service_range, link) && addresses.contains(&(link.index, config.dns_address));
     if !all_links.iter().any(|link| link.name == SERVICE_LINK && is_intact(link)) {
-        repairs.push(service_link(&socket, config, source));
+        repairs.push(ensure_service_link(&socket, config, source));
     }
     if let Some(range) = desired.pod_range
         && !routes.iter().any(|route| is_unreachable(route) && route.to == range)
     {
-        repairs.push(refuse_unknown_pods(range));
+        repairs.push(add_unreachable_route(range));
     }
     for link in &all_links {
         let address = address_of(&link.alias).filter(|_| links::is_pod_link(link));
@@ -80,11 +81,12 @@ pub(crate) fn reconcile(
         }
         let Some(address) = address else { continue };
         if !is_routed((address, 32), link) || !neighbours.contains(&(link.index, address)) {
-            repairs.push(links::connect_node(&socket, &link.alias, link.index, address, source));
+            repairs.push(links::configure_host_end(&socket, &link.alias, link.index, address, source));
         }
         let serves_loopback = desired.loopback_targets.as_ref().map(|targets| targets.contains(&address));
-        if let Some(wanted) = serves_loopback.filter(|wanted| link.setting(Setting::RouteLocalnet) != Some(*wanted)) {
-            configure(&socket, link, Setting::RouteLocalnet, wanted)?;
+        if let Some(enabled) = serves_loopback.filter(|enabled| link.setting(Setting::RouteLocalnet) != Some(*enabled))
+        {
+            configure(&socket, link, Setting::RouteLocalnet, enabled)?;
         }
     }
     // A pod may be removed at any time.
@@ -104,12 +106,12 @@ pub(crate) fn problem(error: &io::Error) -> Problem {
 fn configure(socket: &Socket, link: &Link, setting: Setting, value: bool) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::configure(&mut batch, link.index, setting, value);
-    finish(socket.call(&batch)?, &[Errno::NODEV])
+    first_error(socket.call(&batch)?, &[Errno::NODEV])
 }
 
 /// Sets up the link and route for the service CIDR. Local processes need the route to reach Services, because DNAT
 /// happens after the route lookup. Packets that no rule redirects are rejected by the rules or dropped on this link.
-fn service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> io::Result<()> {
+fn ensure_service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> io::Result<()> {
     let link = match routing::find_link(socket, SERVICE_LINK)? {
         Some(link) => link,
         None => {
@@ -119,28 +121,28 @@ fn service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr>) -> i
     };
     let mut batch = Batch::default();
     routing::bring_up(&mut batch, 1); // loopback: services reach the node itself through it
-    routing::silence_ipv6(&mut batch, link.index);
-    finish(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
+    routing::disable_ipv6_autoconf(&mut batch, link.index);
+    first_error(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
     let mut batch = Batch::default();
     // Host scope keeps the kernel from choosing this address as the source of outgoing packets.
     routing::add_address(&mut batch, link.index, config.dns_address, libc::RT_SCOPE_HOST);
     routing::bring_up(&mut batch, link.index);
     routing::add_route(&mut batch, config.service_range, &Via::Link(link.index, source));
-    finish(socket.call(&batch)?, &[])
+    first_error(socket.call(&batch)?, &[])
 }
 
 /// Creates a dummy link, or an empty bridge on kernels without dummy support.
 fn add_service_link(socket: &Socket) -> io::Result<()> {
     let add = |kind| {
         let mut batch = Batch::default();
-        routing::add_plain(&mut batch, SERVICE_LINK, kind);
-        finish(socket.call(&batch)?, &[Errno::EXIST])
+        routing::add_link(&mut batch, SERVICE_LINK, kind);
+        first_error(socket.call(&batch)?, &[Errno::EXIST])
     };
     add("dummy").or_else(|_| add("bridge"))
 }
 
 /// Returns the node IP if it is assigned to a local link.
-pub(crate) fn own_address(socket: &Socket, node: IpAddr) -> io::Result<Option<Ipv4Addr>> {
+pub(crate) fn assigned_node_ip(socket: &Socket, node: IpAddr) -> io::Result<Option<Ipv4Addr>> {
     let IpAddr::V4(node) = node else { return Ok(None) };
     Ok(routing::addresses(socket)?.into_iter().map(|(_, address)| address).find(|address| *address == node))
 }
@@ -173,26 +175,26 @@ fn forwarding_problem(error: &io::Error) -> Problem {
 }
 
 fn is_unreachable(route: &Route) -> bool {
-    route.protocol == OUR_PROTOCOL && route.kind == libc::RTN_UNREACHABLE
+    route.protocol == ROUTE_PROTOCOL && route.kind == libc::RTN_UNREACHABLE
 }
 
 /// Adds an unreachable route for the node's pod CIDR, so that packets for unallocated pod IPs do not leave the host.
-pub(crate) fn refuse_unknown_pods(range: Range) -> io::Result<()> {
+pub(crate) fn add_unreachable_route(range: Range) -> io::Result<()> {
     let socket = Socket::route()?;
     let outdated = |route: &Route| is_unreachable(route) && route.to != range;
     let mut batch = Batch::default();
     routing::routes(&socket)?.into_iter().filter(outdated).for_each(|r| routing::delete_route(&mut batch, r.to));
-    routing::add_route(&mut batch, range, &Via::Nowhere);
-    finish(socket.call(&batch)?, &[Errno::SRCH])
+    routing::add_route(&mut batch, range, &Via::Unreachable);
+    first_error(socket.call(&batch)?, &[Errno::SRCH])
 }
 
 /// Removes all links, addresses and routes that corten created.
 pub(crate) fn purge() -> io::Result<()> {
     let socket = Socket::route()?;
-    let mut ours = links::pod_links(&socket)?;
-    ours.extend(routing::find_link(&socket, SERVICE_LINK)?);
-    links::remove(&socket, &ours)?;
+    let mut managed = links::pod_links(&socket)?;
+    managed.extend(routing::find_link(&socket, SERVICE_LINK)?);
+    links::remove(&socket, &managed)?;
     let mut batch = Batch::default();
     routing::routes(&socket)?.into_iter().filter(is_unreachable).for_each(|r| routing::delete_route(&mut batch, r.to));
-    finish(socket.call(&batch)?, &[Errno::SRCH])
+    first_error(socket.call(&batch)?, &[Errno::SRCH])
 }

@@ -11,13 +11,12 @@
 //! Architecture invariant: kernel state is never duplicated in files.
 
 mod address_watch;
-mod addresses;
-mod directory;
 mod dns;
 mod error;
 mod firewall;
 mod health;
 mod host;
+mod ipam;
 mod links;
 mod netlink;
 mod network;
@@ -27,6 +26,7 @@ mod probe;
 mod problems;
 mod reconcile;
 mod routing;
+mod service_cache;
 mod services;
 mod sys;
 
@@ -34,11 +34,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use address_watch::AddressWatch;
-pub use directory::Protocol;
 pub use dns::{DNS_PROGRAM, DnsProcess, dns_main, stop_dns};
 pub use error::Error;
 pub use network::{Network, purge};
 pub use problems::{Problem, diagnose};
+pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
 
 /// An address range: network address and prefix length.

@@ -17,13 +17,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::netlink::{Batch, Socket, finish};
+use crate::netlink::{Batch, Socket, first_error};
 use crate::routing::{self, Link, Mac, Setting, Via};
 
 /// Default gateway of every pod.
-const ROUTER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// MAC address of the host end of every veth pair. It can be shared because each pair is a separate L2 segment.
-const ROUTER_MAC: Mac = [0xee; 6];
+const GATEWAY_MAC: Mac = [0xee; 6];
 /// Interface name inside the pod.
 const POD_LINK: &str = "eth0";
 /// Name prefix of all links that corten creates.
@@ -54,18 +54,18 @@ impl Namespace {
 pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -> io::Result<()> {
     let netns = &File::open(netns).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", netns.display())))?;
     let (socket, name) = (Socket::route()?, link_name(pod));
-    let source = crate::host::own_address(&socket, node)?;
+    let source = crate::host::assigned_node_ip(&socket, node)?;
     if let Some(link) = routing::find_link(&socket, &name)? {
         if !link.alias.is_empty() && link.alias != pod {
             return Err(io::Error::other(format!("link {name} belongs to pod {}", link.alias)));
         }
-        if inside(netns, || connect_pod(address))? {
-            return connect_node(&socket, pod, link.index, address, source);
+        if in_namespace(netns, || configure_pod_end(address))? {
+            return configure_host_end(&socket, pod, link.index, address, source);
         }
         // The peer is in a namespace that the pod no longer uses, or that was only partly set up.
         let mut batch = Batch::default();
         routing::delete_link(&mut batch, link.index);
-        finish(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
+        first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
     }
     create(&socket, &name, pod, address, netns, source)
 }
@@ -80,11 +80,11 @@ pub(crate) fn create(
     source: Option<Ipv4Addr>,
 ) -> io::Result<()> {
     let mut batch = Batch::default();
-    routing::add_pair(&mut batch, (name, ROUTER_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
-    finish(socket.call(&batch)?, &[])?;
+    routing::add_veth(&mut batch, (name, GATEWAY_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
+    first_error(socket.call(&batch)?, &[])?;
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
-    connect_node(socket, alias, link.index, address, source)?;
-    if !inside(netns, || connect_pod(address))? {
+    configure_host_end(socket, alias, link.index, address, source)?;
+    if !in_namespace(netns, || configure_pod_end(address))? {
         return Err(io::Error::other("eth0 disappeared from the pod's namespace"));
     }
     // The host end now has carrier, but drops packets until the kernel processes the link event, which can take a while
@@ -93,14 +93,14 @@ pub(crate) fn create(
 }
 
 /// Configures the host end of a veth pair.
-pub(crate) fn connect_node(
+pub(crate) fn configure_host_end(
     socket: &Socket,
     pod: &str,
     link: u32,
     address: Ipv4Addr,
     source: Option<Ipv4Addr>,
 ) -> io::Result<()> {
-    silence_ipv6(socket, link)?;
+    disable_ipv6_autoconf(socket, link)?;
     let mut batch = Batch::default();
     routing::set_alias(&mut batch, link, pod);
     // A new link inherits net.ipv4.conf.default.forwarding, which may be off.
@@ -108,34 +108,34 @@ pub(crate) fn connect_node(
     routing::bring_up(&mut batch, link);
     routing::add_neighbour(&mut batch, link, address, pod_mac(address));
     routing::add_route(&mut batch, (address, 32), &Via::Link(link, source));
-    finish(socket.call(&batch)?, &[])
+    first_error(socket.call(&batch)?, &[])
 }
 
 /// Configures the pod end. Must run in the pod's namespace. Returns false if the pod has no such link.
-fn connect_pod(address: Ipv4Addr) -> io::Result<bool> {
+fn configure_pod_end(address: Ipv4Addr) -> io::Result<bool> {
     let socket = Socket::route()?;
     let Some(link) = routing::find_link(&socket, POD_LINK)? else { return Ok(false) };
-    silence_ipv6(&socket, link.index)?;
+    disable_ipv6_autoconf(&socket, link.index)?;
     let mut batch = Batch::default();
     routing::bring_up(&mut batch, 1); // the first link of every namespace is its loopback
     routing::add_address(&mut batch, link.index, address, libc::RT_SCOPE_UNIVERSE);
     routing::bring_up(&mut batch, link.index);
-    routing::add_neighbour(&mut batch, link.index, ROUTER, ROUTER_MAC);
-    routing::add_route(&mut batch, (ROUTER, 32), &Via::Link(link.index, None));
-    routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Router(link.index, ROUTER));
-    finish(socket.call(&batch)?, &[])?;
+    routing::add_neighbour(&mut batch, link.index, GATEWAY, GATEWAY_MAC);
+    routing::add_route(&mut batch, (GATEWAY, 32), &Via::Link(link.index, None));
+    routing::add_route(&mut batch, (Ipv4Addr::UNSPECIFIED, 0), &Via::Gateway(link.index, GATEWAY));
+    first_error(socket.call(&batch)?, &[])?;
     Ok(true)
 }
 
-fn silence_ipv6(socket: &Socket, link: u32) -> io::Result<()> {
+fn disable_ipv6_autoconf(socket: &Socket, link: u32) -> io::Result<()> {
     let mut batch = Batch::default();
-    routing::silence_ipv6(&mut batch, link);
+    routing::disable_ipv6_autoconf(&mut batch, link);
     let _ = socket.call(&batch)?; // fails harmlessly on a kernel without IPv6
     Ok(())
 }
 
 /// Runs `work` in another network namespace, on a dedicated thread so that no other thread changes namespace.
-pub(crate) fn inside<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub(crate) fn in_namespace<T: Send>(netns: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -157,7 +157,7 @@ pub(crate) fn detach(pod: &str) -> io::Result<bool> {
 pub(crate) fn remove(socket: &Socket, links: &[Link]) -> io::Result<()> {
     let mut batch = Batch::default();
     links.iter().for_each(|link| routing::delete_link(&mut batch, link.index));
-    finish(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
+    first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
 }
 
 /// Lists the host ends of all pod veth pairs, including partly configured ones, which have no alias.
@@ -171,7 +171,7 @@ pub(crate) fn is_pod_link(link: &Link) -> bool {
 }
 
 /// Fills in the alias of partly configured links that belong to one of `pods`.
-pub(crate) fn name_owners<'a>(links: &mut [Link], pods: impl Iterator<Item = &'a str>) {
+pub(crate) fn fill_missing_aliases<'a>(links: &mut [Link], pods: impl Iterator<Item = &'a str>) {
     if links.iter().all(|link| !link.alias.is_empty()) {
         return;
     }
@@ -187,7 +187,7 @@ pub(crate) fn name_owners<'a>(links: &mut [Link], pods: impl Iterator<Item = &'a
 pub(crate) fn pods(socket: &Socket) -> io::Result<Vec<(String, Ipv4Addr)>> {
     let routes: HashMap<u32, Ipv4Addr> = routing::routes(socket)?
         .into_iter()
-        .filter(|route| route.to.1 == 32 && route.protocol == routing::OUR_PROTOCOL)
+        .filter(|route| route.to.1 == 32 && route.protocol == routing::ROUTE_PROTOCOL)
         .map(|route| (route.link, route.to.0))
         .collect();
     let from_mac = |link: &Link| {

@@ -9,7 +9,7 @@ use corten_client::Informers;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::addresses::Addresses;
+use crate::ipam::IpAllocator;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
@@ -31,7 +31,7 @@ impl Network {
         let shared = Arc::clone(&state);
         blocking(move || {
             for (pod, address) in links::pods(&Socket::route()?)? {
-                lock(&shared.addresses).keep(&pod, address);
+                lock(&shared.addresses).reserve(&pod, address);
             }
             let _ = host::enable_forwarding(); // `run` reports a failure
             shared.reconcile_host()
@@ -62,7 +62,7 @@ impl Network {
     pub fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), Error> {
         for HostPort { address, port, .. } in ports {
             // Otherwise a pod could intercept traffic for other hosts.
-            if let Some(address) = address.filter(|address| !self.is_own(*address)) {
+            if let Some(address) = address.filter(|address| !self.is_node_address(*address)) {
                 let what = format_args!("open port {port} to pod {pod_uid}");
                 return Err(Error::cannot(what, format_args!("{address} is not an address of this node")));
             }
@@ -82,7 +82,7 @@ impl Network {
     }
 
     /// Whether the address is one of this node's, excluding the cluster DNS address.
-    fn is_own(&self, address: Ipv4Addr) -> bool {
+    fn is_node_address(&self, address: Ipv4Addr) -> bool {
         address != self.state.config.dns_address && std::net::UdpSocket::bind((address, 0)).is_ok()
     }
 
@@ -93,7 +93,7 @@ impl Network {
         }
         let mut range = self.range.subscribe();
         match tokio::time::timeout(RANGE_TIMEOUT, range.wait_for(Option::is_some)).await {
-            Ok(_) => self.addresses().take(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted")),
+            Ok(_) => self.addresses().allocate(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted")),
             Err(_) => Err(failed("the node has no pod CIDR yet")),
         }
     }
@@ -115,14 +115,14 @@ impl Network {
     /// Removes the links of all pods whose UID fails `keep`. A link that is still being created counts as its pod's.
     pub async fn retain(&self, keep: impl Fn(&str) -> bool + Send) -> Result<(), Error> {
         let failed = |error| Error::cannot("remove the links of deleted pods", error);
-        let mut surplus = blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
+        let mut stale = blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
         // Read the allocations after listing the links, because a pod's IP is allocated before its link is created.
-        links::name_owners(&mut surplus, self.addresses().pods());
-        surplus.retain(|link| !keep(&link.alias));
+        links::fill_missing_aliases(&mut stale, self.addresses().pods());
+        stale.retain(|link| !keep(&link.alias));
         let state = Arc::clone(&self.state);
         let removed = blocking(move || {
-            surplus.iter().for_each(|link| state.forget(&link.alias));
-            links::remove(&Socket::route()?, &surplus).map(|()| surplus)
+            stale.iter().for_each(|link| state.forget(&link.alias));
+            links::remove(&Socket::route()?, &stale).map(|()| stale)
         })
         .await
         .map_err(failed)?;
@@ -144,7 +144,7 @@ impl Network {
         blocking(move || {
             let mut desired = state.host.write().unwrap_or_else(PoisonError::into_inner);
             desired.pod_range = Some(range);
-            host::refuse_unknown_pods(range)
+            host::add_unreachable_route(range)
         })
         .await
         .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
@@ -176,7 +176,7 @@ impl Network {
         self.state.problems.complete().await;
     }
 
-    fn addresses(&self) -> MutexGuard<'_, Addresses> {
+    fn addresses(&self) -> MutexGuard<'_, IpAllocator> {
         lock(&self.state.addresses)
     }
 }

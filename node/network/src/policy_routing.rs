@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 
 use rustix::io::Errno;
 
-use crate::netlink::{Batch, Message, Socket, attribute, finish, u32_at};
-use crate::routing::{ACK, CREATE, OUR_PROTOCOL, address};
+use crate::netlink::{Batch, Message, Socket, attribute, first_error, u32_at};
+use crate::routing::{ACK, CREATE, ROUTE_PROTOCOL, address};
 use crate::{Config, Problem, Range, in_range};
 
 // From linux/fib_rules.h.
@@ -39,18 +39,18 @@ pub(crate) fn purge() -> io::Result<()> {
 fn update(ranges: &[Range]) -> io::Result<()> {
     let socket = Socket::route()?;
     let rules = read(&socket)?;
-    let wanted: Vec<Rule> =
+    let desired: Vec<Rule> =
         ranges.iter().filter_map(|range| plan(&rules, *range).transpose()).collect::<Result<_, _>>()?;
     let mut batch = Batch::default();
-    for rule in wanted.iter().filter(|rule| !rules.contains(rule)) {
+    for rule in desired.iter().filter(|rule| !rules.contains(rule)) {
         let ((network, length), priority) = (rule.to, rule.priority);
         tracing::info!("adding a routing rule: ip rule add to {network}/{length} lookup main priority {priority}");
         rule.write(&mut batch, libc::RTM_NEWRULE, CREATE);
     }
-    for rule in rules.iter().filter(|rule| rule.is_ours && !wanted.contains(rule)) {
+    for rule in rules.iter().filter(|rule| rule.is_ours && !desired.contains(rule)) {
         rule.write(&mut batch, libc::RTM_DELRULE, ACK);
     }
-    finish(socket.call(&batch)?, &[Errno::NOENT])
+    first_error(socket.call(&batch)?, &[Errno::NOENT])
 }
 
 /// The rule that a range needs, if any. `rules` is in the kernel's order.
@@ -95,7 +95,7 @@ impl Rule {
             to: (network, header[1]),
             table: (header[7] == ACTION_LOOKUP).then_some(header[4]),
             is_inverted: u32_at(header, 8) & FLAG_INVERT != 0,
-            is_ours: attribute(body, ATTRIBUTE_PROTOCOL) == Some(&[OUR_PROTOCOL]),
+            is_ours: attribute(body, ATTRIBUTE_PROTOCOL) == Some(&[ROUTE_PROTOCOL]),
         })
     }
 
@@ -105,7 +105,7 @@ impl Rule {
         batch.push(kind, flags, &header, |a| {
             a.put(ATTRIBUTE_DESTINATION, &self.to.0.octets());
             a.number(ATTRIBUTE_PRIORITY, self.priority);
-            a.put(ATTRIBUTE_PROTOCOL, &[OUR_PROTOCOL]);
+            a.put(ATTRIBUTE_PROTOCOL, &[ROUTE_PROTOCOL]);
         });
     }
 }

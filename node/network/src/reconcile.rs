@@ -13,22 +13,22 @@ use corten_api::api::discovery::v1::EndpointSlice;
 use corten_client::Informers;
 use tokio::sync::Notify;
 
-use crate::addresses::Addresses;
-use crate::directory::Directory;
-use crate::health::{self, Doors};
+use crate::health::{self, HealthCheckListeners};
+use crate::ipam::IpAllocator;
 use crate::netlink::{Events, Socket};
 use crate::problems::{Problems, Source};
+use crate::service_cache::ServiceCache;
 use crate::services::host_ports::HostPorts;
-use crate::services::{self, Services};
+use crate::services::{self, ServiceProxy};
 use crate::{Config, blocking, dns, firewall, host, links, lock, policy_routing, probe};
 
 /// Delay after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// State shared by [`crate::Network`] and the loops.
 pub(crate) struct State {
     pub(crate) config: Config,
-    pub(crate) addresses: Mutex<Addresses>,
+    pub(crate) addresses: Mutex<IpAllocator>,
     /// The pods that this process has attached, by UID.
     attached: Mutex<HashMap<String, (Ipv4Addr, links::Namespace)>>,
     pub(crate) host_ports: Mutex<HostPorts>,
@@ -114,46 +114,46 @@ impl State {
 
 /// Runs all loops. Returns only if one cannot subscribe to the kernel's notifications.
 pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result<()> {
-    let directory = Arc::new(RwLock::new(Directory::default()));
-    let (services, slices) = (informers.of::<Service>(), informers.of::<EndpointSlice>());
-    let nodes = informers.of::<ApiNode>();
-    let shared = || (Arc::clone(&directory), Arc::clone(state));
-    let (of_services, of_slices, of_nodes) = (shared(), shared(), shared());
+    let cache = Arc::new(RwLock::new(ServiceCache::default()));
+    let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
+    let nodes = informers.get::<ApiNode>();
+    let shared = || (Arc::clone(&cache), Arc::clone(state));
+    let (for_services, for_slices, for_nodes) = (shared(), shared(), shared());
     services.on_change(move |before, after| {
-        of_services.0.write().unwrap_or_else(PoisonError::into_inner).set_service(before, after);
-        of_services.1.services_changed();
+        for_services.0.write().unwrap_or_else(PoisonError::into_inner).set_service(before, after);
+        for_services.1.services_changed();
     });
     slices.on_change(move |before, after| {
-        of_slices.0.write().unwrap_or_else(PoisonError::into_inner).set_slice(before, after);
-        of_slices.1.services_changed();
+        for_slices.0.write().unwrap_or_else(PoisonError::into_inner).set_slice(before, after);
+        for_slices.1.services_changed();
     });
     let name = state.config.node_name.clone();
     nodes.on_change(move |_, after| {
-        if let Some(own) = after.filter(|node| node.metadata.name.as_ref() == Some(&name))
-            && of_nodes.0.write().unwrap_or_else(PoisonError::into_inner).set_node(own)
+        if let Some(this_node) = after.filter(|node| node.metadata.name.as_ref() == Some(&name))
+            && for_nodes.0.write().unwrap_or_else(PoisonError::into_inner).set_node(this_node)
         {
-            of_nodes.1.changed.notify_one();
+            for_nodes.1.changed.notify_one();
         }
     });
-    let table = Services::new(&state.config)?;
+    let table = ServiceProxy::new(&state.config)?;
     let port_id = table.port_id()?;
     let from_api = async {
         tokio::join!(services.synced(), slices.synced(), nodes.synced());
-        let dns = dns::Supervisor::open(state, &directory).await;
+        let dns = dns::Supervisor::open(state, &cache).await;
         tokio::select! {
-            result = service_rules(state, table, &directory) => result,
+            result = reconcile_service_rules(state, table, &cache) => result,
             never = dns.run() => match never {},
         }
     };
     tokio::select! {
         result = from_api => result,
-        result = links_and_routes(state) => result,
+        result = reconcile_links_and_routes(state) => result,
         result = firewall::run(&state.config, port_id, &state.firewall, &state.problems) => result,
-        result = probe::run(state, &directory) => result,
+        result = probe::run(state, &cache) => result,
     }
 }
 
-async fn links_and_routes(state: &Arc<State>) -> io::Result<()> {
+async fn reconcile_links_and_routes(state: &Arc<State>) -> io::Result<()> {
     let mut events = host::events()?;
     loop {
         let shared = Arc::clone(state);
@@ -167,31 +167,35 @@ async fn links_and_routes(state: &Arc<State>) -> io::Result<()> {
         let problems = settings.into_iter().filter_map(Result::err);
         state.problems.report(Source::Host, problems.chain(repaired.as_ref().err().map(host::problem)));
         if repaired.is_err() {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else {
             events.changed(|message| host::is_relevant(&state.config, message)).await;
         }
     }
 }
 
-async fn service_rules(state: &Arc<State>, mut table: Services, directory: &Arc<RwLock<Directory>>) -> io::Result<()> {
+async fn reconcile_service_rules(
+    state: &Arc<State>,
+    mut table: ServiceProxy,
+    cache: &Arc<RwLock<ServiceCache>>,
+) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
-    let mut health_checks = Doors::default();
+    let mut health_checks = HealthCheckListeners::default();
     loop {
-        let (shared, known) = (Arc::clone(state), Arc::clone(directory));
+        let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
         let result;
-        (result, table) = blocking(move || Ok((program(&shared, &mut table, &known), table))).await?;
+        (result, table) = blocking(move || Ok((sync_rules(&shared, &mut table, &shared_cache), table))).await?;
         let listeners = match result {
             Ok(listeners) => listeners,
             Err(error) => {
                 state.problems.report(Source::Rules, [services::problem(&error)]);
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };
         // A load balancer sends traffic as soon as its health check passes, so the rules come first.
         health_checks
-            .keep(health::plan(&directory.read().unwrap_or_else(PoisonError::into_inner), &state.config.node_name));
+            .sync(health::plan(&cache.read().unwrap_or_else(PoisonError::into_inner), &state.config.node_name));
         state.problems.report(Source::Rules, None);
         tokio::select! {
             biased;
@@ -205,15 +209,14 @@ async fn service_rules(state: &Arc<State>, mut table: Services, directory: &Arc<
     }
 }
 
-fn program(
+fn sync_rules(
     state: &State,
-    table: &mut Services,
-    directory: &RwLock<Directory>,
+    table: &mut ServiceProxy,
+    cache: &RwLock<ServiceCache>,
 ) -> io::Result<services::listeners::Listeners> {
     let host_ports = lock(&state.host_ports).clone();
     let dns_port = Some(state.dns_port.load(Ordering::Acquire)).filter(|port| *port != 0);
-    let (tables, listeners) =
-        table.plan(&directory.read().unwrap_or_else(PoisonError::into_inner), &host_ports, dns_port);
+    let (tables, listeners) = table.plan(&cache.read().unwrap_or_else(PoisonError::into_inner), &host_ports, dns_port);
     let result = table.program(tables);
     // After the table, which has the rules that make `route_localnet` safe.
     let targets = table.loopback_targets();

@@ -8,7 +8,7 @@ use crate::Range;
 use crate::netlink::{Batch, Message, Socket, attribute, text, u16_at, u32_at};
 
 /// Route protocol number that identifies corten's routes. No routing daemon uses it.
-pub(crate) const OUR_PROTOCOL: u8 = 67;
+pub(crate) const ROUTE_PROTOCOL: u8 = 67;
 
 /// A MAC address.
 pub(crate) type Mac = [u8; 6];
@@ -68,7 +68,7 @@ fn link_header(index: u32, flags: i32) -> [u8; 16] {
 }
 
 /// Creates a veth pair: `name` in the current namespace, `peer` in `netns`.
-pub(crate) fn add_pair(
+pub(crate) fn add_veth(
     batch: &mut Batch,
     (name, mac): (&str, Mac),
     (peer, peer_mac): (&str, Mac),
@@ -92,7 +92,7 @@ pub(crate) fn add_pair(
 }
 
 /// Creates a link of a kind that needs no parameters, such as `dummy`.
-pub(crate) fn add_plain(batch: &mut Batch, name: &str, kind: &str) {
+pub(crate) fn add_link(batch: &mut Batch, name: &str, kind: &str) {
     batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
         a.text(libc::IFLA_IFNAME, name);
         a.nest(libc::IFLA_LINKINFO, |a| a.put(libc::IFLA_INFO_KIND, kind.as_bytes()));
@@ -110,7 +110,7 @@ pub(crate) fn set_alias(batch: &mut Batch, index: u32, alias: &str) {
 }
 
 /// Disables IPv6 address generation on an IPv4-only link, so that it has no address and sends no solicitations.
-pub(crate) fn silence_ipv6(batch: &mut Batch, index: u32) {
+pub(crate) fn disable_ipv6_autoconf(batch: &mut Batch, index: u32) {
     const ADDRESS_GENERATION: u16 = 8; // IFLA_INET6_ADDR_GEN_MODE
     const NONE: u8 = 1;
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| {
@@ -161,22 +161,22 @@ pub(crate) enum Via {
     /// Directly on a link, with an optional preferred source address.
     Link(u32, Option<Ipv4Addr>),
     /// Through a gateway on a link.
-    Router(u32, Ipv4Addr),
+    Gateway(u32, Ipv4Addr),
     /// Unreachable: senders get an ICMP error.
-    Nowhere,
+    Unreachable,
 }
 
 fn route_header(prefix: u8, scope: u8, kind: u8) -> [u8; 12] {
     let family = libc::AF_INET as u8;
-    [family, prefix, 0, 0, libc::RT_TABLE_MAIN, OUR_PROTOCOL, scope, kind, 0, 0, 0, 0]
+    [family, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
 }
 
 /// Adds or replaces a route.
 pub(crate) fn add_route(batch: &mut Batch, (to, prefix): Range, via: &Via) {
     let (scope, kind) = match via {
         Via::Link(..) => (libc::RT_SCOPE_LINK, libc::RTN_UNICAST),
-        Via::Router(..) => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST),
-        Via::Nowhere => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNREACHABLE),
+        Via::Gateway(..) => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST),
+        Via::Unreachable => (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNREACHABLE),
     };
     batch.push(libc::RTM_NEWROUTE, REPLACE, &route_header(prefix, scope, kind), |a| {
         if prefix > 0 {
@@ -189,11 +189,11 @@ pub(crate) fn add_route(batch: &mut Batch, (to, prefix): Range, via: &Via) {
                     a.put(libc::RTA_PREFSRC, &source.octets());
                 }
             }
-            Via::Router(link, router) => {
+            Via::Gateway(link, router) => {
                 a.number(libc::RTA_OIF, *link);
                 a.put(libc::RTA_GATEWAY, &router.octets());
             }
-            Via::Nowhere => {}
+            Via::Unreachable => {}
         }
     });
 }

@@ -3,8 +3,8 @@
 mod common;
 
 use common::cluster::{API, Cluster, WEB, first_word};
+use common::echo::{request_tcp, serve_tcp};
 use common::shell::{Daemon, sh, unshare_mounts};
-use common::talk::{ask_tcp, serve_tcp};
 use common::{Machine, NODE, Namespace, OUTSIDE, config, until};
 use corten_network::{Config, Problem, diagnose, purge};
 use expect_test::expect;
@@ -45,7 +45,7 @@ fn check_closed(cluster: &Cluster, outside: &Namespace) {
     let targets = [(NODE, 9000), (cluster.pods[0].address, 8080)];
     outside.run(move || {
         sh(&format!("ip route replace 10.42.0.0/16 via {NODE}"));
-        let attempts = targets.map(|target| std::thread::spawn(move || ask_tcp(target).ok()));
+        let attempts = targets.map(|target| std::thread::spawn(move || request_tcp(target).ok()));
         assert_eq!(attempts.map(|attempt| attempt.join().expect("a result")), [None, None]);
     });
 }
@@ -78,7 +78,7 @@ fn drop_policies(iptables: &'static str) {
         check_allowed(&cluster, &outside).await;
         check_closed(&cluster, &outside);
         outside.run(|| serve_tcp("mail", 25));
-        cluster.pods[1].namespace.run(|| ask_tcp((OUTSIDE, 25))).expect_err("the administrator's rule applies");
+        cluster.pods[1].namespace.run(|| request_tcp((OUTSIDE, 25))).expect_err("the administrator's rule applies");
 
         sh(&format!("{iptables}-save | {iptables}-restore --wait; {iptables} --wait -D FORWARD 3"));
         until("the deleted rule is back, and none is doubled", || list() == rules).await;
@@ -144,10 +144,11 @@ fn deny_rules_for_ports_or_addresses_do_not_cut_pods_off_from_dns_and_the_api() 
         ] {
             load(rule);
             until(rule, || list().matches("corten: ").count() == 3).await;
-            let responses = cluster.pods[1].namespace.run(|| [ask_tcp(API).is_ok(), ask_tcp((NODE, 9000)).is_ok()]);
+            let responses =
+                cluster.pods[1].namespace.run(|| [request_tcp(API).is_ok(), request_tcp((NODE, 9000)).is_ok()]);
             assert_eq!(responses, [true, false], "{rule}: only Services are exempt");
         }
-        outside.run(|| ask_tcp((NODE, 6443))).expect_err("the port stays closed to others");
+        outside.run(|| request_tcp((NODE, 6443))).expect_err("the port stays closed to others");
         cluster.stop().await;
         purge().await.expect("purge");
         assert_eq!(list(), before);
@@ -170,7 +171,7 @@ fn native_tables_and_their_reload() {
         let cluster = Cluster::with_web(config(), &outside).await;
         check_allowed(&cluster, &outside).await;
         sh(NATIVE);
-        until("the service rules are back", || ask_tcp(WEB).is_ok()).await;
+        until("the service rules are back", || request_tcp(WEB).is_ok()).await;
         check_allowed(&cluster, &outside).await;
         check_closed(&cluster, &outside);
         expect![[r#"
@@ -255,7 +256,7 @@ fn ufw_enabled_later_and_reloaded() {
         }
         check_closed(&cluster, &outside);
         sh("ufw allow 9000/tcp");
-        assert_eq!(first_word(outside.run(|| ask_tcp((NODE, 9000)))), "node");
+        assert_eq!(first_word(outside.run(|| request_tcp((NODE, 9000)))), "node");
         cluster.stop().await;
         purge().await.expect("purge");
         assert!(!sh("iptables -S").contains("corten"));

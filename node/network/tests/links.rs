@@ -5,7 +5,7 @@ mod common;
 use std::path::Path;
 use std::time::Instant;
 
-use common::talk::{ask_tcp, serve_tcp};
+use common::echo::{request_tcp, serve_tcp};
 use common::{Machine, NODE, OUTSIDE, POD_RANGE, Pod, config, link_names, routing};
 use corten_network::{Network, purge};
 use rtnetlink::LinkVeth;
@@ -21,18 +21,18 @@ fn pods_reach_each_other_the_node_and_the_outside() {
         serve_tcp("node", 80);
         b.namespace.run(|| serve_tcp("b", 80));
         let to_b = (b.address, 80);
-        assert_eq!(a.namespace.run(move || ask_tcp(to_b)).expect("pod to pod"), format!("b {}", a.address));
-        assert_eq!(ask_tcp(to_b).expect("node to pod"), format!("b {NODE}"));
-        assert_eq!(a.namespace.run(|| ask_tcp((NODE, 80))).expect("pod to node"), format!("node {}", a.address));
-        assert_eq!(a.namespace.run(|| ask_tcp((OUTSIDE, 80))).expect("pod to outside"), format!("outside {NODE}"));
+        assert_eq!(a.namespace.run(move || request_tcp(to_b)).expect("pod to pod"), format!("b {}", a.address));
+        assert_eq!(request_tcp(to_b).expect("node to pod"), format!("b {NODE}"));
+        assert_eq!(a.namespace.run(|| request_tcp((NODE, 80))).expect("pod to node"), format!("node {}", a.address));
+        assert_eq!(a.namespace.run(|| request_tcp((OUTSIDE, 80))).expect("pod to outside"), format!("outside {NODE}"));
         let lo = a.address;
         a.namespace.run(move || serve_tcp("a", 81));
-        assert_eq!(a.namespace.run(move || ask_tcp((lo, 81))).expect("pod to itself"), format!("a {lo}"));
+        assert_eq!(a.namespace.run(move || request_tcp((lo, 81))).expect("pod to itself"), format!("a {lo}"));
     });
 }
 
 #[test]
-fn the_next_process_finds_what_the_last_one_left() {
+fn a_new_process_recovers_links_and_addresses() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let first = Network::open(config()).await.expect("open");
@@ -45,16 +45,16 @@ fn the_next_process_finds_what_the_last_one_left() {
         let again = second.attach(&a.uid, a.namespace.path()).await.expect("attach again");
         assert_eq!(again, [a.address], "the address is recovered without a pod CIDR");
         let to_b = (b.address, 80);
-        a.namespace.run(move || ask_tcp(to_b)).expect("pod to pod");
+        a.namespace.run(move || request_tcp(to_b)).expect("pod to pod");
         second.set_pod_range(POD_RANGE).await.expect("range");
         let c = Pod::attach(&second, "uid-c").await;
         assert!(c.address != a.address && c.address != b.address);
 
-        let kept = b.uid.clone();
-        second.retain(move |uid| uid == kept).await.expect("retain");
+        let retained = b.uid.clone();
+        second.retain(move |uid| uid == retained).await.expect("retain");
         second.detach("uid-a").await.expect("detach is idempotent");
         assert_eq!(link_names().await.len(), 4, "lo, the uplink, the DNS link and one pod");
-        ask_tcp(to_b).expect("the pod that stays is untouched");
+        request_tcp(to_b).expect("the pod that stays is untouched");
         let d = Pod::attach(&second, "uid-d").await;
         assert!(d.address > c.address, "addresses are not reused at once");
 
@@ -62,15 +62,15 @@ fn the_next_process_finds_what_the_last_one_left() {
         let moved = Pod::attach(&second, "uid-b").await;
         assert_eq!(moved.address, b.address);
         moved.namespace.run(|| serve_tcp("moved", 80));
-        assert_eq!(ask_tcp(to_b).expect("node to pod"), format!("moved {NODE}"));
+        assert_eq!(request_tcp(to_b).expect("node to pod"), format!("moved {NODE}"));
 
         // Connections to unallocated pod IPs fail immediately.
-        assert_eq!(ask_tcp((c.address, 80)).expect_err("no pod").kind(), std::io::ErrorKind::HostUnreachable);
+        assert_eq!(request_tcp((c.address, 80)).expect_err("no pod").kind(), std::io::ErrorKind::HostUnreachable);
     });
 }
 
 #[test]
-fn a_link_that_is_being_made_is_its_pods() {
+fn retain_attributes_a_partly_created_link_to_its_pod() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
@@ -79,11 +79,11 @@ fn a_link_that_is_being_made_is_its_pods() {
         network.attach("a", Path::new("/nonexistent")).await.expect_err("it has no namespace");
         let half = LinkVeth::new("cortenme3dadsj4", "far");
         routing().link().add(half.build()).execute().await.expect("a pair of links");
-        let is_there = async || link_names().await.iter().any(|name| name == "cortenme3dadsj4");
+        let exists = async || link_names().await.iter().any(|name| name == "cortenme3dadsj4");
         network.retain(|pod| pod == "a").await.expect("retain");
-        assert!(is_there().await, "the link of a retained pod stays");
+        assert!(exists().await, "the link of a retained pod stays");
         network.retain(|pod| pod != "a").await.expect("retain");
-        assert!(!is_there().await, "the link of any other pod is removed");
+        assert!(!exists().await, "the link of any other pod is removed");
     });
 }
 
@@ -92,21 +92,21 @@ fn purge_leaves_nothing() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         purge().await.expect("purge of an empty namespace");
-        let before = common::traces().await;
+        let before = common::dump_network_state().await;
         let network = Network::open(config()).await.expect("open");
         network.set_pod_range(POD_RANGE).await.expect("range");
         let _pod = Pod::attach(&network, "uid-a").await;
-        let during = common::traces().await;
+        let during = common::dump_network_state().await;
         assert_ne!(before, during);
         assert!(during.contains("table corten"), "{during}");
         purge().await.expect("purge");
-        assert_eq!(common::traces().await, before);
+        assert_eq!(common::dump_network_state().await, before);
         purge().await.expect("purge again");
     });
 }
 
 #[test]
-fn pods_attached_at_once_get_distinct_addresses() {
+fn concurrently_attached_pods_get_distinct_addresses() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");

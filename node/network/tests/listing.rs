@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use common::api::{FakeApi, service, slice};
-use common::talk::{ask_tcp, serve_tcp};
+use common::echo::{request_tcp, serve_tcp};
 use common::{Machine, NODE, config, until};
 use corten_client::Informers;
 use corten_network::Network;
@@ -32,7 +32,7 @@ fn nft(arguments: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn nft_lists_what_is_there() {
+fn nft_lists_every_kind_of_rule() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
@@ -75,7 +75,7 @@ fn nft_lists_what_is_there() {
         api.apply(service("last", "10.43.0.51", 80, json!({})));
         api.apply(slice("last", "TCP", 8081, &[(&NODE.to_string(), true)]));
         serve_tcp("last", 8081);
-        until("rules are there", || ask_tcp(([10, 43, 0, 51].into(), 80)).is_ok()).await;
+        until("rules are there", || request_tcp(([10, 43, 0, 51].into(), 80)).is_ok()).await;
 
         nft(&["list", "tables"]);
         nft(&["--json", "list", "ruleset"]);
@@ -94,7 +94,7 @@ fn nft_lists_what_is_there() {
 }
 
 #[test]
-fn sticking_leaves_the_packets_mark_alone() {
+fn session_affinity_preserves_the_packet_mark() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let network = Network::open(config()).await.expect("open");
@@ -120,9 +120,9 @@ fn sticking_leaves_the_packets_mark_alone() {
         api.apply(slice("web", "TCP", 8081, &[(&NODE.to_string(), true)]));
         serve_tcp("web", 8081);
         for to in [([10, 43, 0, 20].into(), 80), (NODE, 30080)] {
-            until("the service responds", || ask_tcp(to).is_ok()).await; // no affinity entry yet
+            until("the service responds", || request_tcp(to).is_ok()).await; // no affinity entry yet
             for _ in 0..3 {
-                ask_tcp(to).expect("a response"); // uses the affinity entry
+                request_tcp(to).expect("a response"); // uses the affinity entry
             }
         }
         let counted = nft(&["list", "table", "ip", "probe"]).expect("a listing");

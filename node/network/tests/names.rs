@@ -26,7 +26,7 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
     message.to_vec().expect("a message")
 }
 
-fn ask(name: &str, kind: RecordType) -> Message {
+fn lookup(name: &str, kind: RecordType) -> Message {
     Message::from_vec(&exchange(&question(name, kind))).expect("a message")
 }
 
@@ -40,16 +40,16 @@ fn exchange(query: &[u8]) -> Vec<u8> {
     buffer[..len].to_vec()
 }
 
-fn ask_tcp(name: &str, kind: RecordType) -> Message {
+fn lookup_tcp(name: &str, kind: RecordType) -> Message {
     let mut stream = TcpStream::connect((DNS, 53)).expect("connect");
     let question = question(name, kind);
     stream.write_all(&(question.len() as u16).to_be_bytes()).expect("send");
     stream.write_all(&question).expect("send");
     let mut len = [0; 2];
     stream.read_exact(&mut len).expect("a response");
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(len))];
-    stream.read_exact(&mut answer).expect("a response");
-    Message::from_vec(&answer).expect("a message")
+    let mut response = vec![0; usize::from(u16::from_be_bytes(len))];
+    stream.read_exact(&mut response).expect("a response");
+    Message::from_vec(&response).expect("a message")
 }
 
 /// Returns the addresses in a response, sorted.
@@ -116,9 +116,9 @@ fn serve_on_host() {
 
 /// Looks up a cluster name and an external one over UDP and TCP, without retries.
 fn check_lookups() {
-    for ask in [ask, ask_tcp] {
-        assert_eq!(addresses(&ask(WEB, RecordType::A)), [Ipv4Addr::new(10, 43, 0, 20)]);
-        assert_eq!(addresses(&ask("example.com.", RecordType::A)), [Ipv4Addr::new(192, 0, 2, 7)]);
+    for lookup in [lookup, lookup_tcp] {
+        assert_eq!(addresses(&lookup(WEB, RecordType::A)), [Ipv4Addr::new(10, 43, 0, 20)]);
+        assert_eq!(addresses(&lookup("example.com.", RecordType::A)), [Ipv4Addr::new(192, 0, 2, 7)]);
     }
 }
 
@@ -164,7 +164,7 @@ fn no_lookup_is_lost_across_restarts() {
             cluster.run();
             cluster.network.reconciled().await;
             assert_eq!(
-                addresses(&ask("moved.demo.svc.cluster.local.", RecordType::A)),
+                addresses(&lookup("moved.demo.svc.cluster.local.", RecordType::A)),
                 [Ipv4Addr::new(10, 43, 1, round)]
             );
             exit_of(old).await;
@@ -172,7 +172,7 @@ fn no_lookup_is_lost_across_restarts() {
         drop(guard);
         load.join().expect("every lookup succeeded");
         cluster.api.delete(&service("web", "10.43.0.20", 80, json!({})));
-        until("the name is gone", || ask(WEB, RecordType::A).metadata.response_code == ResponseCode::NXDomain).await;
+        until("the name is gone", || lookup(WEB, RecordType::A).metadata.response_code == ResponseCode::NXDomain).await;
     });
 }
 
@@ -246,7 +246,7 @@ fn every_working_resolv_conf_of_the_host_works_for_pods() {
             (b"nameserver 127.0.0.5\nnameserver 127.0.0.53", 53),
         ] {
             std::fs::write(file.path(), text).expect("write");
-            let response = cluster.pods[0].namespace.run(|| ask("example.com.", RecordType::A));
+            let response = cluster.pods[0].namespace.run(|| lookup("example.com.", RecordType::A));
             assert_eq!(addresses(&response), [Ipv4Addr::new(192, 0, 2, host)], "{}", text.escape_ascii());
         }
     });
@@ -280,7 +280,7 @@ fn large_responses_are_truncated_cleanly_and_bad_queries_refused() {
 }
 
 #[test]
-fn pods_and_the_node_ask_for_names() {
+fn pods_and_the_node_resolve_names() {
     let Some(machine) = Machine::new() else { return };
     machine.outside.run(|| serve_upstream("0.0.0.0", &[7]));
     machine.run(|| async {
@@ -301,14 +301,14 @@ fn pods_and_the_node_ask_for_names() {
         tokio::spawn(async move { running.run(&informers, cancel).await.expect("run") });
         network.reconciled().await;
 
-        let from_pod = |name: &'static str, kind| pod.namespace.run(move || ask(name, kind));
-        let answer = from_pod("WEB.demo.svc.cluster.local.", RecordType::A);
-        assert_eq!(addresses(&answer), [Ipv4Addr::new(10, 43, 0, 20)]);
-        assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
-        assert_eq!(answer.answers[0].ttl, 5);
+        let from_pod = |name: &'static str, kind| pod.namespace.run(move || lookup(name, kind));
+        let response = from_pod("WEB.demo.svc.cluster.local.", RecordType::A);
+        assert_eq!(addresses(&response), [Ipv4Addr::new(10, 43, 0, 20)]);
+        assert!(response.metadata.authoritative && response.metadata.recursion_available);
+        assert_eq!(response.answers[0].ttl, 5);
         let db = [Ipv4Addr::new(10, 42, 0, 5), Ipv4Addr::new(10, 42, 0, 6)];
         assert_eq!(addresses(&from_pod("db.demo.svc.cluster.local.", RecordType::A)), db);
-        assert_eq!(addresses(&pod.namespace.run(|| ask_tcp("db.demo.svc.cluster.local.", RecordType::A))), db);
+        assert_eq!(addresses(&pod.namespace.run(|| lookup_tcp("db.demo.svc.cluster.local.", RecordType::A))), db);
 
         let nothing = from_pod("web.demo.svc.cluster.local.", RecordType::AAAA);
         assert_eq!((nothing.metadata.response_code, nothing.answers.len()), (ResponseCode::NoError, 0));
@@ -333,17 +333,17 @@ fn pods_and_the_node_ask_for_names() {
         assert_eq!(addresses(&alias), far, "an alias is followed");
 
         api.apply(slice("db", "TCP", 80, &[("10.42.0.5", false), ("10.42.0.6", true)]));
-        until("names follow endpoints", || addresses(&ask("db.demo.svc.cluster.local.", RecordType::A)) == db[1..])
+        until("names follow endpoints", || addresses(&lookup("db.demo.svc.cluster.local.", RecordType::A)) == db[1..])
             .await;
         // A large response is truncated over UDP and complete over TCP.
         let many: Vec<String> = (2..62).map(|n| format!("10.42.0.{n}")).collect();
         let many: Vec<_> = many.iter().map(|address| (address.as_str(), true)).collect();
         api.apply(slice("db", "TCP", 80, &many));
         let db = "db.demo.svc.cluster.local.";
-        until("names follow endpoints", || addresses(&ask_tcp(db, RecordType::A)).len() == 60).await;
-        assert!(ask(db, RecordType::A).metadata.truncation);
+        until("names follow endpoints", || addresses(&lookup_tcp(db, RecordType::A)).len() == 60).await;
+        assert!(lookup(db, RecordType::A).metadata.truncation);
         let start = Instant::now();
-        (0..500).for_each(|_| drop(ask(WEB, RecordType::A)));
+        (0..500).for_each(|_| drop(lookup(WEB, RecordType::A)));
         println!("500 sequential queries: {:?}", start.elapsed());
     });
 }

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use common::cluster::Cluster;
+use common::echo::request_tcp;
 use common::shell::{sh, unshare_mounts};
-use common::talk::ask_tcp;
 use common::{Machine, NODE, OUTSIDE, config, until};
 use corten_network::{AddressWatch, Config, Network, diagnose, purge};
 use expect_test::expect;
@@ -60,7 +60,7 @@ fn rules_routes_and_links_are_restored() {
         sh("nft add table ip other");
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert_eq!(sh("nft --handle list table ip corten"), handles, "an intact table is not rewritten");
-        ask_tcp((cluster.pods[2].address, 8080)).expect_err("a detached pod stays detached");
+        request_tcp((cluster.pods[2].address, 8080)).expect_err("a detached pod stays detached");
     });
 }
 
@@ -74,7 +74,7 @@ fn pods_keep_their_addresses_when_the_node_address_changed_meanwhile() {
         sh(&format!("ip address flush dev uplink; ip address add {new}/24 dev uplink; ip link set {LINK} down"));
         let network = Network::open(Config { node_ip: new.into(), ..config() }).await.expect("open");
         for pod in &cluster.pods {
-            assert_eq!(ask_tcp((pod.address, 8080)).expect("node to pod"), format!("{} {new}", pod.uid));
+            assert_eq!(request_tcp((pod.address, 8080)).expect("node to pod"), format!("{} {new}", pod.uid));
             assert_eq!(network.attach(&pod.uid, pod.namespace.path()).await.expect("attach"), [pod.address]);
         }
     });
@@ -85,9 +85,9 @@ fn forwarding_that_cannot_be_enabled_is_reported() {
     let Some(machine) = Machine::new() else { return };
     machine.node.run(unshare_mounts);
     machine.run(|| async {
-        let before = common::traces().await;
+        let before = common::dump_network_state().await;
         assert_eq!(diagnose(config().cluster_range, true), []);
-        assert_eq!(common::traces().await, before, "a diagnosis changes nothing");
+        assert_eq!(common::dump_network_state().await, before, "a diagnosis changes nothing");
         sh("echo 0 >/proc/sys/net/ipv4/ip_forward; mount --bind -o ro /proc/sys /proc/sys");
         let cluster = Cluster::start().await;
         let problems = cluster.network.problems();

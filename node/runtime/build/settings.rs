@@ -17,23 +17,23 @@ pub(crate) fn keeps_variable(name: &str) -> bool {
 /// The outer cargo's command-line options that reach the inner one.
 pub(crate) fn options(arguments: &[&str]) -> Vec<String> {
     let arguments: Vec<&str> = arguments.iter().copied().take_while(|argument| *argument != "--").collect();
-    let mut kept = joined(&arguments, &["--config"]);
-    kept.retain(|option| option.starts_with("--config="));
+    let mut forwarded = joined(&arguments, &["--config"]);
+    forwarded.retain(|option| option.starts_with("--config="));
     if arguments.contains(&"--offline") || arguments.contains(&"--frozen") {
-        kept.push("--offline".to_owned());
+        forwarded.push("--offline".to_owned());
     }
-    kept
+    forwarded
 }
 
 /// The shim's encoded compiler flags, given the outer build's and its configured linker (empty for the default).
 pub(crate) fn rustflags(outer: &str, linker: &str) -> String {
-    const KEPT: [&str; 6] =
+    const FORWARDED: [&str; 6] =
         ["-Clinker", "-Clink-arg", "-Clink-self-contained", "-L", "--sysroot", "--remap-path-prefix"];
     const STATIC: [&str; 4] =
         ["-Ctarget-feature=+crt-static", "-Crelocation-model=static", "-Copt-level=s", "-Cpanic=abort"];
     let outer: Vec<&str> = outer.split(SEPARATOR).collect();
     let mut flags = joined(&outer, &["-C", "-L", "--sysroot", "--remap-path-prefix"]);
-    flags.retain(|flag| KEPT.iter().any(|prefix| flag.starts_with(prefix)));
+    flags.retain(|flag| FORWARDED.iter().any(|prefix| flag.starts_with(prefix)));
     if !linker.is_empty() {
         flags.insert(0, format!("-Clinker={linker}"));
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packagers_variables_are_kept() {
+    fn packager_variables_are_forwarded() {
         for name in ["PATH", "CARGO_NET_OFFLINE", "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "RUSTC_WRAPPER"] {
             assert!(keeps_variable(name), "{name}");
         }
@@ -91,8 +91,9 @@ mod tests {
     fn linker_flags_are_kept_and_instrumentation_is_not() {
         let outer = "-C link-arg=-Wl,-z,now -Cinstrument-coverage --remap-path-prefix /a=/b -D warnings -L /lib";
         let flags = rustflags(&outer.replace(' ', SEPARATOR), "clang").replace(SEPARATOR, " ");
-        let kept = "-Clinker=clang -Clink-arg=-Wl,-z,now --remap-path-prefix=/a=/b -L/lib -Ctarget-feature=+crt-static";
-        assert!(flags.starts_with(kept), "{flags}");
+        let expected =
+            "-Clinker=clang -Clink-arg=-Wl,-z,now --remap-path-prefix=/a=/b -L/lib -Ctarget-feature=+crt-static";
+        assert!(flags.starts_with(expected), "{flags}");
     }
 
     #[test]

@@ -69,36 +69,38 @@ const DEFAULT: [&str; 14] = [
 ];
 
 /// Returns the container's capabilities by number. Those that this process lacks cannot be granted and are omitted.
-pub(crate) fn of(spec: &ContainerSpec) -> Result<Vec<u32>> {
+pub(crate) fn for_container(spec: &ContainerSpec) -> Result<Vec<u32>> {
     let all = |list: &[String]| list.iter().any(|name| name.eq_ignore_ascii_case("ALL"));
-    let plain = |name: &str| name.to_uppercase().trim_start_matches("CAP_").to_owned();
-    let mut kept: Vec<&str> = if spec.privileged || all(&spec.cap_add) {
+    let normalize = |name: &str| name.to_uppercase().trim_start_matches("CAP_").to_owned();
+    let mut granted: Vec<&str> = if spec.privileged || all(&spec.cap_add) {
         CAPABILITIES.to_vec()
     } else if all(&spec.cap_drop) {
         Vec::new()
     } else {
         DEFAULT.to_vec()
     };
-    for name in spec.cap_add.iter().map(|name| plain(name)).filter(|name| name != "ALL") {
-        let known = CAPABILITIES.iter().find(|own| **own == name);
+    for name in spec.cap_add.iter().map(|name| normalize(name)).filter(|name| name != "ALL") {
+        let known = CAPABILITIES.iter().find(|candidate| **candidate == name);
         let known = known.ok_or_else(|| Error::new("CreateContainerError", format!("unknown capability {name:?}")))?;
-        if !kept.contains(known) {
-            kept.push(known);
+        if !granted.contains(known) {
+            granted.push(known);
         }
     }
     if !spec.privileged {
-        kept.retain(|own| !spec.cap_drop.iter().any(|name| plain(name) == **own));
+        granted.retain(|capability| !spec.cap_drop.iter().any(|name| normalize(name) == **capability));
     }
-    let own = rustix::thread::capabilities(None).map(|sets| sets.permitted.bits()).unwrap_or(u64::MAX);
-    let numbers =
-        CAPABILITIES.iter().zip(0_u32..).filter(|(name, number)| kept.contains(name) && own & (1 << number) != 0);
+    let permitted = rustix::thread::capabilities(None).map(|sets| sets.permitted.bits()).unwrap_or(u64::MAX);
+    let numbers = CAPABILITIES
+        .iter()
+        .zip(0_u32..)
+        .filter(|(name, number)| granted.contains(name) && permitted & (1 << number) != 0);
     Ok(numbers.map(|(_, number)| number).collect())
 }
 
 /// Returns the number of a capability given its full name, such as `CAP_KILL`.
 pub(crate) fn number(name: &str) -> Option<u32> {
     let plain = name.strip_prefix("CAP_")?;
-    CAPABILITIES.iter().zip(0..).find(|(own, _)| **own == plain).map(|(_, number)| number)
+    CAPABILITIES.iter().zip(0..).find(|(candidate, _)| **candidate == plain).map(|(_, number)| number)
 }
 
 /// The full names of all capabilities.
@@ -111,8 +113,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_the_kernels() {
-        let at = |name: &str| CAPABILITIES.iter().position(|own| *own == name);
+    fn numbers_match_the_kernel() {
+        let at = |name: &str| CAPABILITIES.iter().position(|candidate| *candidate == name);
         assert_eq!(at("MKNOD"), Some(MKNOD as usize));
         assert_eq!([number("CAP_MKNOD"), number("MKNOD"), number("CAP_NONE")], [Some(MKNOD), None, None]);
         assert_eq!((at("SYS_ADMIN"), at("SYSLOG"), at("CHECKPOINT_RESTORE")), (Some(21), Some(34), Some(40)));

@@ -29,7 +29,7 @@ pub(crate) const ALLOWED: [&str; 10] = [
 
 /// An eBPF instruction: opcode, registers (destination in the low nibble, source in the high), offset, immediate.
 #[repr(C)]
-struct Step(u8, u8, i16, i32);
+struct Insn(u8, u8, i16, i32);
 
 const LOAD: u8 = 0x61;
 const COPY: u8 = 0xbf;
@@ -42,36 +42,36 @@ const UNLESS_EQUAL: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
 /// Loads the context: one word with access (mknod is 1) and type (character is 2), then the major and minor numbers.
-const BEGIN: [Step; 6] = [
-    Step(LOAD, 0x12, 0, 0),
-    Step(LOAD, 0x14, 4, 0),
-    Step(LOAD, 0x15, 8, 0),
-    Step(COPY, 0x23, 0, 0),
-    Step(SHIFT_RIGHT, 0x03, 0, 16),
-    Step(AND, 0x02, 0, 0xffff),
+const PROLOGUE: [Insn; 6] = [
+    Insn(LOAD, 0x12, 0, 0),
+    Insn(LOAD, 0x14, 4, 0),
+    Insn(LOAD, 0x15, 8, 0),
+    Insn(COPY, 0x23, 0, 0),
+    Insn(SHIFT_RIGHT, 0x03, 0, 16),
+    Insn(AND, 0x02, 0, 0xffff),
 ];
 
 /// The rules of `ALLOWED`.
-const USUAL: [Step; 17] = [
-    Step(IF_EQUAL, 0x03, 14, 1),
-    Step(UNLESS_EQUAL, 0x02, 11, 2),
-    Step(IF_EQUAL, 0x04, 12, 136),
-    Step(IF_EQUAL, 0x04, 7, 5),
-    Step(UNLESS_EQUAL, 0x04, 8, 1),
-    Step(IF_EQUAL, 0x05, 9, 3),
-    Step(IF_EQUAL, 0x05, 8, 5),
-    Step(IF_EQUAL, 0x05, 7, 7),
-    Step(IF_EQUAL, 0x05, 6, 8),
-    Step(IF_EQUAL, 0x05, 5, 9),
-    Step(JUMP, 0, 2, 0),
-    Step(IF_EQUAL, 0x05, 3, 0),
-    Step(IF_EQUAL, 0x05, 2, 2),
+const DEFAULT_RULES: [Insn; 17] = [
+    Insn(IF_EQUAL, 0x03, 14, 1),
+    Insn(UNLESS_EQUAL, 0x02, 11, 2),
+    Insn(IF_EQUAL, 0x04, 12, 136),
+    Insn(IF_EQUAL, 0x04, 7, 5),
+    Insn(UNLESS_EQUAL, 0x04, 8, 1),
+    Insn(IF_EQUAL, 0x05, 9, 3),
+    Insn(IF_EQUAL, 0x05, 8, 5),
+    Insn(IF_EQUAL, 0x05, 7, 7),
+    Insn(IF_EQUAL, 0x05, 6, 8),
+    Insn(IF_EQUAL, 0x05, 5, 9),
+    Insn(JUMP, 0, 2, 0),
+    Insn(IF_EQUAL, 0x05, 3, 0),
+    Insn(IF_EQUAL, 0x05, 2, 2),
     // Deny.
-    Step(SET, 0x00, 0, 0),
-    Step(EXIT, 0, 0, 0),
+    Insn(SET, 0x00, 0, 0),
+    Insn(EXIT, 0, 0, 0),
     // Allow.
-    Step(SET, 0x00, 0, 1),
-    Step(EXIT, 0, 0, 0),
+    Insn(SET, 0x00, 0, 1),
+    Insn(EXIT, 0, 0, 0),
 ];
 
 /// Wildcard for a major or minor number.
@@ -79,7 +79,7 @@ pub(crate) const ANY: u32 = u32::MAX;
 
 /// An allow rule for one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Allowed {
+pub(crate) struct AllowedDevice {
     pub(crate) is_block: bool,
     /// Major and minor, or `ANY`.
     pub(crate) number: (u32, u32),
@@ -87,7 +87,7 @@ pub(crate) struct Allowed {
     pub(crate) access: String,
 }
 
-impl Allowed {
+impl AllowedDevice {
     /// Formats the rule for v1's `devices.allow`.
     pub(crate) fn line(&self) -> String {
         let kind = if self.is_block { 'b' } else { 'c' };
@@ -96,32 +96,32 @@ impl Allowed {
     }
 
     /// Returns instructions that allow matching accesses and otherwise fall through.
-    fn steps(&self) -> io::Result<[Step; 8]> {
+    fn instructions(&self) -> io::Result<[Insn; 8]> {
         let kind = if self.is_block { 1 } else { 2 };
         // Skips the rest of the rule unless the register holds `number`.
-        let unless = |register: u8, number: u32, distance: i16| match number {
-            ANY => Ok(Step(JUMP, 0, 0, 0)),
-            _ => i32::try_from(number).map(|number| Step(UNLESS_EQUAL, register, distance, number)),
+        let unless = |register: u8, number: u32, offset: i16| match number {
+            ANY => Ok(Insn(JUMP, 0, 0, 0)),
+            _ => i32::try_from(number).map(|number| Insn(UNLESS_EQUAL, register, offset, number)),
         };
         let major = unless(0x04, self.number.0, 6).map_err(io::Error::other)?;
         let minor = unless(0x05, self.number.1, 5).map_err(io::Error::other)?;
         let bits = [('m', 1), ('r', 2), ('w', 4)];
         let others = bits.into_iter().filter(|(letter, _)| !self.access.contains(*letter)).map(|(_, bit)| bit).sum();
         Ok([
-            Step(UNLESS_EQUAL, 0x02, 7, kind),
+            Insn(UNLESS_EQUAL, 0x02, 7, kind),
             major,
             minor,
-            Step(COPY, 0x30, 0, 0),
-            Step(AND, 0x00, 0, others),
-            Step(UNLESS_EQUAL, 0x00, 2, 0),
-            Step(SET, 0x00, 0, 1),
-            Step(EXIT, 0, 0, 0),
+            Insn(COPY, 0x30, 0, 0),
+            Insn(AND, 0x00, 0, others),
+            Insn(UNLESS_EQUAL, 0x00, 2, 0),
+            Insn(SET, 0x00, 0, 1),
+            Insn(EXIT, 0, 0, 0),
         ])
     }
 }
 
 /// Resolves devices to the nodes for the shim to create and the rules for the cgroup.
-pub(crate) fn find(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<Allowed>)> {
+pub(crate) fn resolve(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<AllowedDevice>)> {
     let mut found = (Vec::new(), Vec::new());
     for Device { source, target, access } in devices {
         let failed = |why: String| Error::new("CreateContainerError", format!("cannot use device {source:?}: {why}"));
@@ -134,17 +134,17 @@ pub(crate) fn find(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<
         let number = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
         let (mode, owner) = (metadata.mode() & 0o777, (metadata.uid(), metadata.gid()));
         found.0.push(corten_shim::Device { target: target.clone(), is_block, number, mode, owner });
-        found.1.push(Allowed { is_block, number, access: access.clone() });
+        found.1.push(AllowedDevice { is_block, number, access: access.clone() });
     }
     Ok(found)
 }
 
-fn program(more: &[Allowed]) -> io::Result<Vec<Step>> {
-    let mut program = Vec::from(BEGIN);
-    for device in more {
-        program.extend(device.steps()?);
+fn program(extra: &[AllowedDevice]) -> io::Result<Vec<Insn>> {
+    let mut program = Vec::from(PROLOGUE);
+    for device in extra {
+        program.extend(device.instructions()?);
     }
-    program.extend(USUAL);
+    program.extend(DEFAULT_RULES);
     Ok(program)
 }
 
@@ -155,27 +155,27 @@ const CGROUP_DEVICE_HOOK: u32 = 6;
 
 /// Attaches a program to a v2 cgroup that allows the default devices and `extra`. Programs on ancestor cgroups also
 /// apply.
-pub(crate) fn restrict(dir: &Path, more: &[Allowed]) -> io::Result<()> {
+pub(crate) fn restrict(dir: &Path, extra: &[AllowedDevice]) -> io::Result<()> {
     let group = std::fs::File::open(dir)?;
-    let program = load(&program(more)?)?;
+    let program = load(&program(extra)?)?;
     let number = |fd: libc::c_int| u32::try_from(fd).map_err(io::Error::other);
     let attach = [number(group.as_raw_fd())?, number(program.as_raw_fd())?, CGROUP_DEVICE_HOOK, 0];
     bpf(PROG_ATTACH, attach.as_ptr().cast(), size_of_val(&attach)).map(drop)
 }
 
-fn load(program: &[Step]) -> io::Result<OwnedFd> {
+fn load(program: &[Insn]) -> io::Result<OwnedFd> {
     /// The leading fields of `union bpf_attr` for this command. The kernel treats the rest as zero.
     #[repr(C)]
     struct Load {
         kind: u32,
         count: u32,
-        steps: u64,
+        insns: u64,
         license: u64,
     }
     let load = Load {
         kind: CGROUP_DEVICE_PROGRAM,
         count: u32::try_from(program.len()).map_err(io::Error::other)?,
-        steps: program.as_ptr() as u64,
+        insns: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
     };
     let fd = bpf(PROG_LOAD, (&raw const load).cast(), size_of::<Load>())?;
@@ -195,17 +195,17 @@ mod tests {
     use super::*;
 
     /// Interprets the program as the kernel would, and returns whether it allows the access.
-    fn allows(program: &[Step], kind: i64, access: i64, major: i64, minor: i64) -> bool {
+    fn allows(program: &[Insn], kind: i64, access: i64, major: i64, minor: i64) -> bool {
         let mut registers = [0_i64; 11];
         let mut at: usize = 0;
         loop {
-            let Step(code, names, distance, constant) = program[at];
+            let Insn(code, names, offset, constant) = program[at];
             let (to, from) = (usize::from(names & 15), usize::from(names >> 4));
             let constant = i64::from(constant);
             let mut jump = false;
             match code {
                 LOAD => {
-                    registers[to] = [(access << 16) | kind, major, minor][usize::try_from(distance / 4).expect("few")];
+                    registers[to] = [(access << 16) | kind, major, minor][usize::try_from(offset / 4).expect("few")];
                 }
                 COPY => registers[to] = registers[from],
                 SET => registers[to] = constant,
@@ -219,18 +219,18 @@ mod tests {
             }
             at += 1;
             if jump {
-                at += usize::try_from(distance).expect("forward");
+                at += usize::try_from(offset).expect("forward");
             }
         }
     }
 
     #[test]
-    fn the_program_says_what_the_list_says() {
+    fn the_ebpf_program_matches_the_v1_rules() {
         const CHARACTER: i64 = 2;
         const BLOCK: i64 = 1;
-        let usual = program(&[]).expect("a program");
+        let defaults = program(&[]).expect("a program");
         for kind in [CHARACTER, BLOCK] {
-            assert!(allows(&usual, kind, 1, 8, 0), "mknod is allowed");
+            assert!(allows(&defaults, kind, 1, 8, 0), "mknod is allowed");
             for (major, minor) in [
                 (1, 1),
                 (1, 3),
@@ -252,7 +252,7 @@ mod tests {
                     .any(|line| *line == format!("c {major}:{minor} rwm") || *line == format!("c {major}:* rwm"));
                 for access in [2, 4, 6] {
                     assert_eq!(
-                        allows(&usual, kind, access, major, minor),
+                        allows(&defaults, kind, access, major, minor),
                         kind == CHARACTER && listed,
                         "{kind} {major}:{minor}"
                     );
@@ -262,11 +262,11 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_given_to_one_container_and_no_other_is() {
-        let disk = Allowed { is_block: true, number: (7, 3), access: "r".to_owned() };
-        let gpu = Allowed { is_block: false, number: (195, 0), access: "rwm".to_owned() };
+    fn extra_rules_allow_only_their_devices() {
+        let disk = AllowedDevice { is_block: true, number: (7, 3), access: "r".to_owned() };
+        let gpu = AllowedDevice { is_block: false, number: (195, 0), access: "rwm".to_owned() };
         assert_eq!([disk.line(), gpu.line()], ["b 7:3 r", "c 195:0 rwm"]);
-        let inputs = Allowed { is_block: false, number: (13, ANY), access: "rw".to_owned() };
+        let inputs = AllowedDevice { is_block: false, number: (13, ANY), access: "rw".to_owned() };
         assert_eq!(inputs.line(), "c 13:* rw");
         let program = program(&[disk, gpu, inputs]).expect("a program");
         for (kind, access, major, minor, expected) in [
@@ -290,10 +290,10 @@ mod tests {
 
     /// Runs where root can create a v2 cgroup, which includes hybrid hosts.
     #[test]
-    fn the_kernel_holds_processes_to_the_program() {
+    fn the_kernel_enforces_the_program() {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-        let place = mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
-        let Some(dir) = place.map(|place| Path::new(place).join(format!("corten-test-devices-{}", std::process::id())))
+        let mount = mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
+        let Some(dir) = mount.map(|mount| Path::new(mount).join(format!("corten-test-devices-{}", std::process::id())))
         else {
             eprintln!("skipped: no version-2 cgroups");
             return;
@@ -302,7 +302,7 @@ mod tests {
             eprintln!("skipped: needs root: {error}");
             return;
         }
-        let more = Allowed { is_block: true, number: (7, 200), access: "rwm".to_owned() };
+        let more = AllowedDevice { is_block: true, number: (7, 200), access: "rwm".to_owned() };
         let restricted = restrict(&dir, &[more]);
         let script = format!("echo $$ > {}/cgroup.procs; head -c1 /dev/zero; head -c1 /dev/net/tun", dir.display());
         let output = std::process::Command::new("sh").args(["-c", &script]).output();
@@ -313,8 +313,8 @@ mod tests {
         restricted.expect("the kernel accepts the program");
         let output = output.expect("sh runs");
         assert_eq!(output.stdout, [0], "zero may be read");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(said.contains("Operation not permitted") || said.contains("No such file"), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(stderr.contains("Operation not permitted") || stderr.contains("No such file"), "{stderr}");
         assert!(removed);
     }
 }

@@ -19,10 +19,10 @@ use crate::capabilities;
 use crate::cgroup::Cgroups;
 use crate::connect::connect;
 use crate::devices;
-use crate::folders::{Folders, Record, is_name};
-use crate::groups::pod_usage;
 use crate::machine;
-use crate::shim::{self, Connection, ask, ask_briefly};
+use crate::pod_cgroups::pod_usage;
+use crate::shim::{self, Connection, call, call_with_short_timeout};
+use crate::state_dirs::{Record, StateDirs, is_valid_id};
 use crate::types::{
     ContainerSpec, ContainerState, EngineConfig, Error, Event, ExecSpec, Exit, LogLimits, MachineUsage, PodSpec,
     PodState, PodUsage, Resources, Result, Seccomp, Session,
@@ -33,7 +33,7 @@ const SHIM_GROUP: &str = "shim";
 
 /// Runs containers. Pods keep running after the engine is gone.
 pub struct Engine {
-    folders: Folders,
+    dirs: StateDirs,
     cgroups: Cgroups,
     shim: Executable,
     events: mpsc::UnboundedSender<Event>,
@@ -55,9 +55,9 @@ impl Engine {
             .map_err(Error::io("RuntimeError", "cannot find the cgroups"))?
             .inner(config.is_inner);
         let shim = shim::executable().map_err(Error::io("RuntimeError", "cannot load the shim program"))?;
-        let folders = Folders::open(&config)?;
+        let dirs = StateDirs::open(&config)?;
         let probe = cgroups.clone();
-        blocking(move || probe.make_root()).await?.map_err(Error::io(
+        blocking(move || probe.create_root()).await?.map_err(Error::io(
             "RuntimeError",
             format!("cannot create cgroups under {}", config.cgroup_root.display()),
         ))?;
@@ -65,7 +65,7 @@ impl Engine {
         let (receiver, locks) = (Mutex::new(Some(receiver)), Mutex::default());
         let (ids, logs) = (Mutex::default(), config.logs);
         let engine = Arc::new(Self {
-            folders,
+            dirs,
             cgroups,
             shim,
             events,
@@ -82,8 +82,8 @@ impl Engine {
 
     /// Cleans up after an earlier engine that crashed.
     async fn recover(&self) {
-        for uid in self.folders.pods() {
-            if self.folders.spec(&uid).is_err()
+        for uid in self.dirs.pods() {
+            if self.dirs.spec(&uid).is_err()
                 && let Err(error) = self.finish_removal(&uid).await
             {
                 tracing::warn!(pod = uid, %error, "cannot clean up a leftover pod");
@@ -93,11 +93,11 @@ impl Engine {
         let known = self.list().await.unwrap_or_default();
         let known: BTreeSet<String> =
             known.into_iter().flat_map(|pod| pod.containers).map(|container| container.id).collect();
-        let folders = self.folders.clone();
-        let _ = blocking(move || folders.sweep(&known)).await;
+        let dirs = self.dirs.clone();
+        let _ = blocking(move || dirs.sweep(&known)).await;
     }
 
-    fn lock_of(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
+    fn pod_lock(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(lock) = locks.get(uid).and_then(Weak::upgrade) {
             return lock;
@@ -110,42 +110,42 @@ impl Engine {
 
     /// Creates the pod's namespaces, cgroups and shim. Idempotent by UID.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<PodState> {
-        if !is_name(&spec.uid) {
+        if !is_valid_id(&spec.uid) {
             return Err(Error::new("CreatePodSandboxError", format!("invalid pod UID {:?}", spec.uid)));
         }
-        let lock = self.lock_of(&spec.uid);
+        let lock = self.pod_lock(&spec.uid);
         let _held = lock.lock().await;
-        if self.folders.is_kept(&spec.uid) {
+        if self.dirs.is_active(&spec.uid) {
             let state = self.state(&spec.uid).await?;
             if !state.broken {
                 return Ok(state);
             }
         }
         self.finish_removal(&spec.uid).await?;
-        let made = self.make_pod(&spec).await;
-        if made.is_err()
+        let created = self.create_sandbox(&spec).await;
+        if created.is_err()
             && let Err(error) = self.finish_removal(&spec.uid).await
         {
             tracing::warn!(pod = spec.uid, %error, "cannot clean up a partially created pod");
         }
-        made
+        created
     }
 
-    async fn make_pod(&self, spec: &PodSpec) -> Result<PodState> {
+    async fn create_sandbox(&self, spec: &PodSpec) -> Result<PodState> {
         let failed = |what: &'static str| Error::io("CreatePodSandboxError", what);
         // Write the spec first, so that everything else can be found after a crash.
-        self.folders.keep(spec).map_err(failed("cannot write the pod's spec file"))?;
+        self.dirs.save_spec(spec).map_err(failed("cannot write the pod's spec file"))?;
         let cgroup = self.cgroups.pod(&spec.qos, &spec.uid);
         let (cgroups, resources) = (self.cgroups.clone(), spec.resources.clone());
         let procs = blocking(move || {
-            cgroups.make(&cgroup, &resources)?;
-            cgroups.make(&cgroup.join(SHIM_GROUP), &Resources::default())
+            cgroups.create(&cgroup, &resources)?;
+            cgroups.create(&cgroup.join(SHIM_GROUP), &Resources::default())
         })
         .await?
         .map_err(failed("cannot create the pod's cgroup"))?;
         let first_id = if spec.own_users {
-            let _one = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
-            Some(self.folders.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
+            let _guard = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+            Some(self.dirs.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
         } else {
             None
         };
@@ -154,7 +154,7 @@ impl Engine {
             namespace: spec.namespace.clone(),
             name: spec.name.clone(),
             hostname: spec.hostname.clone(),
-            dir: self.folders.pod(&spec.uid),
+            dir: self.dirs.pod(&spec.uid),
             host_network: spec.host_network,
             host_ipc: spec.host_ipc,
             share_pid: spec.share_pid,
@@ -171,7 +171,7 @@ impl Engine {
 
     async fn start_shim(&self, config: &PodConfig) -> Result<()> {
         let failed = |what: &'static str| Error::io("CreatePodSandboxError", what);
-        let told =
+        let json =
             serde_json::to_vec(config).map_err(|error| Error::new("CreatePodSandboxError", error.to_string()))?;
         let log = std::fs::OpenOptions::new().create(true).append(true).open(config.dir.join("shim.log"));
         let log = log.map_err(failed("cannot create the shim's log"))?;
@@ -189,7 +189,7 @@ impl Engine {
             .map_err(failed("cannot start the shim"))?;
         if let Some(mut stdin) = shim.stdin.take() {
             // A shim that does not read its stdin reports the cause when it exits.
-            let _ = stdin.write_all(&told).await;
+            let _ = stdin.write_all(&json).await;
         }
         let output = tokio::time::timeout(shim::START_TIMEOUT, shim.wait_with_output()).await;
         let output =
@@ -197,45 +197,45 @@ impl Engine {
         if output.status.success() {
             return Ok(());
         }
-        let said = std::fs::read_to_string(config.dir.join("shim.log")).unwrap_or_default();
-        let reason = said.lines().last().unwrap_or("no error output").to_owned();
+        let log_text = std::fs::read_to_string(config.dir.join("shim.log")).unwrap_or_default();
+        let reason = log_text.lines().last().unwrap_or("no error output").to_owned();
         Err(Error::new("CreatePodSandboxError", format!("the pod's shim failed to start: {reason}")))
     }
 
     /// Kills the pod's remaining processes and removes all its resources. Idempotent.
     pub async fn remove_pod(&self, uid: &str) -> Result<()> {
-        if !is_name(uid) {
+        if !is_valid_id(uid) {
             return Ok(());
         }
-        let lock = self.lock_of(uid);
+        let lock = self.pod_lock(uid);
         let _held = lock.lock().await;
         self.finish_removal(uid).await
     }
 
     /// Removes a pod, even if it is partially created or partially removed.
     async fn finish_removal(&self, uid: &str) -> Result<()> {
-        let dir = self.folders.pod(uid);
+        let dir = self.dirs.pod(uid);
         if !dir.exists() {
             return Ok(());
         }
-        let spec = self.folders.last_spec(uid);
+        let spec = self.dirs.last_spec(uid);
         // Mark the pod first, so that its watcher expects the exit and a later engine resumes the removal.
-        self.folders.give_up(uid).map_err(Error::io("RemovePodError", "cannot mark the pod for removal"))?;
+        self.dirs.mark_for_removal(uid).map_err(Error::io("RemovePodError", "cannot mark the pod for removal"))?;
         let known = match self.probe(uid).await {
             Ok(Reply::Pod(pod)) => pod.containers.into_iter().map(|state| state.id).collect(),
             _ => Vec::new(),
         };
         // Removing the cgroups kills a shim that does not respond.
-        let _ = ask_briefly(&dir, &Request::Stop).await;
-        let places = match &spec {
+        let _ = call_with_short_timeout(&dir, &Request::Stop).await;
+        let paths = match &spec {
             Some(spec) => vec![self.cgroups.pod(&spec.qos, uid)],
-            None => self.cgroups.of_pod(uid).to_vec(),
+            None => self.cgroups.pod_candidates(uid).to_vec(),
         };
-        let (cgroups, folders, uid) = (self.cgroups.clone(), self.folders.clone(), uid.to_owned());
+        let (cgroups, dirs, uid) = (self.cgroups.clone(), self.dirs.clone(), uid.to_owned());
         blocking(move || {
-            places.iter().try_for_each(|place| cgroups.remove(place))?;
-            known.iter().try_for_each(|id| folders.remove_container(&uid, id))?;
-            folders.remove_pod(&uid)
+            paths.iter().try_for_each(|path| cgroups.remove(path))?;
+            known.iter().try_for_each(|id| dirs.remove_container(&uid, id))?;
+            dirs.remove_pod(&uid)
         })
         .await?
         .map_err(Error::io("RemovePodError", "cannot remove the pod"))
@@ -244,35 +244,36 @@ impl Engine {
     /// Creates and starts a container.
     pub async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState> {
         let failed = |what: &'static str| Error::io("CreateContainerError", what);
-        if !is_name(&spec.id) {
+        if !is_valid_id(&spec.id) {
             return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));
         }
-        let lock = self.lock_of(&spec.pod_uid);
+        let lock = self.pod_lock(&spec.pod_uid);
         let _held = lock.lock().await;
-        let pod = self.folders.spec(&spec.pod_uid)?;
-        shim::check(self.folders.shim_version(&spec.pod_uid)?, &spec)?;
-        let mut capabilities = capabilities::of(&spec)?;
+        let pod = self.dirs.spec(&spec.pod_uid)?;
+        shim::check_features(self.dirs.shim_version(&spec.pod_uid)?, &spec)?;
+        let mut capabilities = capabilities::for_container(&spec)?;
         let seccomp_profile = match &spec.seccomp {
             Seccomp::File(path) => Some(seccomp_profile(path)?),
             Seccomp::Default | Seccomp::Unconfined => None,
         };
         let app_armor = app_armor::resolve(spec.app_armor, spec.privileged).await?;
-        let (devices, allowed) = devices::find(&spec.devices)?;
+        let (devices, allowed) = devices::resolve(&spec.devices)?;
         let record = Record { stop_signal: spec.stop_signal, state: None };
-        self.folders.claim(&spec.pod_uid, &spec.id, &record).map_err(failed("cannot claim the container's folder"))?;
+        self.dirs.claim(&spec.pod_uid, &spec.id, &record).map_err(failed("cannot claim the container's directory"))?;
         let cgroup = self.cgroups.pod(&pod.qos, &spec.pod_uid).join(&spec.id);
-        let (cgroups, resources, path, free) = (self.cgroups.clone(), spec.resources, cgroup.clone(), spec.privileged);
-        let made = blocking(move || -> std::io::Result<_> {
-            let procs = cgroups.make(&path, &resources)?;
-            cgroups.end_together(&path);
-            Ok((procs, free || cgroups.restrict_devices(&path, &allowed)))
+        let (cgroups, resources, path, privileged) =
+            (self.cgroups.clone(), spec.resources, cgroup.clone(), spec.privileged);
+        let created = blocking(move || -> std::io::Result<_> {
+            let procs = cgroups.create(&path, &resources)?;
+            cgroups.enable_oom_group(&path);
+            Ok((procs, privileged || cgroups.restrict_devices(&path, &allowed)))
         });
-        let (procs, restricted) = made.await?.map_err(failed("cannot create the container's cgroup"))?;
+        let (procs, restricted) = created.await?.map_err(failed("cannot create the container's cgroup"))?;
         if !restricted {
             capabilities.retain(|capability| *capability != capabilities::MKNOD);
         }
         let container = Container {
-            dir: self.folders.container(&spec.id),
+            dir: self.dirs.container(&spec.id),
             cgroups: procs,
             oom_file: self.cgroups.oom_file(&cgroup),
             capabilities,
@@ -307,9 +308,9 @@ impl Engine {
             ..Container::default()
         };
         let (id, uid) = (container.id.clone(), spec.pod_uid);
-        match ask(&self.folders.pod(&uid), &Request::Start(Box::new(container))).await {
+        match call(&self.dirs.pod(&uid), &Request::Start(Box::new(container))).await {
             Ok(Reply::Started(state)) => {
-                if let Err(error) = self.folders.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
+                if let Err(error) = self.dirs.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }
                 self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -318,9 +319,8 @@ impl Engine {
             Ok(_) => Err(Error::new("CreateContainerError", "unexpected reply from the shim")),
             Err(error) => {
                 tracing::debug!(container = id, %error, "container failed to start");
-                let (cgroups, folders) = (self.cgroups.clone(), self.folders.clone());
-                let _ =
-                    blocking(move || cgroups.remove(&cgroup).and_then(|()| folders.remove_container(&uid, &id))).await;
+                let (cgroups, dirs) = (self.cgroups.clone(), self.dirs.clone());
+                let _ = blocking(move || cgroups.remove(&cgroup).and_then(|()| dirs.remove_container(&uid, &id))).await;
                 Err(error)
             }
         }
@@ -329,10 +329,10 @@ impl Engine {
     /// Updates the limits of a running container, or of the whole pod. `None` fields are left unchanged.
     pub async fn update(&self, pod_uid: &str, id: Option<&str>, resources: Resources) -> Result<()> {
         let failed = |what: String| Error::io("ResizeError", what);
-        let pod = self.folders.spec(pod_uid)?;
+        let pod = self.dirs.spec(pod_uid)?;
         let mut path = self.cgroups.pod(&pod.qos, pod_uid);
         if let Some(id) = id {
-            if !is_name(id) {
+            if !is_valid_id(id) {
                 return Err(Error::new("ResizeError", format!("invalid container ID {id:?}")));
             }
             path.push(id);
@@ -349,18 +349,18 @@ impl Engine {
 
     /// Removes a container and its root file system, but not its log. Kills it if it is still running. Idempotent.
     pub async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<()> {
-        if !is_name(pod_uid) || !is_name(id) {
+        if !is_valid_id(pod_uid) || !is_valid_id(id) {
             return Ok(());
         }
-        let lock = self.lock_of(pod_uid);
+        let lock = self.pod_lock(pod_uid);
         let _held = lock.lock().await;
-        let path = self.folders.last_spec(pod_uid).map(|pod| self.cgroups.pod(&pod.qos, pod_uid).join(id));
+        let path = self.dirs.last_spec(pod_uid).map(|pod| self.cgroups.pod(&pod.qos, pod_uid).join(id));
         let failed = |error| Error::io("RemoveContainerError", format!("cannot remove container {id}"))(error);
         let cgroups = self.cgroups.clone();
         blocking(move || path.map_or(Ok(()), |path| cgroups.remove(&path))).await?.map_err(failed)?;
-        let _ = ask_briefly(&self.folders.pod(pod_uid), &Request::Remove { id: id.to_owned() }).await;
-        let (folders, uid, own) = (self.folders.clone(), pod_uid.to_owned(), id.to_owned());
-        blocking(move || folders.remove_container(&uid, &own)).await?.map_err(failed)
+        let _ = call_with_short_timeout(&self.dirs.pod(pod_uid), &Request::Remove { id: id.to_owned() }).await;
+        let (dirs, uid, container_id) = (self.dirs.clone(), pod_uid.to_owned(), id.to_owned());
+        blocking(move || dirs.remove_container(&uid, &container_id)).await?.map_err(failed)
     }
 
     /// Returns the event receiver. There is only one; later calls get a closed channel.
@@ -382,9 +382,9 @@ impl Engine {
     }
 
     /// Opens an exec or attach session. `on_abandon` is sent to the shim when the exit code receiver is dropped.
-    async fn session(&self, pod_uid: &str, request: &Request, farewell: Option<Request>) -> Result<Session> {
-        let mut connection = Connection::open(&self.folders.pod(pod_uid)).await.map_err(shim::connection_error)?;
-        let streams = match connection.ask(request).await? {
+    async fn session(&self, pod_uid: &str, request: &Request, on_abandon: Option<Request>) -> Result<Session> {
+        let mut connection = Connection::open(&self.dirs.pod(pod_uid)).await.map_err(shim::connection_error)?;
+        let streams = match connection.call(request).await? {
             Reply::Streams { streams } => streams,
             _ => return Err(Error::new("StartError", "unexpected reply from the shim")),
         };
@@ -417,8 +417,8 @@ impl Engine {
                         Err(_) => return,
                     },
                     () = async { match &mut ended { Some(ended) => ended.closed().await, None => std::future::pending().await } } => {
-                        if let Some(farewell) = farewell {
-                            let _ = connection.send(&farewell).await;
+                        if let Some(on_abandon) = on_abandon {
+                            let _ = connection.send(&on_abandon).await;
                         }
                         return;
                     }
@@ -435,26 +435,26 @@ impl Engine {
 
     /// Reopens a container's log file at the same path.
     pub async fn reopen_log(&self, pod_uid: &str, id: &str) -> Result<()> {
-        ask(&self.folders.pod(pod_uid), &Request::ReopenLog { id: id.to_owned() }).await.map(drop)
+        call(&self.dirs.pod(pod_uid), &Request::ReopenLog { id: id.to_owned() }).await.map(drop)
     }
 
     /// Returns a pod's resource usage. Reads only kernel counters, so the shim is not woken.
     pub async fn usage(&self, pod_uid: &str) -> Result<PodUsage> {
-        let pod = self.folders.spec(pod_uid)?;
+        let pod = self.dirs.spec(pod_uid)?;
         let (cgroups, path) = (self.cgroups.clone(), self.cgroups.pod(&pod.qos, pod_uid));
         blocking(move || pod_usage(&cgroups, path, SHIM_GROUP, !pod.host_network)).await
     }
 
     /// Returns the host's capacity and usage.
     pub async fn machine(&self) -> Result<MachineUsage> {
-        let (folder, cgroups) = (self.folders.container(""), self.cgroups.clone());
-        blocking(move || machine::look(&cgroups, &folder, &folder)).await
+        let (dir, cgroups) = (self.dirs.container(""), self.cgroups.clone());
+        blocking(move || machine::read_usage(&cgroups, &dir, &dir)).await
     }
 
     /// Returns the path of a container's writable layer.
     #[must_use]
     pub fn writable_layer(&self, id: &str) -> PathBuf {
-        self.folders.container(id).join("upper")
+        self.dirs.container(id).join("upper")
     }
 }
 

@@ -18,22 +18,22 @@ mod cgroup;
 mod connect;
 mod devices;
 mod engine;
-mod folders;
-mod groups;
 mod machine;
 pub mod oci;
+mod pod_cgroups;
 mod process;
 mod purge;
 mod shim;
+mod state_dirs;
 mod types;
 mod used_images;
 
 pub use app_armor::default_app_armor_profile;
 pub use cgroup::{can_limit_memory, cgroup_root};
 pub use connect::connect;
-pub use corten_shim::{Executable, MASKED, READ_ONLY};
+pub use corten_shim::{Executable, MASKED_PATHS, READ_ONLY_PATHS};
 pub use engine::Engine;
-pub use groups::{PodGroups, move_beside_pods};
+pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup};
 pub use purge::{purge, running_pods};
 pub use types::{
     AppArmor, ContainerSpec, ContainerState, Device, EngineConfig, Error, Event, ExecSpec, Exit, FileSystem, Identity,

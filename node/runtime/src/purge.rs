@@ -9,9 +9,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::cgroup::Cgroups;
-use crate::folders;
 use crate::process::Init;
-use crate::shim::{Connection, SHORT_TIMEOUT, ask_briefly};
+use crate::shim::{Connection, SHORT_TIMEOUT, call_with_short_timeout};
+use crate::state_dirs;
 use crate::types::{EngineConfig, Error, Result};
 
 /// Limit on the grace period. A purge is the last resort, after the agent has had its chance to stop the pods.
@@ -55,22 +55,22 @@ pub async fn running_pods(config: &EngineConfig) -> usize {
 
 /// Ids of a pod's running containers; `None` if its shim is gone or unresponsive.
 async fn running(dir: &Path) -> Option<BTreeSet<String>> {
-    let Ok(Reply::Pod(pod)) = ask_briefly(dir, &Request::List).await else { return None };
+    let Ok(Reply::Pod(pod)) = call_with_short_timeout(dir, &Request::List).await else { return None };
     Some(pod.containers.into_iter().filter(|container| container.pid.is_some()).map(|container| container.id).collect())
 }
 
 /// Returns the IDs and init processes of a pod's running containers, according to their cgroups.
 fn processes(config: &EngineConfig, dir: &Path) -> Vec<(String, Init)> {
-    let (Ok(cgroups), Some(pod)) = (Cgroups::find(&config.cgroup_root), folders::spec_in(dir)) else {
+    let (Ok(cgroups), Some(pod)) = (Cgroups::find(&config.cgroup_root), state_dirs::spec_in(dir)) else {
         return Vec::new();
     };
     let parent = cgroups.pod(&pod.qos, &pod.uid);
     let find = |id: String| Init::find(&cgroups, &parent.join(&id)).map(|init| (id, init));
-    folders::claimed_in(dir).into_iter().filter_map(find).collect()
+    state_dirs::claimed_in(dir).into_iter().filter_map(find).collect()
 }
 
 async fn stop(config: &EngineConfig, dir: &Path) {
-    let grace = folders::spec_in(dir).map_or(Duration::ZERO, |spec| spec.grace).min(MAX_GRACE);
+    let grace = state_dirs::spec_in(dir).map_or(Duration::ZERO, |spec| spec.grace).min(MAX_GRACE);
     if stop_through_shim(dir, grace).await.is_none() {
         let processes = processes(config, dir);
         processes.iter().for_each(|(id, init)| init.signal(stop_signal(dir, id)));
@@ -82,10 +82,10 @@ async fn stop(config: &EngineConfig, dir: &Path) {
 async fn stop_through_shim(dir: &Path, grace: Duration) -> Option<()> {
     // Watched before they are listed, so that no exit in between is missed.
     let mut watch = Connection::open(dir).await.ok()?;
-    watch.ask_within(SHORT_TIMEOUT, &Request::Watch).await.ok()?;
+    watch.call_with_timeout(SHORT_TIMEOUT, &Request::Watch).await.ok()?;
     let mut left = running(dir).await?;
     for id in &left {
-        ask_briefly(dir, &Request::Signal { id: id.clone(), signal: stop_signal(dir, id) }).await.ok()?;
+        call_with_short_timeout(dir, &Request::Signal { id: id.clone(), signal: stop_signal(dir, id) }).await.ok()?;
     }
     let exits = async {
         while !left.is_empty() {
@@ -96,10 +96,10 @@ async fn stop_through_shim(dir: &Path, grace: Duration) -> Option<()> {
         Some(())
     };
     timeout(grace, exits).await.unwrap_or(Some(()))?;
-    let _ = ask_briefly(dir, &Request::Stop).await;
+    let _ = call_with_short_timeout(dir, &Request::Stop).await;
     Some(())
 }
 
 fn stop_signal(dir: &Path, id: &str) -> i32 {
-    folders::record_in(dir, id).map_or(libc::SIGTERM, |record| record.stop_signal)
+    state_dirs::record_in(dir, id).map_or(libc::SIGTERM, |record| record.stop_signal)
 }

@@ -25,7 +25,7 @@ pub(crate) fn executable() -> io::Result<Executable> {
 }
 
 /// Rejects a container that needs a feature which its pod's shim, possibly older than this engine, does not support.
-pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
+pub(crate) fn check_features(version: u32, spec: &ContainerSpec) -> Result<()> {
     if version < 4 && !spec.image_volumes.is_empty() {
         // Not refused: the container has run without them in this pod before.
         tracing::warn!(
@@ -34,8 +34,8 @@ pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
             "the pod's shim predates image volumes; recreate the pod to get them"
         );
     }
-    let any = |asks: fn(&corten_shim::Mount) -> bool| spec.mounts.iter().any(asks);
-    let asked = [
+    let any = |predicate: fn(&corten_shim::Mount) -> bool| spec.mounts.iter().any(predicate);
+    let features = [
         (1, "a custom seccomp profile", matches!(spec.seccomp, Seccomp::File(_))),
         (1, "supplementalGroupsPolicy Strict", spec.user.strict),
         (1, "recursiveReadOnly", any(|mount| mount.recursive)),
@@ -44,7 +44,7 @@ pub(crate) fn check(version: u32, spec: &ContainerSpec) -> Result<()> {
         (2, "a device", !spec.devices.is_empty()),
         (3, "an AppArmor profile", matches!(spec.app_armor, AppArmor::Profile(_))),
     ];
-    match asked.into_iter().find(|(since, _, is_asked)| *is_asked && version < *since) {
+    match features.into_iter().find(|(since, _, is_requested)| *is_requested && version < *since) {
         None => Ok(()),
         Some((_, what, _)) => {
             let name = &spec.name;
@@ -147,23 +147,23 @@ pub(crate) fn connection_error(error: io::Error) -> Error {
 }
 
 /// Sends one request to the shim of the pod in `dir`.
-pub(crate) async fn ask(dir: &Path, request: &Request) -> Result<Reply> {
-    Connection::open(dir).await.map_err(connection_error)?.ask(request).await
+pub(crate) async fn call(dir: &Path, request: &Request) -> Result<Reply> {
+    Connection::open(dir).await.map_err(connection_error)?.call(request).await
 }
 
 /// [`call`] with [`SHORT_TIMEOUT`].
-pub(crate) async fn ask_briefly(dir: &Path, request: &Request) -> Result<Reply> {
-    Connection::open(dir).await.map_err(connection_error)?.ask_within(SHORT_TIMEOUT, request).await
+pub(crate) async fn call_with_short_timeout(dir: &Path, request: &Request) -> Result<Reply> {
+    Connection::open(dir).await.map_err(connection_error)?.call_with_timeout(SHORT_TIMEOUT, request).await
 }
 
 impl Connection {
     /// Sends a request and waits for the response.
-    pub(crate) async fn ask(&mut self, request: &Request) -> Result<Reply> {
+    pub(crate) async fn call(&mut self, request: &Request) -> Result<Reply> {
         let starts_process = matches!(request, Request::Start(_) | Request::Exec { .. });
-        self.ask_within(if starts_process { START_TIMEOUT } else { TIMEOUT }, request).await
+        self.call_with_timeout(if starts_process { START_TIMEOUT } else { TIMEOUT }, request).await
     }
 
-    pub(crate) async fn ask_within(&mut self, limit: Duration, request: &Request) -> Result<Reply> {
+    pub(crate) async fn call_with_timeout(&mut self, limit: Duration, request: &Request) -> Result<Reply> {
         let pid = self.stream.peer_cred().ok().and_then(|peer| peer.pid()).unwrap_or(0);
         let response = async {
             self.send(request).await?;

@@ -30,7 +30,7 @@ impl EngineConfig {
     /// Returns the configuration of a nested engine. Neither engine lists the other's pods, but the combined pod limits
     /// apply to both.
     #[must_use]
-    pub fn within(&self, name: &str) -> Self {
+    pub fn nested(&self, name: &str) -> Self {
         Self {
             data_dir: self.data_dir.join(name),
             run_dir: self.run_dir.join(name),
@@ -368,7 +368,7 @@ pub struct PodUsage {
     /// Cgroup path, relative to each hierarchy's mount point.
     pub cgroup: PathBuf,
     /// Total usage, including the shim.
-    pub whole: Usage,
+    pub total: Usage,
     /// Usage of each container, by ID.
     pub containers: BTreeMap<String, Usage>,
     /// Interfaces other than loopback; empty for a host-network pod.
@@ -379,7 +379,7 @@ pub struct PodUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineUsage {
     /// Total usage.
-    pub whole: Usage,
+    pub total: Usage,
     /// Number of CPUs.
     pub processors: u64,
     /// Bytes of memory.

@@ -22,17 +22,18 @@ use crate::Container;
 /// `argv[0]` that makes the shim binary create one process for a bundle and exit.
 pub const PROGRAM: &str = "corten-oci";
 /// File that contains a [`Process`] as JSON.
-pub const TOLD: &str = "process.json";
+pub const PROCESS_FILE: &str = "process.json";
 /// File that contains a [`Response`] as JSON.
-pub const ANSWER: &str = "answer.json";
+pub const RESPONSE_FILE: &str = "answer.json";
 /// Socket on which a created container waits for `start`. It writes an error to the connection, or nothing on success.
-pub const START: &str = "start.sock";
+pub const START_SOCKET: &str = "start.sock";
 
 /// Result of creating the process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Response {
     /// The process was created with this PID.
-    Made(i32),
+    #[serde(rename = "Made")]
+    Created(i32),
     /// Creation failed with this message.
     Failed(String),
 }
@@ -72,7 +73,7 @@ impl Process {
     /// Returns whether a new namespace of this kind is created for the process.
     #[must_use]
     pub fn has_new(&self, kind: Kind) -> bool {
-        self.namespaces.iter().any(|own| own.kind == kind && own.path.is_none())
+        self.namespaces.iter().any(|namespace| namespace.kind == kind && namespace.path.is_none())
     }
 }
 
@@ -144,7 +145,7 @@ pub struct Root {
     /// Directory on the host.
     pub path: PathBuf,
     /// Mount propagation of the root: during setup, then final.
-    pub ties: [Change; 2],
+    pub ties: [MountAttrs; 2],
     /// Mounts, in order.
     pub mounts: Vec<FileSystem>,
     /// `/dev` is private to the container, so device nodes are created in it.
@@ -175,12 +176,12 @@ pub struct FileSystem {
     /// Copy the contents of the mount point into the new mount (`tmpcopyup`).
     pub copies: bool,
     /// Attribute changes to apply after mounting.
-    pub changes: Vec<Change>,
+    pub changes: Vec<MountAttrs>,
 }
 
 /// A mount attribute change, as in `mount_setattr(2)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct MountAttrs {
     /// Attributes to set.
     pub set: u64,
     /// Attributes to clear.
@@ -264,12 +265,12 @@ pub enum Status {
 impl State {
     /// Returns a copy with the given status and PID.
     #[must_use]
-    pub fn at(&self, status: Status, pid: i32) -> Self {
+    pub fn with_status(&self, status: Status, pid: i32) -> Self {
         Self { status, pid, ..self.clone() }
     }
 
     /// Runs the hooks in order with this state on stdin, stopping at the first failure.
-    pub fn tell(&self, hooks: &[Hook]) -> Result<(), String> {
+    pub fn run_hooks(&self, hooks: &[Hook]) -> Result<(), String> {
         hooks.iter().try_for_each(|hook| {
             hook.run(self).map_err(|why| format!("the hook {} failed: {why}", hook.path.display()))
         })
@@ -278,33 +279,33 @@ impl State {
 
 impl Hook {
     fn run(&self, state: &State) -> Result<(), String> {
-        let said = |error: std::io::Error| error.to_string();
+        let describe = |error: std::io::Error| error.to_string();
         let mut command = Command::new(&self.path);
-        command.env_clear().envs(self.env.iter().filter_map(|own| own.split_once('=')));
+        command.env_clear().envs(self.env.iter().filter_map(|entry| entry.split_once('=')));
         if let Some((name, args)) = self.args.split_first() {
             command.arg0(name).args(args);
         }
         let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(said)?;
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(describe)?;
         if let Some(mut stdin) = child.stdin.take() {
             // A hook does not have to read its stdin.
             let _ = stdin.write_all(&serde_json::to_vec(state).unwrap_or_default());
         }
-        let until = self.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.min(1 << 30)));
-        let words = child.stderr.take().map_or(Some(String::new()), |stderr| last_words(stderr, until));
-        let Some(words) = words else {
+        let deadline = self.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.min(1 << 30)));
+        let output = child.stderr.take().map_or(Some(String::new()), |stderr| read_stderr(stderr, deadline));
+        let Some(output) = output else {
             let _ = child.kill();
             let _ = child.wait();
             return Err(format!("timed out after {} s", self.timeout.unwrap_or_default()));
         };
-        let status = child.wait().map_err(said)?;
-        if status.success() { Ok(()) } else { Err(format!("{status}: {}", words.trim())) }
+        let status = child.wait().map_err(describe)?;
+        if status.success() { Ok(()) } else { Err(format!("{status}: {}", output.trim())) }
     }
 }
 
 /// Reads a hook's stderr to EOF. Returns `None` if the deadline passes first.
-fn last_words(mut stream: std::process::ChildStderr, until: Option<Instant>) -> Option<String> {
-    let (mut said, mut buffer) = (Vec::new(), [0; 1024]);
+fn read_stderr(mut stream: std::process::ChildStderr, until: Option<Instant>) -> Option<String> {
+    let (mut output, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let left = left.map(|left| Timespec {
@@ -318,8 +319,8 @@ fn last_words(mut stream: std::process::ChildStderr, until: Option<Instant>) -> 
             Ok(_) | Err(_) => {}
         }
         match stream.read(&mut buffer) {
-            Ok(count @ 1..) => said.extend_from_slice(&buffer[..count]),
-            Ok(_) | Err(_) => return Some(String::from_utf8_lossy(&said).into_owned()),
+            Ok(count @ 1..) => output.extend_from_slice(&buffer[..count]),
+            Ok(_) | Err(_) => return Some(String::from_utf8_lossy(&output).into_owned()),
         }
     }
 }
@@ -329,12 +330,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hooks_hear_the_state_and_may_refuse() {
-        let state = State { id: "web".to_owned(), ..State::default() }.at(Status::Created, 7);
+    fn hooks_receive_the_state_and_can_fail_or_time_out() {
+        let state = State { id: "web".to_owned(), ..State::default() }.with_status(Status::Created, 7);
         let check = |script: &str, timeout: Option<u64>| {
             let args = ["hook", "-c", script].map(str::to_owned).into();
             let env = vec!["COLOR=rust".to_owned()];
-            state.tell(&[Hook { path: PathBuf::from("/bin/sh"), args, env, timeout }])
+            state.run_hooks(&[Hook { path: PathBuf::from("/bin/sh"), args, env, timeout }])
         };
         assert_eq!(
             check("read -r all; case $all in *'\"id\":\"web\"'*'\"created\"'*) ;; *) exit 1; esac", None),
@@ -348,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_the_specification() {
+    fn json_matches_the_oci_specification() {
         let namespaces = r#"[{"type":"network","path":"/run/netns/a"},{"type":"pid"}]"#;
         let read: Vec<Namespace> = serde_json::from_str(namespaces).expect("namespaces");
         assert_eq!(read[0], Namespace { kind: Kind::Network, path: Some(PathBuf::from("/run/netns/a")) });
         assert_eq!(read[1], Namespace { kind: Kind::Pid, path: None });
         let map: IdMap = serde_json::from_str(r#"{"containerID":0,"hostID":100000,"size":65536}"#).expect("a map");
         assert_eq!(map, IdMap { inside: 0, outside: 100_000, size: 65_536 });
-        let state = serde_json::to_string(&State::default().at(Status::Stopped, 0)).expect("JSON");
+        let state = serde_json::to_string(&State::default().with_status(Status::Stopped, 0)).expect("JSON");
         assert!(state.starts_with(r#"{"ociVersion":"","id":"","status":"stopped","pid":0,"bundle":"""#), "{state}");
     }
 }

@@ -11,39 +11,39 @@ use std::path::{Path, PathBuf};
 use crate::sys;
 
 /// The cgroups that a new process will join.
-pub(crate) struct Groups {
+pub(crate) struct Cgroups {
     /// `tasks` files of the v1 cgroups.
     threads: Vec<PathBuf>,
     /// Directory of the v2 cgroup.
     unified: Option<PathBuf>,
     /// Whether the child was cloned directly into `unified`.
-    born_inside: bool,
+    cloned_into: bool,
 }
 
-impl Groups {
+impl Cgroups {
     /// Creates the set from `cgroup.procs` paths.
-    pub(crate) fn of(procs: &[PathBuf]) -> Self {
-        let mut own = Self { threads: Vec::new(), unified: None, born_inside: false };
+    pub(crate) fn new(procs: &[PathBuf]) -> Self {
+        let mut cgroups = Self { threads: Vec::new(), unified: None, cloned_into: false };
         for dir in procs.iter().filter_map(|path| path.parent()) {
             let threads = dir.join("tasks");
             // Only cgroup v1 has this file.
             if threads.exists() {
-                own.threads.push(threads);
+                cgroups.threads.push(threads);
             } else {
-                own.unified = Some(dir.to_owned());
+                cgroups.unified = Some(dir.to_owned());
             }
         }
-        own
+        cgroups
     }
 
     /// Forks with new namespaces. The child must call `enter` next.
     pub(crate) fn fork(&mut self, namespaces: libc::c_int) -> io::Result<Option<i32>> {
         if let Some(dir) = self.unified.as_ref().and_then(|dir| File::open(dir).ok()) {
-            self.born_inside = true;
+            self.cloned_into = true;
             if let Ok(forked) = sys::clone_into(namespaces, dir.as_fd()) {
                 return Ok(forked);
             }
-            self.born_inside = false;
+            self.cloned_into = false;
         }
         sys::clone(namespaces)
     }
@@ -54,7 +54,7 @@ impl Groups {
             |path: &Path| std::fs::write(path, "0").map_err(|error| format!("cannot join {}: {error}", path.display()));
         self.threads.iter().try_for_each(|path| enter(path))?;
         match &self.unified {
-            Some(dir) if !self.born_inside => enter(&dir.join("cgroup.procs")),
+            Some(dir) if !self.cloned_into => enter(&dir.join("cgroup.procs")),
             _ => Ok(()),
         }
     }

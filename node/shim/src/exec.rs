@@ -6,50 +6,50 @@ use std::os::fd::AsFd;
 
 use corten_shim::Container;
 
-use crate::cgroup::Groups;
-use crate::container::{Program, Refusal, report_of};
-use crate::pid_space::fork_beside;
+use crate::cgroup::Cgroups;
+use crate::container::{Program, StartFailure, wait_for_exec};
+use crate::pid_namespace::fork_into_namespace_of;
 use crate::seccomp::Filter;
 use crate::stdio::{Streams, streams};
-use crate::users::Users;
+use crate::user_namespace::UserNamespace;
 use crate::{app_armor, sys};
 
 /// Starts a command in the namespaces of the container whose init process is `pid`.
 pub(crate) fn start(
     container: &Container,
-    users: Option<&Users>,
+    users: Option<&UserNamespace>,
     pid: i32,
     args: &[String],
     tty: bool,
     stdin: bool,
-) -> Result<(i32, Streams), Refusal> {
+) -> Result<(i32, Streams), StartFailure> {
     let failed = |what: &str, error: std::io::Error| ("StartError".to_owned(), format!("{what}: {error}"));
-    let (own, ends) = streams(tty, stdin).map_err(|error| failed("cannot create stdio streams", error))?;
+    let (shim_streams, ends) = streams(tty, stdin).map_err(|error| failed("cannot create stdio streams", error))?;
     let (report, report_end) = sys::pipe().map_err(|error| failed("cannot create a pipe", error))?;
     let open = |kind: &str| File::open(format!("/proc/{pid}/ns/{kind}"));
     let namespaces = (|| Ok((open("mnt")?, open("cgroup")?)))();
     let (mounts, cgroup) = namespaces.map_err(|error| failed("the container has exited", error))?;
-    let mut groups = Groups::of(&container.cgroups);
-    let forked = fork_beside(&mut groups, 0, pid);
+    let mut groups = Cgroups::new(&container.cgroups);
+    let forked = fork_into_namespace_of(&mut groups, 0, pid);
     match forked.map_err(|error| failed("cannot join the container", error))? {
         None => {
-            drop((report, own));
+            drop((report, shim_streams));
             let mut report = File::from(report_end);
-            let _ = sys::hide();
+            let _ = sys::set_non_dumpable();
             let _ = std::fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
             let inside = groups
                 .enter()
-                .and_then(|()| app_armor::confine(container.app_armor.as_deref()))
+                .and_then(|()| app_armor::apply_on_exec(container.app_armor.as_deref()))
                 .map_err(std::io::Error::other)
                 .and_then(|()| rustix::process::setsid().map(drop).map_err(std::io::Error::from))
                 .and_then(|()| sys::setns(cgroup.as_fd(), libc::CLONE_NEWCGROUP))
                 .and_then(|()| sys::setns(mounts.as_fd(), libc::CLONE_NEWNS))
-                .and_then(|()| ends.take(false))
-                .and_then(|()| Filter::of(container).map_err(std::io::Error::other));
+                .and_then(|()| ends.install(false))
+                .and_then(|()| Filter::for_container(container).map_err(std::io::Error::other));
             let (reason, message) = match inside {
                 Err(error) => ("StartError".to_owned(), format!("cannot enter the container: {error}")),
                 Ok(filter) => {
-                    Program { container, users, filter, args, tty, is_first: false, gate: None }.run(&mut report)
+                    Program { container, users, filter, args, tty, is_init: false, gate: None }.run(&mut report)
                 }
             };
             let _ = write!(report, "{reason}\n{message}");
@@ -57,7 +57,7 @@ pub(crate) fn start(
         }
         Some(child) => {
             drop((ends, report_end));
-            report_of(report, child).map(|_| (child, own.finish()))
+            wait_for_exec(report, child).map(|_| (child, shim_streams.finish()))
         }
     }
 }

@@ -18,7 +18,7 @@ const TIMER_SLACK_NANOS: libc::c_ulong = 50_000;
 pub(crate) fn reset() {
     sys::close_inherited(0);
     sys::reset_signals();
-    sys::forget_keys();
+    sys::join_new_keyring();
     rustix::process::umask(Mode::from_raw_mode(0o022));
     reset_limits();
     reset_scheduling();

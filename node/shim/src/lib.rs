@@ -46,11 +46,11 @@ pub struct PodConfig {
 }
 
 /// Number of UIDs and GIDs mapped into a pod's user namespace, starting at container ID 0.
-pub const IDS: u32 = 1 << 16;
+pub const IDS_PER_POD: u32 = 1 << 16;
 
 /// Default masked paths, not including the per-CPU `thermal_throttle` directories. Source: pkg/securitycontext/util.go
 /// of Kubernetes v1.36.
-pub const MASKED: [&str; 12] = [
+pub const MASKED_PATHS: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -66,7 +66,7 @@ pub const MASKED: [&str; 12] = [
 ];
 
 /// Default read-only paths.
-pub const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+pub const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// Name of the shim socket in the pod's directory.
 pub const SOCKET: &str = "shim.sock";

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use corten_shim::LogLimits;
 
 /// Maximum bytes of text per log line. Longer lines are split into partial lines, as upstream does.
-const MOST: usize = 16 << 10;
+const MAX_LINE_BYTES: usize = 16 << 10;
 /// Buffer size in bytes at which formatted lines are flushed.
-const FULL: usize = 64 << 10;
+const FLUSH_THRESHOLD: usize = 64 << 10;
 
 /// The log of one container.
 pub(crate) struct Log {
@@ -48,67 +48,69 @@ impl Log {
 
     /// Renames the current file, deletes the oldest ones and opens a new one.
     fn rotate(&mut self) -> io::Result<()> {
-        let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(()) };
+        let (Some(dir), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(()) };
         let prefix = format!("{}.", name.to_string_lossy());
-        let mut numbers: Vec<u64> = std::fs::read_dir(folder)?
+        let mut numbers: Vec<u64> = std::fs::read_dir(dir)?
             .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok())
             .collect();
         numbers.sort_unstable();
         let next = numbers.last().map_or(1, |last| last + 1);
-        let aside = |number: u64| folder.join(format!("{prefix}{number}"));
-        match std::fs::rename(&self.path, aside(next)) {
+        let rotated_path = |number: u64| dir.join(format!("{prefix}{number}"));
+        match std::fs::rename(&self.path, rotated_path(next)) {
             // An earlier rotation renamed the file but failed to create a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
         for old in numbers.into_iter().filter(|number| number + self.limits.files <= next + 1) {
-            let _ = std::fs::remove_file(aside(old));
+            let _ = std::fs::remove_file(rotated_path(old));
         }
         self.reopen()
     }
 
     /// Logs container output. `stream` is 0 for stdout and 1 for stderr.
     pub(crate) fn write(&mut self, stream: usize, bytes: &[u8], now: i64) {
-        let head = head(stream, now);
-        for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
-            let (text, ends) = piece.strip_suffix(b"\n").map_or((piece, false), |text| (text, true));
+        let head = line_prefix(stream, now);
+        for chunk in bytes.split_inclusive(|&byte| byte == b'\n') {
+            let (text, ends) = chunk.strip_suffix(b"\n").map_or((chunk, false), |text| (text, true));
             let partial = &mut self.partial[stream];
-            if ends && partial.is_empty() && text.len() <= MOST {
-                line(&mut self.out, &head, text, true);
+            if ends && partial.is_empty() && text.len() <= MAX_LINE_BYTES {
+                push_line(&mut self.out, &head, text, true);
             } else {
                 partial.extend_from_slice(text);
                 let mut rest = partial.as_slice();
-                while let Some((text, more)) = rest.split_at_checked(MOST).filter(|(_, more)| !more.is_empty()) {
-                    line(&mut self.out, &head, text, false);
+                while let Some((text, more)) =
+                    rest.split_at_checked(MAX_LINE_BYTES).filter(|(_, more)| !more.is_empty())
+                {
+                    push_line(&mut self.out, &head, text, false);
                     rest = more;
                 }
                 let done = partial.len() - rest.len();
                 if ends {
-                    line(&mut self.out, &head, rest, true);
+                    push_line(&mut self.out, &head, rest, true);
                     partial.clear();
                 } else {
                     partial.drain(..done);
                 }
             }
-            if self.out.len() >= FULL {
-                self.put();
+            if self.out.len() >= FLUSH_THRESHOLD {
+                self.flush();
             }
         }
-        self.put();
+        self.flush();
     }
 
     /// Writes the unterminated last line of a closed stream.
     pub(crate) fn finish(&mut self, stream: usize, now: i64) {
         let rest = std::mem::take(&mut self.partial[stream]);
         if !rest.is_empty() {
-            line(&mut self.out, &head(stream, now), &rest, false);
-            self.put();
+            push_line(&mut self.out, &line_prefix(stream, now), &rest, false);
+            self.flush();
         }
     }
 
     /// Writes the buffer to the file. Errors are ignored: a full disk drops log lines but does not stop containers.
-    fn put(&mut self) {
+    fn flush(&mut self) {
         if self.out.is_empty() {
             return;
         }
@@ -125,15 +127,15 @@ impl Log {
 }
 
 /// Returns the timestamp and stream prefix of a log line.
-fn head(stream: usize, now: i64) -> String {
+fn line_prefix(stream: usize, now: i64) -> String {
     format!("{} {} ", rfc3339(now), if stream == 0 { "stdout" } else { "stderr" })
 }
 
-fn line(out: &mut Vec<u8>, head: &str, text: &[u8], whole: bool) {
+fn push_line(out: &mut Vec<u8>, head: &str, text: &[u8], is_complete: bool) {
     // A terminal ends lines with CR LF; containerd logs neither.
-    let text = text.strip_suffix(b"\r").filter(|_| whole).unwrap_or(text);
+    let text = text.strip_suffix(b"\r").filter(|_| is_complete).unwrap_or(text);
     out.extend_from_slice(head.as_bytes());
-    out.extend_from_slice(if whole { b"F " } else { b"P " });
+    out.extend_from_slice(if is_complete { b"F " } else { b"P " });
     out.extend_from_slice(text);
     out.push(b'\n');
 }
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_dates() {
+    fn timestamps_are_rfc3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000000000Z");
         assert_eq!(rfc3339(1_709_164_799_000_000_001), "2024-02-28T23:59:59.000000001Z");
         assert_eq!(rfc3339(1_709_164_800_000_000_000), "2024-02-29T00:00:00.000000000Z");
@@ -167,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_whole_or_marked_as_parts() {
+    fn lines_are_tagged_full_or_partial() {
         let path = std::env::temp_dir().join(format!("corten-shim-log-{}", std::process::id()));
         let mut log = Log::open(&path, LogLimits::default()).expect("opens");
         log.write(0, b"one\ntw", 0);
         log.write(1, b"err\n", 0);
         log.write(0, b"o\n", 0);
-        log.write(0, &[b'x'; MOST + 3], 0);
+        log.write(0, &[b'x'; MAX_LINE_BYTES + 3], 0);
         log.finish(0, 0);
         let text = std::fs::read_to_string(&path).expect("reads");
         std::fs::remove_file(&path).expect("removed");
@@ -182,14 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn full_files_are_put_aside_and_the_oldest_go() {
-        let folder = std::env::temp_dir().join(format!("corten-shim-rotation-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).expect("made");
-        let mut log = Log::open(&folder.join("0.log"), LogLimits { size: 100, files: 3 }).expect("opens");
+    fn full_files_are_rotated_and_the_oldest_deleted() {
+        let dir = std::env::temp_dir().join(format!("corten-shim-rotation-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).expect("created");
+        let mut log = Log::open(&dir.join("0.log"), LogLimits { size: 100, files: 3 }).expect("opens");
         for number in 0..12 {
             log.write(0, format!("line {number:02}\n").as_bytes(), 0);
         }
-        let mut files: Vec<(String, Vec<String>)> = std::fs::read_dir(&folder)
+        let mut files: Vec<(String, Vec<String>)> = std::fs::read_dir(&dir)
             .expect("reads")
             .flatten()
             .map(|entry| {
@@ -199,7 +201,7 @@ mod tests {
             })
             .collect();
         files.sort();
-        std::fs::remove_dir_all(&folder).expect("removed");
+        std::fs::remove_dir_all(&dir).expect("removed");
         let shown: Vec<String> = files.iter().map(|(name, lines)| format!("{name}: {}", lines.join(" "))).collect();
         // A line has 47 bytes: three fill a file.
         assert_eq!(shown, ["0.log: 09 10 11", "0.log.2: 03 04 05", "0.log.3: 06 07 08"]);

@@ -16,7 +16,7 @@ mod exec;
 mod inherited;
 mod log;
 mod oci;
-mod pid_space;
+mod pid_namespace;
 mod root;
 mod seccomp;
 mod security;
@@ -26,7 +26,7 @@ mod stdio;
 mod sys;
 mod sysctls;
 mod tap;
-mod users;
+mod user_namespace;
 
 use std::io::{Read, Write};
 
@@ -36,13 +36,13 @@ fn main() {
     // The kernel names the process after the descriptor number that it was executed from.
     let _ = rustix::thread::set_name(c"corten-shim");
     match std::env::args().next().as_deref() {
-        Some(pid_space::PAUSE) => pid_space::pause(),
+        Some(pid_namespace::PAUSE) => pid_namespace::pause(),
         Some(corten_shim::bundle::PROGRAM) => std::process::exit(oci::main()),
         _ => {}
     }
-    let mut told = Vec::new();
-    let _ = std::io::stdin().read_to_end(&mut told);
-    let config: PodConfig = match serde_json::from_slice(&told) {
+    let mut input = Vec::new();
+    let _ = std::io::stdin().read_to_end(&mut input);
+    let config: PodConfig = match serde_json::from_slice(&input) {
         Ok(config) => config,
         Err(error) => fail(&format!("invalid configuration on stdin (the shim must be started by corten): {error}")),
     };
@@ -52,7 +52,7 @@ fn main() {
         Ok(pair) => pair,
         Err(error) => fail(&format!("cannot create a pipe: {error}")),
     };
-    let mut groups = cgroup::Groups::of(&config.cgroups);
+    let mut groups = cgroup::Cgroups::new(&config.cgroups);
     match groups.fork(0) {
         Err(error) => fail(&format!("cannot fork: {error}")),
         Ok(Some(_)) => {

@@ -21,13 +21,13 @@ const FIRST_ARGUMENT: u32 = 16;
 // Classic BPF opcodes.
 const LOAD: u16 = 0x20;
 const LOAD_CONSTANT: u16 = 0x00;
-const IF_EQUAL: u16 = 0x15;
-const IF_AT_LEAST: u16 = 0x35;
+const JEQ: u16 = 0x15;
+const JGE: u16 = 0x35;
 const AND: u16 = 0x54;
 const RETURN: u16 = 0x06;
 
 /// Call numbers from this value up belong to the x32 ABI.
-const OTHER_CONVENTION: u32 = 0x4000_0000;
+const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 const ALLOW: u32 = 0x7fff_0000;
 const REFUSE: u32 = 0x0005_0000 | 1; // EPERM
@@ -35,31 +35,33 @@ const UNKNOWN: u32 = 0x0005_0000 | 38; // ENOSYS
 
 /// A compiled seccomp BPF program.
 pub(crate) struct Filter {
-    steps: Vec<libc::sock_filter>,
+    instructions: Vec<libc::sock_filter>,
     flags: libc::c_ulong,
 }
 
 impl Filter {
     /// Returns the container's filter, if it has one.
-    pub(crate) fn of(container: &Container) -> Result<Option<Self>, String> {
+    pub(crate) fn for_container(container: &Container) -> Result<Option<Self>, String> {
         if !container.seccomp || container.privileged {
             return Ok(None);
         }
-        let Some(own) = &container.seccomp_profile else { return Self::usual(&container.capabilities).map(Some) };
-        let failed = |why| format!("cannot load seccomp profile {:?}: {why}", own.path);
-        profile::compile(&own.text).map(Some).map_err(failed)
+        let Some(custom) = &container.seccomp_profile else {
+            return Self::default_profile(&container.capabilities).map(Some);
+        };
+        let failed = |why| format!("cannot load seccomp profile {:?}: {why}", custom.path);
+        profile::compile(&custom.text).map(Some).map_err(failed)
     }
 
     /// Returns the default filter for a process with these capabilities.
-    pub(crate) fn usual(capabilities: &[u32]) -> Result<Self, String> {
-        Ok(Self { steps: default::policy(capabilities).compile()?, flags: 0 })
+    pub(crate) fn default_profile(capabilities: &[u32]) -> Result<Self, String> {
+        Ok(Self { instructions: default::policy(capabilities).compile()?, flags: 0 })
     }
 
     /// Installs the filter for this process and its descendants.
     pub(crate) fn apply(&self) -> io::Result<()> {
         let program = libc::sock_fprog {
-            len: u16::try_from(self.steps.len()).map_err(io::Error::other)?,
-            filter: self.steps.as_ptr().cast_mut(),
+            len: u16::try_from(self.instructions.len()).map_err(io::Error::other)?,
+            filter: self.instructions.as_ptr().cast_mut(),
         };
         let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, self.flags);
         // SAFETY: the kernel copies the program during the call, and the length matches the pointer.
@@ -68,29 +70,29 @@ impl Filter {
     }
 }
 
-fn step(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
+fn instruction(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
 /// Returns instructions that map call numbers, given in ascending order, to actions. Numbers in the gaps get
 /// `otherwise`; numbers above the last one fall through.
-fn by_number(answers: impl IntoIterator<Item = (u32, u32)>, otherwise: u32) -> Vec<libc::sock_filter> {
+fn by_number(actions: impl IntoIterator<Item = (u32, u32)>, otherwise: u32) -> Vec<libc::sock_filter> {
     let mut ranges: Vec<(u32, u32, u32)> = Vec::new();
-    for (number, answer) in answers {
+    for (number, action) in actions {
         match ranges.last_mut() {
-            Some((_, last, own)) if number <= *last + 1 && *own == answer => *last = number,
-            _ => ranges.push((number, number, answer)),
+            Some((_, last, range_action)) if number <= *last + 1 && *range_action == action => *last = number,
+            _ => ranges.push((number, number, action)),
         }
     }
-    let steps = ranges.into_iter().flat_map(|(first, last, answer)| {
+    let instructions = ranges.into_iter().flat_map(|(first, last, action)| {
         [
-            step(IF_AT_LEAST, last + 1, 3, 0),
-            step(IF_AT_LEAST, first, 0, 1),
-            step(RETURN, answer, 0, 0),
-            step(RETURN, otherwise, 0, 0),
+            instruction(JGE, last + 1, 3, 0),
+            instruction(JGE, first, 0, 1),
+            instruction(RETURN, action, 0, 0),
+            instruction(RETURN, otherwise, 0, 0),
         ]
     });
-    steps.collect()
+    instructions.collect()
 }
 
 #[cfg(test)]
@@ -100,9 +102,9 @@ mod tests {
     use super::*;
     use crate::security::SYS_ADMIN;
 
-    fn answer(capabilities: &[u32], arch: u32, number: libc::c_long, argument: u32) -> u32 {
+    fn default_action(capabilities: &[u32], arch: u32, number: libc::c_long, argument: u32) -> u32 {
         run(
-            &Filter::usual(capabilities).expect("a filter").steps,
+            &Filter::default_profile(capabilities).expect("a filter").instructions,
             arch,
             u32::try_from(number).expect("a number"),
             &[u64::from(argument)],
@@ -113,11 +115,11 @@ mod tests {
     pub(super) fn run(filter: &[libc::sock_filter], arch: u32, number: u32, arguments: &[u64]) -> u32 {
         let (mut at, mut value) = (0, 0);
         loop {
-            let own = &filter[at];
+            let current = &filter[at];
             at += 1;
-            match own.code {
+            match current.code {
                 LOAD => {
-                    value = match own.k {
+                    value = match current.k {
                         NUMBER => number,
                         ARCH => arch,
                         half => {
@@ -126,30 +128,34 @@ mod tests {
                         }
                     }
                 }
-                LOAD_CONSTANT => value = own.k,
-                AND => value &= own.k,
-                RETURN => return own.k,
+                LOAD_CONSTANT => value = current.k,
+                AND => value &= current.k,
+                RETURN => return current.k,
                 // Unconditional.
-                0x05 => at += own.k as usize,
+                0x05 => at += current.k as usize,
                 code => {
                     let holds = match code {
-                        IF_EQUAL => value == own.k,
-                        IF_AT_LEAST => value >= own.k,
-                        0x25 => value > own.k,
+                        JEQ => value == current.k,
+                        JGE => value >= current.k,
+                        0x25 => value > current.k,
                         other => panic!("unknown opcode {other:#x}"),
                     };
-                    at += usize::from(if holds { own.jt } else { own.jf });
+                    at += usize::from(if holds { current.jt } else { current.jf });
                 }
             }
         }
     }
 
-    fn check(capabilities: &[u32], number: libc::c_long, argument: u32, wanted: u32) {
-        assert_eq!(answer(capabilities, NATIVE.arch, number, argument), wanted, "call {number}, {argument:#x}");
+    fn check(capabilities: &[u32], number: libc::c_long, argument: u32, expected: u32) {
+        assert_eq!(
+            default_action(capabilities, NATIVE.arch, number, argument),
+            expected,
+            "call {number}, {argument:#x}"
+        );
     }
 
     #[test]
-    fn ordinary_programs_find_all_they_need() {
+    fn common_system_calls_are_allowed() {
         for number in &[libc::SYS_read, libc::SYS_execve, libc::SYS_newfstatat, libc::SYS_futex_waitv, libc::SYS_mseal]
         {
             check(&[], *number, 0, ALLOW);
@@ -163,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_reaches_the_machine_is_refused() {
+    fn calls_that_affect_the_host_are_denied() {
         for number in [
             libc::SYS_mount,
             libc::SYS_setns,
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_open_what_they_are_about() {
+    fn capabilities_allow_their_system_calls() {
         check(&[SYS_ADMIN], libc::SYS_mount, 0, ALLOW);
         check(&[SYS_ADMIN], libc::SYS_clone3, 0, ALLOW);
         check(&[SYS_ADMIN], libc::SYS_clone, 0x1000_0000, ALLOW);
@@ -197,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_fall_back_from_what_is_unknown() {
+    fn unknown_calls_return_enosys() {
         check(&[], libc::SYS_clone3, 0, UNKNOWN);
         check(&[], 467, 0, UNKNOWN);
         check(&[], 0x4000_0000 + libc::SYS_mount, 0, UNKNOWN);
@@ -213,7 +219,7 @@ mod tests {
             ("clone3", 0, UNKNOWN),
         ] {
             let number = (COMPAT.number)(name).expect("a call");
-            assert_eq!(answer(&[], COMPAT.arch, number.into(), argument), action, "{name}");
+            assert_eq!(default_action(&[], COMPAT.arch, number.into(), argument), action, "{name}");
         }
     }
 }

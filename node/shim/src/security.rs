@@ -14,7 +14,7 @@ pub(crate) const SYS_ADMIN: u32 = 21;
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
 /// Drops all other capabilities from the bounding set, so that no later exec can gain them.
-pub(crate) fn bound(keep: &[u32]) -> io::Result<()> {
+pub(crate) fn set_bounding_set(keep: &[u32]) -> io::Result<()> {
     for capability in (0..=LAST_CAPABILITY).filter(|capability| !keep.contains(capability)) {
         // SAFETY: the call takes no pointers. It fails with EINVAL past the last capability that the kernel knows.
         if unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) } < 0 {
@@ -67,7 +67,7 @@ fn raise_capabilities() -> io::Result<()> {
 }
 
 /// Runs `work` with root's capabilities, but with `owner` as the file system UID and GID.
-pub(crate) fn with_files_of<T>(owner: u32, work: impl FnOnce() -> T) -> rustix::io::Result<T> {
+pub(crate) fn with_fs_ids<T>(owner: u32, work: impl FnOnce() -> T) -> rustix::io::Result<T> {
     let switch = |id| {
         // SAFETY: the calls take no pointers. Neither can fail for root.
         unsafe {
@@ -84,13 +84,13 @@ pub(crate) fn with_files_of<T>(owner: u32, work: impl FnOnce() -> T) -> rustix::
 }
 
 /// Sets this thread's capabilities to `sets`, intersected with its current permitted set.
-pub(crate) fn limit(sets: &CapabilitySets) -> io::Result<()> {
+pub(crate) fn apply_capability_sets(sets: &CapabilitySets) -> io::Result<()> {
     // Ambient capabilities inherited from the service manager would survive the steps below. SAFETY: the call takes no
     // pointers.
     check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) })?;
     let [low, high] = capabilities()?.map(|half| u64::from(half.permitted));
-    let own = low | (high << 32);
-    let bits = |set: &[u32]| own & set.iter().fold(0, |bits, capability| bits | (1_u64 << capability));
+    let available = low | (high << 32);
+    let bits = |set: &[u32]| available & set.iter().fold(0, |bits, capability| bits | (1_u64 << capability));
     let (effective, permitted, inheritable) = (bits(&sets.effective), bits(&sets.permitted), bits(&sets.inheritable));
     let half = |shift: u32| Data {
         effective: (effective >> shift) as u32,
@@ -108,7 +108,7 @@ pub(crate) fn limit(sets: &CapabilitySets) -> io::Result<()> {
 
 /// A resolved user: numeric IDs and home directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ids {
+pub(crate) struct ResolvedUser {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) groups: Vec<u32>,
@@ -116,41 +116,41 @@ pub(crate) struct Ids {
 }
 
 /// Resolves the user from /etc/passwd and /etc/group. The process must already be in the container's root.
-pub(crate) fn resolve(user: &User) -> Result<Ids, String> {
-    resolve_in(user, &small("/etc/passwd"), &small("/etc/group"))
+pub(crate) fn resolve(user: &User) -> Result<ResolvedUser, String> {
+    resolve_in(user, &read_bounded("/etc/passwd"), &read_bounded("/etc/group"))
 }
 
 /// Reads up to 1 MiB of a regular file in the image. Anything else, such as a FIFO, reads as empty, because the shim
 /// blocks on this.
-fn small(path: &str) -> String {
+fn read_bounded(path: &str) -> String {
     use std::os::unix::fs::OpenOptionsExt;
-    const MOST: u64 = 1 << 20;
+    const MAX_BYTES: u64 = 1 << 20;
     let mut text = Vec::new();
     let file = std::fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
     if let Ok(file) = file
         && file.metadata().is_ok_and(|meta| meta.is_file())
     {
-        let _ = file.take(MOST).read_to_end(&mut text);
+        let _ = file.take(MAX_BYTES).read_to_end(&mut text);
     }
     String::from_utf8_lossy(&text).into_owned()
 }
 
-fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<Ids, String> {
+fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<ResolvedUser, String> {
     let lines = |text: &str| -> Vec<Vec<String>> {
         text.lines().map(|line| line.split(':').map(str::to_owned).collect()).collect()
     };
     let (passwd, group) = (lines(passwd), lines(group));
     // The image's user applies only if the pod sets no UID.
-    let of_image = if user.uid.is_some() { "" } else { user.name.as_str() };
-    let (own, own_group) = of_image.split_once(':').unwrap_or((of_image, ""));
+    let image_user = if user.uid.is_some() { "" } else { user.name.as_str() };
+    let (user_part, group_part) = image_user.split_once(':').unwrap_or((image_user, ""));
     let entry = |name: &str, uid: Option<u32>| {
         passwd.iter().find(|line| match uid {
-            Some(uid) => line.get(2).is_some_and(|own| own == &uid.to_string()),
-            None => line.first().is_some_and(|own| own == name),
+            Some(uid) => line.get(2).is_some_and(|field| field == &uid.to_string()),
+            None => line.first().is_some_and(|field| field == name),
         })
     };
     let number = |line: Option<&Vec<String>>, at: usize| line.and_then(|line| line.get(at)?.parse::<u32>().ok());
-    let uid = match (user.uid, own) {
+    let uid = match (user.uid, user_part) {
         (Some(uid), _) => uid,
         (None, "") => 0,
         (None, name) => match name.parse() {
@@ -160,13 +160,13 @@ fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<Ids, String> {
         },
     };
     let line = entry("", Some(uid));
-    let gid = match (user.gid, own_group) {
+    let gid = match (user.gid, group_part) {
         (Some(gid), _) => gid,
         (None, "") => number(line, 3).unwrap_or(0),
         (None, name) => match name.parse() {
             Ok(gid) => gid,
             Err(_) => {
-                let found = group.iter().find(|line| line.first().is_some_and(|own| own == name));
+                let found = group.iter().find(|line| line.first().is_some_and(|field| field == name));
                 number(found, 2)
                     .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?
             }
@@ -184,7 +184,7 @@ fn resolve_in(user: &User, passwd: &str, group: &str) -> Result<Ids, String> {
     groups.dedup();
     let home =
         line.and_then(|line| line.get(5).cloned()).filter(|home| !home.is_empty()).unwrap_or_else(|| "/".to_owned());
-    Ok(Ids { uid, gid, groups, home })
+    Ok(ResolvedUser { uid, gid, groups, home })
 }
 
 /// Keeps this process's capabilities across a UID change. The next exec still drops them.
@@ -194,7 +194,7 @@ pub(crate) fn keep_capabilities() -> io::Result<()> {
 }
 
 /// Switches to the user's UID, GID and supplementary groups.
-pub(crate) fn switch(ids: &Ids) -> io::Result<()> {
+pub(crate) fn switch_user(ids: &ResolvedUser) -> io::Result<()> {
     // SAFETY: the length matches the list.
     unsafe {
         check(libc::setgroups(ids.groups.len(), ids.groups.as_ptr()))?;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_groups_are_the_pods_alone() {
+    fn strict_policy_ignores_groups_from_the_image() {
         let user = User { name: "app".to_owned(), groups: vec![7], strict: true, ..User::default() };
         assert_eq!(resolve_in(&user, PASSWD, GROUP).map(|ids| ids.groups), Ok(vec![7, 100]));
     }

@@ -14,14 +14,14 @@ use crate::container::{self, Started};
 use crate::log::Log;
 use crate::stdio::Streams;
 use crate::tap::Tap;
-use crate::users::Users;
-use crate::{cgroup, exec, pid_space, socket, sys, sysctls};
+use crate::user_namespace::UserNamespace;
+use crate::{cgroup, exec, pid_namespace, socket, sys, sysctls};
 
 /// Read size in bytes: the capacity of a pipe.
 const CHUNK: usize = 64 << 10;
 
 /// A running or exited container.
-struct Own {
+struct ContainerEntry {
     spec: Container,
     state: State,
     log: Log,
@@ -34,7 +34,7 @@ struct Own {
 }
 
 /// A running exec process.
-struct Command {
+struct ExecProcess {
     connection: u64,
 }
 
@@ -57,14 +57,14 @@ enum Source {
 }
 
 /// Timeout for reading the rest of a request or writing a reply.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+const IO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(crate) struct Server {
     config: PodConfig,
     listener: UnixListener,
     children: OwnedFd,
-    containers: Vec<Own>,
-    commands: BTreeMap<i32, Command>,
+    containers: Vec<ContainerEntry>,
+    commands: BTreeMap<i32, ExecProcess>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     /// Copies of container output for attached clients.
@@ -72,19 +72,19 @@ pub(crate) struct Server {
     /// PID of the pause process, if the containers share a PID namespace.
     pause: Option<i32>,
     /// The pod's user namespace, if it has one.
-    users: Option<Users>,
+    users: Option<UserNamespace>,
     stopping: bool,
 }
 
 impl Server {
     /// Detaches from the daemon's session, and creates the pod's namespaces and the socket.
     pub(crate) fn start(config: PodConfig) -> Result<Self, String> {
-        let said = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
-        rustix::process::setsid().map_err(|error| said("cannot start a session")(error.into()))?;
+        let context = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
+        rustix::process::setsid().map_err(|error| context("cannot start a session")(error.into()))?;
         // The OOM killer should pick the shim last in its pod. Best effort, because it needs a capability.
         let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-            .map_err(|error| said("cannot become a subreaper")(error.into()))?;
+            .map_err(|error| context("cannot become a subreaper")(error.into()))?;
         let mut namespaces = libc::CLONE_NEWUTS;
         if !config.host_network {
             namespaces |= libc::CLONE_NEWNET;
@@ -93,33 +93,34 @@ impl Server {
             namespaces |= libc::CLONE_NEWIPC;
         }
         let users = match config.first_id {
-            Some(first) => Users::of_pod(first, namespaces).map(Some),
+            Some(first) => UserNamespace::for_pod(first, namespaces).map(Some),
             None => sys::unshare(namespaces).map(|()| None),
         };
-        let users = users.map_err(said("cannot create the pod's namespaces"))?;
-        sys::set_hostname(&config.hostname).map_err(said("cannot set the host name"))?;
+        let users = users.map_err(context("cannot create the pod's namespaces"))?;
+        sys::set_hostname(&config.hostname).map_err(context("cannot set the host name"))?;
         if !config.host_network {
-            sys::loopback_up().map_err(said("cannot set the loopback interface up"))?;
+            sys::loopback_up().map_err(context("cannot set the loopback interface up"))?;
             // As containerd does: any user may listen on any port of the pod, and ping.
             let _ = std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
             let _ = std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
         }
         sysctls::set(&config.sysctls, users.as_ref())?;
-        let path = SocketPath::new(&config.dir, SOCKET).map_err(said("cannot open the pod's directory"))?;
+        let path = SocketPath::new(&config.dir, SOCKET).map_err(context("cannot open the pod's directory"))?;
         let _ = std::fs::remove_file(&path);
-        let listener = UnixListener::bind(&path).map_err(said("cannot listen"))?;
-        let null = File::options().read(true).write(true).open("/dev/null").map_err(said("cannot open /dev/null"))?;
+        let listener = UnixListener::bind(&path).map_err(context("cannot listen"))?;
+        let null =
+            File::options().read(true).write(true).open("/dev/null").map_err(context("cannot open /dev/null"))?;
         for number in [0, 1] {
-            sys::become_fd(null.as_fd(), number).map_err(said("cannot redirect stdio to /dev/null"))?;
+            sys::dup2(null.as_fd(), number).map_err(context("cannot redirect stdio to /dev/null"))?;
         }
-        let pause = if config.share_pid { Some(pid_space::make()) } else { None };
-        let pause = pause.transpose().map_err(said("cannot create the pod's PID namespace"))?;
+        let pause = if config.share_pid { Some(pid_namespace::create()) } else { None };
+        let pause = pause.transpose().map_err(context("cannot create the pod's PID namespace"))?;
         Ok(Self {
             config,
             listener,
             pause,
             users,
-            children: child_signals().map_err(said("cannot wait for children"))?,
+            children: child_signals().map_err(context("cannot wait for children"))?,
             containers: Vec::new(),
             commands: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -166,22 +167,22 @@ impl Server {
             sources.push(Source::Connection(*id));
             fds.push((connection.stream.as_fd(), PollFlags::IN));
         }
-        for (index, own) in self.containers.iter().enumerate() {
-            for (stream, output) in own.outputs.iter().enumerate() {
-                let held_up = self.taps.iter().any(|tap| tap.holds_up(&own.state.id, stream));
-                if let Some(output) = output.as_ref().filter(|_| !held_up) {
+        for (index, entry) in self.containers.iter().enumerate() {
+            for (stream, output) in entry.outputs.iter().enumerate() {
+                let backpressure = self.taps.iter().any(|tap| tap.blocks_stream(&entry.state.id, stream));
+                if let Some(output) = output.as_ref().filter(|_| !backpressure) {
                     sources.push(Source::Output(index, stream));
                     fds.push((output.as_fd(), PollFlags::IN));
                 }
             }
         }
-        for (index, tap) in self.taps.iter().enumerate().filter(|(_, tap)| tap.waits()) {
+        for (index, tap) in self.taps.iter().enumerate().filter(|(_, tap)| tap.is_blocked()) {
             sources.push(Source::Tap(index));
             fds.push((tap.as_fd(), PollFlags::OUT));
         }
         let mut polled: Vec<PollFd<'_>> = fds.iter().map(|(fd, flags)| PollFd::from_borrowed_fd(*fd, *flags)).collect();
         let second = rustix::event::Timespec { tv_sec: 1, tv_nsec: 0 };
-        poll(&mut polled, self.taps.iter().any(Tap::waits).then_some(&second))?;
+        poll(&mut polled, self.taps.iter().any(Tap::is_blocked).then_some(&second))?;
         let ready = polled.iter().zip(sources).filter(|(fd, _)| !fd.revents().is_empty());
         Ok(ready.map(|(_, source)| source).collect())
     }
@@ -189,8 +190,8 @@ impl Server {
     fn accept(&mut self) {
         if let Ok((stream, _)) = self.listener.accept() {
             // A client that stalls in the middle of a message must not block the pod.
-            let _ = stream.set_read_timeout(Some(PATIENCE));
-            let _ = stream.set_write_timeout(Some(PATIENCE));
+            let _ = stream.set_read_timeout(Some(IO_TIMEOUT));
+            let _ = stream.set_write_timeout(Some(IO_TIMEOUT));
             let id = self.next_connection;
             self.next_connection += 1;
             self.connections.insert(id, Connection { stream, watches: false, terminal: None });
@@ -200,20 +201,20 @@ impl Server {
     fn serve(&mut self, id: u64) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let Ok(Some(request)) = socket::read(&mut connection.stream) else {
-            self.hang_up(id);
+            self.close_connection(id);
             return;
         };
         if matches!(request, Request::Start(_) | Request::Exec { .. }) && socket::is_closed(&connection.stream) {
             // The caller timed out while the request was queued, and counts it as failed.
-            return self.hang_up(id);
+            return self.close_connection(id);
         }
         let reply = match request {
             Request::Start(spec) => Some(self.start_container(*spec)),
             Request::Exec { id: container, args, tty, stdin } => self.exec(id, &container, &args, tty, stdin),
             Request::Attach { id: container } => self.attach(id, &container),
             Request::Resize { columns, rows } => {
-                if let Some(terminal) = self.connections.get(&id).and_then(|own| own.terminal.as_ref()) {
-                    sys::set_window(terminal.as_fd(), columns, rows);
+                if let Some(terminal) = self.connections.get(&id).and_then(|client| client.terminal.as_ref()) {
+                    sys::set_window_size(terminal.as_fd(), columns, rows);
                 }
                 None
             }
@@ -228,13 +229,13 @@ impl Server {
             Request::ReopenLog { id: container } => Some(self.reopen(&container)),
             Request::Remove { id: container } => {
                 self.reap();
-                self.containers.retain(|own| own.state.id != container || own.state.exit.is_none());
+                self.containers.retain(|entry| entry.state.id != container || entry.state.exit.is_none());
                 let _ = std::fs::remove_file(exit_file(&self.config.dir, &container));
                 Some(Reply::Done)
             }
             Request::List => Some(Reply::Pod(Pod {
                 pid: i32::try_from(std::process::id()).unwrap_or(0),
-                containers: self.containers.iter().map(|own| own.state.clone()).collect(),
+                containers: self.containers.iter().map(|entry| entry.state.clone()).collect(),
             })),
             Request::Watch => {
                 if let Some(connection) = self.connections.get_mut(&id) {
@@ -248,35 +249,35 @@ impl Server {
             }
         };
         if let Some(reply) = reply {
-            self.tell(id, &reply, &[]);
+            self.send(id, &reply, &[]);
         }
     }
 
-    fn tell(&mut self, id: u64, reply: &Reply, fds: &[OwnedFd]) {
+    fn send(&mut self, id: u64, reply: &Reply, fds: &[OwnedFd]) {
         let Some(connection) = self.connections.get(&id) else { return };
         if socket::write(&connection.stream, reply, fds).is_err() {
-            self.hang_up(id);
+            self.close_connection(id);
         }
     }
 
     /// Drops a connection and its attachments.
-    fn hang_up(&mut self, id: u64) {
+    fn close_connection(&mut self, id: u64) {
         self.connections.remove(&id);
         // Output written before the container exited is still delivered.
         self.taps.retain(|tap| tap.connection != id || tap.has_ended());
-        for own in &mut self.containers {
-            own.attached.retain(|attached| *attached != id);
+        for entry in &mut self.containers {
+            entry.attached.retain(|attached| *attached != id);
         }
     }
 
-    fn find(&mut self, id: &str) -> Option<&mut Own> {
-        self.containers.iter_mut().find(|own| own.state.id == id)
+    fn find(&mut self, id: &str) -> Option<&mut ContainerEntry> {
+        self.containers.iter_mut().find(|entry| entry.state.id == id)
     }
 
     fn start_container(&mut self, spec: Container) -> Reply {
-        if let Some(own) = self.find(&spec.id) {
+        if let Some(existing) = self.find(&spec.id) {
             // A retry by a daemon that missed the reply.
-            return Reply::Started(own.state.clone());
+            return Reply::Started(existing.state.clone());
         }
         let mut log = match Log::open(&spec.log_path, spec.log_limits) {
             Ok(log) => log,
@@ -285,12 +286,13 @@ impl Server {
                 return Reply::Failed { reason: "CreateContainerError".to_owned(), message };
             }
         };
-        let target = spec.target.as_ref().map(|target| self.find(target).and_then(|own| own.state.pid).ok_or(target));
-        let beside = match target.transpose() {
+        let target =
+            spec.target.as_ref().map(|target| self.find(target).and_then(|entry| entry.state.pid).ok_or(target));
+        let target_pid = match target.transpose() {
             Ok(pid) => pid.or(self.pause),
-            Err(target) => return ended(target),
+            Err(target) => return not_running(target),
         };
-        match container::start(&spec, self.users.as_ref(), beside) {
+        match container::start(&spec, self.users.as_ref(), target_pid) {
             Err((reason, message)) => {
                 log.finish(0, sys::now());
                 Reply::Failed { reason, message }
@@ -312,7 +314,7 @@ impl Server {
                     let _ = sys::set_nonblocking(output.as_fd());
                 }
                 let outputs = [stdout, stderr];
-                self.containers.push(Own {
+                self.containers.push(ContainerEntry {
                     spec,
                     state: state.clone(),
                     log,
@@ -327,13 +329,13 @@ impl Server {
     }
 
     fn exec(&mut self, connection: u64, id: &str, args: &[String], tty: bool, stdin: bool) -> Option<Reply> {
-        let own = self.containers.iter().find(|own| own.state.id == id);
-        let Some(own) = own else { return Some(unknown(id)) };
-        let Some(pid) = own.state.pid else { return Some(ended(id)) };
-        match exec::start(&own.spec, self.users.as_ref(), pid, args, tty, stdin) {
+        let entry = self.containers.iter().find(|entry| entry.state.id == id);
+        let Some(entry) = entry else { return Some(not_found(id)) };
+        let Some(pid) = entry.state.pid else { return Some(not_running(id)) };
+        match exec::start(&entry.spec, self.users.as_ref(), pid, args, tty, stdin) {
             Err((reason, message)) => Some(Reply::Failed { reason, message }),
             Ok((pid, streams)) => {
-                self.commands.insert(pid, Command { connection });
+                self.commands.insert(pid, ExecProcess { connection });
                 let Streams { stdin, stdout, stderr, terminal } = streams;
                 let (present, fds) = match &terminal {
                     Some(terminal) => {
@@ -342,32 +344,32 @@ impl Server {
                     }
                     None => ([stdin.is_some(), stdout.is_some(), stderr.is_some()], vec![stdin, stdout, stderr]),
                 };
-                if let Some(own) = self.connections.get_mut(&connection) {
-                    own.terminal = terminal;
+                if let Some(client) = self.connections.get_mut(&connection) {
+                    client.terminal = terminal;
                 }
                 let fds: Vec<OwnedFd> = fds.into_iter().flatten().collect();
-                self.tell(connection, &Reply::Streams { streams: present }, &fds);
+                self.send(connection, &Reply::Streams { streams: present }, &fds);
                 None
             }
         }
     }
 
     fn attach(&mut self, connection: u64, id: &str) -> Option<Reply> {
-        let Some(own) = self.find(id) else { return Some(unknown(id)) };
-        if own.state.pid.is_none() {
-            return Some(ended(id));
+        let Some(entry) = self.find(id) else { return Some(not_found(id)) };
+        if entry.state.pid.is_none() {
+            return Some(not_running(id));
         }
-        let terminal = own.terminal.as_ref().and_then(|fd| fd.try_clone().ok());
-        let input = match &own.terminal {
+        let terminal = entry.terminal.as_ref().and_then(|fd| fd.try_clone().ok());
+        let input = match &entry.terminal {
             Some(terminal) => terminal.try_clone().ok(),
             // Hand over the only descriptor, so the container sees EOF when the client closes it or disconnects.
-            None if own.spec.stdin_once => own.stdin.take(),
-            None => own.stdin.as_ref().and_then(|fd| fd.try_clone().ok()),
+            None if entry.spec.stdin_once => entry.stdin.take(),
+            None => entry.stdin.as_ref().and_then(|fd| fd.try_clone().ok()),
         };
         let (mut sent, mut present, mut taps) = (Vec::new(), [input.is_some(), false, false], Vec::new());
         sent.extend(input);
         for stream in 0..2 {
-            if own.outputs[stream].is_none() {
+            if entry.outputs[stream].is_none() {
                 continue;
             }
             if let Ok((reader, writer)) = sys::pipe() {
@@ -377,18 +379,18 @@ impl Server {
                 taps.push(Tap::new(id, stream, connection, writer));
             }
         }
-        own.attached.push(connection);
+        entry.attached.push(connection);
         self.taps.extend(taps);
-        if let Some(own) = self.connections.get_mut(&connection) {
-            own.terminal = terminal;
+        if let Some(client) = self.connections.get_mut(&connection) {
+            client.terminal = terminal;
         }
-        self.tell(connection, &Reply::Streams { streams: present }, &sent);
+        self.send(connection, &Reply::Streams { streams: present }, &sent);
         None
     }
 
     fn signal(&mut self, id: &str, signal: i32) -> Reply {
-        let Some(own) = self.find(id) else { return unknown(id) };
-        let Some(pid) = own.state.pid else { return Reply::Done };
+        let Some(entry) = self.find(id) else { return not_found(id) };
+        let Some(pid) = entry.state.pid else { return Reply::Done };
         match sys::kill(pid, signal) {
             Ok(()) => Reply::Done,
             Err(error) => Reply::Failed {
@@ -399,8 +401,8 @@ impl Server {
     }
 
     fn reopen(&mut self, id: &str) -> Reply {
-        let Some(own) = self.find(id) else { return unknown(id) };
-        match own.log.reopen() {
+        let Some(entry) = self.find(id) else { return not_found(id) };
+        match entry.log.reopen() {
             Ok(()) => Reply::Done,
             Err(error) => Reply::Failed { reason: "LogError".to_owned(), message: error.to_string() },
         }
@@ -408,22 +410,22 @@ impl Server {
 
     /// Copies container output to its log and to attached clients.
     fn copy(&mut self, index: usize, stream: usize, buffer: &mut [u8]) {
-        let Some(own) = self.containers.get_mut(index) else { return };
-        let Some(output) = own.outputs[stream].as_ref() else { return };
+        let Some(entry) = self.containers.get_mut(index) else { return };
+        let Some(output) = entry.outputs[stream].as_ref() else { return };
         match rustix::io::read(output, &mut *buffer) {
             Ok(count @ 1..) => {
                 let bytes = &buffer[..count];
-                own.log.write(stream, bytes, sys::now());
-                for tap in self.taps.iter_mut().filter(|tap| tap.is_of(&own.state.id, stream)) {
+                entry.log.write(stream, bytes, sys::now());
+                for tap in self.taps.iter_mut().filter(|tap| tap.matches(&entry.state.id, stream)) {
                     tap.write(bytes, sys::now());
                 }
             }
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {}
             // EOF; a terminal reports it as EIO.
             Ok(_) | Err(_) => {
-                own.log.finish(stream, sys::now());
-                own.outputs[stream] = None;
-                self.taps.iter_mut().filter(|tap| tap.is_of(&own.state.id, stream)).for_each(Tap::end);
+                entry.log.finish(stream, sys::now());
+                entry.outputs[stream] = None;
+                self.taps.iter_mut().filter(|tap| tap.matches(&entry.state.id, stream)).for_each(Tap::end);
             }
         }
     }
@@ -446,10 +448,10 @@ impl Server {
                 return self.stop();
             }
             if let Some(command) = self.commands.remove(&pid) {
-                self.tell(command.connection, &Reply::Ended(exit), &[]);
+                self.send(command.connection, &Reply::Ended(exit), &[]);
                 continue;
             }
-            let Some(index) = self.containers.iter().position(|own| own.state.pid == Some(pid)) else { continue };
+            let Some(index) = self.containers.iter().position(|entry| entry.state.pid == Some(pid)) else { continue };
             // Drain the output that is still in the pipes.
             for stream in 0..2 {
                 for _ in 0..64 {
@@ -461,32 +463,32 @@ impl Server {
                     self.copy(index, stream, &mut buffer);
                 }
             }
-            let own = &mut self.containers[index];
-            exit.oom_killed = code != 0 && own.spec.oom_file.as_deref().is_some_and(killed_for_memory);
-            if own.spec.host_pid || own.spec.target.is_some() || self.pause.is_some() {
+            let entry = &mut self.containers[index];
+            exit.oom_killed = code != 0 && entry.spec.oom_file.as_deref().is_some_and(was_oom_killed);
+            if entry.spec.host_pid || entry.spec.target.is_some() || self.pause.is_some() {
                 // Without a private PID namespace, the kernel does not kill the container's remaining processes.
-                cgroup::kill_all(&own.spec.cgroups);
+                cgroup::kill_all(&entry.spec.cgroups);
             }
-            own.state.pid = None;
-            own.state.exit = Some(exit.clone());
-            own.stdin = None;
-            let (id, attached) = (own.state.id.clone(), std::mem::take(&mut own.attached));
-            record(&self.config.dir, &own.state);
+            entry.state.pid = None;
+            entry.state.exit = Some(exit.clone());
+            entry.stdin = None;
+            let (id, attached) = (entry.state.id.clone(), std::mem::take(&mut entry.attached));
+            write_exit_file(&self.config.dir, &entry.state);
             for attached in attached {
-                self.tell(attached, &Reply::Ended(exit.clone()), &[]);
+                self.send(attached, &Reply::Ended(exit.clone()), &[]);
             }
             let watchers: Vec<u64> =
-                self.connections.iter().filter(|(_, own)| own.watches).map(|(id, _)| *id).collect();
+                self.connections.iter().filter(|(_, client)| client.watches).map(|(id, _)| *id).collect();
             for watcher in watchers {
-                self.tell(watcher, &Reply::Exited { id: id.clone(), exit: exit.clone() }, &[]);
+                self.send(watcher, &Reply::Exited { id: id.clone(), exit: exit.clone() }, &[]);
             }
         }
     }
 
     /// Kills every container. The daemon does the remaining cleanup.
     fn stop(&mut self) {
-        for own in &self.containers {
-            if let Some(pid) = own.state.pid {
+        for entry in &self.containers {
+            if let Some(pid) = entry.state.pid {
                 let _ = sys::kill(pid, libc::SIGKILL);
             }
         }
@@ -496,7 +498,7 @@ impl Server {
         // Wait for the exits, which are prompt unless a process is blocked in the kernel, so that none is orphaned.
         for _ in 0..500 {
             self.reap();
-            if self.containers.iter().all(|own| own.state.pid.is_none()) {
+            if self.containers.iter().all(|entry| entry.state.pid.is_none()) {
                 break;
             }
             std::thread::sleep(std::time::Duration::from_millis(2));
@@ -512,11 +514,11 @@ fn readable(fd: &OwnedFd) -> bool {
     poll(&mut fds, Some(&now)).is_ok_and(|count| count > 0)
 }
 
-fn unknown(id: &str) -> Reply {
+fn not_found(id: &str) -> Reply {
     Reply::Failed { reason: "ContainerNotFound".to_owned(), message: format!("container {id} not found") }
 }
 
-fn ended(id: &str) -> Reply {
+fn not_running(id: &str) -> Reply {
     Reply::Failed { reason: "ContainerNotRunning".to_owned(), message: format!("container {id} is not running") }
 }
 
@@ -525,7 +527,7 @@ fn exit_file(dir: &Path, id: &str) -> std::path::PathBuf {
 }
 
 /// Writes a container's exit file, so that a daemon can read the status after this shim is gone.
-fn record(dir: &Path, state: &State) {
+fn write_exit_file(dir: &Path, state: &State) {
     let (path, temporary) = (exit_file(dir, &state.id), dir.join("exit.tmp"));
     let written =
         serde_json::to_vec(state).map_err(std::io::Error::from).and_then(|bytes| std::fs::write(&temporary, bytes));
@@ -535,7 +537,7 @@ fn record(dir: &Path, state: &State) {
 }
 
 /// Returns whether the file reports an OOM kill: `oom_kill N` in both cgroup versions.
-fn killed_for_memory(path: &Path) -> bool {
+fn was_oom_killed(path: &Path) -> bool {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count.trim() != "0")
 }

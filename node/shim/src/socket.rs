@@ -12,7 +12,7 @@ use rustix::net::{
 };
 
 /// Maximum message size in bytes.
-const MOST: u32 = 4 << 20;
+const MAX_MESSAGE_BYTES: u32 = 4 << 20;
 
 /// Reads one request. Returns `None` at EOF.
 pub(crate) fn read(stream: &mut UnixStream) -> io::Result<Option<Request>> {
@@ -23,7 +23,7 @@ pub(crate) fn read(stream: &mut UnixStream) -> io::Result<Option<Request>> {
         Err(error) => return Err(error),
     }
     let length = u32::from_le_bytes(length);
-    if length > MOST {
+    if length > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "message too long"));
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];

@@ -24,7 +24,7 @@ pub(crate) enum Pending {
 }
 
 /// The process's side.
-pub(crate) enum Ends {
+pub(crate) enum ChildStreams {
     /// Without `stdin` it reads the container's /dev/null: a descriptor of the host's would let it change that file's mode.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
     /// Sends the terminal's master.
@@ -32,15 +32,15 @@ pub(crate) enum Ends {
 }
 
 /// Creates both sides, before the fork.
-pub(crate) fn streams(tty: bool, stdin: bool) -> io::Result<(Pending, Ends)> {
+pub(crate) fn streams(tty: bool, stdin: bool) -> io::Result<(Pending, ChildStreams)> {
     if tty {
         let (receiver, sender) = UnixStream::pair()?;
-        return Ok((Pending::Terminal(receiver), Ends::Terminal(sender)));
+        return Ok((Pending::Terminal(receiver), ChildStreams::Terminal(sender)));
     }
     let (stdin, input) = stdin.then(sys::pipe).transpose()?.unzip();
     let ((output, stdout), (errors, stderr)) = (sys::pipe()?, sys::pipe()?);
     let streams = Streams { stdin: input, stdout: Some(output), stderr: Some(errors), terminal: None };
-    Ok((Pending::Pipes(streams), Ends::Pipes { stdin, stdout, stderr }))
+    Ok((Pending::Pipes(streams), ChildStreams::Pipes { stdin, stdout, stderr }))
 }
 
 impl Pending {
@@ -53,18 +53,18 @@ impl Pending {
     }
 }
 
-impl Ends {
+impl ChildStreams {
     /// Installs the streams, inside the container. With `is_console`, a terminal is also mounted on /dev/console.
-    pub(crate) fn take(&self, is_console: bool) -> io::Result<()> {
+    pub(crate) fn install(&self, is_console: bool) -> io::Result<()> {
         match self {
             Self::Terminal(sender) => open_terminal(sender, None, is_console),
             Self::Pipes { stdin, stdout, stderr } => {
                 match stdin {
-                    Some(stdin) => sys::become_fd(stdin.as_fd(), 0)?,
-                    None => sys::become_fd(sys::open_null()?.as_fd(), 0)?,
+                    Some(stdin) => sys::dup2(stdin.as_fd(), 0)?,
+                    None => sys::dup2(sys::open_null()?.as_fd(), 0)?,
                 }
-                sys::become_fd(stdout.as_fd(), 1)?;
-                sys::become_fd(stderr.as_fd(), 2)
+                sys::dup2(stdout.as_fd(), 1)?;
+                sys::dup2(stderr.as_fd(), 2)
             }
         }
     }
@@ -74,13 +74,13 @@ impl Ends {
 pub(crate) fn open_terminal(sender: &UnixStream, window: Option<(u16, u16)>, is_console: bool) -> io::Result<()> {
     let (master, slave) = sys::open_pty()?;
     if let Some((columns, rows)) = window {
-        sys::set_window(master.as_fd(), columns, rows);
+        sys::set_window_size(master.as_fd(), columns, rows);
     }
     if is_console {
-        root::show_terminal(&slave).map_err(io::Error::other)?;
+        root::mount_console(&slave).map_err(io::Error::other)?;
     }
     socket::send(sender, b"/dev/ptmx", &[master.as_fd()])?;
-    (0..=2).try_for_each(|number| sys::become_fd(slave.as_fd(), number))?;
-    sys::take_terminal();
+    (0..=2).try_for_each(|number| sys::dup2(slave.as_fd(), number))?;
+    sys::set_controlling_terminal();
     Ok(())
 }

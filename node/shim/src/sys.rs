@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::bundle::Change;
+use corten_shim::bundle::MountAttrs;
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, makedev, openat2};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, unlockpt};
 
@@ -83,9 +83,9 @@ pub(crate) fn reap() -> Option<(i32, i32)> {
 
 /// Closes all descriptors except stdio and the next `preserved`, so that the pod does not hold those of the daemon's
 /// parent.
-pub(crate) fn close_inherited(kept: u32) {
+pub(crate) fn close_inherited(preserved: u32) {
     // SAFETY: called at startup, before anything in this program owns a descriptor.
-    let _ = unsafe { libc::close_range(3 + kept, libc::c_uint::MAX, 0) };
+    let _ = unsafe { libc::close_range(3 + preserved, libc::c_uint::MAX, 0) };
 }
 
 /// Returns whether this descriptor number is open.
@@ -95,7 +95,7 @@ pub(crate) fn is_open(number: u32) -> bool {
 }
 
 /// Joins a new session keyring, dropping access to the parent's keys.
-pub(crate) fn forget_keys() {
+pub(crate) fn join_new_keyring() {
     const JOIN_SESSION_KEYRING: libc::c_int = 1;
     // SAFETY: the keyring is anonymous, so the name is null. A kernel without keyrings has no keys to leak.
     let _ = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, 0_usize, 0_usize, 0_usize) };
@@ -110,7 +110,7 @@ pub(crate) fn set_limit(limit: &corten_shim::Limit) -> io::Result<()> {
 }
 
 /// Duplicates a descriptor onto stdin, stdout or stderr.
-pub(crate) fn become_fd(fd: BorrowedFd<'_>, number: libc::c_int) -> io::Result<()> {
+pub(crate) fn dup2(fd: BorrowedFd<'_>, number: libc::c_int) -> io::Result<()> {
     // SAFETY: both numbers are descriptors; dup2 also clears the close-on-exec flag.
     check(unsafe { libc::dup2(fd.as_raw_fd(), number) }).map(drop)
 }
@@ -141,7 +141,7 @@ pub(crate) fn set_hostname(name: &str) -> io::Result<()> {
     check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }).map(drop)
 }
 
-pub(crate) fn set_window(fd: BorrowedFd<'_>, columns: u16, rows: u16) {
+pub(crate) fn set_window_size(fd: BorrowedFd<'_>, columns: u16, rows: u16) {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the structure outlives the call. The error for a closed terminal is ignored.
     let _ = unsafe { libc::ioctl(fd.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
@@ -174,7 +174,7 @@ pub(crate) fn open_null() -> io::Result<OwnedFd> {
 }
 
 /// Makes stdin the controlling terminal of this new session.
-pub(crate) fn take_terminal() {
+pub(crate) fn set_controlling_terminal() {
     // SAFETY: the call takes no pointers. It has no effect if stdin is not a terminal.
     let _ = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
 }
@@ -242,21 +242,21 @@ const LAST_SIGNAL: libc::c_int = 64;
 
 /// Makes this process non-dumpable, so that container processes cannot trace it or open its /proc/<pid>/exe while it
 /// enters the container. The next exec resets this.
-pub(crate) fn hide() -> io::Result<()> {
+pub(crate) fn set_non_dumpable() -> io::Result<()> {
     // SAFETY: the call takes no pointers.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) }).map(drop)
 }
 
 /// Marks all descriptors except stdio and the next `preserved` as close-on-exec.
-pub(crate) fn close_on_exec(kept: u32) -> io::Result<()> {
+pub(crate) fn close_on_exec(preserved: u32) -> io::Result<()> {
     let flags = libc::c_int::try_from(libc::CLOSE_RANGE_CLOEXEC).unwrap_or(0);
     // SAFETY: only flags change, so the descriptors stay valid for their owners.
-    check(unsafe { libc::close_range(3 + kept, libc::c_uint::MAX, flags) }).map(drop)
+    check(unsafe { libc::close_range(3 + preserved, libc::c_uint::MAX, flags) }).map(drop)
 }
 
 /// Changes the owner of stdio to `uid`, so that the program can reopen /dev/stdout. Devices such as /dev/null and
 /// read-only files are left unchanged.
-pub(crate) fn give_streams(uid: u32) {
+pub(crate) fn chown_stdio(uid: u32) {
     for number in 0..=2 {
         // SAFETY: the structure lives through the calls; the numbers are descriptors of this process.
         unsafe {
@@ -275,34 +275,34 @@ const UNCHANGED: libc::mount_attr = libc::mount_attr { attr_set: 0, attr_clr: 0,
 
 /// Makes a mount read-only, including its submounts if `recursive` is set.
 pub(crate) fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> io::Result<()> {
-    change_mount(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, ..UNCHANGED }, recursive)
+    mount_setattr(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, ..UNCHANGED }, recursive)
 }
 
 /// Makes a mount read-only, `noexec`, `nosuid` and `nodev`.
-pub(crate) fn only_look(mount: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn restrict_mount(mount: BorrowedFd<'_>) -> io::Result<()> {
     let no_programs = libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID;
     let attr_set = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV | no_programs;
-    change_mount(mount, libc::mount_attr { attr_set, ..UNCHANGED }, false)
+    mount_setattr(mount, libc::mount_attr { attr_set, ..UNCHANGED }, false)
 }
 
 /// Recursively sets the propagation type of a mount: `MS_PRIVATE`, `MS_SLAVE` or `MS_SHARED`.
-pub(crate) fn propagate(mount: BorrowedFd<'_>, kind: libc::c_ulong) -> io::Result<()> {
-    change_mount(mount, libc::mount_attr { propagation: kind, ..UNCHANGED }, true)
+pub(crate) fn set_propagation(mount: BorrowedFd<'_>, kind: libc::c_ulong) -> io::Result<()> {
+    mount_setattr(mount, libc::mount_attr { propagation: kind, ..UNCHANGED }, true)
 }
 
 /// Idmaps a mount with the mappings of a user namespace. The mount must still be detached.
 pub(crate) fn map_ids(mount: BorrowedFd<'_>, users: BorrowedFd<'_>) -> io::Result<()> {
     let userns_fd = u64::try_from(users.as_raw_fd()).map_err(io::Error::other)?;
-    change_mount(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED }, false)
+    mount_setattr(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED }, false)
 }
 
 /// Applies mount attributes.
-pub(crate) fn change(mount: BorrowedFd<'_>, change: &Change) -> io::Result<()> {
-    let Change { set, clear, propagation, recursive } = *change;
-    change_mount(mount, libc::mount_attr { attr_set: set, attr_clr: clear, propagation, userns_fd: 0 }, recursive)
+pub(crate) fn set_mount_attrs(mount: BorrowedFd<'_>, change: &MountAttrs) -> io::Result<()> {
+    let MountAttrs { set, clear, propagation, recursive } = *change;
+    mount_setattr(mount, libc::mount_attr { attr_set: set, attr_clr: clear, propagation, userns_fd: 0 }, recursive)
 }
 
-fn change_mount(mount: BorrowedFd<'_>, mut change: libc::mount_attr, recursive: bool) -> io::Result<()> {
+fn mount_setattr(mount: BorrowedFd<'_>, mut change: libc::mount_attr, recursive: bool) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: an empty path with AT_EMPTY_PATH refers to the descriptor, and the structure's size is passed with it.
     let result = unsafe {

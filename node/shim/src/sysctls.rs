@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::users::Users;
+use crate::user_namespace::UserNamespace;
 
 /// Sets sysctls in this process's namespaces, as root of the user namespace if there is one.
-pub(crate) fn set(sysctls: &[(String, String)], users: Option<&Users>) -> Result<(), String> {
+pub(crate) fn set(sysctls: &[(String, String)], users: Option<&UserNamespace>) -> Result<(), String> {
     let set = || {
         sysctls.iter().try_for_each(|(name, value)| {
             let path = Path::new("/proc/sys").join(name);

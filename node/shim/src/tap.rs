@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// How long a reader may stall before it is dropped, in nanoseconds.
-const PATIENCE: i64 = 10_000_000_000;
+const STALL_TIMEOUT_NANOS: i64 = 10_000_000_000;
 
 /// One stream of one container, for one connection.
 ///
@@ -31,18 +31,18 @@ impl Tap {
         Self { container, stream, connection, writer, pending, stuck_since, ended, broken }
     }
 
-    pub(crate) fn is_of(&self, container: &str, stream: usize) -> bool {
+    pub(crate) fn matches(&self, container: &str, stream: usize) -> bool {
         self.stream == stream && self.container == container
     }
 
     /// Returns whether output is waiting for the reader.
-    pub(crate) fn waits(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         !self.pending.is_empty() && !self.broken
     }
 
     /// Returns whether reading this stream must pause, to avoid buffering without bound.
-    pub(crate) fn holds_up(&self, container: &str, stream: usize) -> bool {
-        self.waits() && self.is_of(container, stream)
+    pub(crate) fn blocks_stream(&self, container: &str, stream: usize) -> bool {
+        self.is_blocked() && self.matches(container, stream)
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8], now: i64) {
@@ -84,7 +84,9 @@ impl Tap {
 
     /// Returns whether the tap can be dropped.
     pub(crate) fn is_done(&self, now: i64) -> bool {
-        self.broken || (self.ended && self.pending.is_empty()) || (self.waits() && now - self.stuck_since > PATIENCE)
+        self.broken
+            || (self.ended && self.pending.is_empty())
+            || (self.is_blocked() && now - self.stuck_since > STALL_TIMEOUT_NANOS)
     }
 }
 
@@ -105,20 +107,20 @@ mod tests {
         let (reader, writer) = crate::sys::pipe().expect("a pipe");
         crate::sys::set_nonblocking(writer.as_fd()).expect("set");
         let mut tap = Tap::new("c", 0, 1, writer);
-        let said: Vec<u8> = (0..300_000_u32).map(|number| u8::try_from(number % 251).expect("small")).collect();
-        tap.write(&said, 0);
-        assert!(tap.holds_up("c", 0) && !tap.holds_up("c", 1) && !tap.is_done(PATIENCE));
-        assert!(tap.is_done(PATIENCE + 1), "a stalled reader times out");
+        let sent: Vec<u8> = (0..300_000_u32).map(|number| u8::try_from(number % 251).expect("small")).collect();
+        tap.write(&sent, 0);
+        assert!(tap.blocks_stream("c", 0) && !tap.blocks_stream("c", 1) && !tap.is_done(STALL_TIMEOUT_NANOS));
+        assert!(tap.is_done(STALL_TIMEOUT_NANOS + 1), "a stalled reader times out");
         tap.end();
         let mut reader = File::from(reader);
-        let (mut heard, mut buffer) = (Vec::new(), [0; 4096]);
+        let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
         while !tap.is_done(1) {
             let count = reader.read(&mut buffer).expect("read");
-            heard.extend_from_slice(&buffer[..count]);
+            received.extend_from_slice(&buffer[..count]);
             tap.flush(1);
         }
         drop(tap);
-        reader.read_to_end(&mut heard).expect("read");
-        assert!(heard == said);
+        reader.read_to_end(&mut received).expect("read");
+        assert!(received == sent);
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Namespace of the acceptance scenario.
 pub const NAMESPACE: &str = "demo";
 /// Default timeout, sized for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the path of a manifest in `tests/e2e/manifests`.
 #[must_use]
@@ -26,25 +26,25 @@ pub fn apply(sandbox: &Sandbox, name: &str) -> Result<String> {
 
 /// Creates a pod with this spec, as soon as the namespace has its service account.
 pub fn create_pod(sandbox: &Sandbox, name: &str, spec: &Value) -> Result<()> {
-    eventually("the service account exists", PATIENCE, || get(sandbox, &["serviceaccount/default"]))?;
+    eventually("the service account exists", TIMEOUT, || get(sandbox, &["serviceaccount/default"]))?;
     let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     sandbox.kubectl(["-n", NAMESPACE, "create", "-f", "-"]).input(pod.to_string()).run().map(drop)
 }
 
 /// `kubectl -n demo …`.
-pub fn kubectl(sandbox: &Sandbox, words: &[&str]) -> Result<String> {
-    sandbox.kubectl(["-n", NAMESPACE]).args(words).run()
+pub fn kubectl(sandbox: &Sandbox, args: &[&str]) -> Result<String> {
+    sandbox.kubectl(["-n", NAMESPACE]).args(args).run()
 }
 
 /// `kubectl -n demo get … -o json`.
-pub fn get(sandbox: &Sandbox, words: &[&str]) -> Result<Value> {
-    let text = sandbox.kubectl(["-n", NAMESPACE, "get", "-o", "json"]).args(words).run()?;
+pub fn get(sandbox: &Sandbox, args: &[&str]) -> Result<Value> {
+    let text = sandbox.kubectl(["-n", NAMESPACE, "get", "-o", "json"]).args(args).run()?;
     serde_json::from_str(&text).context("kubectl printed no JSON")
 }
 
 /// `kubectl -n demo exec client -- /testbox …`.
-pub fn from_client(sandbox: &Sandbox, words: &[&str]) -> Result<String> {
-    kubectl(sandbox, &[&["exec", "client", "--", "/testbox"], words].concat())
+pub fn from_client(sandbox: &Sandbox, args: &[&str]) -> Result<String> {
+    kubectl(sandbox, &[&["exec", "client", "--", "/testbox"], args].concat())
 }
 
 /// A pod of the `web` Deployment.
@@ -89,7 +89,7 @@ pub fn web_pods(sandbox: &Sandbox) -> Result<Vec<WebPod>> {
 
 /// Waits until the Deployment has exactly `count` pods, all ready.
 pub fn ready_pods(sandbox: &Sandbox, count: usize) -> Result<Vec<WebPod>> {
-    eventually("the pods are ready", PATIENCE, || {
+    eventually("the pods are ready", TIMEOUT, || {
         let pods = web_pods(sandbox)?;
         ensure!(pods.len() == count && pods.iter().all(|pod| pod.ready), "{pods:?}");
         Ok(pods)

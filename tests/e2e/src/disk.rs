@@ -7,13 +7,13 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 /// A loop device, detached on drop.
-pub struct Disk {
+pub struct LoopDevice {
     /// Device node under `/dev`.
     pub device: PathBuf,
     file: PathBuf,
 }
 
-impl Disk {
+impl LoopDevice {
     /// Creates the backing file and attaches a loop device to it.
     ///
     /// If no loop device is available.
@@ -29,7 +29,7 @@ impl Disk {
     ///
     /// # Errors
     /// If it does not.
-    pub fn begins_with(&self, text: &str) -> Result<()> {
+    pub fn ensure_starts_with(&self, text: &str) -> Result<()> {
         Command::new("sync").status()?;
         let bytes = fs::read(&self.file)?;
         ensure!(bytes.starts_with(text.as_bytes()), "{:?}", String::from_utf8_lossy(&bytes[..16]));
@@ -37,7 +37,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDevice {
     fn drop(&mut self) {
         let _ = Command::new("losetup").arg("--detach").arg(&self.device).status();
     }

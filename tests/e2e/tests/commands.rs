@@ -20,65 +20,68 @@ fn check(test: fn(&Sandbox) -> Result<()>) {
 }
 
 /// Checks that `corten up` with these arguments fails with a one-line error and creates nothing.
-fn refused(sandbox: &Sandbox, words: &[&str], why: &str) -> Result<()> {
+fn expect_up_fails(sandbox: &Sandbox, args: &[&str], expected: &str) -> Result<()> {
     for detach in [&[][..], &["--detach"]] {
-        let said = sandbox.up().args(words).args(detach).fail()?;
-        ensure!(said.contains(why) && said.trim().lines().count() == 1, "{words:?}:\n{said}");
+        let output = sandbox.up().args(args).args(detach).fail()?;
+        ensure!(output.contains(expected) && output.trim().lines().count() == 1, "{args:?}:\n{output}");
     }
     let left: Vec<String> = sandbox
         .leftovers()
         .into_iter()
         .filter(|left| !left.ends_with("/corten.lock") && !left.ends_with("/corten.pid"))
         .collect();
-    ensure!(left.is_empty(), "{words:?} left {left:#?}");
+    ensure!(left.is_empty(), "{args:?} left {left:#?}");
     Ok(())
 }
 
 #[test]
-fn what_cannot_work_is_refused_in_one_line_before_anything_is_made() {
+fn up_rejects_invalid_settings_before_creating_anything() {
     check(|sandbox| {
         let taken = sandbox.enter(|| TcpListener::bind(("0.0.0.0", 6443)).context("cannot bind the port"))?;
-        refused(
+        expect_up_fails(
             sandbox,
             &[],
             "error: port 6443 of the API server is taken by another process: stop that one, or choose",
         )?;
         drop(taken);
-        refused(sandbox, &["--node-port", "6443"], "error: --api-port and --node-port are both 6443")?;
-        let other = sandbox.folder().join("other.conf");
+        expect_up_fails(sandbox, &["--node-port", "6443"], "error: --api-port and --node-port are both 6443")?;
+        let other = sandbox.dir().join("other.conf");
         fs::write(&other, "apiVersion: v1\nkind: Config\ncurrent-context: production\n")?;
-        let said = sandbox.corten("up", ["--kubeconfig"]).args([&other]).fail()?;
-        ensure!(said.contains("is not a kubeconfig that corten wrote"), "{said}");
+        let output = sandbox.corten("up", ["--kubeconfig"]).args([&other]).fail()?;
+        ensure!(output.contains("is not a kubeconfig that corten wrote"), "{output}");
         ensure!(fs::read_to_string(&other)?.contains("production"));
-        for words in [&["--log", "a=b=c"][..], &["--node-ip", "300.1.1.1"], &["--api-port", "0"]] {
-            sandbox.up().args(words).fail()?;
+        for args in [&["--log", "a=b=c"][..], &["--node-ip", "300.1.1.1"], &["--api-port", "0"]] {
+            sandbox.up().args(args).fail()?;
         }
         Ok(())
     });
 }
 
 #[test]
-fn a_disk_that_is_too_small_is_refused() {
+fn up_rejects_a_disk_that_is_too_small() {
     check(|sandbox| {
         let (data, run) = (sandbox.data_dir(), sandbox.run_dir());
         fs::create_dir_all(&data)?;
         let script = "mount -t tmpfs -o size=32m none \"$1\" && shift && exec \"$@\"";
-        let said = sandbox
+        let output = sandbox
             .inside(["unshare", "--mount", "sh", "-c", script, "sh"])
             .args([data.as_os_str(), sandbox.program().as_os_str()])
             .args(["up", "--node-name", "node-1", "--cgroup-root", &format!("/{}", sandbox.name())])
             .args([OsStr::new("--kubeconfig"), sandbox.kubeconfig().as_os_str()])
             .args([OsStr::new("--data-dir"), data.as_os_str(), OsStr::new("--run-dir"), run.as_os_str()])
             .fail()?;
-        let wanted = format!("error: the disk of --data-dir {} has 3", data.display());
-        ensure!(said.starts_with(&wanted) && said.contains(" MiB free, and at least 64 MiB are needed"), "{said}");
-        ensure!(said.trim().lines().count() == 1, "{said}");
+        let expected = format!("error: the disk of --data-dir {} has 3", data.display());
+        ensure!(
+            output.starts_with(&expected) && output.contains(" MiB free, and at least 64 MiB are needed"),
+            "{output}"
+        );
+        ensure!(output.trim().lines().count() == 1, "{output}");
         Ok(())
     });
 }
 
 #[test]
-fn who_may_not_make_containers_is_told_so() {
+fn up_reports_missing_capabilities() {
     check(|sandbox| {
         let (data, run) = (sandbox.data_dir(), sandbox.run_dir());
         let up = |setpriv: &[&str]| {
@@ -90,31 +93,31 @@ fn who_may_not_make_containers_is_told_so() {
                 .args([OsStr::new("--kubeconfig"), sandbox.kubeconfig().as_os_str()])
                 .args([OsStr::new("--data-dir"), data.as_os_str(), OsStr::new("--run-dir"), run.as_os_str()])
         };
-        let lacks = "error: corten needs to run as root to make containers; this process lacks ";
-        let said = up(&["--reuid", "65534", "--regid", "65534", "--clear-groups"]).fail()?;
-        ensure!(said.trim() == format!("{lacks}CAP_SYS_ADMIN and CAP_NET_ADMIN"), "{said}");
+        let lacks = "error: corten needs to run as root to create containers; this process lacks ";
+        let output = up(&["--reuid", "65534", "--regid", "65534", "--clear-groups"]).fail()?;
+        ensure!(output.trim() == format!("{lacks}CAP_SYS_ADMIN and CAP_NET_ADMIN"), "{output}");
         // Root in a container that has only the default capabilities.
-        let said = up(&["--inh-caps", "-net_admin", "--bounding-set", "-net_admin"]).fail()?;
-        ensure!(said.trim() == format!("{lacks}CAP_NET_ADMIN"), "{said}");
+        let output = up(&["--inh-caps", "-net_admin", "--bounding-set", "-net_admin"]).fail()?;
+        ensure!(output.trim() == format!("{lacks}CAP_NET_ADMIN"), "{output}");
         ensure!(sandbox.leftovers().is_empty(), "{:#?}", sandbox.leftovers());
         Ok(())
     });
 }
 
 #[test]
-fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
+fn running_cluster_blocks_a_second_instance_and_reports_status() {
     check(|sandbox| {
         let status = sandbox.corten("status", NONE).output()?;
         ensure!(status.code == 3, "{}", status.all());
         sandbox.start()?;
-        let said = sandbox.up().args(["--detach"]).fail()?;
-        ensure!(said.contains(&format!("is running already, as process {}", sandbox.pid()?)), "{said}");
+        let output = sandbox.up().args(["--detach"]).fail()?;
+        ensure!(output.contains(&format!("is running already, as process {}", sandbox.pid()?)), "{output}");
 
         // A second cluster cannot share the network namespace or the data directory, even if everything else differs.
         let (data, run) = (sandbox.data_dir(), sandbox.run_dir());
         let other = Sandbox::new().context("no second sandbox")?;
-        let second = |place: &Sandbox, data: &Path| {
-            place
+        let second = |target: &Sandbox, data: &Path| {
+            target
                 .inside([sandbox.program()])
                 .args(["up", "--node-name", "node-2", "--api-port", "7443", "--node-port", "7444"])
                 .args(["--cgroup-root", &format!("/{}", other.name())])
@@ -126,11 +129,11 @@ fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
                     other.run_dir().as_os_str(),
                 ])
         };
-        let said = second(sandbox, &other.data_dir()).fail()?;
-        ensure!(said.contains("another cluster runs in this network namespace"), "{said}");
-        let said = second(&other, &data).fail()?;
-        let wanted = format!("--data-dir {} is in use by process {}", data.display(), sandbox.pid()?);
-        ensure!(said.contains(&wanted), "{wanted:?} is missing in\n{said}");
+        let output = second(sandbox, &other.data_dir()).fail()?;
+        ensure!(output.contains("another cluster runs in this network namespace"), "{output}");
+        let output = second(&other, &data).fail()?;
+        let expected = format!("--data-dir {} is in use by process {}", data.display(), sandbox.pid()?);
+        ensure!(output.contains(&expected), "{expected:?} is missing in\n{output}");
         ensure!(!other.kubeconfig().exists() && !other.run_dir().exists(), "the rejected start created files");
 
         // `corten status` works from any network namespace, here the host's.
@@ -159,19 +162,19 @@ fn a_cluster_that_runs_keeps_others_away_and_tells_of_itself() {
 }
 
 /// Sends SIGKILL without waiting for the process to exit.
-fn strike(sandbox: &Sandbox) -> Result<()> {
+fn kill_without_waiting(sandbox: &Sandbox) -> Result<()> {
     let pid = rustix::process::Pid::from_raw(sandbox.pid()?).context("no process id")?;
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).context("cannot kill corten")
 }
 
 #[test]
-fn commands_right_after_a_crash_do_not_meet_the_dying_process() {
+fn commands_succeed_immediately_after_a_crash() {
     check(|sandbox| {
         for _ in 0..3 {
             sandbox.start()?;
-            strike(sandbox)?;
+            kill_without_waiting(sandbox)?;
             sandbox.start()?;
-            strike(sandbox)?;
+            kill_without_waiting(sandbox)?;
             sandbox.corten("down", NONE).run()?;
         }
         Ok(())
@@ -179,7 +182,7 @@ fn commands_right_after_a_crash_do_not_meet_the_dying_process() {
 }
 
 #[test]
-fn pods_that_lost_their_cluster_are_told_of_and_end_in_peace() {
+fn orphaned_pods_are_reported_and_stopped_gracefully() {
     check(|sandbox| {
         sandbox.start()?;
         sandbox.import("v1")?;
@@ -191,48 +194,49 @@ fn pods_that_lost_their_cluster_are_told_of_and_end_in_peace() {
         sandbox.kubectl(["wait", "--for=condition=Ready", "pod/web", "--timeout=30s"]).run()?;
         sandbox.kill()?;
         let status = sandbox.corten("status", NONE).output()?;
-        let wanted = "The cluster's process is gone, but 1 pod still runs.";
-        ensure!(status.code == 3 && status.stdout.contains(wanted), "{}", status.all());
+        let expected = "The cluster's process is gone, but 1 pod still runs.";
+        ensure!(status.code == 3 && status.stdout.contains(expected), "{}", status.all());
         let logs = fs::read_dir(sandbox.data_dir().join("agent/logs/pods")).context("no logs")?.flatten();
         let mut logs = logs.filter(|entry| entry.file_name().to_string_lossy().starts_with("default_web_"));
         let log = logs.next().context("no log of the pod")?.path().join("c/0.log");
-        let said = sandbox.corten("down", NONE).run()?;
-        ensure!(said.contains("was gone already; 1 pod still runs: ending"), "{said}");
+        let output = sandbox.corten("down", NONE).run()?;
+        ensure!(output.contains("was gone already; 1 pod still runs: ending"), "{output}");
         let text = fs::read_to_string(&log).with_context(|| log.display().to_string())?;
         ensure!(text.contains("testbox got SIGTERM"), "{text}");
-        let said = sandbox.corten("down", NONE).run()?;
-        ensure!(said.contains("no cluster was running") && said.contains("The data stays in"), "{said}");
+        let output = sandbox.corten("down", NONE).run()?;
+        ensure!(output.contains("no cluster was running") && output.contains("The data stays in"), "{output}");
         Ok(())
     });
 }
 
 #[test]
-fn to_look_makes_nothing() {
+fn image_ls_and_down_do_not_create_the_data_directory() {
     check(|sandbox| {
-        let nowhere = sandbox.folder().join("nowhere");
+        let nowhere = sandbox.dir().join("nowhere");
         let data = nowhere.display().to_string();
         let list = sandbox.corten_image(["ls", "--data-dir", &data]).run()?;
         ensure!(list.lines().count() == 1, "{list}");
-        let run = sandbox.folder().join("no-run").display().to_string();
-        let said = sandbox.inside([sandbox.program()]).args(["down", "--data-dir", &data, "--run-dir", &run]).run()?;
-        ensure!(said.trim() == "no cluster was running", "{said}");
+        let run = sandbox.dir().join("no-run").display().to_string();
+        let output =
+            sandbox.inside([sandbox.program()]).args(["down", "--data-dir", &data, "--run-dir", &run]).run()?;
+        ensure!(output.trim() == "no cluster was running", "{output}");
         ensure!(!nowhere.exists(), "{data} was created");
         Ok(())
     });
 }
 
 #[test]
-fn a_full_disk_is_to_blame_for_what_it_does_not_take() {
+fn image_import_reports_a_full_disk() {
     check(|sandbox| {
-        let small = sandbox.folder().join("small");
+        let small = sandbox.dir().join("small");
         fs::create_dir_all(&small)?;
         let script = "mount -t tmpfs -o size=$1 none \"$2\" && exec \"$3\" image import --data-dir \"$2\" \"$4\"";
-        for (size, wanted) in [("64k", "cannot write "), ("2m", "cannot unpack a layer into ")] {
-            let said = sandbox
+        for (size, expected) in [("64k", "cannot write "), ("2m", "cannot unpack a layer into ")] {
+            let output = sandbox
                 .inside(["unshare", "--mount", "sh", "-c", script, "sh", size])
                 .args([small.as_os_str(), sandbox.program().as_os_str(), sandbox.image("v1").as_os_str()])
                 .fail()?;
-            ensure!(said.contains(wanted) && said.contains("No space left on device"), "{said}");
+            ensure!(output.contains(expected) && output.contains("No space left on device"), "{output}");
         }
         Ok(())
     });
@@ -241,10 +245,10 @@ fn a_full_disk_is_to_blame_for_what_it_does_not_take() {
 #[test]
 fn images_are_imported_without_a_cluster() {
     check(|sandbox| {
-        let said = sandbox.import("v1")?;
-        ensure!(said.starts_with("localhost/testbox:v1 sha256:"), "{said}");
+        let output = sandbox.import("v1")?;
+        ensure!(output.starts_with("localhost/testbox:v1 sha256:"), "{output}");
         let data = sandbox.data_dir().display().to_string();
-        let image = |words: &[&str]| sandbox.corten_image(words).args(["--data-dir", &data]);
+        let image = |args: &[&str]| sandbox.corten_image(args).args(["--data-dir", &data]);
         let list = image(&["ls"]).run()?;
         ensure!(list.lines().count() == 2 && list.contains("localhost/testbox:v1"), "{list}");
         let list: Value = serde_json::from_str(&image(&["ls", "-o", "json"]).run()?)?;

@@ -5,36 +5,36 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::PATIENCE;
-use corten_e2e::disk::Disk;
+use corten_e2e::cluster::TIMEOUT;
+use corten_e2e::disk::LoopDevice;
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
-const DRIVER: &str = "folders.example";
+const DRIVER: &str = "csi.example";
 
 #[test]
-fn volumes_come_from_a_driver_and_go_back_to_it() {
+fn csi_volume_lifecycle() {
     let Some(sandbox) = Sandbox::new() else { return };
-    let bench = Bench { state: sandbox.folder().join("state"), sandbox };
-    if let Err(error) = tell(&bench) {
-        panic!("{error:?}\n{}", bench.calls());
+    let fixture = Fixture { state: sandbox.dir().join("state"), sandbox };
+    if let Err(error) = run_scenario(&fixture) {
+        panic!("{error:?}\n{}", fixture.calls());
     }
 }
 
-struct Bench {
+struct Fixture {
     sandbox: Sandbox,
     /// The driver's state directory.
     state: PathBuf,
 }
 
-impl Bench {
+impl Fixture {
     fn apply(&self, object: &Value) -> Result<()> {
         let apply = || self.sandbox.kubectl(["apply", "-f", "-"]).input(object.to_string()).run();
-        eventually("the object is admitted", PATIENCE, apply).map(drop)
+        eventually("the object is admitted", TIMEOUT, apply).map(drop)
     }
 
-    fn kubectl(&self, words: &str) -> Result<String> {
-        self.sandbox.kubectl(words.split_whitespace()).run()
+    fn kubectl(&self, args: &str) -> Result<String> {
+        self.sandbox.kubectl(args.split_whitespace()).run()
     }
 
     fn get(&self, what: &str) -> Result<Value> {
@@ -66,11 +66,11 @@ impl Bench {
                 host("lib", Path::new("/lib")), host("lib64", Path::new("/lib64")),
             ],
         }}))?;
-        eventually("the driver is registered", PATIENCE, || {
+        eventually("the driver is registered", TIMEOUT, || {
             let drivers = &self.get("csinode/node-1")?["spec"]["drivers"];
-            let own = json!([{"name": DRIVER, "nodeID": "the-node", "topologyKeys": [format!("{DRIVER}/zone")],
+            let expected = json!([{"name": DRIVER, "nodeID": "the-node", "topologyKeys": [format!("{DRIVER}/zone")],
                 "allocatable": {"count": 7}}]);
-            ensure!(*drivers == own, "{drivers}");
+            ensure!(*drivers == expected, "{drivers}");
             Ok(())
         })
     }
@@ -108,7 +108,7 @@ impl Bench {
     }
 
     fn phase(&self, pod: &str, phase: &str) -> Result<()> {
-        eventually(&format!("{pod} is {phase}"), PATIENCE, || {
+        eventually(&format!("{pod} is {phase}"), TIMEOUT, || {
             self.attach()?;
             let status = &self.get(&format!("pod/{pod}"))?["status"];
             ensure!(status["phase"] == phase, "{status}");
@@ -117,11 +117,11 @@ impl Bench {
     }
 
     /// Waits until a pod's events contain `expected`.
-    fn is_told(&self, pod: &str, words: &str) -> Result<()> {
-        eventually(&format!("{pod} has the event {words:?}"), PATIENCE, || {
+    fn wait_for_event(&self, pod: &str, expected: &str) -> Result<()> {
+        eventually(&format!("{pod} has the event {expected:?}"), TIMEOUT, || {
             let shown = "-o jsonpath={.items[*].message}{.items[*].reason}";
             let events = self.kubectl(&format!("get events --field-selector involvedObject.name={pod} {shown}"))?;
-            ensure!(events.contains(words), "{events}");
+            ensure!(events.contains(expected), "{events}");
             Ok(())
         })
     }
@@ -129,8 +129,9 @@ impl Bench {
     /// Simulates the external-attacher.
     fn attach(&self) -> Result<()> {
         let all = self.get("volumeattachments")?;
-        let waiting = all["items"].as_array().into_iter().flatten().filter(|own| own["status"]["attached"] != true);
-        for name in waiting.filter_map(|own| own["metadata"]["name"].as_str()) {
+        let waiting =
+            all["items"].as_array().into_iter().flatten().filter(|attachment| attachment["status"]["attached"] != true);
+        for name in waiting.filter_map(|attachment| attachment["metadata"]["name"].as_str()) {
             let status = json!({"status": {"attached": true, "attachmentMetadata": {"from": "attacher"}}}).to_string();
             let patch = ["patch", "volumeattachment", name, "--subresource=status", "--type=merge", "-p", &status];
             self.sandbox.kubectl(patch).run()?;
@@ -141,156 +142,157 @@ impl Bench {
     /// Returns the CSI mount points under the sandbox directory.
     fn mounts(&self) -> Vec<String> {
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let own = self.sandbox.folder().display().to_string();
-        let places = table.lines().filter_map(|line| line.split(' ').nth(4));
-        places.filter(|place| place.starts_with(&own) && place.contains("csi/")).map(str::to_owned).collect()
+        let root = self.sandbox.dir().display().to_string();
+        let mount_points = table.lines().filter_map(|line| line.split(' ').nth(4));
+        mount_points.filter(|path| path.starts_with(&root) && path.contains("csi/")).map(str::to_owned).collect()
     }
 }
 
-fn tell(bench: &Bench) -> Result<()> {
-    fs::create_dir(&bench.state)?;
-    bench.sandbox.import("v1")?;
-    bench.sandbox.start()?;
-    bench.apply(
+fn run_scenario(fixture: &Fixture) -> Result<()> {
+    fs::create_dir(&fixture.state)?;
+    fixture.sandbox.import("v1")?;
+    fixture.sandbox.start()?;
+    fixture.apply(
         &json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": DRIVER}, "spec": {
         "podInfoOnMount": true, "fsGroupPolicy": "File", "volumeLifecycleModes": ["Persistent", "Ephemeral"]}}),
     )?;
-    bench.apply(&json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "grows"},
+    fixture.apply(&json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "grows"},
         "provisioner": DRIVER, "allowVolumeExpansion": true}))?;
-    bench.start_driver()?;
-    let zone = &bench.get("node/node-1")?["metadata"]["labels"][format!("{DRIVER}/zone")];
+    fixture.start_driver()?;
+    let zone = &fixture.get("node/node-1")?["metadata"]["labels"][format!("{DRIVER}/zone")];
     ensure!(zone == "test", "{zone}");
 
-    lasting(bench)?;
-    disks(bench)?;
-    inline(bench)?;
-    trouble(bench)?;
-    ensure!(bench.mounts().is_empty(), "{:?}", bench.mounts());
-    bench.sandbox.corten("reset", ["--yes"]).run()?;
-    let left = bench.sandbox.leftovers();
+    persistent_volume(fixture)?;
+    block_volumes(fixture)?;
+    inline_volume(fixture)?;
+    driver_failures(fixture)?;
+    ensure!(fixture.mounts().is_empty(), "{:?}", fixture.mounts());
+    fixture.sandbox.corten("reset", ["--yes"]).run()?;
+    let left = fixture.sandbox.leftovers();
     ensure!(left.is_empty(), "{left:#?}");
     Ok(())
 }
 
 /// Data written by one pod is read by the next, also across a restart of corten. The volume is expanded while in use.
-fn lasting(bench: &Bench) -> Result<()> {
+fn persistent_volume(fixture: &Fixture) -> Result<()> {
     let claim = json!({"persistentVolumeClaim": {"claimName": "lasting"}});
-    bench.volume("lasting", "Filesystem", json!({"csi": {"driver": DRIVER, "volumeHandle": "one"}}))?;
-    bench.pod("writer", &["write", "/data/kept", "hello"], claim.clone())?;
-    bench.phase("writer", "Succeeded")?;
-    let calls = bench.calls();
+    fixture.volume("lasting", "Filesystem", json!({"csi": {"driver": DRIVER, "volumeHandle": "one"}}))?;
+    fixture.pod("writer", &["write", "/data/kept", "hello"], claim.clone())?;
+    fixture.phase("writer", "Succeeded")?;
+    let calls = fixture.calls();
     ensure!(calls.starts_with("stage one attacher\npublish one writer\n"), "{calls}");
-    let group = std::os::unix::fs::MetadataExt::gid(&fs::metadata(bench.state.join("volumes/one"))?);
+    let group = std::os::unix::fs::MetadataExt::gid(&fs::metadata(fixture.state.join("volumes/one"))?);
     ensure!(group == 2000, "{group}");
-    bench.kubectl("delete pod writer")?;
-    ensure!(bench.calls().ends_with("unpublish one \nunstage one \n"), "{}", bench.calls());
+    fixture.kubectl("delete pod writer")?;
+    ensure!(fixture.calls().ends_with("unpublish one \nunstage one \n"), "{}", fixture.calls());
 
-    bench.pod("reader", &["serve"], claim)?;
-    bench.phase("reader", "Running")?;
-    let read = || bench.kubectl("exec reader -- /testbox cat /data/kept");
+    fixture.pod("reader", &["serve"], claim)?;
+    fixture.phase("reader", "Running")?;
+    let read = || fixture.kubectl("exec reader -- /testbox cat /data/kept");
     ensure!(read()? == "hello", "{}", read()?);
-    bench.sandbox.kill()?;
-    bench.sandbox.start()?;
-    eventually("the data is readable after a restart", PATIENCE, read)?;
-    eventually("volume stats are reported", PATIENCE, || {
-        let metrics = bench.kubectl("get --raw /api/v1/nodes/node-1/proxy/metrics")?;
-        let left = r#"kubelet_volume_stats_available_bytes{namespace="default",persistentvolumeclaim="lasting"}"#;
-        ensure!(metrics.contains(left), "{metrics}");
+    fixture.sandbox.kill()?;
+    fixture.sandbox.start()?;
+    eventually("the data is readable after a restart", TIMEOUT, read)?;
+    eventually("volume stats are reported", TIMEOUT, || {
+        let metrics = fixture.kubectl("get --raw /api/v1/nodes/node-1/proxy/metrics")?;
+        let available = r#"kubelet_volume_stats_available_bytes{namespace="default",persistentvolumeclaim="lasting"}"#;
+        ensure!(metrics.contains(available), "{metrics}");
         Ok(())
     })?;
-    ensure!(bench.calls().matches("publish one reader").count() == 1, "{}", bench.calls());
+    ensure!(fixture.calls().matches("publish one reader").count() == 1, "{}", fixture.calls());
 
     // Simulates the external-resizer after the claim's request is raised.
-    let patch = |words: &[&str], patch: Value| {
+    let patch = |args: &[&str], patch: Value| {
         let patch = patch.to_string();
-        bench.sandbox.kubectl(["patch"]).args(words).args(["--type=merge", "-p", &patch]).run()
+        fixture.sandbox.kubectl(["patch"]).args(args).args(["--type=merge", "-p", &patch]).run()
     };
     patch(&["pvc", "lasting"], json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}}))?;
     patch(&["pv", "lasting"], json!({"spec": {"capacity": {"storage": "2Gi"}}}))?;
     let pending = json!([{"type": "FileSystemResizePending", "status": "True"}]);
     patch(&["pvc", "lasting", "--subresource=status"], json!({"status": {"conditions": pending}}))?;
-    eventually("the claim is expanded", PATIENCE, || {
-        let status = &bench.get("pvc/lasting")?["status"];
+    eventually("the claim is expanded", TIMEOUT, || {
+        let status = &fixture.get("pvc/lasting")?["status"];
         ensure!(status["capacity"]["storage"] == "2Gi" && status["conditions"][0].is_null(), "{status}");
         Ok(())
     })?;
-    ensure!(bench.calls().contains("expand one 2147483648"), "{}", bench.calls());
-    bench.is_told("reader", "FileSystemResizeSuccessful")?;
-    bench.kubectl("delete pod reader")?;
-    ensure!(bench.mounts().is_empty(), "{:?}", bench.mounts());
+    ensure!(fixture.calls().contains("expand one 2147483648"), "{}", fixture.calls());
+    fixture.wait_for_event("reader", "FileSystemResizeSuccessful")?;
+    fixture.kubectl("delete pod reader")?;
+    ensure!(fixture.mounts().is_empty(), "{:?}", fixture.mounts());
     Ok(())
 }
 
 /// Raw block volumes, both local and from the driver, are passed through to the pod.
-fn disks(bench: &Bench) -> Result<()> {
-    let (local, driven) = (Disk::new(&bench.state.join("local.disk"))?, Disk::new(&bench.state.join("driven.disk"))?);
+fn block_volumes(fixture: &Fixture) -> Result<()> {
+    let (local, driven) =
+        (LoopDevice::new(&fixture.state.join("local.disk"))?, LoopDevice::new(&fixture.state.join("driven.disk"))?);
     let here = json!({"required": {"nodeSelectorTerms": [
         {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["node-1"]}]}]}});
-    bench.volume("local", "Block", json!({"local": {"path": local.device}, "nodeAffinity": here}))?;
+    fixture.volume("local", "Block", json!({"local": {"path": local.device}, "nodeAffinity": here}))?;
     let attributes = json!({"device": driven.device});
     let source = json!({"driver": DRIVER, "volumeHandle": "two", "volumeAttributes": attributes});
-    bench.volume("driven", "Block", json!({"csi": source}))?;
+    fixture.volume("driven", "Block", json!({"csi": source}))?;
     for (name, disk) in [("local", &local), ("driven", &driven)] {
         let claim = json!({"persistentVolumeClaim": {"claimName": name}});
-        bench.pod(&format!("to-{name}"), &["write", "/dev/data", name], claim)?;
-        bench.phase(&format!("to-{name}"), "Succeeded")?;
-        disk.begins_with(name)?;
-        bench.kubectl(&format!("delete pod to-{name}"))?;
+        fixture.pod(&format!("to-{name}"), &["write", "/dev/data", name], claim)?;
+        fixture.phase(&format!("to-{name}"), "Succeeded")?;
+        disk.ensure_starts_with(name)?;
+        fixture.kubectl(&format!("delete pod to-{name}"))?;
     }
     Ok(())
 }
 
 /// An inline ephemeral volume is deleted with its pod.
-fn inline(bench: &Bench) -> Result<()> {
-    bench.pod("inline", &["serve"], json!({"csi": {"driver": DRIVER}}))?;
-    bench.phase("inline", "Running")?;
-    bench.kubectl("exec inline -- /testbox write /data/file x")?;
-    let volumes = || Ok::<_, anyhow::Error>(fs::read_dir(bench.state.join("volumes"))?.count());
+fn inline_volume(fixture: &Fixture) -> Result<()> {
+    fixture.pod("inline", &["serve"], json!({"csi": {"driver": DRIVER}}))?;
+    fixture.phase("inline", "Running")?;
+    fixture.kubectl("exec inline -- /testbox write /data/file x")?;
+    let volumes = || Ok::<_, anyhow::Error>(fs::read_dir(fixture.state.join("volumes"))?.count());
     ensure!(volumes()? == 2, "{}", volumes()?);
-    bench.kubectl("delete pod inline")?;
+    fixture.kubectl("delete pod inline")?;
     ensure!(volumes()? == 1, "{}", volumes()?);
     Ok(())
 }
 
 /// Driver failures are reported as pod events and do not affect other pods.
-fn trouble(bench: &Bench) -> Result<()> {
+fn driver_failures(fixture: &Fixture) -> Result<()> {
     let volume = json!({"csi": {"driver": DRIVER}});
-    fs::write(bench.state.join("fail"), "the disks are on fire")?;
-    bench.pod("refused", &["serve"], volume.clone())?;
-    let words = "NodePublishVolume failed: rpc error: code = Internal desc = the disks are on fire";
-    bench.is_told("refused", words)?;
-    fs::remove_file(bench.state.join("fail"))?;
-    bench.phase("refused", "Running")?;
-    bench.kubectl("delete pod refused")?;
+    fs::write(fixture.state.join("fail"), "the disks are on fire")?;
+    fixture.pod("refused", &["serve"], volume.clone())?;
+    let message = "NodePublishVolume failed: rpc error: code = Internal desc = the disks are on fire";
+    fixture.wait_for_event("refused", message)?;
+    fs::remove_file(fixture.state.join("fail"))?;
+    fixture.phase("refused", "Running")?;
+    fixture.kubectl("delete pod refused")?;
 
-    fs::write(bench.state.join("hang"), "")?;
-    bench.pod("stuck", &["serve"], volume.clone())?;
-    bench.is_told("stuck", "still waiting for NodePublishVolume after 10s")?;
-    bench.pod("other", &["exit", "0"], json!({"emptyDir": {}}))?;
-    bench.phase("other", "Succeeded")?;
-    bench.kubectl("delete pod stuck other --wait=false")?;
-    fs::remove_file(bench.state.join("hang"))?;
-    bench.kubectl("wait --for=delete pod/stuck pod/other --timeout=60s")?;
+    fs::write(fixture.state.join("hang"), "")?;
+    fixture.pod("stuck", &["serve"], volume.clone())?;
+    fixture.wait_for_event("stuck", "still waiting for NodePublishVolume after 10s")?;
+    fixture.pod("other", &["exit", "0"], json!({"emptyDir": {}}))?;
+    fixture.phase("other", "Succeeded")?;
+    fixture.kubectl("delete pod stuck other --wait=false")?;
+    fs::remove_file(fixture.state.join("hang"))?;
+    fixture.kubectl("wait --for=delete pod/stuck pod/other --timeout=60s")?;
 
-    bench.pod("orphan", &["serve"], volume.clone())?;
-    bench.phase("orphan", "Running")?;
-    bench.kubectl("delete pod driver")?;
-    eventually("the driver is unregistered", PATIENCE, || {
-        let drivers = &bench.get("csinode/node-1")?["spec"]["drivers"];
+    fixture.pod("orphan", &["serve"], volume.clone())?;
+    fixture.phase("orphan", "Running")?;
+    fixture.kubectl("delete pod driver")?;
+    eventually("the driver is unregistered", TIMEOUT, || {
+        let drivers = &fixture.get("csinode/node-1")?["spec"]["drivers"];
         ensure!(drivers.as_array().is_none_or(Vec::is_empty), "{drivers}");
         Ok(())
     })?;
-    bench.pod("early", &["serve"], volume)?;
-    let gone = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
-    bench.is_told("early", &gone)?;
+    fixture.pod("early", &["serve"], volume)?;
+    let not_registered = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
+    fixture.wait_for_event("early", &not_registered)?;
     // The pod stays until the driver is back to unpublish its volume.
-    bench.kubectl("delete pod orphan --wait=false")?;
-    bench.is_told("orphan", &gone)?;
-    ensure!(bench.mounts().len() == 1, "{:?}", bench.mounts());
-    bench.start_driver()?;
-    bench.phase("early", "Running")?;
-    bench.kubectl("wait --for=delete pod/orphan --timeout=60s")?;
-    bench.kubectl("delete pod early")?;
-    bench.kubectl("delete pod driver")?;
+    fixture.kubectl("delete pod orphan --wait=false")?;
+    fixture.wait_for_event("orphan", &not_registered)?;
+    ensure!(fixture.mounts().len() == 1, "{:?}", fixture.mounts());
+    fixture.start_driver()?;
+    fixture.phase("early", "Running")?;
+    fixture.kubectl("wait --for=delete pod/orphan --timeout=60s")?;
+    fixture.kubectl("delete pod early")?;
+    fixture.kubectl("delete pod driver")?;
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use corten_e2e::cluster::PATIENCE;
+use corten_e2e::cluster::TIMEOUT;
 use corten_testkit::{Sandbox, eventually};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -12,16 +12,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const CONNECTIONS: usize = 1800;
 
 #[test]
-fn the_cluster_answers_during_a_flood_of_connections() -> Result<()> {
+fn cluster_responds_during_a_connection_flood() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     // Use the soft limit that a shell or systemd would set.
     sandbox.up().args(["--detach"]).under(["prlimit", "--nofile=1024:"]).run()?;
-    let output = sandbox.folder().join("watch");
+    let output = sandbox.dir().join("watch");
     let _watch = sandbox.kubectl_in_background(["get", "namespaces", "--watch"], &output)?;
     let shows = |namespace: &str| {
-        eventually("the watch shows it", PATIENCE, || {
+        eventually("the watch shows it", TIMEOUT, || {
             ensure!(fs::read_to_string(&output)?.contains(namespace), "no {namespace}");
             Ok(())
         })

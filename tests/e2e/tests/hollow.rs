@@ -7,7 +7,7 @@ use corten_testkit::{Sandbox, eventually};
 use serde_json::json;
 
 /// Timeout sized for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn hollow_nodes_join_a_cluster_and_run_pods() {
@@ -19,13 +19,13 @@ fn hollow_nodes_join_a_cluster_and_run_pods() {
 
 fn join(sandbox: &Sandbox) -> Result<()> {
     sandbox.start()?;
-    let (folder, output) = (sandbox.folder().join("hollow"), sandbox.folder().join("hollow.log"));
+    let (dir, output) = (sandbox.dir().join("hollow"), sandbox.dir().join("hollow.log"));
     let program = sandbox.inside([sandbox.program()]).args(["hollow", "--nodes", "40", "--memory", "2Gi"]);
     let program = program.args(["--kubeconfig".as_ref(), sandbox.kubeconfig().as_os_str()]);
-    let fleet = sandbox.in_background(&program.args(["--data-dir".as_ref(), folder.as_os_str()]), &output)?;
-    eventually("all hollow nodes are Ready", PATIENCE, || {
-        let said = std::fs::read_to_string(&output)?;
-        ensure!(said.starts_with("40 hollow nodes are Ready"), "{said}");
+    let fleet = sandbox.in_background(&program.args(["--data-dir".as_ref(), dir.as_os_str()]), &output)?;
+    eventually("all hollow nodes are Ready", TIMEOUT, || {
+        let log = std::fs::read_to_string(&output)?;
+        ensure!(log.starts_with("40 hollow nodes are Ready"), "{log}");
         Ok(())
     })?;
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {
@@ -35,7 +35,7 @@ fn join(sandbox: &Sandbox) -> Result<()> {
         }},
     }});
     sandbox.kubectl(["apply", "-f", "-"]).input(deployment.to_string()).run()?;
-    sandbox.kubectl(["rollout", "status", "deployment/web", "--timeout=60s"]).timeout(PATIENCE * 2).run()?;
-    ensure!(fleet.runs()?, "{}", std::fs::read_to_string(&output)?);
+    sandbox.kubectl(["rollout", "status", "deployment/web", "--timeout=60s"]).timeout(TIMEOUT * 2).run()?;
+    ensure!(fleet.is_running()?, "{}", std::fs::read_to_string(&output)?);
     Ok(())
 }

@@ -8,7 +8,7 @@ use corten_testkit::{Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
-fn a_demo_that_is_interrupted_leaves_nothing() {
+fn interrupted_demo_cleans_up() {
     // Skip where sandboxes are unavailable, since the demo needs one too.
     let Some(_sandbox) = Sandbox::new() else { return };
     for signal in [Signal::INT, Signal::TERM] {
@@ -24,9 +24,9 @@ fn interrupted(signal: Signal) -> Result<()> {
     };
     let mut demo = Program::new([env!("CARGO_BIN_EXE_demo")]).spawn(quiet)?;
     let name = format!("corten-{}-0", demo.id());
-    let folder = std::path::Path::new("/tmp").join(&name);
+    let dir = std::path::Path::new("/tmp").join(&name);
     let started = eventually("its cluster runs", Duration::from_secs(30), || {
-        ensure!(folder.join("admin.conf").exists(), "there is no kubeconfig");
+        ensure!(dir.join("admin.conf").exists(), "there is no kubeconfig");
         Ok(())
     });
     let pid = Pid::from_raw(demo.id().cast_signed()).context("no process id")?;
@@ -39,8 +39,8 @@ fn interrupted(signal: Signal) -> Result<()> {
     }
     started?;
     ensure!(ended?.code() == Some(1), "unexpected exit status");
-    for place in [folder, std::path::Path::new("/run/netns").join(&name)] {
-        ensure!(!place.exists(), "{} was not removed", place.display());
+    for path in [dir, std::path::Path::new("/run/netns").join(&name)] {
+        ensure!(!path.exists(), "{} was not removed", path.display());
     }
     Ok(())
 }

@@ -19,13 +19,13 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Timeout sized for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_program_written_with_kube_rs() {
+fn kube_rs_client_works() {
     let Some(sandbox) = Sandbox::new() else { return };
     let prepared = sandbox.import("v1").and_then(|_| sandbox.start());
-    if let Err(error) = prepared.and_then(|()| sandbox.enter(|| on_this_thread(everything(&sandbox)))) {
+    if let Err(error) = prepared.and_then(|()| sandbox.enter(|| on_this_thread(run_all(&sandbox)))) {
         panic!("{error:?}");
     }
 }
@@ -36,27 +36,27 @@ fn on_this_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
     runtime.block_on(work)
 }
 
-async fn in_time<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(PATIENCE, work).await.with_context(|| format!("{what}: timed out"))?.context(what.to_owned())
+async fn with_timeout<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(TIMEOUT, work).await.with_context(|| format!("{what}: timed out"))?.context(what.to_owned())
 }
 
-async fn everything(sandbox: &Sandbox) -> Result<()> {
+async fn run_all(sandbox: &Sandbox) -> Result<()> {
     let kubeconfig = Kubeconfig::read_from(sandbox.kubeconfig())?;
     let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     let client = Client::try_from(config)?;
-    in_time("objects", objects(client.clone())).await?;
-    in_time("watches", watches(client.clone())).await?;
-    in_time("a reflector", reflected(client.clone())).await?;
-    in_time("a controller", controlled(client.clone())).await?;
-    in_time("a pod", Box::pin(pod(client))).await
+    with_timeout("objects", objects(client.clone())).await?;
+    with_timeout("watches", watches(client.clone())).await?;
+    with_timeout("a reflector", reflector_store(client.clone())).await?;
+    with_timeout("a controller", secret_controller(client.clone())).await?;
+    with_timeout("a pod", Box::pin(pod(client))).await
 }
 
-fn map(name: &str, value: &str) -> Result<ConfigMap> {
+fn config_map(name: &str, value: &str) -> Result<ConfigMap> {
     let metadata = json!({"name": name, "labels": {"suite": "kube-rs"}});
     Ok(serde_json::from_value(json!({"metadata": metadata, "data": {"a": value}}))?)
 }
 
-fn refusal(error: &kube::Error) -> (u16, &str) {
+fn code_and_reason(error: &kube::Error) -> (u16, &str) {
     match error {
         kube::Error::Api(status) => (status.code, status.reason.as_str()),
         _ => (0, ""),
@@ -67,19 +67,19 @@ async fn objects(client: Client) -> Result<()> {
     let version = client.apiserver_version().await?;
     ensure!(version.major == "1" && version.minor == "36", "{version:?}");
     let maps: Api<ConfigMap> = Api::default_namespaced(client);
-    let made = maps.create(&PostParams::default(), &map("objects", "1")?).await?;
-    let twice = maps.create(&PostParams::default(), &map("objects", "1")?).await;
-    ensure!(twice.as_ref().is_err_and(|error| refusal(error) == (409, "AlreadyExists")), "{twice:?}");
-    let mut old = made.clone();
+    let created = maps.create(&PostParams::default(), &config_map("objects", "1")?).await?;
+    let twice = maps.create(&PostParams::default(), &config_map("objects", "1")?).await;
+    ensure!(twice.as_ref().is_err_and(|error| code_and_reason(error) == (409, "AlreadyExists")), "{twice:?}");
+    let mut old = created.clone();
     let patch = Patch::Merge(json!({"data": {"a": "2"}}));
     let patched = maps.patch("objects", &PatchParams::default(), &patch).await?;
     ensure!(patched.data.context("no data")?["a"] == "2");
     old.labels_mut().insert("late".to_owned(), "yes".to_owned());
-    let late = maps.replace("objects", &PostParams::default(), &old).await;
-    ensure!(late.as_ref().is_err_and(|error| refusal(error) == (409, "Conflict")), "{late:?}");
+    let stale = maps.replace("objects", &PostParams::default(), &old).await;
+    ensure!(stale.as_ref().is_err_and(|error| code_and_reason(error) == (409, "Conflict")), "{stale:?}");
     ensure!(maps.get_opt("nothing").await?.is_none());
     let metadata: PartialObjectMeta<ConfigMap> = maps.get_metadata("objects").await?;
-    ensure!(metadata.meta().uid == made.meta().uid);
+    ensure!(metadata.meta().uid == created.meta().uid);
     let listed = maps.list_metadata(&ListParams::default().labels("suite=kube-rs")).await?;
     ensure!(listed.items.len() == 1, "{listed:?}");
 
@@ -90,7 +90,7 @@ async fn objects(client: Client) -> Result<()> {
     };
     maps.patch("applied", &PatchParams::apply("one"), &apply("1")).await?;
     let conflict = maps.patch("applied", &PatchParams::apply("two"), &apply("2")).await;
-    ensure!(conflict.as_ref().is_err_and(|error| refusal(error) == (409, "Conflict")), "{conflict:?}");
+    ensure!(conflict.as_ref().is_err_and(|error| code_and_reason(error) == (409, "Conflict")), "{conflict:?}");
     let forced = maps.patch("applied", &PatchParams::apply("two").force(), &apply("2")).await?;
     let owners: Vec<_> = forced.managed_fields().iter().filter_map(|entry| entry.manager.as_deref()).collect();
     ensure!(owners == ["two"], "{owners:?}");
@@ -101,7 +101,7 @@ async fn objects(client: Client) -> Result<()> {
 
 async fn watches(client: Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::default_namespaced(client);
-    maps.create(&PostParams::default(), &map("watched", "1")?).await?;
+    maps.create(&PostParams::default(), &config_map("watched", "1")?).await?;
     let config = watcher::Config::default().labels("suite=kube-rs");
     for config in [config.clone(), config.streaming_lists()] {
         let mut events = Box::pin(watcher(maps.clone(), config));
@@ -129,7 +129,7 @@ async fn watches(client: Client) -> Result<()> {
     Ok(())
 }
 
-async fn reflected(client: Client) -> Result<()> {
+async fn reflector_store(client: Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::default_namespaced(client);
     let (reader, writer) = reflector::store();
     let config = watcher::Config::default().labels("suite=kube-rs").page_size(2);
@@ -137,7 +137,7 @@ async fn reflected(client: Client) -> Result<()> {
     let task = tokio::spawn(stream.for_each(|_| async {}));
     reader.wait_until_ready().await?;
     for number in 0..5 {
-        maps.create(&PostParams::default(), &map(&format!("reflected-{number}"), "1")?).await?;
+        maps.create(&PostParams::default(), &config_map(&format!("reflected-{number}"), "1")?).await?;
     }
     while reader.state().len() != 5 {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -152,10 +152,10 @@ async fn reflected(client: Client) -> Result<()> {
 }
 
 /// Runs a controller that maintains a Secret for each of the suite's ConfigMaps with server-side apply.
-async fn controlled(client: Client) -> Result<()> {
+async fn secret_controller(client: Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let secrets: Api<Secret> = Api::default_namespaced(client);
-    let own = watcher::Config::default().labels("suite=kube-rs");
+    let config = watcher::Config::default().labels("suite=kube-rs");
     let reconcile = |map: Arc<ConfigMap>, secrets: Arc<Api<Secret>>| async move {
         let owner = map.controller_owner_ref(&());
         let secret = json!({
@@ -165,17 +165,17 @@ async fn controlled(client: Client) -> Result<()> {
         secrets.patch(&map.name_any(), &PatchParams::apply("keeper").force(), &Patch::Apply(secret)).await?;
         Ok::<_, kube::Error>(Action::await_change())
     };
-    let controller = Controller::new(maps.clone(), own).owns(secrets.clone(), watcher::Config::default()).run(
+    let controller = Controller::new(maps.clone(), config).owns(secrets.clone(), watcher::Config::default()).run(
         reconcile,
         |_, _, _| Action::requeue(Duration::from_secs(1)),
         Arc::new(secrets.clone()),
     );
     let task = tokio::spawn(controller.for_each(|_| async {}));
-    maps.create(&PostParams::default(), &map("kept", "1")?).await?;
-    let there = |secret: Option<&Secret>| secret.is_some();
-    await_condition(secrets.clone(), "kept", there).await?;
+    maps.create(&PostParams::default(), &config_map("kept", "1")?).await?;
+    let exists = |secret: Option<&Secret>| secret.is_some();
+    await_condition(secrets.clone(), "kept", exists).await?;
     secrets.delete("kept", &DeleteParams::default()).await?;
-    await_condition(secrets.clone(), "kept", there).await?;
+    await_condition(secrets.clone(), "kept", exists).await?;
     task.abort();
     let uid = secrets.get("kept").await?.uid().context("no uid")?;
     // The garbage collector deletes the Secret once its owner is gone.
@@ -189,7 +189,7 @@ async fn pod(client: Client) -> Result<()> {
     let spec =
         json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "image": "localhost/testbox:v1"}]});
     let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "pod"}, "spec": spec}))?;
-    let made = pods.create(&PostParams::default(), &pod).await?;
+    let created = pods.create(&PostParams::default(), &pod).await?;
     await_condition(pods.clone(), "pod", conditions::is_pod_running()).await?;
 
     let mut attached = pods.exec("pod", ["/testbox", "cat-stdin"], &AttachParams::default().stdin(true)).await?;
@@ -197,9 +197,9 @@ async fn pod(client: Client) -> Result<()> {
     stdin.write_all(b"typed").await?;
     stdin.shutdown().await?;
     drop(stdin);
-    let mut said = String::new();
-    attached.stdout().context("no stdout")?.read_to_string(&mut said).await?;
-    ensure!(said == "typed", "{said:?}");
+    let mut output = String::new();
+    attached.stdout().context("no stdout")?.read_to_string(&mut output).await?;
+    ensure!(output == "typed", "{output:?}");
     let status = attached.take_status().context("no status")?.await.context("no exit status received")?;
     ensure!(status.status.as_deref() == Some("Success"), "{status:?}");
     let failed = pods.exec("pod", ["/testbox", "exit", "3"], &AttachParams::default()).await?;
@@ -212,11 +212,11 @@ async fn pod(client: Client) -> Result<()> {
     let mut forward = pods.portforward("pod", &[8080]).await?;
     let mut stream = forward.take_stream(8080).context("no stream")?;
     stream.write_all(b"GET /forwarded HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await?;
-    ensure!(said.contains("GET /forwarded"), "{said}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    ensure!(response.contains("GET /forwarded"), "{response}");
 
     pods.delete("pod", &DeleteParams::default()).await?;
-    await_condition(pods, "pod", conditions::is_deleted(&made.uid().context("no uid")?)).await?;
+    await_condition(pods, "pod", conditions::is_deleted(&created.uid().context("no uid")?)).await?;
     Ok(())
 }

@@ -4,32 +4,32 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, kubectl, manifest};
+use corten_e2e::cluster::{TIMEOUT, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 
 #[test]
-fn the_kubectl_of_a_stable_distribution_works() {
+fn kubectl_1_20_works() {
     let Some(sandbox) = Sandbox::with_old_kubectl() else { return };
-    if let Err(error) = daily_work(&sandbox) {
+    if let Err(error) = common_commands(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn daily_work(sandbox: &Sandbox) -> Result<()> {
+fn common_commands(sandbox: &Sandbox) -> Result<()> {
     sandbox.start()?;
-    let said = sandbox.kubectl(["version"]).run()?;
-    ensure!(said.contains("GitVersion:\"v1.20") || said.contains("Minor:\"20\""), "not kubectl 1.20: {said}");
+    let output = sandbox.kubectl(["version"]).run()?;
+    ensure!(output.contains("GitVersion:\"v1.20") || output.contains("Minor:\"20\""), "not kubectl 1.20: {output}");
     sandbox.import("v1")?;
-    let said = sandbox.kubectl(["apply", "-f"]).args([manifest("web.yaml")]).run()?;
-    ensure!(said.lines().all(|line| line.ends_with(" created")), "{said}");
+    let output = sandbox.kubectl(["apply", "-f"]).args([manifest("web.yaml")]).run()?;
+    ensure!(output.lines().all(|line| line.ends_with(" created")), "{output}");
     kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"])?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/client", "--timeout=30s"])?;
-    let said = kubectl(sandbox, &["get", "all"])?;
-    for wanted in ["pod/client", "service/web", "deployment.apps/web", "replicaset.apps/web-"] {
-        ensure!(said.contains(wanted), "{wanted} is missing in\n{said}");
+    let output = kubectl(sandbox, &["get", "all"])?;
+    for expected in ["pod/client", "service/web", "deployment.apps/web", "replicaset.apps/web-"] {
+        ensure!(output.contains(expected), "{expected} is missing in\n{output}");
     }
-    let said = kubectl(sandbox, &["logs", "deployment/web"])?;
-    ensure!(said.contains("testbox v1 on web-"), "{said}");
+    let output = kubectl(sandbox, &["logs", "deployment/web"])?;
+    ensure!(output.contains("testbox v1 on web-"), "{output}");
     exec(sandbox)?;
     port_forward(sandbox)
 }
@@ -47,12 +47,12 @@ fn exec(sandbox: &Sandbox) -> Result<()> {
 }
 
 fn port_forward(sandbox: &Sandbox) -> Result<()> {
-    let file = sandbox.folder().join("port-forward");
+    let file = sandbox.dir().join("port-forward");
     let _forward = sandbox.kubectl_in_background(["-n", "demo", "port-forward", "service/web", "18080:80"], &file)?;
-    let answer = eventually("the forwarded port responds", PATIENCE, || {
+    let response = eventually("the forwarded port responds", TIMEOUT, || {
         sandbox.testbox(["get", "http://127.0.0.1:18080/through", "5"]).run()
     })
     .with_context(|| fs::read_to_string(&file).unwrap_or_default())?;
-    ensure!(answer.lines().count() == 5 && answer.contains("GET /through"), "{answer}");
+    ensure!(response.lines().count() == 5 && response.contains("GET /through"), "{response}");
     Ok(())
 }

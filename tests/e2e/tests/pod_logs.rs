@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, create_pod, get, kubectl, processes};
+use corten_e2e::cluster::{TIMEOUT, create_pod, get, kubectl, processes};
 use corten_testkit::{Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -13,7 +13,7 @@ use serde_json::json;
 #[test]
 fn collectors_find_logs_and_only_this_clusters_are_removed() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
-    let log = sandbox.folder().join("log");
+    let log = sandbox.dir().join("log");
     let foreign = [log.join("pods/demo_web_other"), log.join("containers/web_demo_main-other.log")];
     fs::create_dir_all(&foreign[0])?;
     fs::create_dir_all(log.join("containers"))?;
@@ -26,7 +26,7 @@ fn collectors_find_logs_and_only_this_clusters_are_removed() -> Result<()> {
     let seen = kubectl(&sandbox, &["exec", "web", "--", "/testbox", "cat", &link.to_string_lossy()])?;
     assert!(seen.contains(" stdout F "), "{seen}");
     kubectl(&sandbox, &["delete", "pod", "web"])?;
-    eventually("the pod's logs are removed", PATIENCE, || {
+    eventually("the pod's logs are removed", TIMEOUT, || {
         ensure!(entries(&log) == foreign, "{:?}", entries(&log));
         Ok(())
     })?;
@@ -42,7 +42,7 @@ fn collectors_find_logs_and_only_this_clusters_are_removed() -> Result<()> {
 fn logs_follow_a_changed_directory() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
     // The last is on another file system.
-    let directories = ["log", "moved", "run/log"].map(|name| sandbox.folder().join(name));
+    let directories = ["log", "moved", "run/log"].map(|name| sandbox.dir().join(name));
     let counts = || directories.each_ref().map(|directory| entries(directory).len());
     start(&sandbox, &directories[0])?;
     let id = running(&sandbox, 0)?;
@@ -50,7 +50,7 @@ fn logs_follow_a_changed_directory() -> Result<()> {
         sandbox.kill()?;
         sandbox.up_with_logs(&directory.join("pods")).args(["--detach"]).run()?;
         assert_eq!(running(&sandbox, 0)?, id);
-        eventually("a running container's log moves within its file system", PATIENCE, || {
+        eventually("a running container's log moves within its file system", TIMEOUT, || {
             ensure!(counts() == [0, 2, 0], "{:?}", counts());
             Ok(())
         })?;
@@ -84,7 +84,7 @@ fn create_collector(sandbox: &Sandbox, log: &Path) -> Result<()> {
 
 /// Waits until this attempt runs and `kubectl logs` shows its output; returns the container's id.
 fn running(sandbox: &Sandbox, attempt: u32) -> Result<String> {
-    eventually("the container runs", PATIENCE, || {
+    eventually("the container runs", TIMEOUT, || {
         let status = &get(sandbox, &["pod/web"])?["status"]["containerStatuses"][0];
         ensure!(status["restartCount"] == attempt && status["ready"] == true, "{status}");
         ensure!(kubectl(sandbox, &["logs", "web"])?.contains("serves http"), "no output");

@@ -4,23 +4,23 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, get, kubectl, manifest};
+use corten_e2e::cluster::{TIMEOUT, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
 #[test]
-fn a_pod_is_greeted_reached_looked_into_resized_and_seen_off() {
+fn hooks_host_port_debug_container_and_resize() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = tell(&sandbox) {
+    if let Err(error) = run_scenario(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn tell(sandbox: &Sandbox) -> Result<()> {
+fn run_scenario(sandbox: &Sandbox) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
     kubectl(sandbox, &["create", "namespace", "demo"])?;
-    let shared = sandbox.folder().join("shared");
+    let shared = sandbox.dir().join("shared");
     fs::create_dir_all(&shared)?;
     let write = |name: &str| json!({"exec": {"command": ["/testbox", "write", format!("/shared/{name}"), name]}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "life"}, "spec": {
@@ -33,21 +33,21 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
         }],
         "volumes": [{"name": "shared", "hostPath": {"path": shared}}],
     }});
-    let file = sandbox.folder().join("life.json");
+    let file = sandbox.dir().join("life.json");
     fs::write(&file, pod.to_string())?;
-    eventually("the pod is admitted", PATIENCE, || {
+    eventually("the pod is admitted", TIMEOUT, || {
         kubectl(sandbox, &["apply", "-f", file.to_str().context("a path")?])
     })?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/life", "--timeout=30s"])?;
     ensure!(fs::read_to_string(shared.join("hello"))?.contains("hello"), "postStart must run before the pod is Ready");
 
     let url = format!("http://{}:18080/hostname", sandbox.address());
-    let answer = eventually("the host port reaches the pod", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
-    ensure!(answer.trim() == "life", "{answer}");
+    let response = eventually("the host port reaches the pod", TIMEOUT, || sandbox.testbox(["get", &url]).run())?;
+    ensure!(response.trim() == "life", "{response}");
 
     let debug = ["debug", "life", "--image=localhost/testbox:v1", "--target=main", "-c", "look", "--profile=general"];
     kubectl(sandbox, &[&debug[..], &["--", "/testbox", "sleep"]].concat())?;
-    let seen = eventually("the debugger runs", PATIENCE, || {
+    let seen = eventually("the debugger runs", TIMEOUT, || {
         kubectl(sandbox, &["exec", "life", "-c", "look", "--", "/testbox", "ls", "/proc"])
     })?;
     let processes = seen.split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
@@ -55,7 +55,7 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
 
     let change = r#"{"spec":{"containers":[{"name":"main","resources":{"limits":{"cpu":"200m"}}}]}}"#;
     kubectl(sandbox, &["patch", "pod", "life", "--subresource=resize", "-p", change])?;
-    eventually("the new CPU limit is applied", PATIENCE, || {
+    eventually("the new CPU limit is applied", TIMEOUT, || {
         let status = &get(sandbox, &["pod/life"])?["status"]["containerStatuses"][0];
         ensure!(status["resources"]["limits"]["cpu"] == "200m" && status["restartCount"] == 0, "{status}");
         let id = status["containerID"].as_str().and_then(|id| id.split_once("://")).context("an id")?.1;
@@ -77,7 +77,9 @@ fn quota(container: &str) -> Result<String> {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
         let file = match controllers {
             "" => format!("/sys/fs/cgroup{path}/cpu.max"),
-            own if own.split(',').any(|own| own == "cpu") => format!("/sys/fs/cgroup/cpu{path}/cpu.cfs_quota_us"),
+            names if names.split(',').any(|names| names == "cpu") => {
+                format!("/sys/fs/cgroup/cpu{path}/cpu.cfs_quota_us")
+            }
             _ => continue,
         };
         if let Ok(text) = fs::read_to_string(file) {
@@ -88,23 +90,23 @@ fn quota(container: &str) -> Result<String> {
 }
 
 #[test]
-fn a_pod_has_the_users_groups_calls_and_files_that_it_asks_for() {
+fn security_context_is_applied() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = confine(&sandbox) {
+    if let Err(error) = check_security_context(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn confine(sandbox: &Sandbox) -> Result<()> {
+fn check_security_context(sandbox: &Sandbox) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
     kubectl(sandbox, &["create", "namespace", "demo"])?;
     let profiles = sandbox.data_dir().join("agent/seccomp");
     fs::create_dir_all(&profiles)?;
-    let no_folders = json!({"defaultAction": "SCMP_ACT_ALLOW",
+    let no_dirs = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]});
-    fs::write(profiles.join("no-folders.json"), no_folders.to_string())?;
-    let data = sandbox.folder().join("data-of-pod");
+    fs::write(profiles.join("no-mkdir.json"), no_dirs.to_string())?;
+    let data = sandbox.dir().join("data-of-pod");
     fs::create_dir_all(&data)?;
     let container = |name: &str, profile: &str| {
         json!({
@@ -127,17 +129,17 @@ fn confine(sandbox: &Sandbox) -> Result<()> {
             ],
         }})
     };
-    let both = json!([container("main", "no-folders.json"), container("lost", "none.json")]);
+    let both = json!([container("main", "no-mkdir.json"), container("lost", "none.json")]);
     let pods = [
         pod("own", "net.ipv4.ip_unprivileged_port_start", both),
-        pod("greedy", "net.core.somaxconn", json!([container("main", "no-folders.json")])),
+        pod("greedy", "net.core.somaxconn", json!([container("main", "no-mkdir.json")])),
     ];
-    let file = sandbox.folder().join("confined.json");
+    let file = sandbox.dir().join("confined.json");
     fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string())?;
-    eventually("the pods are admitted", PATIENCE, || {
+    eventually("the pods are admitted", TIMEOUT, || {
         kubectl(sandbox, &["apply", "-f", file.to_str().context("a path")?])
     })?;
-    let statuses = eventually("one container runs and the other cannot", PATIENCE, || {
+    let statuses = eventually("one container runs and the other cannot", TIMEOUT, || {
         let status = get(sandbox, &["pod/own"])?["status"]["containerStatuses"].clone();
         ensure!(!status[0]["state"]["running"].is_null(), "{status}");
         ensure!(status[1]["state"]["waiting"]["reason"] == "CreateContainerError", "{status}");
@@ -148,14 +150,14 @@ fn confine(sandbox: &Sandbox) -> Result<()> {
     ensure!(statuses[0]["user"]["linux"] == json!({"uid": 7, "gid": 8, "supplementalGroups": [8, 9]}), "{statuses}");
     ensure!(statuses[0]["volumeMounts"][1]["recursiveReadOnly"] == "Enabled", "{statuses}");
 
-    let inside = |words: &[&str]| kubectl(sandbox, &[&["exec", "own", "-c", "main", "--", "/testbox"], words].concat());
+    let inside = |args: &[&str]| kubectl(sandbox, &[&["exec", "own", "-c", "main", "--", "/testbox"], args].concat());
     ensure!(inside(&["ls", "/tools"])?.contains("testbox"), "the image's files");
     let ids = inside(&["cat", "/proc/self/uid_map"])?;
     ensure!(ids.split_whitespace().nth(1) != Some("0"), "root must map to an unprivileged host user: {ids}");
     let port = inside(&["cat", "/proc/sys/net/ipv4/ip_unprivileged_port_start"])?;
     ensure!(port.trim() == "1000", "{port}");
 
-    eventually("the unsafe sysctl is rejected", PATIENCE, || {
+    eventually("the unsafe sysctl is rejected", TIMEOUT, || {
         let status = get(sandbox, &["pod/greedy"])?["status"].clone();
         ensure!(status["phase"] == "Failed" && status["reason"] == "SysctlForbidden", "{status}");
         Ok(())
@@ -163,43 +165,43 @@ fn confine(sandbox: &Sandbox) -> Result<()> {
 }
 
 #[test]
-fn a_pod_is_told_of_its_surroundings_and_its_node_tells_of_it() -> Result<()> {
+fn pod_environment_and_kubelet_endpoints() -> Result<()> {
     let Some(sandbox) = &Sandbox::new() else { return Ok(()) };
     sandbox.import("v1")?;
     sandbox.start()?;
     kubectl(sandbox, &["create", "namespace", "demo"])?;
-    let apply = sandbox.kubectl(["-n", "demo", "apply", "-f"]).args([manifest("surroundings.yaml")]);
-    eventually("the pods are admitted", PATIENCE, || apply.run())?;
-    kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/told", "--timeout=30s"])?;
-    let says = |words: &[&str], expected: &str| {
-        eventually(expected, PATIENCE, || {
-            let said = kubectl(sandbox, words)?;
-            ensure!(said.contains(expected), "{said}");
+    let apply = sandbox.kubectl(["-n", "demo", "apply", "-f"]).args([manifest("pod-environment.yaml")]);
+    eventually("the pods are admitted", TIMEOUT, || apply.run())?;
+    kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/info", "--timeout=30s"])?;
+    let expect_output = |args: &[&str], expected: &str| {
+        eventually(expected, TIMEOUT, || {
+            let output = kubectl(sandbox, args)?;
+            ensure!(output.contains(expected), "{output}");
             Ok(())
         })
     };
 
-    kubectl(sandbox, &["exec", "told", "--", "/testbox", "write", "/own/file", "written"])?;
-    kubectl(sandbox, &["label", "pod/told", "age=old"])?;
+    kubectl(sandbox, &["exec", "info", "--", "/testbox", "write", "/own/file", "written"])?;
+    kubectl(sandbox, &["label", "pod/info", "age=old"])?;
     for (file, expected) in [
         ("/proc/sys/kernel/hostname", "one.many.demo.svc.cluster.local"),
         ("/etc/hosts", "127.0.0.9\talias.test"),
         ("/etc/resolv.conf", " more.test"),
-        ("/all/told/file", "written"),
+        ("/all/info/file", "written"),
         ("/facts/labels", "age=\"old\"\ncolour=\"rust\""),
     ] {
-        says(&["exec", "told", "--", "/testbox", "cat", file], expected)?;
+        expect_output(&["exec", "info", "--", "/testbox", "cat", file], expected)?;
     }
     for (path, expected) in [
-        ("stats/summary", "\"told\""),
+        ("stats/summary", "\"info\""),
         ("metrics/resource", "container_memory_working_set_bytes{container=\"echo\""),
         ("metrics/probes", "probe_type=\"Startup\""),
         ("configz", "\"kubeletconfig\""),
     ] {
-        says(&["get", "--raw", &format!("/api/v1/nodes/node-1/proxy/{path}")], expected)?;
+        expect_output(&["get", "--raw", &format!("/api/v1/nodes/node-1/proxy/{path}")], expected)?;
     }
-    says(&["get", "pod/hog"], "OOMKilled")?;
+    expect_output(&["get", "pod/hog"], "OOMKilled")?;
 
-    sandbox.kubectl(["-n", "demo", "attach", "-i", "told", "-c", "echo"]).input("exit 7\n").run()?;
-    says(&["get", "pod/told", "-o", "jsonpath={..lastState.terminated.exitCode}"], "7")
+    sandbox.kubectl(["-n", "demo", "attach", "-i", "info", "-c", "echo"]).input("exit 7\n").run()?;
+    expect_output(&["get", "pod/info", "-o", "jsonpath={..lastState.terminated.exitCode}"], "7")
 }

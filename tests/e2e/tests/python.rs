@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use corten_testkit::Sandbox;
 
 /// Minimum number of tests, so that a missing suite fails.
-const TESTS: usize = 80;
+const MIN_TESTS: usize = 80;
 
 #[test]
-fn the_python_client() {
-    let Some(python) = Sandbox::client("CORTEN_PYTHON") else { return };
+fn python_client_suites_pass() {
+    let Some(python) = Sandbox::tool("CORTEN_PYTHON") else { return };
     let Some(sandbox) = Sandbox::new() else { return };
     if let Err(error) = suites(&sandbox, &python) {
         panic!("{error:?}");
@@ -21,13 +21,13 @@ fn the_python_client() {
 fn suites(sandbox: &Sandbox, python: &Path) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
     let output = sandbox
         .inside([python, Path::new("-B"), Path::new("-W"), Path::new("ignore"), Path::new("-m")])
         .args(["unittest", "discover", "-v", "-s"])
-        .args([folder])
+        .args([dir])
         .env("KUBECONFIG", sandbox.kubeconfig())
-        .env("HOME", sandbox.folder())
+        .env("HOME", sandbox.dir())
         .env("NO_PROXY", "*")
         .timeout(Duration::from_secs(120))
         .output()?;
@@ -36,6 +36,6 @@ fn suites(sandbox: &Sandbox, python: &Path) -> Result<()> {
         output.stderr.lines().find_map(|line| line.strip_prefix("Ran ")?.split(' ').next()?.parse::<usize>().ok());
     let count = count.context("no test count in unittest's output")?;
     eprintln!("python: {}", output.stderr.lines().rev().take(3).collect::<Vec<_>>().join(" "));
-    ensure!(count >= TESTS, "{count} tests ran, fewer than {TESTS}:\n{}", output.all());
+    ensure!(count >= MIN_TESTS, "{count} tests ran, fewer than {MIN_TESTS}:\n{}", output.all());
     Ok(())
 }

@@ -7,10 +7,10 @@ use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
 /// Timeout sized for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn an_important_pod_takes_the_room_of_others_and_its_place_is_explained() {
+fn high_priority_pod_preempts_and_decisions_are_explained() {
     let Some(sandbox) = Sandbox::new() else { return };
     if let Err(error) = preempt(&sandbox) {
         panic!("{error:?}\n{}", sandbox.log());
@@ -34,23 +34,26 @@ fn preempt(sandbox: &Sandbox) -> Result<()> {
     sandbox.start()?;
     let node: Value = serde_json::from_str(&sandbox.kubectl(["get", "nodes", "-o", "json"]).run()?)?;
     let cpus: u64 = node["items"][0]["status"]["allocatable"]["cpu"].as_str().unwrap_or_default().parse()?;
-    let most = cpus * 1000 - 200;
+    let request = cpus * 1000 - 200;
     for (name, value) in [("low", 1), ("high", 1000)] {
         apply(
             sandbox,
             &json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value}),
         )?;
     }
-    apply(sandbox, &pod("lesser", most, "low"))?;
+    apply(sandbox, &pod("lesser", request, "low"))?;
     sandbox.kubectl(["wait", "--for=condition=Ready", "pod/lesser", "--timeout=30s"]).run()?;
-    apply(sandbox, &pod("waiting", most, "low"))?;
-    eventually("the pending pod is explained", PATIENCE, || {
-        let said = sandbox.corten("explain-scheduling", ["waiting"]).output()?.all();
-        ensure!(said.contains("default/waiting fits nowhere: 0/1 nodes are available: 1 Insufficient cpu."), "{said}");
-        ensure!(said.contains("NodeResourcesFit: Insufficient cpu"), "{said}");
+    apply(sandbox, &pod("waiting", request, "low"))?;
+    eventually("the pending pod is explained", TIMEOUT, || {
+        let output = sandbox.corten("explain-scheduling", ["waiting"]).output()?.all();
+        ensure!(
+            output.contains("default/waiting fits nowhere: 0/1 nodes are available: 1 Insufficient cpu."),
+            "{output}"
+        );
+        ensure!(output.contains("NodeResourcesFit: Insufficient cpu"), "{output}");
         Ok(())
     })?;
-    apply(sandbox, &pod("greater", most, "high"))?;
+    apply(sandbox, &pod("greater", request, "high"))?;
     sandbox.kubectl(["wait", "--for=condition=Ready", "pod/greater", "--timeout=30s"]).run()?;
     let pods = sandbox.kubectl(["get", "pods", "-o", "name"]).run()?;
     ensure!(!pods.contains("pod/lesser"), "{pods}");
@@ -59,35 +62,40 @@ fn preempt(sandbox: &Sandbox) -> Result<()> {
     let json = sandbox.corten("explain-scheduling", ["greater", "-o", "json"]).run()?;
     let decision: Value = serde_json::from_str(&json)?;
     ensure!(decision["node"] == node["items"][0]["metadata"]["name"], "{decision}");
-    let said = sandbox.corten("explain-scheduling", ["nobody"]).output()?;
-    ensure!(said.code == 1 && said.all().contains("Nothing is known of pod default/nobody"), "{}", said.all());
+    let output = sandbox.corten("explain-scheduling", ["nobody"]).output()?;
+    ensure!(
+        output.code == 1 && output.all().contains("No scheduling decision is recorded for pod default/nobody"),
+        "{}",
+        output.all()
+    );
     Ok(())
 }
 
 #[test]
-fn the_profiles_of_the_documentation_place_pods_as_it_says() -> Result<()> {
+fn documented_scheduler_profiles_work() -> Result<()> {
     let Some(sandbox) = Sandbox::new() else { return Ok(()) };
-    let file = sandbox.folder().join("scheduler.yaml");
+    let file = sandbox.dir().join("scheduler.yaml");
     let up = || sandbox.up().args(["--detach", "--scheduler-config"]).args([&file]);
     let mut blocks = include_str!("../../../docs/scheduling.md").split("```");
     let example = blocks.find_map(|block| block.strip_prefix("yaml\n# scheduler.yaml")).unwrap_or_default();
     std::fs::write(&file, example.replace("MostAllocated", "Fullest"))?;
-    let said = up().output()?.all();
-    ensure!(said.contains("scheduler.yaml: unknown variant `Fullest`"), "{said}");
+    let output = up().output()?.all();
+    ensure!(output.contains("scheduler.yaml: unknown variant `Fullest`"), "{output}");
     std::fs::write(&file, example)?;
     up().run()?;
 
-    let placed = |pod| sandbox.kubectl(["wait", "--for=condition=PodScheduled", pod, "--timeout=30s"]).run().map(drop);
+    let scheduled =
+        |pod| sandbox.kubectl(["wait", "--for=condition=PodScheduled", pod, "--timeout=30s"]).run().map(drop);
     let mut batch = pod("batch", 1, "");
     batch["spec"]["schedulerName"] = "batch".into();
-    eventually("pods are admitted", PATIENCE, || apply(&sandbox, &pod("usual", 1, "")))?;
-    placed("pod/usual")?;
+    eventually("pods are admitted", TIMEOUT, || apply(&sandbox, &pod("usual", 1, "")))?;
+    scheduled("pod/usual")?;
     apply(&sandbox, &batch)?;
-    eventually("the node does not match the profile", PATIENCE, || {
-        let said = sandbox.corten("explain-scheduling", ["batch"]).output()?.all();
-        ensure!(said.contains("fits nowhere") && said.contains("NodeAffinity"), "{said}");
+    eventually("the node does not match the profile", TIMEOUT, || {
+        let output = sandbox.corten("explain-scheduling", ["batch"]).output()?.all();
+        ensure!(output.contains("fits nowhere") && output.contains("NodeAffinity"), "{output}");
         Ok(())
     })?;
     sandbox.kubectl(["label", "nodes", "--all", "pool=batch"]).run()?;
-    placed("pod/batch")
+    scheduled("pod/batch")
 }

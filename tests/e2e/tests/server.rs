@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, get, kubectl, processes};
+use corten_e2e::cluster::{TIMEOUT, get, kubectl, processes};
 use corten_testkit::{Program, Sandbox, eventually};
 use serde_json::{Value, json};
 
 fn check(test: fn(&Sandbox) -> Result<()>) {
-    let Some(sandbox) = Sandbox::client("CORTEN_VM").and_then(|_| Sandbox::new()) else { return };
+    let Some(sandbox) = Sandbox::tool("CORTEN_VM").and_then(|_| Sandbox::new()) else { return };
     if let Err(error) = sandbox.import("v1").and_then(|_| test(&sandbox)) {
         panic!("{error:?}\n{}", sandbox.log());
     }
@@ -21,8 +21,8 @@ fn start_pod(sandbox: &Sandbox, resources: &Value, volume: &Value) -> Result<()>
         "containers": [{"name": "main", "image": "localhost/testbox:v1", "resources": resources,
             "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
     }});
-    eventually("the API responds", PATIENCE, || kubectl(sandbox, &["create", "namespace", "demo"]))?;
-    eventually("the pod is admitted", PATIENCE, || sandbox.kubectl(["create", "-f", "-"]).input(pod.to_string()).run())?;
+    eventually("the API responds", TIMEOUT, || kubectl(sandbox, &["create", "namespace", "demo"]))?;
+    eventually("the pod is admitted", TIMEOUT, || sandbox.kubectl(["create", "-f", "-"]).input(pod.to_string()).run())?;
     let ready = kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/one", "--timeout=30s"]);
     ready.map(drop).with_context(|| kubectl(sandbox, &["describe", "pod/one"]).unwrap_or_default())
 }
@@ -32,8 +32,8 @@ fn read(sandbox: &Sandbox, file: &str) -> Result<String> {
     Ok(kubectl(sandbox, &["exec", "one", "--", "/testbox", "cat", file])?.trim().to_owned())
 }
 
-fn systemctl(words: &[&str]) -> Result<String> {
-    Program::new(["systemctl"]).args(words).run()
+fn systemctl(args: &[&str]) -> Result<String> {
+    Program::new(["systemctl"]).args(args).run()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn containers_and_their_limits_outlive_the_service() {
 
         systemctl(&["daemon-reload"])?;
         systemctl(&["restart", &service])?;
-        let quota = eventually("the pod is reachable again", PATIENCE, || read(sandbox, "/sys/fs/cgroup/cpu.max"))?;
+        let quota = eventually("the pod is reachable again", TIMEOUT, || read(sandbox, "/sys/fs/cgroup/cpu.max"))?;
         ensure!(quota == "50000 100000", "{quota}");
         ensure!(processes(id)? == before, "the container was restarted");
         for (file, mebibytes) in [("memory.low", 32), ("memory.high", 48), ("memory.max", 64)] {
@@ -60,8 +60,8 @@ fn containers_and_their_limits_outlive_the_service() {
             ensure!(bytes == mebibytes << 20, "{file}: {bytes}");
         }
         ensure!(read(sandbox, "/sys/fs/cgroup/memory.oom.group")? == "1");
-        let kept: u64 = systemctl(&["show", "--value", "--property=MemoryLow", &scope])?.trim().parse()?;
-        ensure!(kept == 32 << 20, "the scope's MemoryLow is {kept} bytes");
+        let memory_low: u64 = systemctl(&["show", "--value", "--property=MemoryLow", &scope])?.trim().parse()?;
+        ensure!(memory_low == 32 << 20, "the scope's MemoryLow is {memory_low} bytes");
 
         sandbox.corten("down", [""; 0]).run()?;
         ensure!(systemctl(&["is-active", &scope]).is_err(), "the scope is still active");
@@ -70,13 +70,13 @@ fn containers_and_their_limits_outlive_the_service() {
 }
 
 #[test]
-fn a_pod_has_the_huge_pages_that_it_asks_for() {
+fn requested_huge_pages_are_provided() {
     check(|sandbox| {
         sandbox.start()?;
         let resources = json!({"limits": {"memory": "64Mi", "hugepages-2Mi": "4Mi"}});
         start_pod(sandbox, &resources, &json!({"name": "data", "emptyDir": {"medium": "HugePages"}}))?;
-        let most: u64 = read(sandbox, "/sys/fs/cgroup/hugetlb.2MB.max")?.parse()?;
-        ensure!(most == 4 << 20, "{most}");
+        let limit: u64 = read(sandbox, "/sys/fs/cgroup/hugetlb.2MB.max")?.parse()?;
+        ensure!(limit == 4 << 20, "{limit}");
         let mounts = read(sandbox, "/proc/mounts")?;
         ensure!(mounts.contains(" /data hugetlbfs "), "{mounts}");
         kubectl(sandbox, &["delete", "pod/one"]).map(drop)
@@ -84,20 +84,20 @@ fn a_pod_has_the_huge_pages_that_it_asks_for() {
 }
 
 #[test]
-fn what_a_pod_writes_over_nfs_stays_on_the_server() {
+fn nfs_volume_writes_persist_on_the_server() {
     check(|sandbox| {
-        let export = sandbox.folder().join("export");
+        let export = sandbox.dir().join("export");
         fs::create_dir(&export)?;
         // The kernel runs one NFS server per network namespace, controlled through an nfsd mount created there.
         let serve = "mount -t nfsd nfsd /proc/fs/nfsd && exportfs -o rw,no_root_squash,fsid=0 \"*:$0\" \
                      && rpc.nfsd -N 3 --grace-time 10 1 && exec rpc.mountd --foreground -N 3";
         let serve = sandbox.inside(["unshare", "--mount", "sh", "-c", serve]).args([&export]);
-        let _server = sandbox.in_background(&serve, &sandbox.folder().join("nfs.log"))?;
+        let _server = sandbox.in_background(&serve, &sandbox.dir().join("nfs.log"))?;
         sandbox.start()?;
         start_pod(sandbox, &json!({}), &json!({"name": "data", "nfs": {"server": sandbox.address(), "path": "/"}}))?;
         kubectl(sandbox, &["exec", "one", "--", "/testbox", "write", "/data/file", "kept"])?;
         kubectl(sandbox, &["delete", "pod/one"])?;
-        eventually("it is unmounted", PATIENCE, || {
+        eventually("it is unmounted", TIMEOUT, || {
             let mounts = fs::read_to_string("/proc/mounts")?;
             ensure!(!mounts.contains("kubernetes.io~nfs"), "{mounts}");
             Ok(())

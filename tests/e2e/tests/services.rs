@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, apply, kubectl, ready_pods};
+use corten_e2e::cluster::{TIMEOUT, apply, kubectl, ready_pods};
 use corten_testkit::{Background, Program, Sandbox, eventually};
 use serde_json::json;
 
@@ -12,9 +12,9 @@ use serde_json::json;
 const CLIENT: &str = "172.30.0.2";
 
 #[test]
-fn a_load_balanced_service_answers_outside_of_the_cluster() {
+fn load_balancer_service_is_reachable_externally() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = tell(&sandbox) {
+    if let Err(error) = run_scenario(&sandbox) {
         panic!("{error:?}");
     }
 }
@@ -32,20 +32,20 @@ fn names_resolve_without_the_daemon_until_the_cluster_is_down() -> Result<()> {
         sandbox.leftovers().iter().filter_map(pid).collect()
     };
     sandbox.start()?;
-    eventually("the name resolves", PATIENCE, resolve)?;
+    eventually("the name resolves", TIMEOUT, resolve)?;
     let first = servers().concat();
     let cgroups = fs::read_to_string(format!("/proc/{first}/cgroup"))?;
     ensure!(cgroups.lines().any(|line| line.contains(sandbox.name()) && line.ends_with("/auxiliary")), "{cgroups}");
     for entry in fs::read_dir(format!("/proc/{first}/fd"))? {
         let file = fs::read_link(entry?.path())?;
-        ensure!(!file.starts_with(sandbox.folder()), "the server holds {}", file.display());
+        ensure!(!file.starts_with(sandbox.dir()), "the server holds {}", file.display());
     }
 
     sandbox.kill()?;
     resolve()?;
     sandbox.start()?;
     resolve()?;
-    eventually("a new server has replaced the old one", PATIENCE, || {
+    eventually("a new server has replaced the old one", TIMEOUT, || {
         ensure!(matches!(&servers()[..], [only] if *only != first), "{:?}", servers());
         Ok(())
     })?;
@@ -59,18 +59,18 @@ fn names_resolve_without_the_daemon_until_the_cluster_is_down() -> Result<()> {
 }
 
 /// An external client: a network namespace at the peer end of the node's veth. It exists as long as its process.
-struct Outside<'a> {
+struct ExternalClient<'a> {
     sandbox: &'a Sandbox,
     process: Background,
 }
 
-impl<'a> Outside<'a> {
+impl<'a> ExternalClient<'a> {
     fn connect(sandbox: &'a Sandbox) -> Result<Self> {
         let program = Program::new(["unshare", "--net", "sleep", "infinity"]);
-        let process = sandbox.in_background(&program, &sandbox.folder().join("outside.log"))?;
+        let process = sandbox.in_background(&program, &sandbox.dir().join("outside.log"))?;
         let outside = Self { sandbox, process };
         let namespace = |path: &str| fs::metadata(path).map(|meta| meta.ino()).with_context(|| path.to_owned());
-        eventually("the client has its own network namespace", PATIENCE, || {
+        eventually("the client has its own network namespace", TIMEOUT, || {
             ensure!(namespace(&outside.namespace())? != namespace("/proc/self/ns/net")?);
             Ok(())
         })?;
@@ -85,74 +85,76 @@ impl<'a> Outside<'a> {
         format!("/proc/{}/ns/net", self.process.pid())
     }
 
-    fn run<const N: usize>(&self, words: [&str; N]) -> Program {
-        Program::new(["nsenter", &format!("--net={}", self.namespace())]).args(words)
+    fn run<const N: usize>(&self, args: [&str; N]) -> Program {
+        Program::new(["nsenter", &format!("--net={}", self.namespace())]).args(args)
     }
 
     /// Returns the name of the pod that responds on the node's port 80.
-    fn ask(&self) -> Result<String> {
+    fn get_hostname(&self) -> Result<String> {
         let url = format!("http://{}/hostname", self.sandbox.address());
         let program = self.sandbox.testbox_program();
-        let answer = self.run([program.to_str().context("a path")?, "get", &url]).run()?;
-        ensure!(answer.starts_with("web-"), "{answer}");
-        Ok(answer)
+        let response = self.run([program.to_str().context("a path")?, "get", &url]).run()?;
+        ensure!(response.starts_with("web-"), "{response}");
+        Ok(response)
     }
 
-    fn is_refused(&self, why: &str) -> Result<()> {
-        eventually(why, PATIENCE, || {
-            ensure!(self.ask().is_err(), "the Service still responds");
+    fn wait_until_unreachable(&self, why: &str) -> Result<()> {
+        eventually(why, TIMEOUT, || {
+            ensure!(self.get_hostname().is_err(), "the Service still responds");
             Ok(())
         })
     }
 }
 
-fn tell(sandbox: &Sandbox) -> Result<()> {
+fn run_scenario(sandbox: &Sandbox) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
-    let outside = Outside::connect(sandbox)?;
+    let outside = ExternalClient::connect(sandbox)?;
     apply(sandbox, "web.yaml")?;
     ready_pods(sandbox, 3)?;
     let expose = |name: &str| {
         let name = format!("--name={name}");
-        let words = ["expose", "deployment", "web", &name, "--type=LoadBalancer", "--port=80", "--target-port=8080"];
-        kubectl(sandbox, &words)
+        let args = ["expose", "deployment", "web", &name, "--type=LoadBalancer", "--port=80", "--target-port=8080"];
+        kubectl(sandbox, &args)
     };
-    let shows = |name: &str, wanted: &str| {
-        eventually(&format!("{name} is at {wanted}"), PATIENCE, || {
+    let expect_external_ip = |name: &str, expected: &str| {
+        eventually(&format!("{name} is at {expected}"), TIMEOUT, || {
             let table = kubectl(sandbox, &["get", "service", name, "--no-headers"])?;
-            ensure!(table.split_whitespace().nth(3) == Some(wanted), "{table}");
+            ensure!(table.split_whitespace().nth(3) == Some(expected), "{table}");
             Ok(())
         })
     };
     expose("public")?;
-    shows("public", sandbox.address())?;
-    eventually("the Service responds externally", PATIENCE, || outside.ask())?;
+    expect_external_ip("public", sandbox.address())?;
+    eventually("the Service responds externally", TIMEOUT, || outside.get_hostname())?;
 
-    eventually("the Service responds on localhost", PATIENCE, || sandbox.testbox(["get", "http://127.0.0.1/hostname"]).run())?;
+    eventually("the Service responds on localhost", TIMEOUT, || {
+        sandbox.testbox(["get", "http://127.0.0.1/hostname"]).run()
+    })?;
     sandbox.inside(["nft", "flush", "ruleset"]).run()?;
-    eventually("the Service responds after a flush", PATIENCE, || outside.ask())?;
+    eventually("the Service responds after a flush", TIMEOUT, || outside.get_hostname())?;
 
     let admit = |range: &str| {
         let patch = json!({"spec": {"loadBalancerSourceRanges": [range]}}).to_string();
         kubectl(sandbox, &["patch", "service", "public", "-p", &patch])
     };
     admit("172.30.0.4/30")?;
-    outside.is_refused("the client is outside of the range")?;
+    outside.wait_until_unreachable("the client is outside of the range")?;
     admit("172.30.0.0/30")?;
-    eventually("the client is inside of the range", PATIENCE, || outside.ask())?;
+    eventually("the client is inside of the range", TIMEOUT, || outside.get_hostname())?;
 
     expose("second")?;
-    eventually("the second Service reports the port conflict", PATIENCE, || {
+    eventually("the second Service reports the port conflict", TIMEOUT, || {
         let text = kubectl(sandbox, &["describe", "service", "second"])?;
         ensure!(text.contains("port 80/TCP") && text.contains("taken by service demo/public"), "{text}");
         Ok(())
     })?;
-    shows("second", "<pending>")?;
+    expect_external_ip("second", "<pending>")?;
     kubectl(sandbox, &["delete", "service", "public"])?;
-    shows("second", sandbox.address())?;
-    eventually("the second Service responds", PATIENCE, || outside.ask())?;
+    expect_external_ip("second", sandbox.address())?;
+    eventually("the second Service responds", TIMEOUT, || outside.get_hostname())?;
     kubectl(sandbox, &["delete", "service", "second"])?;
-    outside.is_refused("the deleted Services are unreachable")?;
+    outside.wait_until_unreachable("the deleted Services are unreachable")?;
     // A failed incremental update falls back to a full rewrite, which would hide the bug.
     ensure!(!sandbox.log().contains("cannot update the service rules"), "the kernel rejected a rule update");
     Ok(())

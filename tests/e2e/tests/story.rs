@@ -1,23 +1,23 @@
 //! Runs each chapter of the acceptance scenario on a separate cluster.
 
-use corten_e2e::story::{self, Chapter, tell};
+use corten_e2e::story::{self, Chapter, run_chapters};
 use corten_testkit::Sandbox;
 
 fn check(chapter: Chapter) {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = tell(&sandbox, &[story::BEGINNING, chapter]) {
+    if let Err(error) = run_chapters(&sandbox, &[story::SETUP, chapter]) {
         panic!("{error:?}");
     }
 }
 
 #[test]
-fn people_see_what_they_expect() {
-    check(story::LOOKING);
+fn kubectl_inspection_commands_work() {
+    check(story::INSPECTION);
 }
 
 #[test]
-fn what_breaks_is_mended() {
-    check(story::REPAIR);
+fn failed_pods_and_containers_recover() {
+    check(story::SELF_HEALING);
 }
 
 #[test]
@@ -31,11 +31,11 @@ fn updates_lose_no_request() {
 }
 
 #[test]
-fn mistakes_are_explained() {
-    check(story::MISTAKES);
+fn invalid_manifests_and_failing_pods_are_reported() {
+    check(story::FAILURES);
 }
 
 #[test]
-fn nothing_is_left() {
-    check(story::ENDING);
+fn down_and_reset_clean_up() {
+    check(story::TEARDOWN);
 }

@@ -21,7 +21,7 @@ struct Upgrade {
 }
 
 fn check(test: impl FnOnce(&Upgrade, &Sandbox) -> Result<()>) {
-    let Some((released, sandbox)) = Sandbox::client("CORTEN_RELEASED").zip(Sandbox::new()) else { return };
+    let Some((released, sandbox)) = Sandbox::tool("CORTEN_RELEASED").zip(Sandbox::new()) else { return };
     let upgrade = Upgrade { sandbox, released };
     if let Err(error) = test(&upgrade, &upgrade.sandbox) {
         panic!("{error:?}");
@@ -62,7 +62,7 @@ impl Upgrade {
     fn start_new(&self) -> Result<()> {
         let sandbox = &self.sandbox;
         let up = sandbox.inside([sandbox.program()]).args(["up", "--detach", "--config=/dev/null", "--data-dir"]);
-        up.args([sandbox.data_dir(), "--pod-logs-dir".into(), sandbox.folder().join("log/pods")]).run().map(drop)
+        up.args([sandbox.data_dir(), "--pod-logs-dir".into(), sandbox.dir().join("log/pods")]).run().map(drop)
     }
 }
 
@@ -108,7 +108,7 @@ fn running_pods_are_adopted() {
         let (pids_before, objects_before) = (pids()?, objects(sandbox)?);
         let log = kubectl(sandbox, &["logs", &pods[0].name])?;
         let token = kubectl(sandbox, &["create", "token", "default"])?;
-        let kubeconfig = sandbox.folder().join("copy.conf");
+        let kubeconfig = sandbox.dir().join("copy.conf");
         fs::copy(sandbox.kubeconfig(), &kubeconfig)?;
         let (mut status, images) = (json(upgrade.old("status"))?, json(upgrade.old("image ls"))?);
 

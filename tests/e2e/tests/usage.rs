@@ -5,20 +5,20 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten_e2e::cluster::{PATIENCE, apply, get, kubectl, manifest};
+use corten_e2e::cluster::{TIMEOUT, apply, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
 /// The autoscaler syncs every 15 seconds, and its metrics can be as old again.
-const SCALING: Duration = Duration::from_secs(120);
+const SCALING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Disk usage is cached for 30 s and checked every 10 s, so an eviction may begin 40 s after the write.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Must fit into the 40 MB that log rotation keeps.
 const LINES: usize = 250_000;
 
 #[test]
-fn a_load_is_measured_and_answered() {
-    let Some(old) = Sandbox::client("CORTEN_KUBECTL_OLD") else { return };
+fn usage_drives_top_autoscaling_and_eviction() {
+    let Some(old) = Sandbox::tool("CORTEN_KUBECTL_OLD") else { return };
     let Some(sandbox) = Sandbox::new() else { return };
     if let Err(error) = load(&sandbox, &old) {
         panic!("{error:?}\n{}", sandbox.log());
@@ -29,31 +29,31 @@ fn load(sandbox: &Sandbox, old: &std::path::Path) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
     apply(sandbox, "load.yaml")?;
-    eventually("kubectl top pod", PATIENCE, || {
-        let said = kubectl(sandbox, &["top", "pod", "--containers", "--no-headers"])?;
-        let words: Vec<&str> = said.split_whitespace().collect();
-        ensure!(words.len() >= 4 && words[0].starts_with("load-") && words[1] == "burner", "{said}");
+    eventually("kubectl top pod", TIMEOUT, || {
+        let output = kubectl(sandbox, &["top", "pod", "--containers", "--no-headers"])?;
+        let words: Vec<&str> = output.split_whitespace().collect();
+        ensure!(words.len() >= 4 && words[0].starts_with("load-") && words[1] == "burner", "{output}");
         let cpu: u64 = words[2].trim_end_matches('m').parse()?;
         // The limit is 200m, but a busy machine may provide less.
-        ensure!((10..=260).contains(&cpu) && words[3].ends_with("Mi"), "{said}");
+        ensure!((10..=260).contains(&cpu) && words[3].ends_with("Mi"), "{output}");
         Ok(())
     })?;
     let node = sandbox.kubectl(["top", "node"]).run()?;
     ensure!(node.contains("CPU(cores)") && node.contains("node-1"), "{node}");
     let old = sandbox.inside([old]).args(["top", "pod", "-A"]);
-    let old = old.env("KUBECONFIG", sandbox.kubeconfig()).env("HOME", sandbox.folder()).env("NO_PROXY", "*");
-    let said = old.run()?;
-    ensure!(said.contains("load-"), "{said}");
+    let old = old.env("KUBECONFIG", sandbox.kubeconfig()).env("HOME", sandbox.dir()).env("NO_PROXY", "*");
+    let output = old.run()?;
+    ensure!(output.contains("load-"), "{output}");
     let raw = sandbox.kubectl(["get", "--raw", "/api/v1/nodes/node-1/proxy/metrics/cadvisor"]).run()?;
     ensure!(raw.contains("container_cpu_usage_seconds_total{cpu=\"total\",container=\"burner\""), "{raw}");
-    eventually("the load is spread over three pods", SCALING, || {
+    eventually("the load is spread over three pods", SCALING_TIMEOUT, || {
         let load = get(sandbox, &["deployment/load"])?;
         ensure!(load["status"]["readyReplicas"] == 3, "{}\n{}", load["status"], get(sandbox, &["hpa/load"])?["status"]);
         Ok(())
     })?;
     kubectl(sandbox, &["delete", "hpa,deployment", "load"])?;
     long_log(sandbox)?;
-    greedy(sandbox)
+    size_limit_eviction(sandbox)
 }
 
 fn pod(name: &str, container: &Value, volumes: &Value) -> Value {
@@ -69,18 +69,18 @@ fn pod(name: &str, container: &Value, volumes: &Value) -> Value {
 fn long_log(sandbox: &Sandbox) -> Result<()> {
     let noisy = pod("noisy", &json!({"args": ["log", LINES.to_string(), "100"]}), &json!([]));
     sandbox.kubectl(["apply", "-f", "-"]).input(noisy.to_string()).run()?;
-    eventually("the pod succeeds", PATIENCE, || {
+    eventually("the pod succeeds", TIMEOUT, || {
         let status = get(sandbox, &["pod/noisy"])?["status"].clone();
         ensure!(status["phase"] == "Succeeded", "{status}");
         Ok(())
     })?;
     let logs = sandbox.data_dir().join("agent/logs/pods");
-    let folder =
+    let dir =
         fs::read_dir(&logs)?.flatten().find(|entry| entry.file_name().to_string_lossy().starts_with("demo_noisy"));
-    let files = folder.map_or(0, |folder| fs::read_dir(folder.path().join("main")).map_or(0, Iterator::count));
+    let files = dir.map_or(0, |dir| fs::read_dir(dir.path().join("main")).map_or(0, Iterator::count));
     ensure!(files == 4, "{files} files");
-    let said = kubectl(sandbox, &["logs", "noisy"])?;
-    let numbers: Vec<usize> = said.lines().filter_map(|line| line.parse().ok()).collect();
+    let output = kubectl(sandbox, &["logs", "noisy"])?;
+    let numbers: Vec<usize> = output.lines().filter_map(|line| line.parse().ok()).collect();
     ensure!(numbers.iter().copied().eq(0..LINES), "{} lines, the first is {:?}", numbers.len(), numbers.first());
     let tail = kubectl(sandbox, &["logs", "noisy", "--tail=100000"])?;
     ensure!(tail.lines().count() == 100_000, "{}", tail.lines().count());
@@ -88,7 +88,7 @@ fn long_log(sandbox: &Sandbox) -> Result<()> {
 }
 
 /// A pod that exceeds its emptyDir size limit is evicted.
-fn greedy(sandbox: &Sandbox) -> Result<()> {
+fn size_limit_eviction(sandbox: &Sandbox) -> Result<()> {
     let container = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let greedy = pod("greedy", &container, &json!([{"name": "data", "emptyDir": {"sizeLimit": "32Ki"}}]));
     sandbox.kubectl(["apply", "-f", "-"]).input(greedy.to_string()).run()?;

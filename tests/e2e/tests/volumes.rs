@@ -5,26 +5,26 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, apply, get, kubectl, manifest};
+use corten_e2e::cluster::{TIMEOUT, apply, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 
 #[test]
-fn data_outlives_its_pod_and_goes_with_its_claim() {
+fn data_outlives_its_pod_and_is_deleted_with_its_claim() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = tell(&sandbox) {
+    if let Err(error) = run_scenario(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn tell(sandbox: &Sandbox) -> Result<()> {
+fn run_scenario(sandbox: &Sandbox) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.start()?;
     apply(sandbox, "data.yaml")?;
     phase(sandbox, "pod/writer", "Succeeded")?;
     phase(sandbox, "pvc/data", "Bound")?;
-    let [folder] = &folders(sandbox)?[..] else { anyhow::bail!("{:?}", folders(sandbox)) };
-    let kept = fs::metadata(folder.join("kept")).context("the pod's file")?;
-    ensure!((kept.uid(), kept.gid()) == (1000, 2000), "{} {}", kept.uid(), kept.gid());
+    let [dir] = &volume_dirs(sandbox)?[..] else { anyhow::bail!("{:?}", volume_dirs(sandbox)) };
+    let metadata = fs::metadata(dir.join("kept")).context("the pod's file")?;
+    ensure!((metadata.uid(), metadata.gid()) == (1000, 2000), "{} {}", metadata.uid(), metadata.gid());
     kubectl(sandbox, &["delete", "pod", "writer"])?;
     apply(sandbox, "reader.yaml")?;
     phase(sandbox, "pod/reader", "Succeeded")?;
@@ -32,9 +32,9 @@ fn tell(sandbox: &Sandbox) -> Result<()> {
     phase(sandbox, "pvc/reader-cache", "Bound")?;
     kubectl(sandbox, &["delete", "pod", "reader"])?;
     kubectl(sandbox, &["delete", "pvc", "data"])?;
-    eventually("the volumes are deleted", PATIENCE, || {
+    eventually("the volumes are deleted", TIMEOUT, || {
         let volumes = sandbox.kubectl(["get", "pv", "-o", "name"]).run()?;
-        let left = folders(sandbox)?;
+        let left = volume_dirs(sandbox)?;
         ensure!(volumes.is_empty() && left.is_empty(), "{volumes} {left:?}");
         Ok(())
     })
@@ -53,13 +53,13 @@ fn the_documentation_is_tested() -> Result<()> {
     Ok(())
 }
 
-fn folders(sandbox: &Sandbox) -> Result<Vec<PathBuf>> {
-    let folder = sandbox.data_dir().join("agent/volumes");
-    Ok(fs::read_dir(folder)?.flatten().map(|entry| entry.path()).collect())
+fn volume_dirs(sandbox: &Sandbox) -> Result<Vec<PathBuf>> {
+    let dir = sandbox.data_dir().join("agent/volumes");
+    Ok(fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect())
 }
 
 fn phase(sandbox: &Sandbox, object: &str, expected: &str) -> Result<()> {
-    eventually(&format!("{object} is {expected}"), PATIENCE, || {
+    eventually(&format!("{object} is {expected}"), TIMEOUT, || {
         let object = get(sandbox, &[object])?;
         ensure!(object["status"]["phase"] == expected, "{}", object["status"]);
         Ok(())

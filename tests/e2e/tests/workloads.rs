@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
-use corten_e2e::golden::{Session, Step, plain};
+use corten_e2e::golden::{Session, Step, normalize};
 use corten_testkit::Sandbox;
 
 /// How long a read-only command is retried.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the section whose heading starts with `heading`.
 fn check(heading: &str) {
@@ -131,40 +131,40 @@ fn run(sandbox: &Sandbox, heading: &str) -> Result<()> {
     sandbox.import("v1")?;
     sandbox.import("v2")?;
     sandbox.start()?;
-    let folder = sandbox.folder().join("example");
-    fs::create_dir_all(&folder)?;
+    let dir = sandbox.dir().join("example");
+    fs::create_dir_all(&dir)?;
     for (name, content) in &section.files {
-        fs::write(folder.join(name), content)?;
+        fs::write(dir.join(name), content)?;
     }
     // Put kubectl on the PATH, as a reader would have it.
     let kubectl = env::var_os("CORTEN_KUBECTL").map(PathBuf::from).unwrap_or_default();
-    let mut path = kubectl.parent().unwrap_or(&folder).as_os_str().to_owned();
+    let mut path = kubectl.parent().unwrap_or(&dir).as_os_str().to_owned();
     path.push(":");
     path.push(env::var_os("PATH").unwrap_or_default());
-    let say = |step: &Step| -> Result<String> {
-        let script = format!("cd '{}' && {}", folder.display(), step.command);
+    let run_step = |step: &Step| -> Result<String> {
+        let script = format!("cd '{}' && {}", dir.display(), step.command);
         let program = sandbox
             .inside(["sh", "-c", &script])
             .env("PATH", &path)
             .env("KUBECONFIG", sandbox.kubeconfig())
-            .env("HOME", sandbox.folder())
+            .env("HOME", sandbox.dir())
             .env("NO_PROXY", "*")
             .timeout(Duration::from_secs(60));
         let output = program.output()?;
         let code = if output.code == 0 { String::new() } else { format!("\nexit {}", output.code) };
-        Ok(plain(&format!("{}{code}", output.all().trim_end())))
+        Ok(normalize(&format!("{}{code}", output.all().trim_end())))
     };
     let session = Session::parse(heading, &section.console)?;
     ensure!(!session.steps.is_empty(), "it has no commands");
     for step in &session.steps {
-        let (wanted, start) = (plain(step.wanted("")), Instant::now());
+        let (expected, start) = (normalize(step.expected("")), Instant::now());
         loop {
-            let said = say(step)?;
-            if said == wanted {
+            let actual = run_step(step)?;
+            if actual == expected {
                 break;
             }
-            if !only_looks(&step.command) || start.elapsed() > PATIENCE {
-                bail!("$ {}\n--- expected\n{wanted}\n--- actual\n{said}", step.command);
+            if !is_read_only(&step.command) || start.elapsed() > TIMEOUT {
+                bail!("$ {}\n--- expected\n{expected}\n--- actual\n{actual}", step.command);
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -172,9 +172,9 @@ fn run(sandbox: &Sandbox, heading: &str) -> Result<()> {
     Ok(())
 }
 
-fn only_looks(command: &str) -> bool {
-    let looks = ["kubectl get ", "kubectl exec ", "kubectl logs ", "kubectl rollout history ", "kubectl describe "];
-    looks.iter().any(|look| command.starts_with(look))
+fn is_read_only(command: &str) -> bool {
+    let prefixes = ["kubectl get ", "kubectl exec ", "kubectl logs ", "kubectl rollout history ", "kubectl describe "];
+    prefixes.iter().any(|prefix| command.starts_with(prefix))
 }
 
 /// Guards against untested examples.
@@ -183,7 +183,7 @@ fn every_section_with_commands_has_a_test() {
     let source = include_str!("workloads.rs");
     for (heading, section) in sections().expect("the pages") {
         let tested = source.lines().filter_map(|line| line.trim().strip_prefix("check(\"")?.strip_suffix("\");"));
-        let known = tested.into_iter().any(|words| heading.starts_with(words));
-        assert!(known || section.console.is_empty(), "{heading}: no test runs its commands");
+        let is_tested = tested.into_iter().any(|prefix| heading.starts_with(prefix));
+        assert!(is_tested || section.console.is_empty(), "{heading}: no test runs its commands");
     }
 }

@@ -10,7 +10,7 @@ use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Timestamp};
 use corten_client::{Client, Informers};
 use corten_hollow::{Machine, Options};
-use corten_testkit::{ControlPlane, Wire};
+use corten_testkit::{ControlPlane, Link};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -20,22 +20,22 @@ use crate::observer::Observer;
 const EPOCH: &str = "2026-01-01T00:00:00Z";
 const MACHINES: u8 = 4;
 /// Time for a newly started cluster to become idle.
-const QUIET: Duration = Duration::from_secs(30);
+const STARTUP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// A machine with its clock and its link to the API server.
-pub(crate) struct Place {
+pub(crate) struct SimulatedNode {
     pub(crate) machine: Arc<Machine>,
     pub(crate) clock: Clock,
-    pub(crate) wire: Wire,
+    pub(crate) link: Link,
 }
 
 /// A running control plane component.
-struct Running {
+struct Component {
     cancel: DropGuard,
     task: JoinHandle<()>,
 }
 
-impl Running {
+impl Component {
     /// Stops the component abruptly, as if its process were killed.
     async fn kill(self) {
         self.task.abort();
@@ -51,11 +51,11 @@ pub(crate) struct Cluster {
     pub(crate) user: Client,
     /// Source of all randomness in the cluster, the workload and the faults.
     pub(crate) random: Random,
-    pub(crate) machines: Vec<Place>,
+    pub(crate) machines: Vec<SimulatedNode>,
     pub(crate) observer: Observer,
     /// Links to the API server of the controllers and of the scheduler.
-    pub(crate) wires: [Wire; 2],
-    parts: [Option<Running>; 2],
+    pub(crate) links: [Link; 2],
+    components: [Option<Component>; 2],
 }
 
 impl Cluster {
@@ -65,67 +65,67 @@ impl Cluster {
         let random = Random::seeded(1);
         let plane = Arc::new(ControlPlane::start(None, Clock::virtual_from(epoch), random.clone()).await?);
         let observer = Observer::start(plane.store())?;
-        let wires = [Wire::default(), Wire::default()];
+        let links = [Link::default(), Link::default()];
         let api = Arc::clone(&plane);
-        let user = Wire::default().connect(move || api.service(Identity::admin()));
-        let mut cluster = Self { user, plane, random, machines: Vec::new(), observer, wires, parts: [None, None] };
+        let user = Link::default().connect(move || api.service(Identity::admin()));
+        let mut cluster = Self { user, plane, random, machines: Vec::new(), observer, links, components: [None, None] };
         cluster.restart_controllers().await;
         cluster.restart_scheduler().await;
         for number in 1..=MACHINES {
-            let place = cluster.place(number, epoch);
-            place.machine.start_agent().await;
-            cluster.machines.push(place);
+            let node = cluster.node(number, epoch);
+            node.machine.start_agent().await;
+            cluster.machines.push(node);
         }
-        let machines = cluster.machines.iter().map(|place| Arc::clone(&place.machine)).collect();
-        cluster.observer.look_at(machines);
-        tokio::time::sleep(QUIET).await;
+        let machines = cluster.machines.iter().map(|node| Arc::clone(&node.machine)).collect();
+        cluster.observer.set_machines(machines);
+        tokio::time::sleep(STARTUP_SETTLE_TIME).await;
         Ok(cluster)
     }
 
-    fn place(&self, number: u8, epoch: Timestamp) -> Place {
+    fn node(&self, number: u8, epoch: Timestamp) -> SimulatedNode {
         let name = format!("node-{number}");
-        let (clock, wire) = (Clock::virtual_from(epoch), Wire::default());
+        let (clock, link) = (Clock::virtual_from(epoch), Link::default());
         clock.jump(self.plane.clock().now().as_second() - epoch.as_second());
         let (plane, user) = (Arc::clone(&self.plane), Identity::node(&name));
-        let client = wire.connect(move || plane.service(user.clone()));
+        let client = link.connect(move || plane.service(user.clone()));
         // A relative path, so that each seed has a separate directory.
-        let folder = PathBuf::from(&name);
+        let dir = PathBuf::from(&name);
         let machine = Machine::new(Options {
             address: Ipv4Addr::new(172, 30, 0, number),
-            ..Options::new(&name, client, clock.clone(), self.random.clone(), folder)
+            ..Options::new(&name, client, clock.clone(), self.random.clone(), dir)
         });
-        Place { machine: Arc::new(machine), clock, wire }
+        SimulatedNode { machine: Arc::new(machine), clock, link }
     }
 
-    fn part(&self, wire: usize, user: Identity) -> (Client, Informers, CancellationToken) {
+    fn connect_component(&self, link: usize, user: Identity) -> (Client, Informers, CancellationToken) {
         let plane = Arc::clone(&self.plane);
-        let client = self.wires[wire].connect(move || plane.service(user.clone()));
+        let client = self.links[link].connect(move || plane.service(user.clone()));
         let cancel = CancellationToken::new();
         (client.clone(), Informers::new(client, cancel.clone()), cancel)
     }
 
     /// Kills the controllers, if running, and starts them with empty caches.
     pub(crate) async fn restart_controllers(&mut self) {
-        if let Some(running) = self.parts[0].take() {
+        if let Some(running) = self.components[0].take() {
             running.kill().await;
         }
-        let (client, informers, cancel) = self.part(0, Identity::controller_manager());
+        let (client, informers, cancel) = self.connect_component(0, Identity::controller_manager());
         let task = self.plane.start_controllers(client, informers, cancel.clone());
-        self.parts[0] = Some(Running { cancel: cancel.drop_guard(), task });
+        self.components[0] = Some(Component { cancel: cancel.drop_guard(), task });
     }
 
     /// Kills the scheduler, if running, and starts it with empty caches.
     pub(crate) async fn restart_scheduler(&mut self) {
-        if let Some(running) = self.parts[1].take() {
+        if let Some(running) = self.components[1].take() {
             running.kill().await;
         }
-        let (client, informers, cancel) = self.part(1, Identity::scheduler());
+        let (client, informers, cancel) = self.connect_component(1, Identity::scheduler());
         let task = self.plane.start_scheduler(client, informers, cancel.clone());
-        self.parts[1] = Some(Running { cancel: cancel.drop_guard(), task });
+        self.components[1] = Some(Component { cancel: cancel.drop_guard(), task });
     }
 
     /// Returns whether the controllers and the scheduler are still running.
-    pub(crate) fn lives(&self) -> bool {
-        self.parts.iter().flatten().all(|running| !running.task.is_finished())
+    pub(crate) fn is_running(&self) -> bool {
+        self.components.iter().flatten().all(|running| !running.task.is_finished())
     }
 }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use corten_base::Random;
-use corten_testkit::Trouble;
+use corten_testkit::LinkFaults;
 
 use crate::cluster::Cluster;
-use crate::world::Weather;
+use crate::world::FaultProfile;
 
 /// Largest clock jump in seconds.
-const FARTHEST: usize = 120;
+const MAX_CLOCK_JUMP: usize = 120;
 
 /// An injectable fault. Machines are identified by index.
 pub(crate) enum Fault {
@@ -19,14 +19,14 @@ pub(crate) enum Fault {
     RestartServer,
     RestartAgent(usize),
     /// Turns a machine off, or back on.
-    Power(usize),
+    TogglePower(usize),
     /// Cuts or restores a machine's link.
-    Cut(usize),
-    Clock(Option<usize>, i64),
+    TogglePartition(usize),
+    ClockJump(Option<usize>, i64),
     /// Sets or clears the faults on the link of the controllers, the scheduler or a machine.
-    Disturb(usize, Option<Trouble>),
+    SetLinkFaults(usize, Option<LinkFaults>),
     /// A container on a machine exits with an error.
-    End(usize),
+    ContainerExit(usize),
 }
 
 impl fmt::Display for Fault {
@@ -35,61 +35,67 @@ impl fmt::Display for Fault {
             Self::RestartControllers => write!(f, "the controllers are killed and restarted"),
             Self::RestartScheduler => write!(f, "the scheduler is killed and restarted"),
             Self::RestartServer => write!(f, "the API server is restarted"),
-            Self::RestartAgent(at) => write!(f, "the agent of machine {at} is killed and restarted"),
-            Self::Power(at) => write!(f, "machine {at} is powered off or on"),
-            Self::Cut(at) => write!(f, "the link of machine {at} is cut or restored"),
-            Self::Clock(None, seconds) => write!(f, "the control plane's clock jumps by {seconds} s"),
-            Self::Clock(Some(at), seconds) => write!(f, "the clock of machine {at} jumps by {seconds} s"),
-            Self::Disturb(wire, None) => write!(f, "faults are cleared on link {wire}"),
-            Self::Disturb(wire, Some(trouble)) => {
-                let Trouble { delay, unanswered, repeated, lost, .. } = trouble;
+            Self::RestartAgent(index) => write!(f, "the agent of machine {index} is killed and restarted"),
+            Self::TogglePower(index) => write!(f, "machine {index} is powered off or on"),
+            Self::TogglePartition(index) => write!(f, "the link of machine {index} is cut or restored"),
+            Self::ClockJump(None, seconds) => write!(f, "the control plane's clock jumps by {seconds} s"),
+            Self::ClockJump(Some(index), seconds) => write!(f, "the clock of machine {index} jumps by {seconds} s"),
+            Self::SetLinkFaults(link, None) => write!(f, "faults are cleared on link {link}"),
+            Self::SetLinkFaults(link, Some(faults)) => {
+                let LinkFaults {
+                    delay,
+                    lost_responses: unanswered,
+                    duplicate_events: repeated,
+                    broken_watches: lost,
+                    ..
+                } = faults;
                 write!(
                     f,
-                    "link {wire}: delay {delay:?}; per 1000: {unanswered} lost responses, {repeated} duplicate events, {lost} broken watches"
+                    "link {link}: delay {delay:?}; per 1000: {unanswered} lost responses, {repeated} duplicate events, {lost} broken watches"
                 )
             }
-            Self::End(at) => write!(f, "a container of machine {at} exits with code 1"),
+            Self::ContainerExit(index) => write!(f, "a container of machine {index} exits with code 1"),
         }
     }
 }
 
 /// Returns random link faults that the profile allows.
-fn trouble(random: &Random, weather: Weather) -> Trouble {
-    let slow = if weather.watches_are_slow { 30_000 } else { 500 };
-    Trouble {
+fn random_link_faults(random: &Random, profile: FaultProfile) -> LinkFaults {
+    let slow = if profile.watches_are_slow { 30_000 } else { 500 };
+    LinkFaults {
         random: random.clone(),
         delay: Duration::from_millis([1, 20, slow][random.below(3)]),
-        unanswered: if weather.answers_are_lost { random.below(100) } else { 0 },
-        repeated: random.below(200),
-        lost: random.below(100),
+        lost_responses: if profile.responses_are_lost { random.below(100) } else { 0 },
+        duplicate_events: random.below(200),
+        broken_watches: random.below(100),
     }
 }
 
 impl Fault {
     /// Picks a random fault that the profile allows.
-    pub(crate) fn choose(cluster: &Cluster, weather: Weather) -> Self {
+    pub(crate) fn choose(cluster: &Cluster, profile: FaultProfile) -> Self {
         let random = &cluster.random;
         let machine = random.below(cluster.machines.len());
-        match random.below(if weather.pods_are_lost { 12 } else { 8 }) {
+        match random.below(if profile.pods_are_lost { 12 } else { 8 }) {
             0 => Self::RestartControllers,
             1 => Self::RestartScheduler,
             2 => Self::RestartServer,
             3 => Self::RestartAgent(machine),
             4 => {
-                let seconds = i64::try_from(random.below(2 * FARTHEST)).unwrap_or(0) - FARTHEST as i64;
-                Self::Clock(Some(machine).filter(|_| random.below(2) == 0), seconds)
+                let seconds = i64::try_from(random.below(2 * MAX_CLOCK_JUMP)).unwrap_or(0) - MAX_CLOCK_JUMP as i64;
+                Self::ClockJump(Some(machine).filter(|_| random.below(2) == 0), seconds)
             }
-            5 => Self::Disturb(random.below(2), None),
-            6 | 7 => Self::Disturb(random.below(2), Some(trouble(random, weather))),
-            8 => Self::Power(machine),
-            9 => Self::Cut(machine),
-            10 => Self::Disturb(2 + machine, Some(trouble(random, weather))),
-            _ => Self::End(machine),
+            5 => Self::SetLinkFaults(random.below(2), None),
+            6 | 7 => Self::SetLinkFaults(random.below(2), Some(random_link_faults(random, profile))),
+            8 => Self::TogglePower(machine),
+            9 => Self::TogglePartition(machine),
+            10 => Self::SetLinkFaults(2 + machine, Some(random_link_faults(random, profile))),
+            _ => Self::ContainerExit(machine),
         }
     }
 
     /// Injects the fault.
-    pub(crate) async fn strike(self, cluster: &mut Cluster) -> anyhow::Result<()> {
+    pub(crate) async fn inject(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         match self {
             Self::RestartControllers => cluster.restart_controllers().await,
             Self::RestartScheduler => cluster.restart_scheduler().await,
@@ -98,33 +104,34 @@ impl Fault {
                 let machine = &cluster.machines[at].machine;
                 if machine.has_agent() {
                     machine.stop_agent().await;
-                    machine.start_agent_alone();
+                    machine.spawn_agent();
                 }
             }
-            Self::Power(at) => {
+            Self::TogglePower(at) => {
                 let machine = &cluster.machines[at].machine;
                 if machine.has_agent() {
                     machine.lose_power().await;
                 } else {
-                    machine.start_agent_alone();
+                    machine.spawn_agent();
                 }
             }
-            Self::Cut(at) => {
-                let wire = &cluster.machines[at].wire;
-                if wire.is_cut() { wire.mend() } else { wire.cut() }
+            Self::TogglePartition(at) => {
+                let link = &cluster.machines[at].link;
+                if link.is_cut() { link.restore() } else { link.cut() }
             }
-            Self::Clock(None, seconds) => cluster.plane.clock().jump(seconds),
-            Self::Clock(Some(at), seconds) => cluster.machines[at].clock.jump(seconds),
-            Self::Disturb(at, trouble) => {
-                let machine = at.checked_sub(cluster.wires.len()).map(|at| &cluster.machines[at].wire);
-                machine.unwrap_or_else(|| &cluster.wires[at]).disturb(trouble);
+            Self::ClockJump(None, seconds) => cluster.plane.clock().jump(seconds),
+            Self::ClockJump(Some(at), seconds) => cluster.machines[at].clock.jump(seconds),
+            Self::SetLinkFaults(at, faults) => {
+                let machine = at.checked_sub(cluster.links.len()).map(|at| &cluster.machines[at].link);
+                machine.unwrap_or_else(|| &cluster.links[at]).set_faults(faults);
             }
-            Self::End(at) => {
+            Self::ContainerExit(at) => {
                 let runtime = &cluster.machines[at].machine.runtime;
-                let runs = |pod: &corten_hollow::PodState| pod.containers.iter().any(|own| own.exit.is_none());
-                let pods: Vec<_> = runtime.pods().into_iter().filter(runs).collect();
+                let is_running =
+                    |pod: &corten_hollow::PodState| pod.containers.iter().any(|container| container.exit.is_none());
+                let pods: Vec<_> = runtime.pods().into_iter().filter(is_running).collect();
                 if let Some(pod) = pods.get(cluster.random.below(pods.len())) {
-                    runtime.end(&pod.name, "c", 1)?;
+                    runtime.exit_container(&pod.name, "c", 1)?;
                 }
             }
         }
@@ -134,12 +141,12 @@ impl Fault {
 
 /// Clears all faults.
 pub(crate) fn heal(cluster: &Cluster) {
-    cluster.wires.iter().for_each(|wire| wire.disturb(None));
-    for place in &cluster.machines {
-        place.wire.disturb(None);
-        place.wire.mend();
-        if !place.machine.has_agent() {
-            place.machine.start_agent_alone();
+    cluster.links.iter().for_each(|link| link.set_faults(None));
+    for node in &cluster.machines {
+        node.link.set_faults(None);
+        node.link.restore();
+        if !node.machine.has_agent() {
+            node.machine.spawn_agent();
         }
     }
 }

@@ -27,7 +27,7 @@ use pool::Pool;
 use report::Report;
 
 /// Seed for cluster startup, shared by all runs.
-const START: u64 = 0x00c0_ffee;
+const STARTUP_SEED: u64 = 0x00c0_ffee;
 
 /// Simulate a cluster under faults and check its invariants
 #[derive(Parser)]
@@ -54,23 +54,23 @@ struct Arguments {
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
-    randomness::seed(START);
+    randomness::seed(STARTUP_SEED);
     // No I/O driver: none is needed, and forked processes would share its file descriptors.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     runtime.block_on(Box::pin(simulate(&arguments)))
 }
 
-fn processors() -> usize {
+fn cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 async fn simulate(arguments: &Arguments) -> Result<ExitCode> {
     let (first, count) = arguments.seed.map_or((arguments.first, arguments.seeds), |seed| (seed, 1));
-    let mut pool = Pool::new(arguments.jobs.unwrap_or_else(processors))?;
-    std::env::set_current_dir(pool.folder()).context("cannot enter the simulation's folder")?;
+    let mut pool = Pool::new(arguments.jobs.unwrap_or_else(cpu_count))?;
+    std::env::set_current_dir(pool.dir()).context("cannot enter the simulation's directory")?;
     let mut cluster = Cluster::start().await.context("cannot start the cluster")?;
     let (mut failed, mut commits, mut steps) = (0, 0, 0);
-    let mut take = |reports: Vec<Report>| {
+    let mut record = |reports: Vec<Report>| {
         for report in reports {
             commits += report.commits;
             steps += report.steps;
@@ -84,13 +84,13 @@ async fn simulate(arguments: &Arguments) -> Result<ExitCode> {
         }
     };
     for seed in first..first.saturating_add(count) {
-        take(pool.make_room()?);
+        record(pool.wait_for_slot()?);
         if pool.fork(seed)? {
             let report = Box::pin(run::seed(&mut cluster, seed, arguments.trace)).await;
-            pool.end(&report);
+            pool.exit(&report);
         }
     }
-    take(pool.wait()?);
+    record(pool.wait()?);
     println!("{count} seeds, {steps} steps, {commits} commits: {failed} failed");
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

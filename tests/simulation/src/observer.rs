@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use crate::invariants::{INVARIANTS, Invariant};
 use crate::report::{Report, Violation};
-use crate::world::{Change, Object, Weather, World};
+use crate::world::{Change, FaultProfile, Object, World};
 
 /// Number of recent trace lines included in a violation.
-const REMEMBERED: usize = 40;
+const TRACE_CONTEXT_LINES: usize = 40;
 /// Kinds that change constantly and are left out of the trace.
-const UNTOLD: [&str; 2] = ["Event", "Lease"];
+const UNTRACED_KINDS: [&str; 2] = ["Event", "Lease"];
 
 /// Store observer. Clones share state.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ struct State {
 impl Observer {
     /// Watches a store from its first revision.
     pub(crate) fn start(store: &Store) -> Result<Self> {
-        let own = Self(Arc::new(Mutex::new(State {
+        let this = Self(Arc::new(Mutex::new(State {
             start: Instant::now(),
             world: World::default(),
             invariants: INVARIANTS.iter().map(|make| make()).collect(),
@@ -52,14 +52,16 @@ impl Observer {
             lines: VecDeque::new(),
             violation: None,
         })));
-        let (observer, mut watch) = (own.clone(), store.watch(b"/registry/".to_vec().into(), 1)?);
+        let (observer, mut watch) = (this.clone(), store.watch(b"/registry/".to_vec().into(), 1)?);
         tokio::spawn(async move {
             while let Ok(events) = watch.next().await {
                 observer.state().commit(&events);
             }
-            observer.state().violated("the store's history covers the whole run", "the observer fell behind".into());
+            observer
+                .state()
+                .record_violation("the store's history covers the whole run", "the observer fell behind".into());
         });
-        Ok(own)
+        Ok(this)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -67,38 +69,38 @@ impl Observer {
     }
 
     /// Sets the machines whose containers are tracked.
-    pub(crate) fn look_at(&self, machines: Vec<Arc<Machine>>) {
+    pub(crate) fn set_machines(&self, machines: Vec<Arc<Machine>>) {
         self.state().machines = machines;
     }
 
     /// Resets the counters for a new seed.
-    pub(crate) fn begin(&self, seed: u64, weather: Weather, trace: bool) {
+    pub(crate) fn begin(&self, seed: u64, profile: FaultProfile, trace: bool) {
         let mut state = self.state();
-        (state.seed, state.trace, state.world.weather) = (seed, trace, weather);
+        (state.seed, state.trace, state.world.profile) = (seed, trace, profile);
         (state.hash, state.commits) = (DefaultHasher::new(), 0);
         state.lines.clear();
     }
 
     /// Records a workload or fault step.
-    pub(crate) fn step(&self, what: &str) {
+    pub(crate) fn step(&self, description: &str) {
         let mut state = self.state();
         state.steps += 1;
-        let line = format!("step {}: {what}", state.steps);
-        state.tell(line);
+        let line = format!("step {}: {description}", state.steps);
+        state.log(line);
     }
 
     /// Records the response to a request.
-    pub(crate) fn answer(&self, what: String) {
-        self.state().tell(what);
+    pub(crate) fn record_response(&self, response: String) {
+        self.state().log(response);
     }
 
     /// Records a violation that was detected outside the store.
-    pub(crate) fn violated(&self, promise: &str, what: String) {
-        self.state().violated(promise, what);
+    pub(crate) fn record_violation(&self, invariant: &str, detail: String) {
+        self.state().record_violation(invariant, detail);
     }
 
     /// Returns whether an invariant was violated.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_violation(&self) -> bool {
         self.state().violation.is_some()
     }
 
@@ -108,15 +110,18 @@ impl Observer {
     }
 
     /// Returns the first invariant whose steady-state check fails, with the reason.
-    pub(crate) fn unsettled(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn first_unconverged(&self) -> Option<(&'static str, String)> {
         let state = &mut *self.state();
         let world = &state.world;
-        state.invariants.iter().find_map(|own| own.settled(world).err().map(|why| (own.promise(), why)))
+        state
+            .invariants
+            .iter()
+            .find_map(|invariant| invariant.check_converged(world).err().map(|why| (invariant.description(), why)))
     }
 
     /// Calls `inspect` with the current objects.
-    pub(crate) fn with<T>(&self, look: impl FnOnce(&World) -> T) -> T {
-        look(&self.state().world)
+    pub(crate) fn with_world<T>(&self, inspect: impl FnOnce(&World) -> T) -> T {
+        inspect(&self.state().world)
     }
 
     /// Returns the result of the run.
@@ -138,7 +143,7 @@ impl State {
                 self.hash.write(event.entry.as_ref().map_or(b"", |entry| &entry.value));
             }
             let key = String::from_utf8_lossy(&event.key).into_owned();
-            let after = event.entry.as_ref().and_then(|entry| Object::read(&entry.value));
+            let after = event.entry.as_ref().and_then(|entry| Object::parse(&entry.value));
             let before = match &after {
                 Some(after) => self.world.objects.insert(key, after.clone()),
                 None => self.world.objects.remove(&key),
@@ -151,40 +156,40 @@ impl State {
 
     fn change(&mut self, change: &Change) {
         let object = change.object();
-        if !UNTOLD.contains(&&*object.kind) {
+        if !UNTRACED_KINDS.contains(&&*object.kind) {
             let what = match (&change.before, &change.after) {
                 (_, None) => "deleted",
                 (None, _) => "created",
                 _ => "",
             };
-            self.tell(format!("{} {what}", object.summary()));
+            self.log(format!("{} {what}", object.summary()));
         }
         if change.created().is_some_and(|object| object.kind == "Pod") {
             self.world.running = running(&self.machines);
         }
         for at in 0..self.invariants.len() {
-            if let Err(why) = self.invariants[at].changed(&self.world, change) {
-                let promise = self.invariants[at].promise();
-                self.violated(promise, why);
+            if let Err(why) = self.invariants[at].check_change(&self.world, change) {
+                let description = self.invariants[at].description();
+                self.record_violation(description, why);
             }
         }
     }
 
-    fn tell(&mut self, line: String) {
+    fn log(&mut self, line: String) {
         let line = format!("{:9.3} {}", self.start.elapsed().as_secs_f64(), line.trim_end());
         if self.trace {
             println!("{line}");
         }
-        if self.lines.len() == REMEMBERED {
+        if self.lines.len() == TRACE_CONTEXT_LINES {
             self.lines.pop_front();
         }
         self.lines.push_back(line);
     }
 
     /// Keeps only the first violation, with the preceding trace lines.
-    fn violated(&mut self, promise: &str, what: String) {
+    fn record_violation(&mut self, invariant: &str, detail: String) {
         if self.violation.is_none() {
-            let mut violation = Violation::new(self.seed, self.steps, promise, what);
+            let mut violation = Violation::new(self.seed, self.steps, invariant, detail);
             violation.before = self.lines.iter().cloned().collect();
             self.violation = Some(violation);
         }

@@ -14,36 +14,36 @@ use tempfile::TempDir;
 use crate::report::{Report, Violation};
 
 /// CPU time limit, after which a seed is assumed to be in an endless loop. Debug builds are slower.
-const MOST_SECONDS: u64 = if cfg!(debug_assertions) { 120 } else { 20 };
+const MAX_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 120 } else { 20 };
 
 /// Processes that run seeds.
 pub(crate) struct Pool {
-    most: usize,
+    max_jobs: usize,
     running: HashMap<Pid, (u64, File)>,
     /// On tmpfs if available, because hollow nodes write files.
-    folder: TempDir,
+    dir: TempDir,
     /// In a child process, the file to write its report to.
-    own: Option<File>,
+    report_file: Option<File>,
 }
 
 impl Pool {
     /// Creates a pool that runs up to `max_jobs` processes at a time.
-    pub(crate) fn new(most: usize) -> Result<Self> {
+    pub(crate) fn new(max_jobs: usize) -> Result<Self> {
         let memory = Path::new("/dev/shm");
-        let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-        let folder = tempfile::Builder::new().prefix("corten-simulation-").tempdir_in(place);
-        let folder = folder.context("cannot create a directory for the simulation")?;
-        Ok(Self { most: most.max(1), running: HashMap::new(), folder, own: None })
+        let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
+        let dir = tempfile::Builder::new().prefix("corten-simulation-").tempdir_in(parent);
+        let dir = dir.context("cannot create a directory for the simulation")?;
+        Ok(Self { max_jobs: max_jobs.max(1), running: HashMap::new(), dir, report_file: None })
     }
 
     /// Returns the simulation's working directory.
-    pub(crate) fn folder(&self) -> PathBuf {
-        self.folder.path().to_owned()
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.dir.path().to_owned()
     }
 
     /// Waits until another process may start. Returns the reports of those that exited.
-    pub(crate) fn make_room(&mut self) -> Result<Vec<Report>> {
-        self.reap(self.most - 1)
+    pub(crate) fn wait_for_slot(&mut self) -> Result<Vec<Report>> {
+        self.reap(self.max_jobs - 1)
     }
 
     /// Waits for all processes.
@@ -51,9 +51,9 @@ impl Pool {
         self.reap(0)
     }
 
-    fn reap(&mut self, most: usize) -> Result<Vec<Report>> {
+    fn reap(&mut self, max_running: usize) -> Result<Vec<Report>> {
         let mut reports = Vec::new();
-        while self.running.len() > most {
+        while self.running.len() > max_running {
             let Some((pid, status)) = wait(WaitOptions::empty()).context("cannot wait for a seed")? else { continue };
             let Some((seed, mut file)) = self.running.remove(&pid) else { continue };
             let mut text = String::new();
@@ -62,24 +62,24 @@ impl Pool {
                 let why = format!("the process exited without a report: {status:?}");
                 Report { violation: Some(Violation::new(seed, 0, "every seed terminates", why)), ..Report::new(seed) }
             }));
-            let _ = fs::remove_dir_all(self.folder.path().join(seed.to_string()));
+            let _ = fs::remove_dir_all(self.dir.path().join(seed.to_string()));
         }
         Ok(reports)
     }
 
     /// Forks. Returns `true` in the child, which must run the seed and then call `exit`.
     pub(crate) fn fork(&mut self, seed: u64) -> Result<bool> {
-        let report = tempfile::tempfile_in(self.folder.path()).context("cannot create a report file")?;
-        let folder = self.folder.path().join(seed.to_string());
-        fs::create_dir(&folder).context("cannot create a directory for a seed")?;
+        let report = tempfile::tempfile_in(self.dir.path()).context("cannot create a report file")?;
+        let dir = self.dir.path().join(seed.to_string());
+        fs::create_dir(&dir).context("cannot create a directory for a seed")?;
         // SAFETY: this process is single-threaded, so the child's state is consistent.
         match unsafe { libc::fork() } {
             -1 => bail!("cannot fork: {}", std::io::Error::last_os_error()),
             0 => {
-                std::env::set_current_dir(&folder).context("cannot enter a seed's folder")?;
-                let most = Rlimit { current: Some(MOST_SECONDS), maximum: Some(MOST_SECONDS) };
-                setrlimit(Resource::Cpu, most).context("cannot limit a seed's CPU time")?;
-                self.own = Some(report);
+                std::env::set_current_dir(&dir).context("cannot enter a seed's directory")?;
+                let limit = Rlimit { current: Some(MAX_CPU_SECONDS), maximum: Some(MAX_CPU_SECONDS) };
+                setrlimit(Resource::Cpu, limit).context("cannot limit a seed's CPU time")?;
+                self.report_file = Some(report);
                 Ok(true)
             }
             pid => {
@@ -91,9 +91,9 @@ impl Pool {
     }
 
     /// Writes the report and exits the child process.
-    pub(crate) fn end(&mut self, report: &Report) -> ! {
+    pub(crate) fn exit(&mut self, report: &Report) -> ! {
         let text = serde_json::to_vec(report).unwrap_or_default();
-        let written = self.own.take().map(|mut file| file.write_all(&text));
+        let written = self.report_file.take().map(|mut file| file.write_all(&text));
         // SAFETY: `_exit` skips destructors, so the parent's resources, such as its directory, are not cleaned up.
         unsafe { libc::_exit(i32::from(!matches!(written, Some(Ok(()))))) }
     }

@@ -10,17 +10,17 @@ use crate::cluster::Cluster;
 use crate::faults::{Fault, heal};
 use crate::randomness;
 use crate::report::Report;
-use crate::workload::Ask;
-use crate::world::Weather;
+use crate::workload::ApiRequest;
+use crate::world::FaultProfile;
 
 /// Time allowed for convergence. Job retries and eviction from a lost node take minutes.
-const PATIENCE: Duration = Duration::from_secs(45 * 60);
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(45 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Possible pauses between steps, in milliseconds.
 const PAUSES: [u64; 8] = [0, 0, 5, 100, 1_000, 3_000, 15_000, 60_000];
 /// One seed in this many also runs an idle phase, whose cost is mostly lease renewals.
-const IDLE_ONE_OF: u64 = 4;
-const IDLE: Duration = Duration::from_secs(330);
+const IDLE_SEED_INTERVAL: u64 = 4;
+const IDLE_TIME: Duration = Duration::from_secs(330);
 
 /// The first panic message of any component.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
@@ -34,14 +34,14 @@ pub(crate) async fn seed(cluster: &mut Cluster, seed: u64, trace: bool) -> Repor
     cluster.random.reseed(seed);
     shuffle(seed).await;
     let coin = || cluster.random.below(2) == 0;
-    let weather = Weather { pods_are_lost: coin(), answers_are_lost: coin(), watches_are_slow: coin() };
-    cluster.observer.begin(seed, weather, trace);
+    let profile = FaultProfile { pods_are_lost: coin(), responses_are_lost: coin(), watches_are_slow: coin() };
+    cluster.observer.begin(seed, profile, trace);
     let steps = 5 + cluster.random.below(25);
     for _ in 0..steps {
-        step(cluster, weather).await;
+        step(cluster, profile).await;
         let pause = PAUSES[cluster.random.below(PAUSES.len())];
         sleep(Duration::from_millis(pause)).await;
-        if is_over(cluster) {
+        if has_failed(cluster) {
             return cluster.observer.report();
         }
     }
@@ -49,16 +49,16 @@ pub(crate) async fn seed(cluster: &mut Cluster, seed: u64, trace: bool) -> Repor
     heal(cluster);
     // Let the observer see the last step.
     sleep(Duration::from_millis(1)).await;
-    for ask in cluster.observer.with(Ask::resume) {
-        send(cluster, &ask).await;
+    for request in cluster.observer.with_world(ApiRequest::resume) {
+        send(cluster, &request).await;
     }
-    settle(cluster).await;
-    if seed.is_multiple_of(IDLE_ONE_OF) && !is_over(cluster) {
+    wait_for_convergence(cluster).await;
+    if seed.is_multiple_of(IDLE_SEED_INTERVAL) && !has_failed(cluster) {
         cluster.observer.step("idle");
-        sleep(IDLE / 2).await;
+        sleep(IDLE_TIME / 2).await;
         cluster.observer.expect_idle(true);
-        sleep(IDLE).await;
-        is_over(cluster);
+        sleep(IDLE_TIME).await;
+        has_failed(cluster);
     }
     cluster.observer.report()
 }
@@ -75,47 +75,49 @@ async fn shuffle(seed: u64) {
 }
 
 /// Sends a random request or injects a random fault.
-async fn step(cluster: &mut Cluster, weather: Weather) {
+async fn step(cluster: &mut Cluster, profile: FaultProfile) {
     if cluster.random.below(3) > 0 {
-        let ask = cluster.observer.with(|world| Ask::choose(&cluster.random, world));
-        cluster.observer.step(&ask.to_string());
-        return send(cluster, &ask).await;
+        let request = cluster.observer.with_world(|world| ApiRequest::choose(&cluster.random, world));
+        cluster.observer.step(&request.to_string());
+        return send(cluster, &request).await;
     }
-    let fault = Fault::choose(cluster, weather);
+    let fault = Fault::choose(cluster, profile);
     cluster.observer.step(&fault.to_string());
-    if let Err(error) = fault.strike(cluster).await {
-        cluster.observer.violated("components restart", format!("{error:#}"));
+    if let Err(error) = fault.inject(cluster).await {
+        cluster.observer.record_violation("components restart", format!("{error:#}"));
     }
 }
 
-async fn send(cluster: &Cluster, ask: &Ask) {
-    let (answer, is_wrong) = ask.send(&cluster.user).await;
-    cluster.observer.answer(format!("  {answer}"));
-    if is_wrong {
-        cluster.observer.violated("requests cause no server errors", format!("{ask}: {answer}"));
+async fn send(cluster: &Cluster, request: &ApiRequest) {
+    let (response, is_server_error) = request.send(&cluster.user).await;
+    cluster.observer.record_response(format!("  {response}"));
+    if is_server_error {
+        cluster.observer.record_violation("requests cause no server errors", format!("{request}: {response}"));
     }
 }
 
 /// Waits until all steady-state checks pass.
-async fn settle(cluster: &Cluster) {
+async fn wait_for_convergence(cluster: &Cluster) {
     let mut waited = Duration::ZERO;
-    while !is_over(cluster) {
-        let Some((promise, why)) = cluster.observer.unsettled() else { return };
-        if waited > PATIENCE {
-            return cluster.observer.violated(promise, format!("not converged after {PATIENCE:?}: {why}"));
+    while !has_failed(cluster) {
+        let Some((invariant, why)) = cluster.observer.first_unconverged() else { return };
+        if waited > CONVERGENCE_TIMEOUT {
+            return cluster
+                .observer
+                .record_violation(invariant, format!("not converged after {CONVERGENCE_TIMEOUT:?}: {why}"));
         }
-        sleep(LOOK_AGAIN).await;
-        waited += LOOK_AGAIN;
+        sleep(POLL_INTERVAL).await;
+        waited += POLL_INTERVAL;
     }
 }
 
 /// Returns whether an invariant was violated, or a component panicked or exited.
-fn is_over(cluster: &Cluster) -> bool {
+fn has_failed(cluster: &Cluster) -> bool {
     if let Some(panic) = PANIC.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        cluster.observer.violated("nothing panics", panic);
+        cluster.observer.record_violation("nothing panics", panic);
     }
-    if !cluster.lives() {
-        cluster.observer.violated("no component exits", "the controllers or the scheduler exited".to_owned());
+    if !cluster.is_running() {
+        cluster.observer.record_violation("no component exits", "the controllers or the scheduler exited".to_owned());
     }
-    cluster.observer.is_over()
+    cluster.observer.has_violation()
 }

@@ -20,19 +20,19 @@ const PATHS: [(&str, &str); 8] = [
     ("PodDisruptionBudget", "/apis/policy/v1/namespaces/default/poddisruptionbudgets"),
 ];
 /// Kinds that the workload modifies.
-const CHANGED: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "Job"];
+const MODIFIED_KINDS: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "Job"];
 /// `app` label that makes a pod stop matching its owner's selector.
 const STRAY: &str = "stray";
 
 /// An API request.
 #[derive(Clone)]
-pub(crate) struct Ask {
+pub(crate) struct ApiRequest {
     method: &'static str,
     path: String,
     body: Value,
 }
 
-impl fmt::Display for Ask {
+impl fmt::Display for ApiRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.method, self.path, self.body)
     }
@@ -44,30 +44,30 @@ pub(crate) fn one_of<'a, T>(random: &Random, all: &'a [T]) -> Option<&'a T> {
 }
 
 fn path(kind: &str) -> &'static str {
-    PATHS.iter().find(|(own, _)| *own == kind).map_or("", |(_, path)| path)
+    PATHS.iter().find(|(candidate, _)| *candidate == kind).map_or("", |(_, path)| path)
 }
 
-fn create(object: Value) -> Ask {
+fn create(object: Value) -> ApiRequest {
     let kind = object["kind"].as_str().unwrap_or_default();
-    Ask { method: "POST", path: path(kind).to_owned(), body: object }
+    ApiRequest { method: "POST", path: path(kind).to_owned(), body: object }
 }
 
-fn patch(object: &Object, change: Value) -> Ask {
-    Ask { method: "PATCH", path: format!("{}/{}", path(&object.kind), object.metadata.name), body: change }
+fn patch(object: &Object, change: Value) -> ApiRequest {
+    ApiRequest { method: "PATCH", path: format!("{}/{}", path(&object.kind), object.metadata.name), body: change }
 }
 
-fn delete(random: &Random, object: &Object) -> Ask {
+fn delete(random: &Random, object: &Object) -> ApiRequest {
     let policy = ["Background", "Background", "Foreground", "Orphan"][random.below(4)];
     let body = json!({"propagationPolicy": policy});
-    Ask { method: "DELETE", path: format!("{}/{}", path(&object.kind), object.metadata.name), body }
+    ApiRequest { method: "DELETE", path: format!("{}/{}", path(&object.kind), object.metadata.name), body }
 }
 
-impl Ask {
+impl ApiRequest {
     /// Picks a random request that fits the current objects.
     pub(crate) fn choose(random: &Random, world: &World) -> Self {
         let objects = |kinds: &[&str]| -> Vec<&Object> {
-            let ours = world.objects.values().filter(|own| own.metadata.namespace == "default");
-            ours.filter(|object| kinds.contains(&&*object.kind) && !object.is_leaving()).collect()
+            let ours = world.objects.values().filter(|object| object.metadata.namespace == "default");
+            ours.filter(|object| kinds.contains(&&*object.kind) && !object.is_terminating()).collect()
         };
         let pods = objects(&["Pod"]);
         match random.below(20) {
@@ -80,38 +80,40 @@ impl Ask {
                 let owners = objects(&["ConfigMap", "Deployment", "Job"]);
                 config_map(random, one_of(random, &owners).copied())
             }
-            10 if world.weather.pods_are_lost => {
+            10 if world.profile.pods_are_lost => {
                 one_of(random, &pods).map_or_else(|| job(random), |pod| delete(random, pod))
             }
-            11 if world.weather.pods_are_lost => one_of(random, &pods).map_or_else(
+            11 if world.profile.pods_are_lost => one_of(random, &pods).map_or_else(
                 || job(random),
                 |pod| {
                     // The owner releases the pod and creates a replacement.
                     patch(pod, json!({"metadata": {"labels": {"app": STRAY}}}))
                 },
             ),
-            12 | 13 if world.weather.pods_are_lost => {
+            12 | 13 if world.profile.pods_are_lost => {
                 one_of(random, &pods).map_or_else(|| budget(random), |pod| evict(pod))
             }
             14 => {
                 let mut all = objects(&["Deployment", "StatefulSet", "DaemonSet", "Job", "ConfigMap"]);
-                if world.weather.pods_are_lost {
+                if world.profile.pods_are_lost {
                     all.extend(objects(&["ReplicaSet"]));
                 }
                 one_of(random, &all).map_or_else(|| deployment(random), |object| delete(random, object))
             }
-            _ => one_of(random, &objects(&CHANGED)).map_or_else(|| deployment(random), |object| change(random, object)),
+            _ => one_of(random, &objects(&MODIFIED_KINDS))
+                .map_or_else(|| deployment(random), |object| change(random, object)),
         }
     }
 
     /// Returns the requests that remove all obstacles to convergence.
     pub(crate) fn resume(world: &World) -> Vec<Self> {
         let (paused, suspended) = (json!({"spec": {"paused": false}}), json!({"spec": {"suspend": false}}));
-        let of = |kind, body: &Value| world.of_kind(kind).map(|own| patch(own, body.clone())).collect::<Vec<_>>();
+        let patch_all =
+            |kind, body: &Value| world.of_kind(kind).map(|object| patch(object, body.clone())).collect::<Vec<_>>();
         // A StatefulSet cannot replace a released pod while that pod holds the name, as upstream.
         let strays = world.of_kind("Pod").filter(|pod| pod.metadata.labels.get("app").is_some_and(|app| app == STRAY));
         let strays = strays.map(|pod| Self { method: "DELETE", ..patch(pod, json!({})) });
-        [of("Deployment", &paused), of("Job", &suspended), strays.collect()].concat()
+        [patch_all("Deployment", &paused), patch_all("Job", &suspended), strays.collect()].concat()
     }
 
     /// Sends the request. Returns a summary of the response and whether it is a server or transport error.
@@ -129,7 +131,7 @@ impl Ask {
     }
 }
 
-fn change(random: &Random, object: &Object) -> Ask {
+fn change(random: &Random, object: &Object) -> ApiRequest {
     let scales = ["Deployment", "StatefulSet"].contains(&&*object.kind);
     match (&*object.kind, random.below(4)) {
         ("Job", _) => patch(object, json!({"spec": {"suspend": random.below(2) == 0}})),
@@ -143,10 +145,10 @@ fn change(random: &Random, object: &Object) -> Ask {
     }
 }
 
-fn evict(pod: &Object) -> Ask {
+fn evict(pod: &Object) -> ApiRequest {
     let name = &pod.metadata.name;
     let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-    Ask { method: "POST", path: format!("{}/{name}/eviction", path("Pod")), body }
+    ApiRequest { method: "POST", path: format!("{}/{name}/eviction", path("Pod")), body }
 }
 
 /// Returns a pod template. corten-hollow's runtime interprets `command`.
@@ -162,7 +164,7 @@ fn server(random: &Random, app: &str) -> Value {
     template(app, commands[random.below(commands.len())])
 }
 
-fn deployment(random: &Random) -> Ask {
+fn deployment(random: &Random) -> ApiRequest {
     let name = format!("web-{}", random.below(3));
     let (surge, unavailable) =
         [(json!(1), json!(0)), (json!(0), json!(1)), (json!("25%"), json!("25%")), (json!(2), json!("50%"))]
@@ -178,7 +180,7 @@ fn deployment(random: &Random) -> Ask {
     }}))
 }
 
-fn stateful_set(random: &Random) -> Ask {
+fn stateful_set(random: &Random) -> ApiRequest {
     let name = format!("db-{}", random.below(2));
     let management = ["OrderedReady", "Parallel"][random.below(2)];
     create(json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": {
@@ -187,7 +189,7 @@ fn stateful_set(random: &Random) -> Ask {
     }}))
 }
 
-fn daemon_set(random: &Random) -> Ask {
+fn daemon_set(random: &Random) -> ApiRequest {
     let rolling = [json!({"maxSurge": 0, "maxUnavailable": 1}), json!({"maxSurge": 1, "maxUnavailable": 0})];
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling[random.below(2)]});
     create(json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "agent"}, "spec": {
@@ -195,7 +197,7 @@ fn daemon_set(random: &Random) -> Ask {
     }}))
 }
 
-fn job(random: &Random) -> Ask {
+fn job(random: &Random) -> ApiRequest {
     let name = format!("job-{}", random.below(4));
     let code = if random.below(4) == 0 { "1" } else { "0" };
     let seconds = random.below(9).to_string();
@@ -208,14 +210,14 @@ fn job(random: &Random) -> Ask {
     }}))
 }
 
-fn budget(random: &Random) -> Ask {
+fn budget(random: &Random) -> ApiRequest {
     let app = ["web-0", "web-1", "web-2", "db-0", "db-1"][random.below(5)];
     create(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": app}, "spec": {
         "minAvailable": 1 + random.below(3), "selector": {"matchLabels": {"app": app}},
     }}))
 }
 
-fn config_map(random: &Random, owner: Option<&Object>) -> Ask {
+fn config_map(random: &Random, owner: Option<&Object>) -> ApiRequest {
     let owners: Vec<Value> = owner
         .into_iter()
         .map(|owner| {

@@ -108,11 +108,12 @@ pub(crate) struct Uncounted {
 }
 
 /// Kinds whose spec and status are parsed. Other kinds have metadata only.
-const READ: [&str; 7] = ["Pod", "ReplicaSet", "Deployment", "StatefulSet", "DaemonSet", "Job", "PodDisruptionBudget"];
+const PARSED_KINDS: [&str; 7] =
+    ["Pod", "ReplicaSet", "Deployment", "StatefulSet", "DaemonSet", "Job", "PodDisruptionBudget"];
 
 /// Fields common to all objects.
 #[derive(Deserialize)]
-struct Head {
+struct ObjectHeader {
     #[serde(default)]
     kind: String,
     #[serde(default)]
@@ -121,39 +122,39 @@ struct Head {
 
 impl Object {
     /// Parses a store value. Returns `None` if it is not an API object, such as a port allocation.
-    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let Head { kind, metadata } = serde_json::from_slice(bytes).ok()?;
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let ObjectHeader { kind, metadata } = serde_json::from_slice(bytes).ok()?;
         if metadata.uid.is_empty() {
             return None;
         }
-        if READ.contains(&kind.as_str()) {
+        if PARSED_KINDS.contains(&kind.as_str()) {
             // A parse error here is a bug in the simulation and must not be ignored.
             return Some(serde_json::from_slice(bytes).expect("Object's fields match all PARSED_KINDS"));
         }
         Some(Self { kind, metadata, ..Self::default() })
     }
 
-    pub(crate) fn is(&self, condition: &str) -> bool {
-        self.status.conditions.iter().any(|own| own.kind == condition && own.status == "True")
+    pub(crate) fn has_condition(&self, condition: &str) -> bool {
+        self.status.conditions.iter().any(|candidate| candidate.kind == condition && candidate.status == "True")
     }
 
-    pub(crate) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_terminating(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
 
     /// Returns whether the pod is in a terminal phase.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         ["Succeeded", "Failed"].contains(&self.status.phase.as_str())
     }
 
     /// Returns whether the pod counts as a replica of its owner.
     pub(crate) fn is_active(&self) -> bool {
-        !self.has_ended() && !self.is_leaving()
+        !self.is_finished() && !self.is_terminating()
     }
 
     /// Returns whether the pod is active and ready.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is("Ready") && self.is_active()
+        self.has_condition("Ready") && self.is_active()
     }
 
     /// Returns the controller owner reference.
@@ -162,7 +163,7 @@ impl Object {
     }
 
     pub(crate) fn is_controlled_by(&self, owner: &Self) -> bool {
-        self.controller().is_some_and(|own| own.uid == owner.metadata.uid)
+        self.controller().is_some_and(|reference| reference.uid == owner.metadata.uid)
     }
 
     /// Returns the kind and name.
@@ -176,7 +177,7 @@ impl Object {
         let mut text = self.title();
         text += &match &*self.kind {
             "Pod" => {
-                let ready = if self.is("Ready") { "ready" } else { "unready" };
+                let ready = if self.has_condition("Ready") { "ready" } else { "unready" };
                 format!(" on {:?} {} {ready}", spec.node_name, status.phase)
             }
             "Deployment" | "ReplicaSet" | "StatefulSet" => format!(
@@ -195,7 +196,7 @@ impl Object {
             }
             _ => String::new(),
         };
-        if self.is_leaving() {
+        if self.is_terminating() {
             text += " (terminating)";
         }
         text
@@ -219,17 +220,17 @@ impl Change {
     pub(crate) fn created(&self) -> Option<&Object> {
         self.after
             .as_ref()
-            .filter(|after| self.before.as_ref().is_none_or(|own| own.metadata.uid != after.metadata.uid))
+            .filter(|after| self.before.as_ref().is_none_or(|before| before.metadata.uid != after.metadata.uid))
     }
 }
 
 /// Fault classes enabled for a seed. They determine how strictly the invariants apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weather {
+pub(crate) struct FaultProfile {
     /// Machines fail, and users delete pods or release them from their owners.
     pub(crate) pods_are_lost: bool,
     /// Responses to writes can be lost.
-    pub(crate) answers_are_lost: bool,
+    pub(crate) responses_are_lost: bool,
     /// Watch events can be up to 30 seconds late.
     pub(crate) watches_are_slow: bool,
 }
@@ -239,7 +240,7 @@ pub(crate) struct Weather {
 pub(crate) struct World {
     /// Objects by store key.
     pub(crate) objects: BTreeMap<String, Object>,
-    pub(crate) weather: Weather,
+    pub(crate) profile: FaultProfile,
     /// Seconds since the cluster started.
     pub(crate) now: u64,
     /// Whether the cluster is expected to be idle.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 /// Runs the simulation and returns each seed's hash of all writes.
-fn simulate(words: &[&str]) -> BTreeMap<String, String> {
+fn simulate(args: &[&str]) -> BTreeMap<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corten-simulation"));
-    let output = command.arg("--hashes").args(words).output().expect("the simulation runs");
+    let output = command.arg("--hashes").args(args).output().expect("the simulation runs");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{text}");
     let is_hash = |hash: &str| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -15,12 +15,12 @@ fn simulate(words: &[&str]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_cluster_keeps_its_promises() {
+fn invariants_hold() {
     assert_eq!(simulate(&["--seeds", "12"]).len(), 12);
 }
 
 #[test]
-fn a_seed_always_takes_the_same_course() {
+fn seeds_are_deterministic() {
     let several = simulate(&["--first", "5", "--seeds", "2"]);
     for (seed, hash) in &several {
         assert_eq!(simulate(&["--seed", seed])[seed], *hash, "seed {seed}, alone and with others");

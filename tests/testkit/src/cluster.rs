@@ -18,13 +18,13 @@ use serde_json::Value;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::control_plane::ControlPlane;
-use crate::hollow::Hollow;
+use crate::hollow::HollowNode;
+use crate::link::Link;
 use crate::machine::Machine;
-use crate::wire::Wire;
 
 /// Timeout of [`Cluster::eventually`], in cluster time.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Start of virtual time.
 const EPOCH: &str = "2026-01-01T00:00:00Z";
 
@@ -45,14 +45,14 @@ impl Cluster {
     }
 
     /// Like [`Cluster::in_process`], but in real time and with the store's log in this directory. For benchmarks.
-    pub async fn lasting(folder: &Path, nodes: u8) -> Result<Self> {
-        let plane = ControlPlane::start(Some(folder.to_owned()), Clock::system(), Random::system()).await?;
+    pub async fn persistent(dir: &Path, nodes: u8) -> Result<Self> {
+        let plane = ControlPlane::start(Some(dir.to_owned()), Clock::system(), Random::system()).await?;
         Self::with_nodes(plane, nodes).await
     }
 
     async fn with_nodes(plane: ControlPlane, nodes: u8) -> Result<Self> {
-        let cluster = Self::of(plane);
-        let (client, informers) = (cluster.client_of(Identity::controller_manager()), cluster.informers());
+        let cluster = Self::from_control_plane(plane);
+        let (client, informers) = (cluster.client_as(Identity::controller_manager()), cluster.informers());
         cluster.plane.start_controllers(client, informers.clone(), cluster.cancel.clone());
         cluster.start_scheduler(informers);
         for number in 1..=nodes {
@@ -62,11 +62,13 @@ impl Cluster {
     }
 
     /// Starts only an API server, in real time and with the store's log in this directory. For benchmarks.
-    pub async fn bare(folder: &Path) -> Result<Self> {
-        Ok(Self::of(ControlPlane::start(Some(folder.to_owned()), Clock::system(), Random::system()).await?))
+    pub async fn api_server_only(dir: &Path) -> Result<Self> {
+        Ok(Self::from_control_plane(
+            ControlPlane::start(Some(dir.to_owned()), Clock::system(), Random::system()).await?,
+        ))
     }
 
-    fn of(plane: ControlPlane) -> Self {
+    fn from_control_plane(plane: ControlPlane) -> Self {
         let cancel = CancellationToken::new();
         let stop = cancel.clone().drop_guard();
         Self { plane: Arc::new(plane), cancel, nodes: Mutex::default(), _stop: stop }
@@ -75,58 +77,58 @@ impl Cluster {
     /// Returns a new set of shared informers.
     #[must_use]
     pub fn informers(&self) -> Informers {
-        Informers::new(self.client_of(Identity::controller_manager()), self.cancel.clone())
+        Informers::new(self.client_as(Identity::controller_manager()), self.cancel.clone())
     }
 
     /// Starts the scheduler.
     pub fn start_scheduler(&self, informers: Informers) {
-        self.plane.start_scheduler(self.client_of(Identity::scheduler()), informers, self.cancel.clone());
+        self.plane.start_scheduler(self.client_as(Identity::scheduler()), informers, self.cancel.clone());
     }
 
     /// Adds `node-<number>`.
     pub async fn add_node(&self, number: u8) -> Result<()> {
         let name = format!("node-{number}");
-        let client = self.client_of(Identity::node(&name));
-        let node = Hollow { name: name.clone(), number, client, clock: self.plane.clock().clone() };
+        let client = self.client_as(Identity::node(&name));
+        let node = HollowNode { name: name.clone(), number, client, clock: self.plane.clock().clone() };
         node.register().await.with_context(|| format!("cannot register {name}"))?;
-        let life = self.cancel.child_token();
-        tokio::spawn(node.run(life.clone()));
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(name, life);
+        let cancel = self.cancel.child_token();
+        tokio::spawn(node.run(cancel.clone()));
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(name, cancel);
         Ok(())
     }
 
     /// Adds a machine that runs the real node agent over fakes, and waits until its node is Ready.
     pub async fn add_machine(&self, name: &str) -> Result<Machine> {
-        let wire = Wire::default();
+        let link = Link::default();
         let (plane, user) = (Arc::clone(&self.plane), Identity::node(name));
-        let client = wire.connect(move || plane.service(user.clone()));
-        let machine = Machine::new(name, client, wire, Arc::clone(&self.plane))?;
+        let client = link.connect(move || plane.service(user.clone()));
+        let machine = Machine::new(name, client, link, Arc::clone(&self.plane))?;
         machine.start_agent().await;
         Ok(machine)
     }
 
     /// Stops a hollow node permanently, so that it sends no more heartbeats.
     pub fn kill_node(&self, name: &str) {
-        if let Some(life) = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(name) {
-            life.cancel();
+        if let Some(cancel) = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(name) {
+            cancel.cancel();
         }
     }
 
     /// Returns a controller manager client that connects over `link`.
     #[must_use]
-    pub fn connect(&self, wire: &Wire) -> Client {
+    pub fn connect(&self, link: &Link) -> Client {
         let plane = Arc::clone(&self.plane);
-        wire.connect(move || plane.service(Identity::controller_manager()))
+        link.connect(move || plane.service(Identity::controller_manager()))
     }
 
-    fn client_of(&self, user: Identity) -> Client {
+    fn client_as(&self, user: Identity) -> Client {
         self.plane.client(user)
     }
 
     /// Returns an admin client.
     #[must_use]
     pub fn client(&self) -> Client {
-        self.client_of(Identity::admin())
+        self.client_as(Identity::admin())
     }
 
     /// The control plane's clock.
@@ -181,15 +183,15 @@ impl Cluster {
     }
 
     /// Polls `check` until it succeeds. Fails with its last error after a minute of cluster time.
-    pub async fn eventually<T>(&self, what: &str, mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    pub async fn eventually<T>(&self, what: &str, mut check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let start = self.now();
         loop {
-            match look().await {
+            match check().await {
                 Ok(value) => return Ok(value),
-                Err(error) if self.plane.clock().since(start) > PATIENCE => {
-                    bail!("{what}: timed out after {PATIENCE:?}: {error:#}");
+                Err(error) if self.plane.clock().since(start) > TIMEOUT => {
+                    bail!("{what}: timed out after {TIMEOUT:?}: {error:#}");
                 }
-                Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

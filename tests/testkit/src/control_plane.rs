@@ -10,10 +10,10 @@ use anyhow::Result;
 use async_trait::async_trait;
 use corten_api::api::core::v1::Node;
 use corten_apiserver::{Config, Identity, NodeDialer, NodeStream, Server, Service};
-use corten_pki::{Pki, PkiOptions, SigningOrder};
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informers};
 use corten_controllers::{CertificateOrder, Signer};
+use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Options, Store};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -99,11 +99,11 @@ impl ControlPlane {
             random: self.random.clone(),
             root_ca_pem: pki.ca_pem().to_owned(),
             signer: Signer::new(move |CertificateOrder { request, usages, lifetime, serial, now }| {
-                pki.sign(&SigningOrder { request: &request, usages: &usages, lifetime, serial, now })
+                pki.sign(&SigningParams { request: &request, usages: &usages, lifetime, serial, now })
             }),
             cluster_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16),
             node_cidr_mask_size: 24,
-            left_out: Vec::new(),
+            disabled: Vec::new(),
         };
         tokio::spawn(corten_controllers::run(client, informers, config, cancel))
     }
@@ -112,7 +112,7 @@ impl ControlPlane {
     pub fn start_scheduler(&self, client: Client, informers: Informers, cancel: CancellationToken) -> JoinHandle<()> {
         let config = corten_scheduler::Config::new(self.clock.clone(), self.random.clone());
         let decisions = config.decisions.clone();
-        self.server().add_document("scheduling", move |path| decisions.answer(path));
+        self.server().add_document("scheduling", move |path| decisions.get_json(path));
         tokio::spawn(corten_scheduler::run(client, informers, config, cancel))
     }
 }

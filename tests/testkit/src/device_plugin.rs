@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 const SOCKET: &str = "testkit.sock";
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Health of each device, by ID.
 type Health = BTreeMap<String, bool>;
@@ -40,22 +40,22 @@ pub struct DevicePlugin {
 
 impl DevicePlugin {
     /// Starts a plugin that registers in this directory. `devices` maps IDs to host device nodes.
-    pub fn start(folder: &Path, resource: &str, devices: BTreeMap<String, PathBuf>) -> Result<Self> {
+    pub fn start(dir: &Path, resource: &str, devices: BTreeMap<String, PathBuf>) -> Result<Self> {
         let health = watch::Sender::new(devices.keys().map(|id| (id.clone(), true)).collect());
         let (calls, stop) = (Arc::default(), CancellationToken::new());
-        let vendor = Vendor { devices, health: health.clone(), calls: Arc::clone(&calls) };
+        let service = PluginService { devices, health: health.clone(), calls: Arc::clone(&calls) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
-        let (folder, resource, own) = (folder.to_owned(), resource.to_owned(), stop.clone());
+        let (dir, resource, cancel) = (dir.to_owned(), resource.to_owned(), stop.clone());
         let thread = std::thread::spawn(move || {
-            runtime.block_on(own.run_until_cancelled(serve(&folder, &resource, vendor)));
+            runtime.block_on(cancel.run_until_cancelled(serve(&dir, &resource, service)));
         });
         Ok(Self { health, calls, stop, thread: Some(thread) })
     }
 
     /// Marks a device healthy or unhealthy.
-    pub fn set_health(&self, id: &str, is_well: bool) {
+    pub fn set_health(&self, id: &str, is_healthy: bool) {
         self.health.send_modify(|health| {
-            health.insert(id.to_owned(), is_well);
+            health.insert(id.to_owned(), is_healthy);
         });
     }
 
@@ -76,23 +76,23 @@ impl Drop for DevicePlugin {
 }
 
 /// Serves the plugin, and restarts whenever the socket is removed, which signals a node agent restart.
-async fn serve(folder: &Path, resource: &str, vendor: Vendor) {
-    let socket = folder.join(SOCKET);
+async fn serve(dir: &Path, resource: &str, service: PluginService) {
+    let socket = dir.join(SOCKET);
     loop {
         if let Ok(incoming) = corten_grpc::listen(&socket) {
-            let server = Server::builder().add_service(DevicePluginServer::new(vendor.clone()));
+            let server = Server::builder().add_service(DevicePluginServer::new(service.clone()));
             tokio::select! {
                 _ = server.serve_with_incoming(incoming) => {}
-                () = register(folder, resource, &socket) => {}
+                () = register(dir, resource, &socket) => {}
             }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Registers the plugin and returns once its socket is removed.
-async fn register(folder: &Path, resource: &str, socket: &Path) {
-    let mut node = RegistrationClient::new(corten_grpc::connect(&folder.join("kubelet.sock")));
+async fn register(dir: &Path, resource: &str, socket: &Path) {
+    let mut node = RegistrationClient::new(corten_grpc::connect(&dir.join("kubelet.sock")));
     let request = RegisterRequest {
         version: "v1beta1".to_owned(),
         endpoint: SOCKET.to_owned(),
@@ -101,28 +101,28 @@ async fn register(folder: &Path, resource: &str, socket: &Path) {
         options: None,
     };
     while socket.exists() && node.register(request.clone()).await.is_err() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     while socket.exists() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[derive(Clone)]
-struct Vendor {
+struct PluginService {
     devices: BTreeMap<String, PathBuf>,
     health: watch::Sender<Health>,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
-impl Vendor {
-    fn note(&self, what: &str, devices: &[String]) {
+impl PluginService {
+    fn record_call(&self, what: &str, devices: &[String]) {
         let line = format!("{what} {}", devices.join(" "));
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).push(line);
     }
 
-    fn give(&self, ids: &[String]) -> Result<ContainerAllocateResponse, Status> {
-        self.note("allocate", ids);
+    fn allocate_devices(&self, ids: &[String]) -> Result<ContainerAllocateResponse, Status> {
+        self.record_call("allocate", ids);
         let device = |id: &String| {
             let path = self.devices.get(id).ok_or_else(|| Status::not_found(format!("there is no device {id}")))?;
             let (container_path, host_path) = (format!("/dev/{id}"), path.display().to_string());
@@ -136,17 +136,17 @@ impl Vendor {
     }
 }
 
-fn told(health: &Health) -> ListAndWatchResponse {
-    let device = |(id, is_well): (&String, &bool)| Device {
+fn device_list(health: &Health) -> ListAndWatchResponse {
+    let device = |(id, is_healthy): (&String, &bool)| Device {
         id: id.clone(),
-        health: if *is_well { "Healthy" } else { "Unhealthy" }.to_owned(),
+        health: if *is_healthy { "Healthy" } else { "Unhealthy" }.to_owned(),
         topology: None,
     };
     ListAndWatchResponse { devices: health.iter().map(device).collect() }
 }
 
 #[async_trait]
-impl Service for Vendor {
+impl Service for PluginService {
     type ListAndWatchStream = Pin<Box<dyn Stream<Item = Result<ListAndWatchResponse, Status>> + Send>>;
 
     async fn get_device_plugin_options(&self, _: Request<Empty>) -> Result<Response<DevicePluginOptions>, Status> {
@@ -159,7 +159,7 @@ impl Service for Vendor {
         health.mark_changed();
         let lists = stream::unfold(health, |mut health| async move {
             health.changed().await.ok()?;
-            let list = told(&health.borrow_and_update());
+            let list = device_list(&health.borrow_and_update());
             Some((Ok(list), health))
         });
         Ok(Response::new(lists.boxed()))
@@ -179,7 +179,8 @@ impl Service for Vendor {
 
     async fn allocate(&self, request: Request<AllocateRequest>) -> Result<Response<AllocateResponse>, Status> {
         let requests = request.into_inner().container_requests;
-        let container_responses = requests.iter().map(|own| self.give(&own.devices_ids)).collect::<Result<_, _>>()?;
+        let container_responses =
+            requests.iter().map(|container| self.allocate_devices(&container.devices_ids)).collect::<Result<_, _>>()?;
         Ok(Response::new(AllocateResponse { container_responses }))
     }
 
@@ -187,7 +188,7 @@ impl Service for Vendor {
         &self,
         request: Request<PreStartContainerRequest>,
     ) -> Result<Response<PreStartContainerResponse>, Status> {
-        self.note("prepare", &request.into_inner().devices_ids);
+        self.record_call("prepare", &request.into_inner().devices_ids);
         Ok(Response::new(PreStartContainerResponse {}))
     }
 }

@@ -15,12 +15,12 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-const LEASES: &str = "kube-node-lease";
-const RENEWAL: Duration = Duration::from_secs(10);
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A hollow node.
 #[derive(Clone)]
-pub(crate) struct Hollow {
+pub(crate) struct HollowNode {
     pub(crate) name: String,
     /// Node number, which distinguishes its pod IPs from those of other nodes.
     pub(crate) number: u8,
@@ -28,7 +28,7 @@ pub(crate) struct Hollow {
     pub(crate) clock: Clock,
 }
 
-impl Hollow {
+impl HollowNode {
     /// Registers the node. It is Ready when this returns.
     pub(crate) async fn register(&self) -> Result<()> {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {
@@ -55,10 +55,10 @@ impl Hollow {
     async fn renew(&self) -> Result<()> {
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": self.name, "namespace": LEASES},
-            "spec": {"holderIdentity": self.name, "leaseDurationSeconds": 40, "renewTime": micro(&self.clock)},
+            "metadata": {"name": self.name, "namespace": LEASE_NAMESPACE},
+            "spec": {"holderIdentity": self.name, "leaseDurationSeconds": 40, "renewTime": micro_time(&self.clock)},
         });
-        let api: Api<Lease> = Api::namespaced(self.client.clone(), LEASES);
+        let api: Api<Lease> = Api::namespaced(self.client.clone(), LEASE_NAMESPACE);
         match api.patch(&self.name, &PatchParams::default(), &Patch::Merge(&lease)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 api.create(&PostParams::default(), &serde_json::from_value(lease)?).await?;
@@ -73,12 +73,12 @@ impl Hollow {
         let informers = Informers::new(self.client.clone(), cancel.clone());
         let pods: Informer<Pod> = informers.filtered(&format!("spec.nodeName={}", self.name));
         let queue = Queue::default();
-        let own = queue.clone();
-        pods.on_change(move |_, new| new.into_iter().for_each(|pod| own.add(Key::of(pod))));
-        let (beating, stop) = (self.clone(), cancel.clone());
+        let sender = queue.clone();
+        pods.on_change(move |_, new| new.into_iter().for_each(|pod| sender.add(Key::from_object(pod))));
+        let (heartbeat, stop) = (self.clone(), cancel.clone());
         tokio::spawn(async move {
-            while stop.run_until_cancelled(tokio::time::sleep(RENEWAL)).await.is_some() {
-                if let Err(error) = beating.renew().await {
+            while stop.run_until_cancelled(tokio::time::sleep(RENEW_INTERVAL)).await.is_some() {
+                if let Err(error) = heartbeat.renew().await {
                     warn(&error);
                 }
             }
@@ -110,7 +110,9 @@ impl Hollow {
 
     fn status(&self, pod: &Pod) -> Value {
         let containers = pod.spec.as_ref().map(|spec| spec.containers.clone()).unwrap_or_default();
-        let broken = containers.iter().any(|own| own.image.as_deref().is_some_and(|image| image.ends_with(":broken")));
+        let broken = containers
+            .iter()
+            .any(|container| container.image.as_deref().is_some_and(|image| image.ends_with(":broken")));
         let now = self.clock.now();
         let now = corten_base::Timestamp::from_second(now.as_second()).unwrap_or(now);
         let last = pod.uid().unwrap_or_default().bytes().fold(0_u8, u8::wrapping_add);
@@ -118,9 +120,9 @@ impl Hollow {
         let condition = |kind: &str, status: &str| json!({"type": kind, "status": status, "lastTransitionTime": now});
         let statuses: Vec<Value> = containers
             .iter()
-            .map(|own| {
+            .map(|container| {
                 json!({
-                    "name": own.name, "image": own.image, "imageID": "", "ready": flag, "started": true,
+                    "name": container.name, "image": container.image, "imageID": "", "ready": flag, "started": true,
                     "restartCount": 0, "state": {"running": {"startedAt": now}},
                 })
             })
@@ -137,7 +139,7 @@ impl Hollow {
 }
 
 /// Formats the current time as a Kubernetes `MicroTime`.
-fn micro(clock: &Clock) -> String {
+fn micro_time(clock: &Clock) -> String {
     format!("{:.6}", clock.now())
 }
 

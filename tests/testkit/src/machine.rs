@@ -11,7 +11,7 @@ use corten_hollow::{Manifests, Options};
 use tempfile::TempDir;
 
 use crate::control_plane::ControlPlane;
-use crate::wire::Wire;
+use crate::link::Link;
 
 const MANIFESTS: &str = "manifests";
 
@@ -19,17 +19,17 @@ const MANIFESTS: &str = "manifests";
 pub struct Machine {
     hollow: corten_hollow::Machine,
     /// Link to the API server.
-    pub wire: Wire,
+    pub link: Link,
     disk: TempDir,
 }
 
 impl Machine {
-    pub(crate) fn new(name: &str, client: Client, wire: Wire, plane: Arc<ControlPlane>) -> Result<Self> {
+    pub(crate) fn new(name: &str, client: Client, link: Link, plane: Arc<ControlPlane>) -> Result<Self> {
         let disk = tempfile::tempdir().context("cannot create a directory for a machine")?;
         let mut options = Options::new(name, client, plane.clock().clone(), Random::seeded(2), disk.path().to_owned());
         let read = Arc::new(move |text: &[u8]| plane.server().static_pod(text));
-        options.manifests = Some(Manifests { folder: disk.path().join(MANIFESTS), read });
-        Ok(Self { hollow: corten_hollow::Machine::new(options), wire, disk })
+        options.manifests = Some(Manifests { dir: disk.path().join(MANIFESTS), read });
+        Ok(Self { hollow: corten_hollow::Machine::new(options), link, disk })
     }
 
     /// Returns the static pod directory, which does not exist initially.

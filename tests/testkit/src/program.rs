@@ -33,7 +33,7 @@ impl Output {
 
 /// A program to run.
 pub struct Program {
-    words: Vec<OsString>,
+    argv: Vec<OsString>,
     environment: Vec<(String, OsString)>,
     input: Option<String>,
     timeout: Duration,
@@ -41,22 +41,22 @@ pub struct Program {
 
 impl Program {
     /// Creates a program from its name and arguments.
-    pub fn new<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> Self {
-        let words = words.into_iter().map(|word| word.as_ref().to_owned()).collect();
-        Self { words, environment: Vec::new(), input: None, timeout: TIMEOUT }
+    pub fn new<W: AsRef<OsStr>>(argv: impl IntoIterator<Item = W>) -> Self {
+        let argv = argv.into_iter().map(|word| word.as_ref().to_owned()).collect();
+        Self { argv, environment: Vec::new(), input: None, timeout: TIMEOUT }
     }
 
     /// Appends arguments.
     #[must_use]
-    pub fn args<W: AsRef<OsStr>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
-        self.words.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+    pub fn args<W: AsRef<OsStr>>(mut self, args: impl IntoIterator<Item = W>) -> Self {
+        self.argv.extend(args.into_iter().map(|word| word.as_ref().to_owned()));
         self
     }
 
     /// Prefixes the command line with a wrapper command.
     #[must_use]
-    pub fn under<W: AsRef<OsStr>>(self, words: impl IntoIterator<Item = W>) -> Self {
-        Self { words: Self::new(words).args(&self.words).words, ..self }
+    pub fn under<W: AsRef<OsStr>>(self, argv: impl IntoIterator<Item = W>) -> Self {
+        Self { argv: Self::new(argv).args(&self.argv).argv, ..self }
     }
 
     /// Sets an environment variable.
@@ -84,23 +84,23 @@ impl Program {
     #[must_use]
     pub fn in_terminal(mut self) -> Self {
         let quoted: Vec<String> =
-            self.words.iter().map(|word| format!("'{}'", word.to_string_lossy().replace('\'', "'\\''"))).collect();
-        self.words = ["script", "-qec", &quoted.join(" "), "/dev/null"].map(OsString::from).into();
+            self.argv.iter().map(|word| format!("'{}'", word.to_string_lossy().replace('\'', "'\\''"))).collect();
+        self.argv = ["script", "-qec", &quoted.join(" "), "/dev/null"].map(OsString::from).into();
         self
     }
 
     /// Returns the command line for messages.
-    pub(crate) fn text(&self) -> String {
-        self.words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    pub(crate) fn command_line(&self) -> String {
+        self.argv.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 
     /// Spawns the program, with its streams configured by `prepare`.
     pub fn spawn(&self, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
-        let (program, args) = self.words.split_first().context("there is no program to run")?;
+        let (program, args) = self.argv.split_first().context("there is no program to run")?;
         let mut command = Command::new(program);
         command.args(args).envs(self.environment.iter().map(|(name, value)| (name, value)));
         prepare(&mut command);
-        command.spawn().with_context(|| format!("cannot run {}", self.text()))
+        command.spawn().with_context(|| format!("cannot run {}", self.command_line()))
     }
 
     /// Runs the program and returns its output, whatever the exit code. On timeout, kills it and fails.
@@ -113,26 +113,26 @@ impl Program {
             thread::spawn(move || stdin.write_all(input.as_bytes()));
         }
         let (stdout, stderr) = (child.stdout.take().map(collect), child.stderr.take().map(collect));
-        let ended = ends_within(&child, self.timeout)?;
+        let ended = exits_within(&child, self.timeout)?;
         if !ended {
             let _ = child.kill();
         }
-        let status = child.wait().with_context(|| format!("cannot wait for {}", self.text()))?;
+        let status = child.wait().with_context(|| format!("cannot wait for {}", self.command_line()))?;
         if !ended {
             // Do not wait for the streams: its children may still hold them open.
-            bail!("{} timed out after {:?}", self.text(), self.timeout);
+            bail!("{} timed out after {:?}", self.command_line(), self.timeout);
         }
-        let said = |stream: Option<JoinHandle<String>>| stream.and_then(|all| all.join().ok()).unwrap_or_default();
+        let join = |stream: Option<JoinHandle<String>>| stream.and_then(|all| all.join().ok()).unwrap_or_default();
         use std::os::unix::process::ExitStatusExt;
         let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
-        Ok(Output { code, stdout: said(stdout), stderr: said(stderr) })
+        Ok(Output { code, stdout: join(stdout), stderr: join(stderr) })
     }
 
     /// Runs the program and returns its stdout. On a non-zero exit code, fails with all its output.
     pub fn run(&self) -> Result<String> {
         let output = self.output()?;
         if output.code != 0 {
-            bail!("{} exited with {}:\n{}", self.text(), output.code, output.all().trim_end());
+            bail!("{} exited with {}:\n{}", self.command_line(), output.code, output.all().trim_end());
         }
         Ok(output.stdout)
     }
@@ -141,7 +141,11 @@ impl Program {
     pub fn fail(&self) -> Result<String> {
         let output = self.output()?;
         if output.code == 0 {
-            bail!("{} should have failed, but succeeded with output:\n{}", self.text(), output.all().trim_end());
+            bail!(
+                "{} should have failed, but succeeded with output:\n{}",
+                self.command_line(),
+                output.all().trim_end()
+            );
         }
         Ok(output.all())
     }
@@ -156,7 +160,7 @@ fn collect(mut stream: impl Read + Send + 'static) -> JoinHandle<String> {
 }
 
 /// Returns whether the process exits within the timeout.
-pub(crate) fn ends_within(child: &Child, timeout: Duration) -> Result<bool> {
+pub(crate) fn exits_within(child: &Child, timeout: Duration) -> Result<bool> {
     let pidfd = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).context("cannot open a pidfd")?;
     let mut fds = [PollFd::new(&pidfd, PollFlags::IN)];
     let timeout = Timespec::try_from(timeout).context("timeout is too large")?;
@@ -168,9 +172,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_say_everything() {
-        let said = Program::new(["cat"]).input("hello").run().expect("it runs");
-        assert_eq!(said, "hello");
+    fn errors_include_output_and_timeout() {
+        let stdout = Program::new(["cat"]).input("hello").run().expect("it runs");
+        assert_eq!(stdout, "hello");
         let error = Program::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).run().expect_err("it fails");
         assert!(error.to_string().ends_with("exited with 3:\nout\nerr"), "{error}");
         let error = Program::new(["sleep", "60"]).timeout(Duration::from_millis(50)).run().expect_err("too slow");

@@ -69,7 +69,7 @@ fn follow_readme(guest: &Guest) -> Result<()> {
     guest.run(&format!(
         "{KUBECTL} apply -f slow-stop.yaml\n{KUBECTL} wait --for=condition=Ready --timeout=120s pod/slow-stop"
     ))?;
-    serves(guest, REPAIR_TIMEOUT)?;
+    wait_until_serving(guest, REPAIR_TIMEOUT)?;
     guest.run("corten doctor | grep 'no problems found'\ngrep 'GET / ' /var/log/containers/web-*.log").map(drop)
 }
 
@@ -77,7 +77,7 @@ fn reload_firewall(guest: &Guest) -> Result<()> {
     // nftables.service flushes every table, including ufw's.
     for reload in ["ufw reload", "systemctl restart nftables", "ufw disable; ufw --force enable"] {
         guest.run(reload)?;
-        serves(guest, REPAIR_TIMEOUT)?;
+        wait_until_serving(guest, REPAIR_TIMEOUT)?;
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ fn upgrade(guest: &Guest) -> Result<()> {
          nsenter --target $(pgrep -ox nginx) --net --mount getent hosts web
          systemctl start corten",
     )?;
-    serves(guest, REPAIR_TIMEOUT)?;
+    wait_until_serving(guest, REPAIR_TIMEOUT)?;
     ensure!(guest.run("pgrep -x nginx")? == nginx, "nginx was restarted");
     Ok(())
 }
@@ -100,7 +100,7 @@ fn upgrade(guest: &Guest) -> Result<()> {
 fn reboot(guest: &Guest) -> Result<()> {
     guest.run("echo renamed >/etc/hostname")?;
     guest.reboot()?;
-    serves(guest, START_TIMEOUT)?;
+    wait_until_serving(guest, START_TIMEOUT)?;
     guest.run("ufw status | grep 'Status: active'\niptables -S | grep -x -e '-P FORWARD DROP'")?;
     ensure!(guest.run("cat /srv/stop")? == "prestop\nquit\nflushed\n", "the pod was not stopped gracefully");
     guest.run("journalctl -b -1 -u corten-shutdown | grep 'Deactivated successfully'")?;
@@ -121,7 +121,7 @@ fn remove(guest: &Guest) -> Result<()> {
 }
 
 /// Gets the page from outside the node, and from a pod by the Service's name.
-fn serves(guest: &Guest, timeout: Duration) -> Result<()> {
+fn wait_until_serving(guest: &Guest, timeout: Duration) -> Result<()> {
     let is_page = |text: String| text.contains("Welcome to nginx!").then_some(()).context(text);
     wait_for("the page from outside", timeout, || is_page(output(mirror::curl(WEB_URL).args(["--max-time", "3"]))?))?;
     eprintln!("Got the page from outside the node.");

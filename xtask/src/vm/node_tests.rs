@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, target};
-use crate::{clients, dist, needs, setup, testbox};
+use crate::{clients, dist, requirements, setup, testbox};
 
 const KERNEL_OPTIONS: &str =
     "quiet loglevel=3 hugepages=8 systemd.wants=tests.service systemd.mask=serial-getty@ttyS0.service";
@@ -18,14 +18,13 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
     let exchange = target().join("vm/exchange");
     let _ = fs::remove_dir_all(&exchange);
     fs::create_dir_all(&exchange)?;
-    lay_out(&exchange, filters)?;
+    prepare_exchange(&exchange, filters)?;
 
     let mut qemu = system::qemu("4G", KERNEL_OPTIONS);
     qemu.args(["-no-reboot", "-nic", "none", "-serial", "stdio"]);
-    for (tag, folder, sealed) in [("exchange", &exchange, "off"), ("root", &root(), "on"), ("target", &target(), "on")]
-    {
-        let folder = folder.display();
-        qemu.arg("-virtfs").arg(format!("local,path={folder},mount_tag={tag},security_model=none,readonly={sealed}"));
+    for (tag, dir, readonly) in [("exchange", &exchange, "off"), ("root", &root(), "on"), ("target", &target(), "on")] {
+        let dir = dir.display();
+        qemu.arg("-virtfs").arg(format!("local,path={dir},mount_tag={tag},security_model=none,readonly={readonly}"));
     }
     run(&mut qemu)?;
     ensure!(exchange.join("passed").exists(), "the tests failed in the virtual machine: see above");
@@ -33,7 +32,7 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
 }
 
 /// Builds the tests and writes their runner to the exchange directory, which the guest mounts at `/mnt`.
-fn lay_out(exchange: &Path, filters: &[&str]) -> Result<()> {
+fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
     dist::binary()?;
@@ -46,7 +45,7 @@ fn lay_out(exchange: &Path, filters: &[&str]) -> Result<()> {
     fs::copy(clients::kubectl()?, exchange.join("kubectl"))?;
     fs::create_dir_all(root().join("target/nextest"))?;
     let (root, target) = (root().display().to_string(), target().display().to_string());
-    let (must_run, filters) = (needs::MUST_RUN, filters.join(" "));
+    let (must_run, filters) = (requirements::MUST_RUN, filters.join(" "));
     let script = format!(
         "mount --mkdir -t 9p -o ro,cache=loose,msize=512000 root '{root}'
          mount --mkdir -t 9p -o ro,cache=loose,msize=512000 target '{target}'

@@ -20,14 +20,14 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    preflight::privileges()?;
+    preflight::check_privileges()?;
     let configuration = Configuration::load(&arguments.flags)?;
     let settings = configuration.settings()?;
     preflight::check(&settings)?;
     configuration.check_node_name(&settings)?;
     let mut problems = match instance::find(&settings.run_dir)? {
-        Some(running) => of_running(&settings, running.pid),
-        None => before_start(&settings),
+        Some(running) => check_running_cluster(&settings, running.pid),
+        None => check_before_start(&settings),
     };
     problems.sort_by_key(|problem| problem.severity);
     match arguments.output {
@@ -42,7 +42,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 /// The cluster process checks its own namespaces and environment, which may differ from this command's.
-fn of_running(settings: &Settings, pid: i32) -> Vec<Problem> {
+fn check_running_cluster(settings: &Settings, pid: i32) -> Vec<Problem> {
     control::query(&settings.run_dir, host::fetch).unwrap_or_else(|error| {
         let message = format!("the cluster process {pid} does not respond: {error:#}");
         let problem = Problem::new(Severity::Error, "NotResponding", message, "read its log, then restart it");
@@ -50,15 +50,17 @@ fn of_running(settings: &Settings, pid: i32) -> Vec<Problem> {
     })
 }
 
-fn before_start(settings: &Settings) -> Vec<Problem> {
+fn check_before_start(settings: &Settings) -> Vec<Problem> {
     let mut problems = host::check(settings);
     problems.extend(listeners::check(settings));
     problems.extend(
-        corten_network::diagnose(ranges::parts(settings.ranges.cluster_cidr), !settings.disable_firewall_rules)
+        corten_network::diagnose(ranges::split_cidr(settings.ranges.cluster_cidr), !settings.disable_firewall_rules)
             .into_iter()
             .map(Problem::from),
     );
-    let resources = [preflight::room(settings), preflight::free_space(settings)].into_iter().filter_map(Result::err);
+    let resources = [preflight::check_capacity(settings), preflight::check_free_space(settings)]
+        .into_iter()
+        .filter_map(Result::err);
     problems.extend(resources.map(|error| {
         Problem::new(
             Severity::Fatal,

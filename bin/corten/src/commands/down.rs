@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use super::Places;
+use super::ClusterDirs;
 use crate::daemon::{Executable, Request};
-use crate::instance::Running;
-use crate::remove::{self, Found};
+use crate::instance::ClusterProcess;
+use crate::remove::{self, ExistingCluster};
 use crate::report::Report;
 use crate::settings::Settings;
 use crate::{control, host, network_namespace};
@@ -20,19 +20,19 @@ const MAX_FAILED_CHECKS: u32 = 3;
 #[derive(Default, clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    places: Places,
+    dirs: ClusterDirs,
     /// Stop waiting for grace periods after this time; remaining containers get at most 10 more seconds
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u32>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (data_dir, run_dir) = arguments.places.absolute()?;
+    let (data_dir, run_dir) = arguments.dirs.absolute()?;
     let Some(found) = remove::find(&data_dir, &run_dir)? else {
         say!("no cluster was running");
         return Ok(ExitCode::SUCCESS);
     };
-    if let Some(report) = found.report() {
+    if let Some(report) = found.orphan_notice() {
         say!("{report}");
     }
     let was_running = found.running.is_some() || found.orphans > 0;
@@ -46,14 +46,14 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     say!("{}", if was_running { "stopped" } else { "no cluster was running" });
     say!("The data stays in {}: `corten up` starts the cluster again.", data_dir.display());
     if unreachable {
-        super::reset::say_unreachable();
+        super::reset::print_unreachable_notice();
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Asks the node agent to stop the pods, since it knows their hooks, signals and order. If the cluster process is gone,
 /// hung or from the first release, a new one is started for that purpose.
-fn stop_pods(found: &Found, deadline: Option<Instant>) -> anyhow::Result<()> {
+fn stop_pods(found: &ExistingCluster, deadline: Option<Instant>) -> anyhow::Result<()> {
     let settings = &found.settings;
     if let Some(running) = &found.running {
         if settings.flags.is_some() && responds(settings) {
@@ -61,7 +61,7 @@ fn stop_pods(found: &Found, deadline: Option<Instant>) -> anyhow::Result<()> {
             return wait(running, settings, deadline);
         }
         running.stop()?;
-        if remove::orphans(settings)? == 0 {
+        if remove::count_orphans(settings)? == 0 {
             return Ok(());
         }
     }
@@ -70,7 +70,7 @@ fn stop_pods(found: &Found, deadline: Option<Instant>) -> anyhow::Result<()> {
     command.args(["up", "--background", "--resume=stop-pods", "--data-dir"]).arg(&settings.data_dir);
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the node agent")?;
-    let process = Running::of_child(&child)?;
+    let process = ClusterProcess::from_child(&child)?;
     let waited = wait(&process, settings, deadline);
     process.stop()?;
     let status = child.wait()?;
@@ -84,10 +84,10 @@ fn stop_pods(found: &Found, deadline: Option<Instant>) -> anyhow::Result<()> {
     }
 }
 
-fn wait(process: &Running, settings: &Settings, deadline: Option<Instant>) -> anyhow::Result<()> {
+fn wait(process: &ClusterProcess, settings: &Settings, deadline: Option<Instant>) -> anyhow::Result<()> {
     let remaining = || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
     let (mut announced, mut failed_checks) = (false, 0);
-    while !process.ended(remaining().min(LIVENESS_INTERVAL))? {
+    while !process.wait_for_exit(remaining().min(LIVENESS_INTERVAL))? {
         ensure!(!remaining().is_zero(), "--timeout expired");
         failed_checks = if responds(settings) { 0 } else { failed_checks + 1 };
         ensure!(failed_checks < MAX_FAILED_CHECKS, "process {} does not respond", process.pid);

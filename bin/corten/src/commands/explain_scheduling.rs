@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Output, Places};
+use super::{ClusterDirs, Output};
 use crate::{control, instance};
 
 #[derive(clap::Args)]
@@ -17,7 +17,7 @@ pub(super) struct Arguments {
     #[arg(short, long, default_value = "default")]
     namespace: String,
     #[command(flatten)]
-    places: Places,
+    dirs: ClusterDirs,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -36,12 +36,12 @@ struct Decision {
     preempts: Vec<String>,
     cluster_nodes: usize,
     evaluated_nodes: usize,
-    nodes: Vec<Verdict>,
+    nodes: Vec<NodeResult>,
 }
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Verdict {
+struct NodeResult {
     node: String,
     rejected_by: Option<String>,
     #[serde(default)]
@@ -52,7 +52,7 @@ struct Verdict {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (_, run_dir) = arguments.places.absolute()?;
+    let (_, run_dir) = arguments.dirs.absolute()?;
     if instance::find(&run_dir)?.is_none() {
         bail!("no cluster is running with --run-dir {}: start it with `corten up`", run_dir.display());
     }
@@ -69,7 +69,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Ok(document) => document,
         Err(kube::Error::Api(status)) if status.code == 404 => {
             eprintln!("No scheduling decision is recorded for pod {namespace}/{pod}.");
-            eprintln!("It does not exist, was scheduled long ago or before the last restart, or uses another scheduler.");
+            eprintln!(
+                "It does not exist, was scheduled long ago or before the last restart, or uses another scheduler."
+            );
             return Ok(ExitCode::FAILURE);
         }
         Err(error) => return Err(error).context("cannot query the cluster"),
@@ -78,13 +80,13 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Output::Json => say!("{}", serde_json::to_string_pretty(&document)?),
         Output::Text => {
             let decision: Decision = serde_json::from_value(document).context("cannot decode the response")?;
-            say!("{}", text(&format!("{namespace}/{pod}"), &decision));
+            say!("{}", format_decision(&format!("{namespace}/{pod}"), &decision));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn text(pod: &str, decision: &Decision) -> String {
+fn format_decision(pod: &str, decision: &Decision) -> String {
     let mut lines = vec![match &decision.node {
         Some(node) => format!("{pod} was given node {node} at {}, attempt {}.", decision.time, decision.attempt),
         None => {
@@ -98,22 +100,22 @@ fn text(pod: &str, decision: &Decision) -> String {
         lines.push(format!("To make room, these pods are removed: {}.", decision.preempts.join(", ")));
     }
     lines.push(format!("{} of {} nodes were looked at.", decision.evaluated_nodes, decision.cluster_nodes));
-    let width = decision.nodes.iter().map(|own| own.node.len()).max().unwrap_or(0).max("NODE".len());
+    let width = decision.nodes.iter().map(|result| result.node.len()).max().unwrap_or(0).max("NODE".len());
     if !decision.nodes.is_empty() {
         lines.push(String::new());
         lines.push(format!("{:width$}  SCORE  WHY", "NODE"));
     }
-    for own in &decision.nodes {
-        let score = own.score.map_or("-".to_owned(), |score| score.to_string());
-        let why = match &own.rejected_by {
-            Some(plugin) => format!("{plugin}: {}", own.reasons.join(", ")),
-            None if own.scores.is_empty() => "the only feasible node".to_owned(),
+    for result in &decision.nodes {
+        let score = result.score.map_or("-".to_owned(), |score| score.to_string());
+        let why = match &result.rejected_by {
+            Some(plugin) => format!("{plugin}: {}", result.reasons.join(", ")),
+            None if result.scores.is_empty() => "the only feasible node".to_owned(),
             None => {
-                let scores = own.scores.iter().map(|(plugin, score)| format!("{plugin} {score}"));
+                let scores = result.scores.iter().map(|(plugin, score)| format!("{plugin} {score}"));
                 scores.collect::<Vec<_>>().join(", ")
             }
         };
-        lines.push(format!("{:width$}  {score:>5}  {why}", own.node));
+        lines.push(format!("{:width$}  {score:>5}  {why}", result.node));
     }
     lines.join("\n")
 }
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts_and_scores_are_shown() {
+    fn rejections_and_scores_are_shown() {
         let decision = |value: Value| serde_json::from_value::<Decision>(value).expect("a decision");
         let placed = decision(serde_json::json!({
             "time": "2026-01-01T00:00:00Z", "attempt": 2, "node": "a", "message": "First its claims.", "clusterNodes": 3, "evaluatedNodes": 3, "nodes": [
@@ -132,7 +134,7 @@ mod tests {
             ],
         }));
         assert_eq!(
-            text("default/web", &placed),
+            format_decision("default/web", &placed),
             "default/web was given node a at 2026-01-01T00:00:00Z, attempt 2.\nFirst its claims.\n3 of 3 nodes were looked at.\n\n\
              NODE    SCORE  WHY\na         390  NodeResourcesFit 90, TaintToleration 300\n\
              node-b      -  NodeResourcesFit: Insufficient cpu"
@@ -142,7 +144,7 @@ mod tests {
             "preempts": ["default/small"], "clusterNodes": 1, "evaluatedNodes": 1, "nodes": [],
         }));
         assert_eq!(
-            text("default/web", &unfit),
+            format_decision("default/web", &unfit),
             "default/web fits nowhere: 0/1 nodes are available: 1 Insufficient cpu. (at T, attempt 1)\n\
              To make room, these pods are removed: default/small.\n1 of 1 nodes were looked at."
         );

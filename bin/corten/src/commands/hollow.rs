@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use corten_api::quantity::Quantity;
-use corten_hollow::{Fleet, Plan};
+use corten_hollow::{Fleet, FleetConfig};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -19,12 +19,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::{descriptors, logging};
 
 /// Maximum number of nodes per process, limited by the size of their address range.
-const MOST_NODES: i64 = 100_000;
+const MAX_NODES: i64 = 100_000;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MOST_NODES))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: u32,
     /// Path to the kubeconfig [default: KUBECONFIG, ~/.kube/config, or the in-cluster configuration]
     #[arg(long, value_name = "FILE")]
@@ -36,7 +36,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 4)]
     cpus: u16,
     /// Memory per node
-    #[arg(long, value_name = "QUANTITY", default_value = "8Gi", value_parser = bytes)]
+    #[arg(long, value_name = "QUANTITY", default_value = "8Gi", value_parser = parse_bytes)]
     memory: i64,
     /// Maximum number of pods per node
     #[arg(long, value_name = "N", default_value_t = 110)]
@@ -49,8 +49,8 @@ pub(super) struct Arguments {
     log: String,
 }
 
-fn bytes(text: &str) -> Result<i64, String> {
-    let quantity = Quantity::of(&Text(text.to_owned())).map_err(|error| error.to_string())?;
+fn parse_bytes(text: &str) -> Result<i64, String> {
+    let quantity = Quantity::from_api(&Text(text.to_owned())).map_err(|error| error.to_string())?;
     Some(quantity.units()).filter(|bytes| *bytes > 0).ok_or_else(|| "it must be greater than zero".to_owned())
 }
 
@@ -73,9 +73,9 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         None => kube::Config::infer().await.map_err(anyhow::Error::from),
     };
     let config = config.context("cannot load a kubeconfig: specify one with --kubeconfig")?;
-    let folder = arguments.data_dir.join(std::process::id().to_string());
+    let dir = arguments.data_dir.join(std::process::id().to_string());
     let Arguments { nodes, prefix, cpus, memory, pods, .. } = arguments;
-    let plan = Plan { nodes, prefix, cpus: cpus.into(), memory, pods, folder: folder.clone() };
+    let plan = FleetConfig { nodes, prefix, cpus: cpus.into(), memory, pods, dir: dir.clone() };
     let mut stopped = std::pin::pin!(async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -95,7 +95,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
             stopped.await;
         }
     }
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&dir);
     Ok(())
 }
 

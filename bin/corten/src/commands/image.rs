@@ -146,7 +146,7 @@ fn remove(data_dir: &Path, images: &[String]) -> anyhow::Result<ExitCode> {
 fn used_images(data_dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut used = BTreeMap::new();
-    for engine in Settings::load(data_dir)?.iter().flat_map(|settings| [settings.engine(), settings.made_engine()]) {
+    for engine in Settings::load(data_dir)?.iter().flat_map(|settings| [settings.engine(), settings.cri_engine()]) {
         used.extend(runtime.block_on(corten_runtime::used_images(&engine))?);
     }
     Ok(used)
@@ -195,7 +195,7 @@ fn list(images: &[corten_image::Image], output: Output) -> anyhow::Result<()> {
     say!("{:width$}  {:19}  {:>10}", "IMAGE", "ID", "SIZE");
     for (name, image) in rows {
         let id: String = image.id.chars().take(19).collect();
-        say!("{name:width$}  {id:19}  {:>10}", size(image.size));
+        say!("{name:width$}  {id:19}  {:>10}", format_size(image.size));
     }
     Ok(())
 }
@@ -205,12 +205,13 @@ fn names(image: &corten_image::Image) -> Vec<String> {
     if !image.tags.is_empty() {
         return image.tags.clone();
     }
-    let repository = image.digests.first().and_then(|name| name.split_once('@')).map_or("<none>", |(own, _)| own);
+    let repository =
+        image.digests.first().and_then(|name| name.split_once('@')).map_or("<none>", |(repository, _)| repository);
     vec![format!("{repository}:<none>")]
 }
 
 /// Formats a byte count in binary units.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let (mut tenths, mut unit) = (bytes.saturating_mul(10) / 1024, 0);
     while tenths >= 10_240 && unit + 1 < UNITS.len() {
@@ -235,7 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_for_people() {
-        assert_eq!([0, 1536, 5 << 20, (3 << 30) + (512 << 20)].map(size), ["0.0 KiB", "1.5 KiB", "5.0 MiB", "3.5 GiB"]);
+    fn sizes_use_binary_units() {
+        assert_eq!(
+            [0, 1536, 5 << 20, (3 << 30) + (512 << 20)].map(format_size),
+            ["0.0 KiB", "1.5 KiB", "5.0 MiB", "3.5 GiB"]
+        );
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    preflight::privileges()?;
+    preflight::check_privileges()?;
     ensure!(
         arguments.no_start || systemd::is_running(),
         "systemd is not running here: use `corten up`, or add --no-start when preparing a machine image"

@@ -110,7 +110,7 @@ impl DataDir {
 }
 
 #[derive(Default, Args)]
-struct Places {
+struct ClusterDirs {
     #[command(flatten)]
     data: DataDir,
     /// Directory for runtime state [default: the one that the cluster was started with]
@@ -118,7 +118,7 @@ struct Places {
     run_dir: Option<PathBuf>,
 }
 
-impl Places {
+impl ClusterDirs {
     /// Returns the absolute paths of the data directory and the run directory.
     fn absolute(&self) -> anyhow::Result<(PathBuf, PathBuf)> {
         let data_dir = self.data.path()?;

@@ -14,14 +14,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use corten_runtime::oci::{Bundles, Order, Ties, features, signal};
+use corten_runtime::oci::{Bundles, ExecRequest, ProcessOptions, features, signal};
 
 /// Program name that selects this command directly.
 const NAME: &str = "corten-runc";
 /// Version output in runc's three-line format, which some callers parse.
 const VERSION: &str = concat!("version ", env!("CARGO_PKG_VERSION"), "\ncommit: unknown\nspec: 1.2.1");
 /// Exit code of `exec` if the command could not be started. Other codes may come from the command itself.
-const NOT_RUN: u8 = 255;
+const EXEC_FAILED: u8 = 255;
 
 /// A runc-compatible OCI container runtime.
 #[derive(clap::Parser)]
@@ -125,7 +125,7 @@ struct Create {
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     bundle: PathBuf,
     #[command(flatten)]
-    caller: Caller,
+    caller: ProcessArguments,
     /// Do not use pivot_root; needed when the host's root file system is a ramdisk
     #[arg(long)]
     no_pivot: bool,
@@ -134,7 +134,7 @@ struct Create {
 
 /// Options that connect a container process to its caller.
 #[derive(clap::Args)]
-struct Caller {
+struct ProcessArguments {
     /// File to write the process ID to
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
@@ -155,7 +155,7 @@ struct Exec {
     #[arg(short, long, value_name = "FILE")]
     process: Option<PathBuf>,
     #[command(flatten)]
-    caller: Caller,
+    caller: ProcessArguments,
     /// Detach from the process
     #[arg(short, long)]
     detach: bool,
@@ -178,7 +178,7 @@ struct Exec {
 }
 
 /// Whether the program was invoked as `corten-runc`.
-pub(crate) fn is_called(name: Option<&OsStr>) -> bool {
+pub(crate) fn is_invoked_as_runc(name: Option<&OsStr>) -> bool {
     name.and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == NAME)
 }
 
@@ -186,7 +186,7 @@ pub(crate) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { root, log, log_format, systemd_cgroup, debug, command } = arguments;
     log::start(log.as_deref(), log_format, debug)?;
     let is_exec = matches!(command, Command::Exec(_));
-    obey(&Bundles::at(&root, systemd_cgroup), command).or_else(|error| {
+    dispatch(&Bundles::new(&root, systemd_cgroup), command).or_else(|error| {
         if log.is_some() {
             tracing::error!("{error:#}");
         }
@@ -194,11 +194,11 @@ pub(crate) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             return Err(error);
         }
         eprintln!("error: {error:#}");
-        Ok(ExitCode::from(NOT_RUN))
+        Ok(ExitCode::from(EXEC_FAILED))
     })
 }
 
-fn obey(bundles: &Bundles, command: Command) -> anyhow::Result<ExitCode> {
+fn dispatch(bundles: &Bundles, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(arguments) => {
             create(bundles, arguments)?;
@@ -240,7 +240,7 @@ fn obey(bundles: &Bundles, command: Command) -> anyhow::Result<ExitCode> {
 fn create(bundles: &Bundles, arguments: Create) -> anyhow::Result<i32> {
     let Create { bundle, caller, no_pivot, id } = arguments;
     let pid_file = caller.pid_file.clone();
-    let ties = Ties { covers_root: no_pivot, ..caller.ties() };
+    let ties = ProcessOptions { no_pivot, ..caller.into_options() };
     let pid = bundles.create(&id, &bundle, ties).map_err(anyhow::Error::msg)?;
     let written = write_pid(pid_file.as_deref(), pid);
     if written.is_err() {
@@ -249,11 +249,11 @@ fn create(bundles: &Bundles, arguments: Create) -> anyhow::Result<i32> {
     written.map(|()| pid)
 }
 
-impl Caller {
-    fn ties(self) -> Ties {
+impl ProcessArguments {
+    fn into_options(self) -> ProcessOptions {
         let Self { pid_file: _, console_socket, preserve_fds, no_new_keyring } = self;
         let (console, descriptors, keeps_keys) = (console_socket, preserve_fds, no_new_keyring);
-        Ties { console, descriptors, keeps_keys, covers_root: false }
+        ProcessOptions { console, descriptors, no_new_keyring: keeps_keys, no_pivot: false }
     }
 }
 
@@ -269,7 +269,7 @@ fn write_pid(file: Option<&Path>, pid: i32) -> anyhow::Result<()> {
 
 fn create_and_start(bundles: &Bundles, arguments: Create, detach: bool) -> anyhow::Result<ExitCode> {
     let id = arguments.id.clone();
-    let begin = || {
+    let launch = || {
         let pid = create(bundles, arguments)?;
         let started = bundles.start(&id).map_err(anyhow::Error::msg);
         if started.is_err() {
@@ -278,9 +278,9 @@ fn create_and_start(bundles: &Bundles, arguments: Create, detach: bool) -> anyho
         started.map(|()| pid)
     };
     if detach {
-        return begin().map(|_| ExitCode::SUCCESS);
+        return launch().map(|_| ExitCode::SUCCESS);
     }
-    let code = foreground::stay(begin)?;
+    let code = foreground::run(launch)?;
     bundles.delete(&id, true).map_err(anyhow::Error::msg)?;
     Ok(code)
 }
@@ -288,22 +288,22 @@ fn create_and_start(bundles: &Bundles, arguments: Create, detach: bool) -> anyho
 fn exec(bundles: &Bundles, arguments: Exec) -> anyhow::Result<ExitCode> {
     let Exec { process, caller, detach, tty, cwd, env, user, id, command: args } = arguments;
     let order = match process {
-        Some(file) => Order::Whole(read(&file)?),
+        Some(file) => ExecRequest::Spec(read(&file)?),
         None => {
             ensure!(!args.is_empty(), "either a command or --process is required");
-            Order::Like { args, env, cwd, user: user.as_deref().map(numbers).transpose()?, tty }
+            ExecRequest::Overrides { args, env, cwd, user: user.as_deref().map(parse_user).transpose()?, tty }
         }
     };
-    let begin = || {
+    let launch = || {
         let pid_file = caller.pid_file.clone();
-        let pid = bundles.exec(&id, order, caller.ties()).map_err(anyhow::Error::msg)?;
+        let pid = bundles.exec(&id, order, caller.into_options()).map_err(anyhow::Error::msg)?;
         write_pid(pid_file.as_deref(), pid).map(|()| pid)
     };
-    if detach { begin().map(|_| ExitCode::SUCCESS) } else { foreground::stay(begin) }
+    if detach { launch().map(|_| ExitCode::SUCCESS) } else { foreground::run(launch) }
 }
 
 /// Parses `UID` or `UID:GID`.
-fn numbers(user: &str) -> anyhow::Result<(u32, Option<u32>)> {
+fn parse_user(user: &str) -> anyhow::Result<(u32, Option<u32>)> {
     let (uid, gid) = user.split_once(':').map_or((user, None), |(uid, gid)| (uid, Some(gid)));
     let number = |text: &str| text.parse().with_context(|| format!("--user {user:?} is not of the form UID[:GID]"));
     Ok((number(uid)?, gid.map(number).transpose()?))
@@ -326,11 +326,11 @@ mod tests {
 
     #[test]
     fn the_version_names_the_specification() {
-        assert!(VERSION.ends_with(corten_runtime::oci::SPECIFICATION));
+        assert!(VERSION.ends_with(corten_runtime::oci::SPEC_VERSION));
     }
 
     #[test]
-    fn what_callers_of_runc_say_is_understood() {
+    fn accepts_runc_command_lines() {
         let ctr = "--root /r --log /l/log.json --log-format json";
         for line in [
             "create --bundle /b --pid-file /b/init.pid --console-socket /c --no-pivot --no-new-keyring --preserve-fds 2 id",
@@ -357,8 +357,8 @@ mod tests {
     }
 
     #[test]
-    fn the_name_is_what_counts_wherever_it_is() {
-        let called = |name: &str| is_called(Some(OsStr::new(name)));
+    fn runc_mode_depends_on_the_file_name_only() {
+        let called = |name: &str| is_invoked_as_runc(Some(OsStr::new(name)));
         assert_eq!([called("corten-runc"), called("/usr/bin/corten-runc"), called("corten")], [true, true, false]);
     }
 }

@@ -5,22 +5,22 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use super::Places;
+use super::ClusterDirs;
 use crate::remove;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    places: Places,
+    dirs: ClusterDirs,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (data_dir, run_dir) = arguments.places.absolute()?;
+    let (data_dir, run_dir) = arguments.dirs.absolute()?;
     if !arguments.yes
-        && !confirmed(&format!(
+        && !confirm(&format!(
             "This stops all containers and permanently deletes the cluster, its images and all its data in {}. Continue? [y/N] ",
             data_dir.display()
         ))?
@@ -32,7 +32,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         say!("There is no cluster in {}: nothing was removed.", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
-    if let Some(report) = found.report() {
+    if let Some(report) = found.orphan_notice() {
         say!("{report}");
     }
     let remains = found.stop()?;
@@ -40,7 +40,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let foreign = remains.remove_files()?;
     say!("removed");
     if unreachable {
-        say_unreachable();
+        print_unreachable_notice();
     }
     if !foreign.is_empty() {
         say!("These are not corten's and were left alone: {}", foreign.join(" "));
@@ -49,17 +49,17 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints a notice that links and rules may remain in another network namespace.
-pub(super) fn say_unreachable() {
+pub(super) fn print_unreachable_notice() {
     say!(
         "Its network links and rules, if any are left, are in another network namespace: \
          run this command there too, or remove that namespace."
     );
 }
 
-fn confirmed(question: &str) -> anyhow::Result<bool> {
+fn confirm(question: &str) -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
     write!(out, "{question}").and_then(|()| out.flush()).context("cannot write the prompt")?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).context("cannot read standard input")?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    let mut reply = String::new();
+    std::io::stdin().lock().read_line(&mut reply).context("cannot read standard input")?;
+    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -9,7 +9,7 @@ use corten_client::Api;
 use kube::api::ListParams;
 use serde::Serialize;
 
-use super::{Output, Places};
+use super::{ClusterDirs, Output};
 use crate::host::{self, Problem};
 use crate::settings::Settings;
 use crate::{control, instance, remove};
@@ -20,7 +20,7 @@ const NOT_RUNNING: u8 = 3;
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    places: Places,
+    dirs: ClusterDirs,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -63,7 +63,7 @@ struct NodeStatus {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (data_dir, run_dir) = arguments.places.absolute()?;
+    let (data_dir, run_dir) = arguments.dirs.absolute()?;
     let mut status = Status::default();
     if let Some(running) = instance::find(&run_dir)? {
         status.running = true;
@@ -72,12 +72,12 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             status.api_server = Some(settings.url());
             status.kubeconfig = Some(settings.kubeconfig.display().to_string());
         }
-        control::query(&run_dir, async |client| ask(client, &mut status).await)
+        control::query(&run_dir, async |client| fetch_status(client, &mut status).await)
             .with_context(|| format!("process {} is running, but the API request failed", running.pid))?;
     } else {
-        let settings = Settings::load(&data_dir)?.filter(|own| own.run_dir == run_dir);
-        let settings = settings.unwrap_or_else(|| Settings::assumed(&data_dir, &run_dir));
-        status.orphaned_pods = remove::orphans(&settings)?;
+        let settings = Settings::load(&data_dir)?.filter(|saved| saved.run_dir == run_dir);
+        let settings = settings.unwrap_or_else(|| Settings::with_dirs(&data_dir, &run_dir));
+        status.orphaned_pods = remove::count_orphans(&settings)?;
     }
     match arguments.output {
         Output::Json => say!("{}", serde_json::to_string_pretty(&status)?),
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(if status.running { ExitCode::SUCCESS } else { ExitCode::from(NOT_RUNNING) })
 }
 
-async fn ask(client: &kube::Client, status: &mut Status) -> anyhow::Result<()> {
+async fn fetch_status(client: &kube::Client, status: &mut Status) -> anyhow::Result<()> {
     status.problems = host::fetch(client).await?;
     let all = ListParams::default();
     let nodes = Api::<Node>::all(client.clone()).list(&all).await?;

@@ -9,7 +9,7 @@ use crate::preflight;
 use crate::systemd::{self, SERVICE, SHUTDOWN_SERVICE};
 
 pub(super) fn run() -> anyhow::Result<ExitCode> {
-    preflight::privileges()?;
+    preflight::check_privileges()?;
     systemd::check_ownership()?;
     if !systemd::is_installed() {
         say!("{SERVICE} is not installed: nothing was changed.");

@@ -36,7 +36,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
 fn start(Arguments { mode, flags }: &Arguments) -> anyhow::Result<()> {
     // First, because an unprivileged user cannot read the saved settings either.
-    preflight::privileges()?;
+    preflight::check_privileges()?;
     let configuration = match flags.path("data-dir") {
         Some(data_dir) if mode.resume.is_some() => Configuration::resume(&data_dir)?,
         _ => Configuration::load(flags)?,

@@ -49,15 +49,15 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
     }
     let listeners = Listeners::bind(&settings).map_err(|error| already_running(&settings).unwrap_or(error))?;
     let _claim = network_namespace::claim()?;
-    preflight::room(&settings)?;
-    preflight::data_folder(&settings)?;
-    let lock = DataLock::take(&settings)?;
+    preflight::check_capacity(&settings)?;
+    preflight::create_data_dir(&settings)?;
+    let lock = DataLock::acquire(&settings)?;
     configuration.check_node_name(&settings)?;
-    let before = settings.check_places()?;
-    preflight::run_folder(&settings)?;
+    let before = settings.check_pod_locations()?;
+    preflight::create_run_dir(&settings)?;
     let _lock = lock.with_run(&settings)?;
     if let Some(before) = before {
-        remove::left_behind(&before, &settings)?;
+        remove::clean_up_after_change(&before, &settings)?;
     }
     if !configuration.dropped.0.is_empty() {
         eprintln!(
@@ -66,7 +66,7 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
         );
     }
     settings.save()?;
-    mounts::share(&settings.agent_dir())?;
+    mounts::make_shared(&settings.agent_dir())?;
     if mode.background && mode.resume != Some(Resume::Serve) {
         rustix::process::setsid().context("cannot start a new session")?;
     }

@@ -4,7 +4,7 @@ use rustix::thread::CapabilitySet;
 
 use super::Problem;
 use super::Severity::{Error, Fatal, Warning};
-use super::facts::Facts;
+use super::info::HostInfo;
 use crate::settings::Settings;
 
 /// The first version with `mount_setattr`.
@@ -34,7 +34,7 @@ const MIN_CLOCK_SECONDS: i64 = 1_735_689_600;
 const MAX_CLOCK_SKEW_SECONDS: i64 = 86_400;
 
 /// All problems, the most severe first.
-pub(super) fn evaluate(facts: &Facts, settings: &Settings) -> Vec<Problem> {
+pub(super) fn evaluate(facts: &HostInfo, settings: &Settings) -> Vec<Problem> {
     let mut found = vec![
         kernel(facts),
         namespaces(facts),
@@ -52,7 +52,7 @@ pub(super) fn evaluate(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     problems
 }
 
-fn kernel(facts: &Facts) -> Option<Problem> {
+fn kernel(facts: &HostInfo) -> Option<Problem> {
     let mut numbers = facts.kernel.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok());
     let (major, minor) = MIN_KERNEL;
     ((numbers.next()?, numbers.next()?) < MIN_KERNEL).then(|| {
@@ -61,13 +61,13 @@ fn kernel(facts: &Facts) -> Option<Problem> {
     })
 }
 
-fn namespaces(facts: &Facts) -> Option<Problem> {
+fn namespaces(facts: &HostInfo) -> Option<Problem> {
     let kind = facts.missing_namespaces.first()?;
     let remedy = format!("run `sysctl user.max_{kind}_namespaces=15000`, or use a kernel that has them");
     Some(Problem::new(Fatal, "NamespacesUnavailable", format!("{kind} namespaces cannot be created"), remedy))
 }
 
-fn privileges(facts: &Facts) -> Option<Problem> {
+fn privileges(facts: &HostInfo) -> Option<Problem> {
     let missing = CAPABILITIES.into_iter().collect::<CapabilitySet>().difference(facts.capabilities);
     let names: Vec<String> = missing.iter_names().map(|(name, _)| format!("CAP_{name}")).collect();
     let message = if facts.is_in_user_namespace {
@@ -81,7 +81,7 @@ fn privileges(facts: &Facts) -> Option<Problem> {
     Some(Problem::new(Error, "InsufficientPrivileges", message, remedy))
 }
 
-fn cgroups(facts: &Facts) -> Option<Problem> {
+fn cgroups(facts: &HostInfo) -> Option<Problem> {
     if facts.cgroups_read_only {
         let remedy = "mount /sys/fs/cgroup read-write; a container that runs corten must be privileged";
         return Some(Problem::new(Fatal, "CgroupsReadOnly", "cgroups are mounted read-only", remedy));
@@ -102,7 +102,7 @@ fn cgroups(facts: &Facts) -> Option<Problem> {
     Some(Problem::new(Warning, "CgroupControllersMissing", message, remedy))
 }
 
-fn clock(facts: &Facts) -> Option<Problem> {
+fn clock(facts: &HostInfo) -> Option<Problem> {
     let (now, remedy) = (facts.now, "set the clock, for example with `timedatectl set-ntp true`");
     let Some(created) = facts.ca_created else {
         let message = format!("the clock says {now:.0}, so new certificates would be invalid");
@@ -114,14 +114,14 @@ fn clock(facts: &Facts) -> Option<Problem> {
     })
 }
 
-fn run_directory(facts: &Facts, settings: &Settings) -> Option<Problem> {
+fn run_directory(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
     (facts.run_free_bytes? < MIN_RUN_FREE_BYTES).then(|| {
         let message = format!("the file system of {} is full, so pods cannot start", settings.run_dir.display());
         Problem::new(Error, "RunDirectoryFull", message, "free space there, or remount it with a larger size")
     })
 }
 
-fn node_address(facts: &Facts, settings: &Settings) -> Option<Problem> {
+fn node_address(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
     (!facts.has_node_ip).then(|| {
         let message = format!("no interface has the node's address {}", settings.node_ip);
         let remedy = "restore the address or correct --node-ip; a public address behind NAT belongs in --tls-san";
@@ -129,7 +129,7 @@ fn node_address(facts: &Facts, settings: &Settings) -> Option<Problem> {
     })
 }
 
-fn address_ranges(facts: &Facts, settings: &Settings) -> Option<Problem> {
+fn address_ranges(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
     let ranges = [("--cluster-cidr", settings.ranges.cluster_cidr), ("--service-cidr", settings.ranges.service_cidr)];
     ranges.into_iter().find_map(|(option, range)| {
         let (network, interface) =
@@ -142,7 +142,7 @@ fn address_ranges(facts: &Facts, settings: &Settings) -> Option<Problem> {
     })
 }
 
-fn overlayfs(facts: &Facts, settings: &Settings) -> Option<Problem> {
+fn overlayfs(facts: &HostInfo, settings: &Settings) -> Option<Problem> {
     if !facts.has_overlayfs {
         let remedy = "run `modprobe overlay`; after a kernel upgrade, reboot first";
         return Some(Problem::new(Fatal, "OverlayfsUnavailable", "the kernel has no overlayfs", remedy));
@@ -156,7 +156,7 @@ fn overlayfs(facts: &Facts, settings: &Settings) -> Option<Problem> {
     })
 }
 
-fn ca_bundle(facts: &Facts) -> Option<Problem> {
+fn ca_bundle(facts: &HostInfo) -> Option<Problem> {
     let message = "no system CA certificates were found, so pulls from public registries fail";
     (!facts.has_ca_bundle)
         .then(|| Problem::new(Warning, "CABundleMissing", message, "install the ca-certificates package"))
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(change: impl FnOnce(&mut Facts), expected: &str) {
-        let mut facts = Facts {
+    fn check(change: impl FnOnce(&mut HostInfo), expected: &str) {
+        let mut facts = HostInfo {
             kernel: "6.1.0-28-amd64".into(),
             has_overlayfs: true,
             missing_namespaces: Vec::new(),
@@ -187,7 +187,7 @@ mod tests {
             networks: vec![("192.168.1.0/24".parse().unwrap(), "eth0".into())],
         };
         change(&mut facts);
-        let problems = evaluate(&facts, &Settings::assumed(Path::new("/data"), Path::new("/run")));
+        let problems = evaluate(&facts, &Settings::with_dirs(Path::new("/data"), Path::new("/run")));
         let found: Vec<_> =
             problems.iter().map(|problem| format!("{:?} {}", problem.severity, problem.reason)).collect();
         assert_eq!(found.join(", "), expected);

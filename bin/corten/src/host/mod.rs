@@ -4,7 +4,7 @@
 //! runs.
 
 mod checks;
-mod facts;
+mod info;
 mod monitor;
 
 use std::fmt;
@@ -59,7 +59,7 @@ impl fmt::Display for Problem {
 
 /// Checks the host. The network crate checks the firewall, Service rules and DNS.
 pub(crate) fn check(settings: &Settings) -> Vec<Problem> {
-    checks::evaluate(&facts::read(settings), settings)
+    checks::evaluate(&info::read(settings), settings)
 }
 
 /// Fails on the first fatal problem.

@@ -17,7 +17,7 @@ use ipnet::Ipv4Net;
 
 use crate::ranges::{self, Ranges};
 use crate::settings::{
-    CGROUP_ROOT, DATA_DIR, ForeignRuntime, KUBECONFIG, NODE_CIDR_MASK_SIZE, RUN_DIR, Settings, ShutdownGrace,
+    CGROUP_ROOT, DATA_DIR, ExternalRuntime, KUBECONFIG, NODE_CIDR_MASK_SIZE, RUN_DIR, Settings, ShutdownGrace,
 };
 use crate::{address, logging, network_namespace};
 pub(crate) use layers::Configuration;
@@ -52,13 +52,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = subject_alt_name)]
     tls_san: Vec<String>,
     /// CIDR for pod IPs; fixed at the first start [default: 10.42.0.0/16]
-    #[arg(long, value_name = "CIDR", value_parser = ranges::cidr)]
+    #[arg(long, value_name = "CIDR", value_parser = ranges::parse_cidr)]
     cluster_cidr: Option<Ipv4Net>,
     /// Prefix length of each node's pod CIDR
     #[arg(long, value_name = "BITS", default_value_t = NODE_CIDR_MASK_SIZE, value_parser = clap::value_parser!(u8).range(16..=28))]
     node_cidr_mask_size: u8,
     /// CIDR for service cluster IPs; fixed at the first start [default: 10.43.0.0/16]
-    #[arg(long, value_name = "CIDR", value_parser = ranges::cidr)]
+    #[arg(long, value_name = "CIDR", value_parser = ranges::parse_cidr)]
     service_cidr: Option<Ipv4Net>,
     /// Parent cgroup of all pods; under systemd, a scope of that name
     #[arg(long, value_name = "PATH", default_value = CGROUP_ROOT)]
@@ -76,7 +76,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = corten_agent::sysctl_pattern)]
     allowed_unsafe_sysctls: Vec<String>,
     /// Controllers to disable, such as service (the built-in load balancer)
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = corten_controllers::controller)]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = corten_controllers::parse_controller_name)]
     disable_controllers: Vec<String>,
     /// KubeSchedulerConfiguration file with scheduler profiles
     #[arg(long, value_name = "FILE")]
@@ -89,10 +89,10 @@ pub(crate) struct Options {
     shutdown_grace_period_by_pod_priority: Vec<ShutdownGrace>,
     /// Endpoint of an external CRI runtime to use instead of the built-in one, such as
     /// unix:///run/containerd/containerd.sock
-    #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::socket)]
+    #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::parse_endpoint)]
     container_runtime_endpoint: Option<PathBuf>,
     /// Endpoint of the external CRI image service [default: same as --container-runtime-endpoint]
-    #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::socket)]
+    #[arg(long, value_name = "ENDPOINT", value_parser = corten_cri::parse_endpoint)]
     image_service_endpoint: Option<PathBuf>,
     /// Serve the CRI API on this socket, for crictl and similar tools
     #[arg(long, value_name = "FILE")]
@@ -146,7 +146,7 @@ impl Configuration {
             private_registry: options.private_registry.clone(),
             disable_firewall_rules: options.disable_firewall_rules,
             pod_logs_dir: Some(options.pod_logs_dir.clone()),
-            foreign_runtime: options.container_runtime_endpoint.clone().map(|socket| ForeignRuntime {
+            foreign_runtime: options.container_runtime_endpoint.clone().map(|socket| ExternalRuntime {
                 image_socket: options.image_service_endpoint.clone().unwrap_or_else(|| socket.clone()),
                 socket,
             }),
@@ -155,7 +155,7 @@ impl Configuration {
             unsafe_sysctls: options.allowed_unsafe_sysctls.clone(),
             disabled_controllers: options.disable_controllers.clone(),
             scheduler_profiles: scheduler_profiles(options.scheduler_config.as_deref())?,
-            network_namespace: network_namespace::own()?,
+            network_namespace: network_namespace::current_id()?,
             node: options.node.settings(options.node_cidr_mask_size)?,
             logs: options.node.logs(),
             flags: Some(self.flags.clone()),

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use corten_agent::settings::{
-    self, Amount, CpuPolicy, CpuSet, Eviction, ImageCollection, MemoryQos, NodeSettings, Signal, Threshold,
+    self, Amount, CpuPolicy, CpuSet, Eviction, ImageGcPolicy, MemoryQos, NodeSettings, Signal, Threshold,
 };
 use corten_api::quantity::Quantity;
 use corten_runtime::LogLimits;
 
 /// Addresses in a node's pod CIDR that pods cannot use: network, gateway and broadcast.
-const NOT_FOR_PODS: u32 = 3;
+const RESERVED_ADDRESSES: u32 = 3;
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Node resources")]
@@ -23,10 +23,10 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     pod_max_pids: i64,
     /// Resources reserved for Kubernetes components, such as cpu=200m,memory=500Mi
-    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
+    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::list_item(settings::parse_reservation))]
     kube_reserved: Vec<Option<(String, Quantity)>>,
     /// Resources reserved for the operating system, in the format of --kube-reserved
-    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::part(settings::reserved))]
+    #[arg(long, value_name = "RESOURCES", value_delimiter = ',', value_parser = settings::list_item(settings::parse_reservation))]
     system_reserved: Vec<Option<(String, Quantity)>>,
     /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides the cpu value of --kube-reserved
     /// and --system-reserved
@@ -34,32 +34,32 @@ pub(super) struct NodeArguments {
     reserved_cpus: CpuSet,
     /// CPU manager policy; static gives exclusive CPUs to containers of Guaranteed pods with integer CPU requests
     #[arg(long, value_enum, value_name = "POLICY", default_value_t)]
-    cpu_manager_policy: Policy,
+    cpu_manager_policy: CpuManagerPolicy,
     /// Throttle a container at this fraction of the range from its memory request to its limit (memory.high), such as
     /// 0.9 [default: no throttling]
     #[arg(long, value_name = "FACTOR", value_parser = factor)]
     memory_throttling_factor: Option<f64>,
     /// Memory reservation policy; TieredReservation protects the memory that pods request from reclaim
     #[arg(long, value_enum, value_name = "POLICY", default_value_t, ignore_case = true)]
-    memory_reservation_policy: Reservation,
+    memory_reservation_policy: MemoryReservationPolicy,
     /// Thresholds that trigger immediate pod eviction [default: memory.available<100Mi, nodefs.available<10% (capped at
     /// 2Gi), nodefs.inodesFree<5%, pid.available<5%]
-    #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::threshold)]
+    #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::parse_threshold)]
     eviction_hard: Option<Vec<Option<Threshold>>>,
     /// Thresholds that trigger pod eviction after a grace period, such as memory.available<1Gi
-    #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::threshold)]
+    #[arg(long, value_name = "THRESHOLDS", value_delimiter = ',', value_parser = settings::parse_threshold)]
     eviction_soft: Vec<Option<Threshold>>,
     /// Time that each soft threshold must be met before eviction, such as memory.available=1m30s
-    #[arg(long, value_name = "DURATIONS", value_delimiter = ',', value_parser = settings::part(settings::grace))]
+    #[arg(long, value_name = "DURATIONS", value_delimiter = ',', value_parser = settings::list_item(settings::parse_grace_period))]
     eviction_soft_grace_period: Vec<Option<(Signal, Duration)>>,
     /// Maximum termination grace period in seconds for soft evictions; -1 uses the pod's own value
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
     eviction_max_pod_grace_period: i32,
     /// Minimum amount to reclaim beyond a threshold during eviction, such as nodefs.available=500Mi
-    #[arg(long, value_name = "AMOUNTS", value_delimiter = ',', value_parser = settings::part(settings::reclaim))]
+    #[arg(long, value_name = "AMOUNTS", value_delimiter = ',', value_parser = settings::list_item(settings::parse_minimum_reclaim))]
     eviction_minimum_reclaim: Vec<Option<(Signal, Amount)>>,
     /// Time before a pressure condition is cleared
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = settings::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = settings::parse_duration)]
     eviction_pressure_transition_period: Duration,
     /// Disk usage percentage at which image garbage collection starts [default: 85; with neither threshold set, only if
     /// less than 5Gi is free]
@@ -70,10 +70,10 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..100))]
     image_gc_low_threshold: Option<u8>,
     /// Minimum age of an unused image before it is garbage collected
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = settings::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = settings::parse_duration)]
     minimum_image_ttl_duration: Duration,
     /// Maximum size of a container log file before it is rotated
-    #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = log_size)]
+    #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = parse_log_size)]
     container_log_max_size: u64,
     /// Maximum number of log files per container
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..))]
@@ -82,7 +82,7 @@ pub(super) struct NodeArguments {
 
 /// Values of `--cpu-manager-policy`.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
-enum Policy {
+enum CpuManagerPolicy {
     #[default]
     None,
     Static,
@@ -90,7 +90,7 @@ enum Policy {
 
 /// Values of `--memory-reservation-policy`, spelled as in the kubelet configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-enum Reservation {
+enum MemoryReservationPolicy {
     #[default]
     #[value(name = "None")]
     None,
@@ -103,46 +103,48 @@ fn factor(text: &str) -> Result<f64, String> {
     factor.ok_or_else(|| "it must be more than 0 and at most 1".to_owned())
 }
 
-fn log_size(text: &str) -> Result<u64, String> {
+fn parse_log_size(text: &str) -> Result<u64, String> {
     // With a smaller limit, every long line would start a new file.
-    const LEAST: u64 = 64 << 10;
+    const MIN_BYTES: u64 = 64 << 10;
     let size: Quantity = text.parse().map_err(|error: corten_api::quantity::ParseQuantityError| error.to_string())?;
-    let size = u64::try_from(size.units()).ok().filter(|size| *size >= LEAST);
-    size.ok_or_else(|| format!("it must be at least {}Ki", LEAST >> 10))
+    let size = u64::try_from(size.units()).ok().filter(|size| *size >= MIN_BYTES);
+    size.ok_or_else(|| format!("it must be at least {}Ki", MIN_BYTES >> 10))
 }
 
 impl NodeArguments {
     /// Builds the node settings. `mask_size` is the prefix length of the node's pod CIDR.
     pub(super) fn settings(&self, mask_size: u8) -> anyhow::Result<NodeSettings> {
-        let room = (1_u32 << (32 - mask_size)) - NOT_FOR_PODS;
-        if let Some(wanted) = self.max_pods.filter(|wanted| *wanted > room) {
-            bail!("--max-pods {wanted}: with --node-cidr-mask-size {mask_size} a node has {room} addresses for pods");
+        let addresses = (1_u32 << (32 - mask_size)) - RESERVED_ADDRESSES;
+        if let Some(requested) = self.max_pods.filter(|requested| *requested > addresses) {
+            bail!(
+                "--max-pods {requested}: with --node-cidr-mask-size {mask_size} a node has {addresses} addresses for pods"
+            );
         }
         let soft: Vec<Threshold> = self.eviction_soft.iter().copied().flatten().collect();
         let graces = self.eviction_soft_grace_period.iter().copied().flatten().collect();
         let grace = u64::try_from(self.eviction_max_pod_grace_period).ok();
         let defaults = NodeSettings::default();
-        let images = ImageCollection { least_age: self.minimum_image_ttl_duration, ..ImageCollection::default() };
+        let images = ImageGcPolicy { min_age: self.minimum_image_ttl_duration, ..ImageGcPolicy::default() };
         let settings = NodeSettings {
-            max_pods: self.max_pods.unwrap_or(defaults.max_pods.min(room)),
-            pod_max_pids: Some(self.pod_max_pids).filter(|most| *most > 0),
+            max_pods: self.max_pods.unwrap_or(defaults.max_pods.min(addresses)),
+            pod_max_pids: Some(self.pod_max_pids).filter(|limit| *limit > 0),
             kube_reserved: self.kube_reserved.iter().flatten().cloned().collect(),
             system_reserved: self.system_reserved.iter().flatten().cloned().collect(),
             reserved_cpus: self.reserved_cpus.clone(),
             cpu_policy: match self.cpu_manager_policy {
-                Policy::None => CpuPolicy::None,
-                Policy::Static => CpuPolicy::Static,
+                CpuManagerPolicy::None => CpuPolicy::None,
+                CpuManagerPolicy::Static => CpuPolicy::Static,
             },
             memory_qos: MemoryQos {
                 throttling: self.memory_throttling_factor,
-                reserve: self.memory_reservation_policy == Reservation::Tiered,
+                reserve: self.memory_reservation_policy == MemoryReservationPolicy::Tiered,
             },
             eviction: Eviction {
                 hard: match &self.eviction_hard {
                     Some(hard) => hard.iter().copied().flatten().collect(),
                     None => defaults.eviction.hard,
                 },
-                soft: settings::soft(&soft, &graces).map_err(anyhow::Error::msg)?,
+                soft: settings::soft_thresholds(&soft, &graces).map_err(anyhow::Error::msg)?,
                 max_pod_grace: grace.map(Duration::from_secs),
                 minimum_reclaim: self.eviction_minimum_reclaim.iter().copied().flatten().collect(),
                 transition: self.eviction_pressure_transition_period,
@@ -177,27 +179,27 @@ mod tests {
     }
 
     #[test]
-    fn without_options_all_is_as_it_was() {
+    fn defaults_match_the_node_settings() {
         assert_eq!(settings(""), Ok(NodeSettings::default()));
         let cli = Cli::try_parse_from(["corten"]).expect("no option is required");
         assert_eq!(cli.node.logs(), LogLimits::default());
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        for (words, wanted) in [
+    fn errors_name_the_invalid_option() {
+        for (words, expected) in [
             ("--eviction-hard memory<1Gi", "memory.available, nodefs.available"),
             ("--eviction-soft memory.available<1Gi", "--eviction-soft-grace-period"),
             ("--kube-reserved gpu=1", "\"gpu\" cannot be reserved"),
             ("--cpu-manager-policy static", "--reserved-cpus"),
-            ("--reserved-cpus 3-1", "\"3-1\" is neither"),
+            ("--reserved-cpus 3-1", "\"3-1\" is not a CPU number"),
             ("--container-log-max-size 1", "at least 64Ki"),
             ("--container-log-max-files 1", "1 is not in 2.."),
             ("--max-pods 300", "253 addresses for pods"),
             ("--memory-throttling-factor 1.1", "at most 1"),
         ] {
-            let said = settings(words).expect_err("it is wrong");
-            assert!(said.contains(wanted), "{words}: {said}");
+            let error = settings(words).expect_err("it is wrong");
+            assert!(error.contains(expected), "{words}: {error}");
         }
         let fine = "--eviction-hard memory.available<1Gi,nodefs.available<15% --eviction-soft memory.available<2Gi \
                     --eviction-soft-grace-period memory.available=1m30s --cpu-manager-policy static --kube-reserved cpu=1";
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_common_for_a_kubelet_is_right() {
+    fn common_kubelet_options_are_accepted() {
         let empty = Cli::try_parse_from(["corten", "--eviction-hard", "", "--kube-reserved", ""]).expect("it is right");
         let empty = empty.node.settings(26).expect("it is right");
         assert_eq!(empty.max_pods, 61);

@@ -14,11 +14,11 @@ use crate::settings::Settings;
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
     /// Runtime of the CRI socket's pods, whose images the agent's garbage collection must not remove.
-    pub(crate) made: Option<Arc<dyn ports::Runtime>>,
+    pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
     pub(crate) settings: Arc<Settings>,
 }
 
-fn failed(error: Error) -> PortError {
+fn port_error(error: Error) -> PortError {
     let reason = match error {
         Error::InvalidName { .. } => "InvalidImageName",
         Error::Pull { .. } => "ErrImagePull",
@@ -55,9 +55,9 @@ fn is_collectable(image: &corten_image::Image, pulled_by_agent: &BTreeSet<String
 }
 
 /// Returns a (container ID, image) pair for each image that a container runs or mounts as a volume.
-fn used(pods: &[PodState]) -> impl Iterator<Item = (&str, &str)> {
+fn images_in_use(pods: &[PodState]) -> impl Iterator<Item = (&str, &str)> {
     let containers = pods.iter().flat_map(|pod| &pod.containers);
-    containers.flat_map(|own| own.images().map(move |image| (own.id.as_str(), image)))
+    containers.flat_map(|container| container.images().map(move |image| (container.id.as_str(), image)))
 }
 
 /// Runs blocking file I/O on the blocking thread pool.
@@ -65,7 +65,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> corten_image::Result<T> + Send + 'static,
 ) -> Result<T, PortError> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result.map_err(failed),
+        Ok(result) => result.map_err(port_error),
         Err(error) => Err(PortError { reason: "ImageInspectError", message: error.to_string() }),
     }
 }
@@ -78,13 +78,13 @@ impl ports::Images for Images {
     }
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
-        let reference: ImageRef = reference.parse().map_err(failed)?;
+        let reference: ImageRef = reference.parse().map_err(port_error)?;
         let pull_failed = |error| PortError { reason: "ErrImagePull", ..error };
         // Loaded for every pull, so that edits and renewed certificates need no restart.
         let file = self.settings.private_registry.clone();
         let registries = blocking(move || registries::load(file.as_deref())).await.map_err(pull_failed)?;
         let options = PullOptions { registries, login: credential.cloned(), ..PullOptions::default() };
-        self.store.pull(&reference, options).await.map(image).map_err(failed).map_err(pull_failed)
+        self.store.pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {
@@ -99,9 +99,9 @@ impl ports::Images for Images {
                 .collect())
         })
         .await?;
-        if let Some(made) = &self.made {
-            let pods = made.list().await?;
-            let pinned = |image: &Image| corten_cri::in_use(&image.id, &all, used(&pods)).is_some();
+        if let Some(cri_runtime) = &self.cri_runtime {
+            let pods = cri_runtime.list().await?;
+            let pinned = |image: &Image| corten_cri::in_use(&image.id, &all, images_in_use(&pods)).is_some();
             let pinned: Vec<bool> = all.iter().map(pinned).collect();
             all.iter_mut().zip(pinned).for_each(|(image, pinned)| image.pinned |= pinned);
         }
@@ -114,10 +114,10 @@ impl ports::Images for Images {
     }
 
     async fn sweep(&self) -> Result<(), PortError> {
-        if let Some(made) = &self.made {
-            let (pods, listed) = (made.list().await?, self.list().await?);
+        if let Some(cri_runtime) = &self.cri_runtime {
+            let (pods, listed) = (cri_runtime.list().await?, self.list().await?);
             // No image has the empty ID, so this matches only if a container uses an image that is not listed.
-            if corten_cri::in_use("", &listed, used(&pods)).is_some() {
+            if corten_cri::in_use("", &listed, images_in_use(&pods)).is_some() {
                 return Ok(());
             }
         }

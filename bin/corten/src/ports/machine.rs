@@ -4,37 +4,37 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use corten_agent::ports::{MachineUsage, PodSpec, PodUsage, PortError, Resources};
-use corten_runtime::{PodGroups, connect};
+use corten_runtime::{PodCgroups, connect};
 use tokio::net::TcpStream;
 
-use super::runtime::{failed, machine_usage, pod_usage, resources};
+use super::runtime::{machine_usage, pod_usage, port_error, resources};
 
 /// Implements `corten_cri::Machine`.
-pub(super) struct Machine(pub(super) PodGroups);
+pub(super) struct Machine(pub(super) PodCgroups);
 
 #[async_trait]
 impl corten_cri::Machine for Machine {
-    async fn make_group(&self, pod: &PodSpec) -> Result<PathBuf, PortError> {
-        self.0.make(pod.qos, &pod.uid, resources(pod.resources.clone())).await.map_err(failed)
+    async fn create_cgroup(&self, pod: &PodSpec) -> Result<PathBuf, PortError> {
+        self.0.create(pod.qos, &pod.uid, resources(pod.resources.clone())).await.map_err(port_error)
     }
 
-    async fn update_group(&self, pod_uid: &str, limits: Resources) -> Result<(), PortError> {
-        self.0.update(pod_uid, resources(limits)).await.map_err(failed)
+    async fn update_cgroup(&self, pod_uid: &str, limits: Resources) -> Result<(), PortError> {
+        self.0.update(pod_uid, resources(limits)).await.map_err(port_error)
     }
 
-    async fn remove_group(&self, pod_uid: &str) -> Result<(), PortError> {
-        self.0.remove(pod_uid).await.map_err(failed)
+    async fn remove_cgroup(&self, pod_uid: &str) -> Result<(), PortError> {
+        self.0.remove(pod_uid).await.map_err(port_error)
     }
 
     async fn usage(&self, pod_uid: &str, keeper: &str, own_network: bool) -> Result<PodUsage, PortError> {
-        self.0.usage(pod_uid, keeper, own_network).await.map(pod_usage).map_err(failed)
+        self.0.usage(pod_uid, keeper, own_network).await.map(pod_usage).map_err(port_error)
     }
 
-    async fn look(&self, folder: &Path, images: &Path) -> Result<MachineUsage, PortError> {
-        self.0.machine(folder.to_owned(), images.to_owned()).await.map(machine_usage).map_err(failed)
+    async fn machine_usage(&self, dir: &Path, images: &Path) -> Result<MachineUsage, PortError> {
+        self.0.machine(dir.to_owned(), images.to_owned()).await.map(machine_usage).map_err(port_error)
     }
 
     async fn connect(&self, netns: Option<PathBuf>, port: u16) -> Result<TcpStream, PortError> {
-        connect(netns, port).await.map_err(failed)
+        connect(netns, port).await.map_err(port_error)
     }
 }

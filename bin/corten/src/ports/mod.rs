@@ -14,7 +14,7 @@ use corten_base::Clock;
 use corten_image::ImageStore;
 use corten_runtime::Engine;
 
-use crate::settings::{ForeignRuntime, Settings};
+use crate::settings::{ExternalRuntime, Settings};
 use images::Images;
 use machine::Machine;
 use runtime::Runtime;
@@ -27,53 +27,53 @@ pub(crate) struct Containers {
     /// The built-in runtime engine; `None` with an external runtime.
     pub(crate) engine: Option<Arc<Engine>>,
     /// Runtime for pods created through the CRI socket, if that is supported.
-    pub(crate) made: Option<Arc<dyn ports::Runtime>>,
+    pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
     pub(crate) images: Arc<dyn ports::Images>,
     pub(crate) versions: Versions,
     /// A directory on the image file system.
-    pub(crate) image_folder: PathBuf,
+    pub(crate) image_dir: PathBuf,
 }
 
 /// Opens the built-in runtime, or the external one in the settings.
 pub(crate) async fn containers(settings: Arc<Settings>) -> anyhow::Result<Containers> {
-    if let Some(own) = settings.foreign_runtime.clone() {
-        return foreign(&settings, own).await;
+    if let Some(external) = settings.foreign_runtime.clone() {
+        return open_external(&settings, external).await;
     }
     let images = ImageStore::open(settings.images_dir())?;
     let engine = Engine::open(settings.engine()).await?;
     engine.limit_all(limits(&settings)).await?;
     engine.self_test().await;
     engine.adopt().await?;
-    let made = match &settings.cri_socket {
-        Some(_) => Some(made(&settings, &images).await?),
+    let cri_runtime = match &settings.cri_socket {
+        Some(_) => Some(open_cri_runtime(&settings, &images).await?),
         None => None,
     };
     Ok(Containers {
         runtime: Arc::new(Runtime::new(Arc::clone(&engine), images.clone())),
         engine: Some(engine),
-        made: made.clone(),
-        images: Arc::new(Images { store: images, made, settings: Arc::clone(&settings) }),
+        cri_runtime: cri_runtime.clone(),
+        images: Arc::new(Images { store: images, cri_runtime, settings: Arc::clone(&settings) }),
         versions: Versions::default(),
-        image_folder: settings.images_dir(),
+        image_dir: settings.images_dir(),
     })
 }
 
 /// Opens the runtime for pods created through the CRI socket.
-async fn made(settings: &Settings, images: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
-    let engine = Engine::open(settings.made_engine()).await?;
+async fn open_cri_runtime(settings: &Settings, images: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
+    let engine = Engine::open(settings.cri_engine()).await?;
     engine.adopt().await?;
     Ok(Arc::new(Runtime::new(engine, images.clone())))
 }
 
 /// Returns the combined resource limits of all pods.
 fn limits(settings: &Settings) -> corten_runtime::Resources {
-    runtime::resources(settings.node.limits(&corten_agent::Machine::look(&settings.agent_dir())))
+    runtime::resources(settings.node.limits(&corten_agent::Machine::detect(&settings.agent_dir())))
 }
 
-async fn foreign(settings: &Settings, own: ForeignRuntime) -> anyhow::Result<Containers> {
+async fn open_external(settings: &Settings, external: ExternalRuntime) -> anyhow::Result<Containers> {
     let config = corten_cri::Config {
-        runtime: own.socket.clone(),
-        images: own.image_socket,
+        runtime: external.socket.clone(),
+        images: external.image_socket,
         owner: settings.owner(),
         log_root: log_root(&settings.agent_dir()),
         cni_socket: settings.cni_socket(),
@@ -81,12 +81,12 @@ async fn foreign(settings: &Settings, own: ForeignRuntime) -> anyhow::Result<Con
         log_limits: (settings.logs.size, settings.logs.files),
         clock: Clock::system(),
     };
-    let groups = corten_runtime::PodGroups::open(&settings.cgroup_root)?;
+    let groups = corten_runtime::PodCgroups::open(&settings.cgroup_root)?;
     groups.limit_all(limits(settings)).await?;
     let machine = Machine(groups);
-    let corten_cri::Opened { runtime, images, version, image_folder } =
+    let corten_cri::Connection { runtime, images, version, image_dir } =
         corten_cri::open(config, Arc::new(machine)).await?;
-    tracing::info!(version, socket = %own.socket.display(), "using an external container runtime");
+    tracing::info!(version, socket = %external.socket.display(), "using an external container runtime");
     let versions = Versions { runtime: version, ..Versions::default() };
-    Ok(Containers { runtime, engine: None, made: None, images, versions, image_folder })
+    Ok(Containers { runtime, engine: None, cri_runtime: None, images, versions, image_dir })
 }

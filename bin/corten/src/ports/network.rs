@@ -11,7 +11,7 @@ use corten_network::Protocol;
 
 /// Prefix for the IDs of pods created through the CRI socket, so that `retain` for one group of pods leaves the other
 /// group's links alone.
-const MADE: &str = "cri-";
+const CRI_PREFIX: &str = "cri-";
 
 /// Implements the `Network` port.
 pub(crate) struct Network {
@@ -21,13 +21,13 @@ pub(crate) struct Network {
 
 impl Network {
     /// Creates the adapter for the node agent's pods.
-    pub(crate) fn of_agent(network: Arc<corten_network::Network>) -> Self {
+    pub(crate) fn for_agent(network: Arc<corten_network::Network>) -> Self {
         Self { network, prefix: "" }
     }
 
     /// Creates the adapter for pods created through the CRI socket.
-    pub(crate) fn of_made(network: Arc<corten_network::Network>) -> Self {
-        Self { network, prefix: MADE }
+    pub(crate) fn for_cri(network: Arc<corten_network::Network>) -> Self {
+        Self { network, prefix: CRI_PREFIX }
     }
 
     /// Returns the pod's key in the network.
@@ -36,7 +36,7 @@ impl Network {
     }
 }
 
-fn failed(error: corten_network::Error) -> PortError {
+fn port_error(error: corten_network::Error) -> PortError {
     PortError { reason: "NetworkError", message: error.message }
 }
 
@@ -57,25 +57,28 @@ fn host_port(port: &HostPort) -> Result<corten_network::HostPort, PortError> {
 #[async_trait]
 impl ports::Network for Network {
     async fn attach(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, PortError> {
-        self.network.attach(&self.name(pod_uid), netns).await.map_err(failed)
+        self.network.attach(&self.name(pod_uid), netns).await.map_err(port_error)
     }
 
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError> {
         let ports = ports.iter().map(host_port).collect::<Result<Vec<_>, _>>()?;
-        self.network.expose(&self.name(pod_uid), &ports).map_err(failed)
+        self.network.expose(&self.name(pod_uid), &ports).map_err(port_error)
     }
 
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError> {
-        self.network.detach(&self.name(pod_uid)).await.map_err(failed)
+        self.network.detach(&self.name(pod_uid)).await.map_err(port_error)
     }
 
     async fn retain(&self, pod_uids: &[String]) -> Result<(), PortError> {
-        let ours: HashSet<String> = pod_uids.iter().map(|uid| self.name(uid)).collect();
-        let is_made = !self.prefix.is_empty();
-        self.network.retain(move |pod| ours.contains(pod) || pod.starts_with(MADE) != is_made).await.map_err(failed)
+        let retained: HashSet<String> = pod_uids.iter().map(|uid| self.name(uid)).collect();
+        let is_cri = !self.prefix.is_empty();
+        self.network
+            .retain(move |pod| retained.contains(pod) || pod.starts_with(CRI_PREFIX) != is_cri)
+            .await
+            .map_err(port_error)
     }
 
     async fn set_pod_range(&self, range: (Ipv4Addr, u8)) -> Result<(), PortError> {
-        self.network.set_pod_range(range).await.map_err(failed)
+        self.network.set_pod_range(range).await.map_err(port_error)
     }
 }

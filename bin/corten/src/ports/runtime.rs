@@ -49,9 +49,9 @@ impl Runtime {
     }
 
     async fn layers(&self, image: &str) -> Result<Vec<PathBuf>, PortError> {
-        let known = self.layers.lock().unwrap_or_else(PoisonError::into_inner).get(image).cloned();
-        if let Some(known) = known.filter(|known| known.iter().all(|layer| layer.exists())) {
-            return Ok(known);
+        let cached = self.layers.lock().unwrap_or_else(PoisonError::into_inner).get(image).cloned();
+        if let Some(cached) = cached.filter(|cached| cached.iter().all(|layer| layer.exists())) {
+            return Ok(cached);
         }
         let (store, id) = (self.images.clone(), image.to_owned());
         let found = blocking(move || store.layers(&id)).await?;
@@ -60,7 +60,7 @@ impl Runtime {
     }
 }
 
-pub(super) fn failed(error: runtime::Error) -> PortError {
+pub(super) fn port_error(error: runtime::Error) -> PortError {
     let reason = REASONS.into_iter().find(|known| *known == error.reason).unwrap_or("RuntimeError");
     PortError { reason, message: error.message }
 }
@@ -190,22 +190,33 @@ fn interfaces(all: Vec<runtime::Interface>) -> Vec<Interface> {
     all.into_iter().map(|runtime::Interface { name, received, sent }| Interface { name, received, sent }).collect()
 }
 
-pub(super) fn pod_usage(of: runtime::PodUsage) -> PodUsage {
-    let runtime::PodUsage { cgroup, whole, containers, network } = of;
-    let containers = containers.into_iter().map(|(id, own)| (id, usage(own))).collect();
-    PodUsage { cgroup, whole: usage(whole), containers, network: interfaces(network) }
+pub(super) fn pod_usage(stats: runtime::PodUsage) -> PodUsage {
+    let runtime::PodUsage { cgroup, total: whole, containers, network } = stats;
+    let containers = containers.into_iter().map(|(id, container_usage)| (id, usage(container_usage))).collect();
+    PodUsage { cgroup, total: usage(whole), containers, network: interfaces(network) }
 }
 
-fn file_system(of: runtime::FileSystem) -> FileSystem {
-    let runtime::FileSystem { size, available, inodes, free_inodes } = of;
+fn file_system(stats: runtime::FileSystem) -> FileSystem {
+    let runtime::FileSystem { size, available, inodes, free_inodes } = stats;
     FileSystem { size, available, inodes, free_inodes }
 }
 
-pub(super) fn machine_usage(of: runtime::MachineUsage) -> MachineUsage {
-    let runtime::MachineUsage { whole, processors, memory, swap, processes, booted_at, network, .. } = of;
-    let (disk, images, left_for_pods) = (file_system(of.disk), of.images.map(file_system), of.left_for_pods);
+pub(super) fn machine_usage(stats: runtime::MachineUsage) -> MachineUsage {
+    let runtime::MachineUsage { total: whole, processors, memory, swap, processes, booted_at, network, .. } = stats;
+    let (disk, images, left_for_pods) = (file_system(stats.disk), stats.images.map(file_system), stats.left_for_pods);
     let (whole, network) = (usage(whole), interfaces(network));
-    MachineUsage { whole, processors, memory, swap, processes, booted_at, network, disk, images, left_for_pods }
+    MachineUsage {
+        total: whole,
+        processors,
+        memory,
+        swap,
+        processes,
+        booted_at,
+        network,
+        disk,
+        images,
+        available_to_pods: left_for_pods,
+    }
 }
 
 fn pod_spec(spec: PodSpec) -> runtime::PodSpec {
@@ -219,14 +230,14 @@ fn pod_spec(spec: PodSpec) -> runtime::PodSpec {
         host_ipc,
         share_pid,
         sysctls,
-        own_users,
+        user_namespace: own_users,
         privileged: _,
         handler: _,
-        resources: own,
+        resources: pod_resources,
         qos,
         grace,
     } = spec;
-    let (resources, qos) = (resources(own), qos.to_owned());
+    let (resources, qos) = (resources(pod_resources), qos.to_owned());
     runtime::PodSpec {
         uid,
         namespace,
@@ -282,11 +293,11 @@ fn container_spec(spec: ContainerSpec, layers: Vec<PathBuf>, mounts: Vec<runtime
 #[async_trait]
 impl ports::Runtime for Runtime {
     async fn create_pod(&self, spec: PodSpec) -> Result<PodState, PortError> {
-        self.engine.create_pod(pod_spec(spec)).await.map(pod).map_err(failed)
+        self.engine.create_pod(pod_spec(spec)).await.map(pod).map_err(port_error)
     }
 
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError> {
-        self.engine.remove_pod(uid).await.map_err(failed)
+        self.engine.remove_pod(uid).await.map_err(port_error)
     }
 
     async fn start_container(&self, mut spec: ContainerSpec) -> Result<ContainerState, PortError> {
@@ -294,36 +305,36 @@ impl ports::Runtime for Runtime {
         let _lease = blocking(move || store.lease()).await?;
         let layers = self.layers(&spec.image).await?;
         let mut mounts = Vec::with_capacity(spec.mounts.len());
-        for own in std::mem::take(&mut spec.mounts) {
-            let image = match &own.image {
+        for requested in std::mem::take(&mut spec.mounts) {
+            let image = match &requested.image {
                 Some(ports::ImageFiles { id, path }) => {
                     Some(runtime::ImageFiles { id: id.clone(), layers: self.layers(id).await?, path: path.clone() })
                 }
                 None => None,
             };
-            mounts.push(mount(own, image));
+            mounts.push(mount(requested, image));
         }
-        self.engine.start_container(container_spec(spec, layers, mounts)).await.map(container).map_err(failed)
+        self.engine.start_container(container_spec(spec, layers, mounts)).await.map(container).map_err(port_error)
     }
 
     async fn update(&self, pod_uid: &str, id: Option<&str>, limits: ports::Resources) -> Result<(), PortError> {
-        self.engine.update(pod_uid, id, resources(limits)).await.map_err(failed)
+        self.engine.update(pod_uid, id, resources(limits)).await.map_err(port_error)
     }
 
     async fn signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError> {
-        self.engine.signal(pod_uid, id, signal).await.map_err(failed)
+        self.engine.signal(pod_uid, id, signal).await.map_err(port_error)
     }
 
     async fn kill(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
-        self.engine.kill(pod_uid, id).await.map_err(failed)
+        self.engine.kill(pod_uid, id).await.map_err(port_error)
     }
 
     async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
-        self.engine.remove_container(pod_uid, id).await.map_err(failed)
+        self.engine.remove_container(pod_uid, id).await.map_err(port_error)
     }
 
     async fn list(&self) -> Result<Vec<PodState>, PortError> {
-        Ok(self.engine.list().await.map_err(failed)?.into_iter().map(pod).collect())
+        Ok(self.engine.list().await.map_err(port_error)?.into_iter().map(pod).collect())
     }
 
     fn events(&self) -> mpsc::UnboundedReceiver<RuntimeEvent> {
@@ -347,27 +358,27 @@ impl ports::Runtime for Runtime {
 
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError> {
         let ExecSpec { args, tty, stdin, live: _ } = spec;
-        self.engine.exec(pod_uid, id, runtime::ExecSpec { args, tty, stdin }).await.map(session).map_err(failed)
+        self.engine.exec(pod_uid, id, runtime::ExecSpec { args, tty, stdin }).await.map(session).map_err(port_error)
     }
 
     async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session, PortError> {
-        self.engine.attach(pod_uid, id).await.map(session).map_err(failed)
+        self.engine.attach(pod_uid, id).await.map(session).map_err(port_error)
     }
 
     async fn connect(&self, pod_uid: &str, port: u16) -> Result<TcpStream, PortError> {
-        self.engine.connect(pod_uid, port).await.map_err(failed)
+        self.engine.connect(pod_uid, port).await.map_err(port_error)
     }
 
     async fn reopen_log(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
-        self.engine.reopen_log(pod_uid, id).await.map_err(failed)
+        self.engine.reopen_log(pod_uid, id).await.map_err(port_error)
     }
 
     async fn usage(&self, pod_uid: &str) -> Result<PodUsage, PortError> {
-        self.engine.usage(pod_uid).await.map(pod_usage).map_err(failed)
+        self.engine.usage(pod_uid).await.map(pod_usage).map_err(port_error)
     }
 
     async fn machine(&self) -> Result<MachineUsage, PortError> {
-        self.engine.machine().await.map(machine_usage).map_err(failed)
+        self.engine.machine().await.map(machine_usage).map_err(port_error)
     }
 
     fn writable_layer(&self, id: &str) -> PathBuf {

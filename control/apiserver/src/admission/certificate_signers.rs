@@ -30,12 +30,12 @@ pub(crate) fn check(
         _ => return Ok(()),
     };
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
-    let may = |name: &str| {
+    let is_allowed = |name: &str| {
         let resource = Resource { group: GROUP, resource: "signers", name: name.into(), ..Resource::default() };
-        authorizer.allows(user, &Attributes::to(verb, resource))
+        authorizer.allows(user, &Attributes::for_resource(verb, resource))
     };
     let domain = signer.split('/').next().unwrap_or_default();
-    if may(signer) || may(&format!("{domain}/*")) {
+    if is_allowed(signer) || is_allowed(&format!("{domain}/*")) {
         return Ok(());
     }
     let name = old["metadata"]["name"].as_str().unwrap_or_default();

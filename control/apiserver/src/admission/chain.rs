@@ -99,7 +99,7 @@ impl Admission {
         let attempt = Attempt { request, snapshot, admission: self };
         if let Some(object) = object.as_deref_mut().filter(|_| request.writes_spec()) {
             namespace_lifecycle::check_create(&attempt, object)?;
-            quota::count(&attempt, object);
+            quota::init_status(&attempt, object);
         }
         quota::charges(&attempt, object.as_deref())
     }
@@ -117,7 +117,7 @@ impl Admission {
 fn run_mutating_plugins(attempt: &Attempt<'_>, object: &mut Value) -> Result<(), Status> {
     namespace_lifecycle::check_create(attempt, object)?;
     let names = attempt.names();
-    let mut plugins = PLUGINS.iter().filter(|plugin| plugin.changes(names)).peekable();
+    let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names)).peekable();
     if plugins.peek().is_some() {
         *object = attempt.kind.defaulted(object)?;
     }

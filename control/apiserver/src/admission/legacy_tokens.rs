@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, is};
 use crate::authn::SECRET_TYPE;
-use crate::authn::jwt::Bound;
+use crate::authn::jwt::BoundObject;
 
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const UID: &str = "kubernetes.io/service-account.uid";
@@ -19,17 +19,17 @@ const UID: &str = "kubernetes.io/service-account.uid";
 pub(super) struct LegacyTokens;
 
 impl Plugin for LegacyTokens {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is(names, "", "Secret")
     }
 
     fn admit(&self, write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
-        if write.old.is_none() && secret["type"] == SECRET_TYPE { fill(write, secret) } else { Ok(()) }
+        if write.old.is_none() && secret["type"] == SECRET_TYPE { populate(write, secret) } else { Ok(()) }
     }
 }
 
 /// Populates a new token Secret if its ServiceAccount exists.
-fn fill(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
+fn populate(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
     let Some(name) = secret["metadata"]["annotations"][ACCOUNT].as_str().map(str::to_owned) else { return Ok(()) };
     let Some(account) = write.find("serviceaccounts", Some(namespace), &name)? else { return Ok(()) };
@@ -38,9 +38,9 @@ fn fill(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
     if !given.is_empty() && given != uid {
         return Ok(());
     }
-    let own = secret["metadata"]["name"].as_str().unwrap_or_default();
-    let bound = Bound { name, uid: uid.clone() };
-    let token = write.admission.tokens.issue_legacy(namespace, own, &bound).map_err(Status::internal)?;
+    let secret_name = secret["metadata"]["name"].as_str().unwrap_or_default();
+    let bound = BoundObject { name, uid: uid.clone() };
+    let token = write.admission.tokens.issue_legacy(namespace, secret_name, &bound).map_err(Status::internal)?;
     secret["metadata"]["annotations"][UID] = uid.into();
     if !secret["data"].is_object() {
         secret["data"] = json!({});

@@ -10,7 +10,7 @@ use corten_api::quantity::Quantity;
 use corten_api::status::Status;
 use serde_json::{Map, Value};
 
-use super::pod_resources::{Amounts, amounts, of_pod};
+use super::pod_resources::{Amounts, amounts, pod_total};
 use super::{Attempt, Plugin, is_pod, list};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -18,7 +18,7 @@ const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 pub(super) struct LimitRanger;
 
 impl Plugin for LimitRanger {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is_pod(names)
     }
 
@@ -27,7 +27,7 @@ impl Plugin for LimitRanger {
             return Ok(());
         }
         for range in write.all("limitranges", write.namespace) {
-            fill(&range, pod);
+            apply_defaults(&range, pod);
         }
         Ok(())
     }
@@ -44,20 +44,21 @@ impl Plugin for LimitRanger {
             for limit in list(&range["spec"], "limits") {
                 match limit["type"].as_str().unwrap_or_default() {
                     "PersistentVolumeClaim" if claim => {
-                        let wanted =
-                            Wanted { requests: amounts(&object["spec"]["resources"]["requests"]), limits: None };
-                        wanted.judge(limit, &mut problems);
+                        let requirements =
+                            Requirements { requests: amounts(&object["spec"]["resources"]["requests"]), limits: None };
+                        requirements.validate(limit, &mut problems);
                     }
                     "Container" if pod => {
                         for container in each_container(object) {
                             let resources = &container["resources"];
                             let limits = Some(amounts(&resources["limits"]));
-                            Wanted { requests: amounts(&resources["requests"]), limits }.judge(limit, &mut problems);
+                            Requirements { requests: amounts(&resources["requests"]), limits }
+                                .validate(limit, &mut problems);
                         }
                     }
                     "Pod" if pod => {
-                        let limits = Some(of_pod(object, "limits"));
-                        Wanted { requests: of_pod(object, "requests"), limits }.judge(limit, &mut problems);
+                        let limits = Some(pod_total(object, "limits"));
+                        Requirements { requests: pod_total(object, "requests"), limits }.validate(limit, &mut problems);
                     }
                     _ => {}
                 }
@@ -77,13 +78,14 @@ fn each_container(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn same_resources(old: &Value, new: &Value) -> bool {
-    let own = |pod: &'_ Value| pod["spec"]["resources"].clone();
-    let of = |pod: &'_ Value| each_container(pod).map(|container| container["resources"].clone()).collect::<Vec<_>>();
-    own(old) == own(new) && of(old) == of(new)
+    let pod_level = |pod: &'_ Value| pod["spec"]["resources"].clone();
+    let per_container =
+        |pod: &'_ Value| each_container(pod).map(|container| container["resources"].clone()).collect::<Vec<_>>();
+    pod_level(old) == pod_level(new) && per_container(old) == per_container(new)
 }
 
 /// Sets the LimitRange's default requests and limits on containers that omit them.
-fn fill(range: &Value, pod: &mut Value) {
+fn apply_defaults(range: &Value, pod: &mut Value) {
     let (mut limits, mut requests) = (Map::new(), Map::new());
     for limit in list(&range["spec"], "limits").iter().filter(|limit| limit["type"] == "Container") {
         limits.extend(limit["default"].as_object().cloned().unwrap_or_default());
@@ -96,9 +98,9 @@ fn fill(range: &Value, pod: &mut Value) {
             for (field, defaults, what) in [("requests", &requests, "request"), ("limits", &limits, "limit")] {
                 let mut set: Vec<&str> = Vec::new();
                 for (resource, value) in defaults {
-                    let own = &mut container["resources"][field];
-                    if own.get(resource).is_none() {
-                        own[resource] = value.clone();
+                    let current = &mut container["resources"][field];
+                    if current.get(resource).is_none() {
+                        current[resource] = value.clone();
                         set.push(resource);
                     }
                 }
@@ -115,46 +117,50 @@ fn fill(range: &Value, pod: &mut Value) {
 }
 
 /// Requests and limits of a pod, container or PVC. `limits` is `None` for a PVC.
-struct Wanted {
+struct Requirements {
     requests: Amounts,
     limits: Option<Amounts>,
 }
 
-impl Wanted {
-    fn judge(&self, limit: &Value, problems: &mut Vec<String>) {
+impl Requirements {
+    fn validate(&self, limit: &Value, problems: &mut Vec<String>) {
         let kind = limit["type"].as_str().unwrap_or_default();
         let none = BTreeMap::new();
         let limits = self.limits.as_ref().unwrap_or(&none);
-        for (name, least) in amounts(&limit["min"]) {
-            let begin = format!("minimum {name} usage per {kind} is {least}");
+        for (name, min) in amounts(&limit["min"]) {
+            let prefix = format!("minimum {name} usage per {kind} is {min}");
             match (self.requests.get(&name), limits.get(&name)) {
-                (None, _) => problems.push(format!("{begin}.  No request is specified")),
-                (Some(request), _) if *request < least => problems.push(format!("{begin}, but request is {request}")),
-                (_, Some(own)) if *own < least => problems.push(format!("{begin}, but limit is {own}")),
+                (None, _) => problems.push(format!("{prefix}.  No request is specified")),
+                (Some(request), _) if *request < min => problems.push(format!("{prefix}, but request is {request}")),
+                (_, Some(actual_limit)) if *actual_limit < min => {
+                    problems.push(format!("{prefix}, but limit is {actual_limit}"))
+                }
                 _ => {}
             }
         }
-        for (name, most) in amounts(&limit["max"]) {
-            let begin = format!("maximum {name} usage per {kind} is {most}");
+        for (name, max) in amounts(&limit["max"]) {
+            let prefix = format!("maximum {name} usage per {kind} is {max}");
             let request = self.requests.get(&name);
             match (&self.limits, request, limits.get(&name)) {
-                (None, None, _) => problems.push(format!("{begin}.  No request is specified")),
-                (Some(_), _, None) => problems.push(format!("{begin}.  No limit is specified")),
-                (_, _, Some(own)) if *own > most => problems.push(format!("{begin}, but limit is {own}")),
-                (_, Some(request), _) if *request > most => problems.push(format!("{begin}, but request is {request}")),
+                (None, None, _) => problems.push(format!("{prefix}.  No request is specified")),
+                (Some(_), _, None) => problems.push(format!("{prefix}.  No limit is specified")),
+                (_, _, Some(actual_limit)) if *actual_limit > max => {
+                    problems.push(format!("{prefix}, but limit is {actual_limit}"))
+                }
+                (_, Some(request), _) if *request > max => problems.push(format!("{prefix}, but request is {request}")),
                 _ => {}
             }
         }
-        for (name, most) in amounts(&limit["maxLimitRequestRatio"]) {
-            let begin = format!("{name} max limit to request ratio per {kind} is {most}");
+        for (name, max_ratio) in amounts(&limit["maxLimitRequestRatio"]) {
+            let prefix = format!("{name} max limit to request ratio per {kind} is {max_ratio}");
             let given = |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| !amount.is_zero());
             match (given(&self.requests), given(limits)) {
-                (None, _) => problems.push(format!("{begin}, but no request is specified or request is 0")),
-                (_, None) => problems.push(format!("{begin}, but no limit is specified or limit is 0")),
-                (Some(request), Some(own)) => {
-                    let ratio = ratio(own, request);
-                    if ratio * 1000.0 > ratio_of(most) {
-                        problems.push(format!("{begin}, but provided ratio is {ratio:.6}"));
+                (None, _) => problems.push(format!("{prefix}, but no request is specified or request is 0")),
+                (_, None) => problems.push(format!("{prefix}, but no limit is specified or limit is 0")),
+                (Some(request), Some(actual_limit)) => {
+                    let ratio = ratio(actual_limit, request);
+                    if ratio * 1000.0 > ratio_millis(max_ratio) {
+                        problems.push(format!("{prefix}, but provided ratio is {ratio:.6}"));
                     }
                 }
             }
@@ -168,6 +174,6 @@ fn ratio(limit: Quantity, request: Quantity) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "as upstream, ratios are approximate")]
-fn ratio_of(most: Quantity) -> f64 {
-    most.millis() as f64
+fn ratio_millis(max_ratio: Quantity) -> f64 {
+    max_ratio.millis() as f64
 }

@@ -56,7 +56,7 @@ static PLUGINS: &[&dyn Plugin] = &[
 /// A built-in mutating or validating admission plugin.
 trait Plugin: Sync {
     /// Returns whether the plugin mutates objects of this kind.
-    fn changes(&self, _names: &Names) -> bool {
+    fn mutates(&self, _names: &Names) -> bool {
         false
     }
     /// Mutates an object that is defaulted but not yet validated.
@@ -109,9 +109,9 @@ impl Attempt<'_> {
     }
 
     /// Returns the class annotated as the default. If there are several, the newest wins; ties go to the first by name.
-    fn default_class(&self, storage: &str, marks: &[&str]) -> Option<Value> {
+    fn default_class(&self, storage: &str, annotations: &[&str]) -> Option<Value> {
         let mut classes = self.all(storage, None);
-        classes.retain(|class| marks.iter().any(|mark| class["metadata"]["annotations"][*mark] == "true"));
+        classes.retain(|class| annotations.iter().any(|key| class["metadata"]["annotations"][*key] == "true"));
         let text = |class: &Value, field: &str| class["metadata"][field].as_str().unwrap_or_default().to_owned();
         classes.sort_by_key(|class| (std::cmp::Reverse(text(class, "creationTimestamp")), text(class, "name")));
         classes.into_iter().next()

@@ -8,20 +8,20 @@ use super::{AdmissionOperation, Attempt, is};
 use crate::storage;
 
 /// Namespaces that cannot be deleted.
-const UNDYING: [&str; 3] = ["default", "kube-system", "kube-public"];
+const IMMORTAL_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Rejects the deletion of an immortal namespace.
 pub(super) fn check_delete(write: &Attempt<'_>, _new: Option<&Value>) -> Result<(), Status> {
     if write.operation == AdmissionOperation::Delete
         && is(write.names(), "", "Namespace")
-        && UNDYING.contains(&write.name)
+        && IMMORTAL_NAMESPACES.contains(&write.name)
     {
         return Err(Status::forbidden(write.kind.names(), write.name, "this namespace may not be deleted"));
     }
     Ok(())
 }
 
-const DELETED: &[u8] = b"\"deletionTimestamp\"";
+const DELETION_TIMESTAMP_KEY: &[u8] = b"\"deletionTimestamp\"";
 
 /// Rejects the creation of an object in a namespace that does not exist or is terminating.
 pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
@@ -29,14 +29,15 @@ pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), St
         return Ok(());
     }
     let (Scope::Namespaced, Some(namespace)) = (write.kind.scope(), write.namespace) else { return Ok(()) };
-    let Some(own) = write.snapshot.get(&storage::key("namespaces", None, namespace)) else {
+    let Some(entry) = write.snapshot.get(&storage::key("namespaces", None, namespace)) else {
         let mut status = Status::failure(404, "NotFound", format!("namespaces \"{namespace}\" not found"));
         status.details = Some(json!({"name": namespace, "kind": "namespaces"}));
         return Err(status);
     };
     // This runs for every namespaced create, so scan the raw bytes first and decode only on a match.
-    let may_end = own.value.windows(DELETED.len()).any(|word| word == DELETED);
-    if !may_end || storage::decode(own)?["metadata"]["deletionTimestamp"].is_null() {
+    let maybe_terminating =
+        entry.value.windows(DELETION_TIMESTAMP_KEY.len()).any(|word| word == DELETION_TIMESTAMP_KEY);
+    if !maybe_terminating || storage::decode(entry)?["metadata"]["deletionTimestamp"].is_null() {
         return Ok(());
     }
     let why = format!("unable to create new content in namespace {namespace} because it is being terminated");

@@ -11,7 +11,7 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(super) struct TaintNodesByCondition;
 
 impl Plugin for TaintNodesByCondition {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is(names, "", "Node")
     }
 

@@ -28,16 +28,16 @@ pub(super) fn amounts(map: &Value) -> Amounts {
 
 /// Returns a pod's effective `requests` or `limits` (`field`): the larger of the sum over app and sidecar containers
 /// and the peak during initialization.
-pub(super) fn of_pod(pod: &Value, part: &str) -> Amounts {
+pub(super) fn pod_total(pod: &Value, field: &str) -> Amounts {
     let spec = &pod["spec"];
-    let own = |container: &Value| amounts(&container["resources"][part]);
+    let container_amounts = |container: &Value| amounts(&container["resources"][field]);
     let mut total = Amounts::new();
     for container in list(spec, "containers") {
-        add(&mut total, &own(container));
+        add(&mut total, &container_amounts(container));
     }
     let (mut sidecars, mut steps) = (Amounts::new(), Amounts::new());
     for container in list(spec, "initContainers") {
-        let mut step = own(container);
+        let mut step = container_amounts(container);
         if container["restartPolicy"] == "Always" {
             add(&mut total, &step);
             add(&mut sidecars, &step);
@@ -45,21 +45,21 @@ pub(super) fn of_pod(pod: &Value, part: &str) -> Amounts {
         } else {
             add(&mut step, &sidecars);
         }
-        largest(&mut steps, &step);
+        merge_max(&mut steps, &step);
     }
-    largest(&mut total, &steps);
+    merge_max(&mut total, &steps);
     // Pod-level resources override the container totals.
-    for (name, value) in amounts(&spec["resources"][part]) {
+    for (name, value) in amounts(&spec["resources"][field]) {
         total.insert(name, value);
     }
     total
 }
 
 /// Returns [`pod_total`] plus the pod overhead. Overhead is added only to limits that are set.
-pub(super) fn with_overhead(pod: &Value, part: &str) -> Amounts {
-    let mut total = of_pod(pod, part);
+pub(super) fn with_overhead(pod: &Value, field: &str) -> Amounts {
+    let mut total = pod_total(pod, field);
     for (name, value) in amounts(&pod["spec"]["overhead"]) {
-        if part == "requests" || total.contains_key(&name) {
+        if field == "requests" || total.contains_key(&name) {
             *total.entry(name).or_default() += value;
         }
     }
@@ -72,9 +72,9 @@ fn add(to: &mut Amounts, more: &Amounts) {
     }
 }
 
-fn largest(of: &mut Amounts, and: &Amounts) {
-    for (name, value) in and {
-        let own = of.entry(name.clone()).or_default();
-        *own = (*own).max(*value);
+fn merge_max(target: &mut Amounts, other: &Amounts) {
+    for (name, value) in other {
+        let current = target.entry(name.clone()).or_default();
+        *current = (*current).max(*value);
     }
 }

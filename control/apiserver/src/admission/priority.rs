@@ -12,13 +12,13 @@ const PREEMPT: &str = "PreemptLowerPriority";
 pub(super) struct Priority;
 
 impl Plugin for Priority {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is_pod(names)
     }
 
     fn admit(&self, write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         match write.old {
-            None => set(write, pod),
+            None => resolve_priority(write, pod),
             // An update may omit the fields that admission set on creation.
             Some(old) => {
                 for field in ["priority", "preemptionPolicy"] {
@@ -36,7 +36,7 @@ impl Plugin for Priority {
             return Ok(());
         }
         let name = &object["metadata"]["name"];
-        let other = everybodys(write).filter(|other| other["metadata"]["name"] != *name);
+        let other = global_default(write).filter(|other| other["metadata"]["name"] != *name);
         other.map_or(Ok(()), |other| {
             let other = other["metadata"]["name"].as_str().unwrap_or_default();
             let why = format!("PriorityClass {other} is already marked as default. Only one default can exist");
@@ -46,16 +46,16 @@ impl Plugin for Priority {
 }
 
 /// Returns the global default class. If there are several, the lowest value wins, as upstream.
-fn everybodys(write: &Attempt<'_>) -> Option<Value> {
+fn global_default(write: &Attempt<'_>) -> Option<Value> {
     let classes = write.all(CLASSES, None);
     let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
     defaults.min_by_key(|class| class["value"].as_i64())
 }
 
-fn set(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
+fn resolve_priority(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     let named = pod["spec"]["priorityClassName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
     let class = match &named {
-        None => everybodys(write),
+        None => global_default(write),
         Some(name) => {
             let class = write.find(CLASSES, None, name)?;
             let missing = || write.forbidden(pod, &format!("no PriorityClass with name {name} was found"));

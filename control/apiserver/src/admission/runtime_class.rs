@@ -10,7 +10,7 @@ use super::{Attempt, Plugin, append, is_pod, list};
 pub(super) struct RuntimeClass;
 
 impl Plugin for RuntimeClass {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is_pod(names)
     }
 
@@ -26,32 +26,32 @@ impl Plugin for RuntimeClass {
                 write.find("runtimeclasses", None, name)?.ok_or_else(missing)?
             }
         };
-        overhead(&class["overhead"]["podFixed"], &mut pod["spec"])
-            .and_then(|()| scheduling(&class["scheduling"], &mut pod["spec"]))
+        apply_overhead(&class["overhead"]["podFixed"], &mut pod["spec"])
+            .and_then(|()| apply_scheduling(&class["scheduling"], &mut pod["spec"]))
             .map_err(|why| write.forbidden(pod, &why))
     }
 }
 
-fn overhead(cost: &Value, spec: &mut Value) -> Result<(), String> {
+fn apply_overhead(pod_fixed: &Value, spec: &mut Value) -> Result<(), String> {
     let given = &spec["overhead"];
-    let has_own = given.as_object().is_some_and(|given| !given.is_empty());
-    if !cost.is_object() {
+    let has_overhead = given.as_object().is_some_and(|given| !given.is_empty());
+    if !pod_fixed.is_object() {
         let why = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-        return if has_own { Err(why.to_owned()) } else { Ok(()) };
+        return if has_overhead { Err(why.to_owned()) } else { Ok(()) };
     }
-    if has_own && amounts(given) != amounts(cost) {
+    if has_overhead && amounts(given) != amounts(pod_fixed) {
         return Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned());
     }
-    spec["overhead"] = cost.clone();
+    spec["overhead"] = pod_fixed.clone();
     Ok(())
 }
 
-fn scheduling(scheduling: &Value, spec: &mut Value) -> Result<(), String> {
+fn apply_scheduling(scheduling: &Value, spec: &mut Value) -> Result<(), String> {
     for (key, value) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
-        if let Some(own) = spec["nodeSelector"].get(key).filter(|own| *own != value) {
-            let (value, own) = (value.as_str().unwrap_or_default(), own.as_str().unwrap_or_default());
+        if let Some(existing) = spec["nodeSelector"].get(key).filter(|existing| *existing != value) {
+            let (value, existing) = (value.as_str().unwrap_or_default(), existing.as_str().unwrap_or_default());
             return Err(format!(
-                "conflict: runtimeClass.Scheduling.NodeSelector[{key}] = {value}; pod.Spec.NodeSelector[{key}] = {own}"
+                "conflict: runtimeClass.Scheduling.NodeSelector[{key}] = {value}; pod.Spec.NodeSelector[{key}] = {existing}"
             ));
         }
         spec["nodeSelector"][key] = value.clone();

@@ -5,7 +5,7 @@ use corten_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Attempt, Plugin, append, is_pod, list};
-use crate::authz::{MIRROR, References};
+use crate::authz::{MIRROR_ANNOTATION, References};
 
 /// Mount path of the token, the CA certificate and the namespace file.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -15,30 +15,30 @@ const TOKEN_SECONDS: i64 = 3607;
 pub(super) struct ServiceAccount;
 
 impl Plugin for ServiceAccount {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is_pod(names)
     }
 
     fn admit(&self, write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
         if write.old.is_some() {
             Ok(())
-        } else if pod["metadata"]["annotations"].get(MIRROR).is_some() {
-            mirror(write, pod)
+        } else if pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some() {
+            validate_mirror_pod(write, pod)
         } else {
-            service_account(write, pod)
+            apply_service_account(write, pod)
         }
     }
 }
 
 /// Mirror pods are not mutated, and may not reference service accounts, Secrets or projected tokens.
-fn mirror(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
+fn validate_mirror_pod(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
     let used = References::named_by(pod);
-    let mut parts = list(&pod["spec"], "volumes").iter().flat_map(|volume| list(&volume["projected"], "sources"));
+    let mut sources = list(&pod["spec"], "volumes").iter().flat_map(|volume| list(&volume["projected"], "sources"));
     let why = if used.account.is_some() {
         "a mirror pod may not reference service accounts"
     } else if !used.secrets.is_empty() {
         "a mirror pod may not reference secrets"
-    } else if parts.any(|part| part["serviceAccountToken"].is_object()) {
+    } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
         "a mirror pod may not use serviceAccountToken volume projections"
     } else {
         return Ok(());
@@ -47,7 +47,7 @@ fn mirror(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
 }
 
 /// Sets the pod's service account and image pull secrets, and mounts the token unless automounting is disabled.
-fn service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
+fn apply_service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
     let spec = &pod["spec"];
     let name = match (spec["serviceAccountName"].as_str(), spec["serviceAccount"].as_str()) {
@@ -64,8 +64,8 @@ fn service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Status> {
     if spec["imagePullSecrets"].as_array().is_none_or(Vec::is_empty) && account["imagePullSecrets"].is_array() {
         spec["imagePullSecrets"] = account["imagePullSecrets"].clone();
     }
-    let wanted = spec["automountServiceAccountToken"].as_bool();
-    if !wanted.or(account["automountServiceAccountToken"].as_bool()).unwrap_or(true) {
+    let automount = spec["automountServiceAccountToken"].as_bool();
+    if !automount.or(account["automountServiceAccountToken"].as_bool()).unwrap_or(true) {
         return Ok(());
     }
     let mounted = |container: &Value| {

@@ -17,13 +17,13 @@ const FINALIZERS: [(&str, &str, &str); 3] = [
 pub(super) struct StorageObjectInUseProtection;
 
 impl Plugin for StorageObjectInUseProtection {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         finalizer(names).is_some()
     }
 
     fn admit(&self, write: &Attempt<'_>, object: &mut Value) -> Result<(), Status> {
         if let (None, Some(finalizer)) = (write.old, finalizer(write.names()))
-            && !list(&object["metadata"], "finalizers").iter().any(|own| own == finalizer)
+            && !list(&object["metadata"], "finalizers").iter().any(|existing| existing == finalizer)
         {
             append(&mut object["metadata"], "finalizers", finalizer.into());
         }

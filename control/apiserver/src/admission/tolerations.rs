@@ -12,7 +12,7 @@ const SECONDS: i64 = 300;
 pub(super) struct DefaultTolerationSeconds;
 
 impl Plugin for DefaultTolerationSeconds {
-    fn changes(&self, names: &Names) -> bool {
+    fn mutates(&self, names: &Names) -> bool {
         is_pod(names)
     }
 
@@ -21,9 +21,9 @@ impl Plugin for DefaultTolerationSeconds {
         let spec = &mut pod["spec"];
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
             let tolerated = list(spec, "tolerations").iter().any(|toleration| {
-                let own = toleration["key"].as_str().unwrap_or_default();
+                let toleration_key = toleration["key"].as_str().unwrap_or_default();
                 let effect = toleration["effect"].as_str().unwrap_or_default();
-                (own == key || own.is_empty()) && (effect == "NoExecute" || effect.is_empty())
+                (toleration_key == key || toleration_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
             });
             if !tolerated {
                 let toleration =

@@ -31,7 +31,7 @@ pub(crate) struct Tokens {
 
 /// Name and UID of an object that a token is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bound {
+pub(crate) struct BoundObject {
     pub(crate) name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) uid: String,
@@ -56,13 +56,13 @@ pub(crate) struct Claims {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Subject {
     pub(crate) namespace: String,
-    pub(crate) serviceaccount: Bound,
+    pub(crate) serviceaccount: BoundObject,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) pod: Option<Bound>,
+    pub(crate) pod: Option<BoundObject>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) secret: Option<Bound>,
+    pub(crate) secret: Option<BoundObject>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) node: Option<Bound>,
+    pub(crate) node: Option<BoundObject>,
     /// Time by which the client should have refreshed the token, although it remains valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warnafter: Option<i64>,
@@ -128,7 +128,7 @@ impl Tokens {
         &self,
         namespace: &str,
         secret: &str,
-        account: &Bound,
+        account: &BoundObject,
     ) -> Result<String, jsonwebtoken::errors::Error> {
         self.sign(&LegacyClaims {
             iss: LEGACY_ISSUER.to_owned(),
@@ -194,10 +194,10 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_read_back_until_they_expire() {
+    fn tokens_verify_until_they_expire() {
         let tokens = tokens();
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let account = Bound { name: "default".to_owned(), uid: "u".to_owned() };
+        let account = BoundObject { name: "default".to_owned(), uid: "u".to_owned() };
         let subject = Subject { namespace: "a".to_owned(), serviceaccount: account, ..Subject::default() };
         let token = tokens.issue(subject.clone(), vec![ISSUER.to_owned()], 600, now).expect("a token");
         let claims = tokens.verify(&token, now).expect("valid");
@@ -212,9 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_secrets_have_no_end() {
+    fn legacy_tokens_verify_only_as_legacy() {
         let tokens = tokens();
-        let account = Bound { name: "robot".to_owned(), uid: "u".to_owned() };
+        let account = BoundObject { name: "robot".to_owned(), uid: "u".to_owned() };
         let token = tokens.issue_legacy("a", "s", &account).expect("a token");
         let claims = tokens.verify_legacy(&token).expect("valid");
         assert_eq!((claims.sub.as_str(), claims.secret.as_str()), ("system:serviceaccount:a:robot", "s"));
@@ -222,9 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn others_can_check_tokens_by_the_published_key() {
+    fn tokens_verify_against_the_published_jwks() {
         let tokens = tokens();
-        let token = tokens.issue_legacy("a", "s", &Bound::default()).expect("a token");
+        let token = tokens.issue_legacy("a", "s", &BoundObject::default()).expect("a token");
         let set: jsonwebtoken::jwk::JwkSet = serde_json::from_value(tokens.key_set()).expect("a key set");
         let header = jsonwebtoken::decode_header(&token).expect("a header");
         let key = set.find(&header.kid.expect("a key's name")).expect("the key");

@@ -11,7 +11,7 @@ pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 /// Namespace and name of a secret.
-pub(crate) type Used = (String, String);
+pub(crate) type SecretRef = (String, String);
 
 /// Formats a date as a label value: `YYYY-MM-DD`.
 pub(crate) fn day(time: Timestamp) -> String {

@@ -21,7 +21,7 @@ pub(crate) use peer::Peer;
 pub(crate) use token::{Bearer, SECRET_TYPE};
 
 /// Key in the user's `extra` that identifies the request's credential.
-pub(crate) const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
+pub(crate) const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 /// Browsers cannot set headers on WebSockets, so they send the base64url token as a subprotocol with this prefix.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
@@ -31,14 +31,14 @@ pub(crate) struct Authenticator {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     /// Receives the Secrets whose legacy token was used and whose last-used label is out of date.
-    pub(crate) used_legacy_tokens: mpsc::Sender<legacy_token_usage::Used>,
+    pub(crate) used_legacy_tokens: mpsc::Sender<legacy_token_usage::SecretRef>,
 }
 
 impl Authenticator {
     /// Returns the user of a request: anonymous without credentials, 401 if none of its credentials is valid.
     pub(crate) fn authenticate(&self, peer: &Peer, headers: &HeaderMap) -> Result<Identity, Status> {
         let mut rejected = false;
-        if !peer.is_nobody() {
+        if !peer.has_no_certificate() {
             match peer.user(&*self.verifier, self.storage.clock().now().as_second()) {
                 Some(user) => return Ok(user),
                 None => rejected = true,
@@ -60,15 +60,16 @@ impl Authenticator {
 }
 
 /// Removes the credentials from an authenticated request, so that they do not reach proxied backends.
-pub(crate) fn strip(headers: &mut HeaderMap) {
+pub(crate) fn strip_credentials(headers: &mut HeaderMap) {
     headers.remove(AUTHORIZATION);
     let is_token = |protocol: &&str| protocol.starts_with(TOKEN_PROTOCOL);
     if !protocols(headers).iter().any(|protocol| is_token(&protocol.as_str())) {
         return;
     }
-    let kept: Vec<String> = protocols(headers).into_iter().filter(|own| !is_token(&own.as_str())).collect();
+    let remaining: Vec<String> =
+        protocols(headers).into_iter().filter(|protocol| !is_token(&protocol.as_str())).collect();
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let Ok(value) = HeaderValue::from_str(&kept.join(", ")) {
+    if let Ok(value) = HeaderValue::from_str(&remaining.join(", ")) {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, value);
     }
 }
@@ -83,18 +84,19 @@ fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
         tokens.extend(token.map(|(_, token)| token.trim().to_owned()).filter(|token| !token.is_empty()));
     }
     let websocket =
-        headers.get(http::header::UPGRADE).is_some_and(|own| own.as_bytes().eq_ignore_ascii_case(b"websocket"));
+        headers.get(http::header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
     if !websocket {
         return Ok(tokens);
     }
     let protocols = protocols(headers);
     let mut encoded = protocols.iter().filter_map(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL));
-    if let Some(own) = encoded.next() {
+    if let Some(token) = encoded.next() {
         // The server must select a subprotocol, so the client must offer one besides the token.
         if encoded.next().is_some() || protocols.len() < 2 {
             return Err(Status::unauthorized());
         }
-        let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(own).map_err(|_| Status::unauthorized())?;
+        let bytes =
+            base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token).map_err(|_| Status::unauthorized())?;
         tokens.push(String::from_utf8(bytes).map_err(|_| Status::unauthorized())?);
     }
     Ok(tokens)
@@ -103,7 +105,7 @@ fn tokens(headers: &HeaderMap) -> Result<Vec<String>, Status> {
 fn protocols(headers: &HeaderMap) -> Vec<String> {
     values(headers, &SEC_WEBSOCKET_PROTOCOL)
         .flat_map(|value| value.split(','))
-        .map(|own| own.trim().to_owned())
+        .map(|protocol| protocol.trim().to_owned())
         .collect()
 }
 
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_in_headers_and_as_protocols() {
+    fn tokens_are_read_from_headers_and_subprotocols() {
         let found = |pairs: &[(&'static str, &'static str)]| tokens(&headers(pairs)).map_err(|status| status.code);
         assert_eq!(found(&[("authorization", "Bearer abc")]), Ok(vec!["abc".to_owned()]));
         assert_eq!(found(&[("authorization", "bearer   abc ")]), Ok(vec!["abc".to_owned()]));
@@ -138,11 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn credentials_go_no_further() {
+    fn credentials_are_stripped() {
         let protocols = "a, base64url.bearer.authorization.k8s.io.YWJj, b";
-        let mut own =
+        let mut request_headers =
             headers(&[("authorization", "Bearer x"), ("sec-websocket-protocol", protocols), ("accept", "*/*")]);
-        strip(&mut own);
-        assert_eq!(own, headers(&[("sec-websocket-protocol", "a, b"), ("accept", "*/*")]));
+        strip_credentials(&mut request_headers);
+        assert_eq!(request_headers, headers(&[("sec-websocket-protocol", "a, b"), ("accept", "*/*")]));
     }
 }

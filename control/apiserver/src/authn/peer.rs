@@ -8,7 +8,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
 use x509_parser::parse_x509_certificate;
 
-use super::CREDENTIAL;
+use super::CREDENTIAL_ID_KEY;
 use crate::identity::Identity;
 
 /// The certificate chain that a client presented. It is verified once per connection, and again after a certificate
@@ -16,39 +16,39 @@ use crate::identity::Identity;
 pub(crate) struct Peer {
     certificates: Vec<CertificateDer<'static>>,
     /// The user, and the last second at which all certificates are valid.
-    judged: OnceLock<(Identity, i64)>,
+    verified: OnceLock<(Identity, i64)>,
 }
 
 impl Peer {
     pub(crate) fn new(certificates: &[CertificateDer<'_>]) -> Self {
         let certificates = certificates.iter().map(|one| one.clone().into_owned()).collect();
-        Self { certificates, judged: OnceLock::new() }
+        Self { certificates, verified: OnceLock::new() }
     }
 
     /// Returns whether the client presented no certificate.
-    pub(crate) fn is_nobody(&self) -> bool {
+    pub(crate) fn has_no_certificate(&self) -> bool {
         self.certificates.is_empty()
     }
 
     /// Returns the user (common name) and groups (organizations), or `None` if the certificate is invalid.
     pub(crate) fn user(&self, verifier: &dyn ClientCertVerifier, now: i64) -> Option<Identity> {
-        if let Some((user, _)) = self.judged.get().filter(|(_, until)| now <= *until) {
+        if let Some((user, _)) = self.verified.get().filter(|(_, until)| now <= *until) {
             return Some(user.clone());
         }
-        let judged = self.judge(verifier, now)?;
-        Some(self.judged.get_or_init(|| judged.clone()).0.clone()).filter(|_| now <= judged.1)
+        let verified = self.verify(verifier, now)?;
+        Some(self.verified.get_or_init(|| verified.clone()).0.clone()).filter(|_| now <= verified.1)
     }
 
-    fn judge(&self, verifier: &dyn ClientCertVerifier, now: i64) -> Option<(Identity, i64)> {
-        let [own, rest @ ..] = self.certificates.as_slice() else { return None };
+    fn verify(&self, verifier: &dyn ClientCertVerifier, now: i64) -> Option<(Identity, i64)> {
+        let [leaf, intermediates @ ..] = self.certificates.as_slice() else { return None };
         let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now).ok()?));
-        verifier.verify_client_cert(own, rest, at).ok()?;
-        let (_, parsed) = parse_x509_certificate(own).ok()?;
+        verifier.verify_client_cert(leaf, intermediates, at).ok()?;
+        let (_, parsed) = parse_x509_certificate(leaf).ok()?;
         let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
         let groups: Vec<&str> = parsed.subject().iter_organization().filter_map(|group| group.as_str().ok()).collect();
         let mut user = Identity::new(name, &groups);
-        let fingerprint = format!("X509SHA256={}", hex::encode(Sha256::digest(own)));
-        user.extra.insert(CREDENTIAL.to_owned(), vec![fingerprint]);
+        let fingerprint = format!("X509SHA256={}", hex::encode(Sha256::digest(leaf)));
+        user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![fingerprint]);
         let ends = self
             .certificates
             .iter()

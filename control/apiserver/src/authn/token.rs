@@ -3,8 +3,8 @@
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use super::{Authenticator, CREDENTIAL, legacy_token_usage};
-use crate::authn::jwt::{Bound, Claims, ISSUER, LegacyClaims};
+use super::{Authenticator, CREDENTIAL_ID_KEY, legacy_token_usage};
+use crate::authn::jwt::{BoundObject, Claims, ISSUER, LegacyClaims};
 use crate::identity::Identity;
 use crate::storage::{self, Storage};
 
@@ -25,14 +25,15 @@ pub(crate) struct Bearer {
 /// rejection. A token is valid only while its service account and bound objects exist.
 pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[String]) -> Result<Bearer, String> {
     let Authenticator { storage, tokens, .. } = authenticator;
-    let own = [ISSUER.to_owned()];
-    let wanted = if audiences.is_empty() { &own[..] } else { audiences };
-    let among = |given: &[String]| wanted.iter().filter(|own| given.contains(own)).cloned().collect::<Vec<_>>();
+    let server_audiences = [ISSUER.to_owned()];
+    let requested = if audiences.is_empty() { &server_audiences[..] } else { audiences };
+    let intersect =
+        |given: &[String]| requested.iter().filter(|audience| given.contains(audience)).cloned().collect::<Vec<_>>();
     if let Some(claims) = tokens.verify(token, storage.clock().now()) {
-        let audiences = among(&claims.aud);
+        let audiences = intersect(&claims.aud);
         if audiences.is_empty() {
             return Err(format!(
-                "invalid bearer token, token audiences {:?} is invalid for the target audiences {wanted:?}",
+                "invalid bearer token, token audiences {:?} is invalid for the target audiences {requested:?}",
                 claims.aud
             ));
         }
@@ -40,7 +41,7 @@ pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[St
     }
     if let Some(claims) = tokens.verify_legacy(token) {
         // Legacy tokens are valid only for this server's audience.
-        let audiences = among(&own);
+        let audiences = intersect(&server_audiences);
         if !audiences.is_empty() {
             return Ok(Bearer { user: legacy_user(authenticator, &claims, token)?, audiences });
         }
@@ -51,39 +52,39 @@ pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[St
 fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {
     let subject = &claims.kubernetes;
     let (namespace, account) = (subject.namespace.as_str(), &subject.serviceaccount);
-    let there = |kind: &str, resource: &str, namespace: Option<&str>, bound: &Bound| {
+    let require_exists = |kind: &str, resource: &str, namespace: Option<&str>, bound: &BoundObject| {
         let object = read(storage, resource, namespace, &bound.name);
-        if object.is_some_and(|object| lives(&object, &bound.uid, storage.clock().now())) {
+        if object.is_some_and(|object| is_live(&object, &bound.uid, storage.clock().now())) {
             return Ok(());
         }
         Err(format!("{kind} {:?} no longer exists, so the token is invalid", bound.name))
     };
-    there("service account", "serviceaccounts", Some(namespace), account)?;
+    require_exists("service account", "serviceaccounts", Some(namespace), account)?;
     let mut user = Identity::service_account(namespace, &account.name);
     user.uid.clone_from(&account.uid);
-    let mut tell = |key: &str, value: &str| {
+    let mut set_extra = |key: &str, value: &str| {
         user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
     };
     if let Some(pod) = &subject.pod {
-        there("pod", "pods", Some(namespace), pod)?;
-        tell("pod-name", &pod.name);
-        tell("pod-uid", &pod.uid);
+        require_exists("pod", "pods", Some(namespace), pod)?;
+        set_extra("pod-name", &pod.name);
+        set_extra("pod-uid", &pod.uid);
     }
     if let Some(secret) = &subject.secret {
-        there("secret", "secrets", Some(namespace), secret)?;
+        require_exists("secret", "secrets", Some(namespace), secret)?;
     }
     if let Some(node) = &subject.node {
         // In a pod-bound token the node is informational. Only a node-bound token requires the node to exist.
         if subject.pod.is_none() {
-            there("node", "minions", None, node)?;
+            require_exists("node", "minions", None, node)?;
         }
-        tell("node-name", &node.name);
+        set_extra("node-name", &node.name);
         if !node.uid.is_empty() {
-            tell("node-uid", &node.uid);
+            set_extra("node-uid", &node.uid);
         }
     }
     if !claims.jti.is_empty() {
-        user.extra.insert(CREDENTIAL.to_owned(), vec![format!("JTI={}", claims.jti)]);
+        user.extra.insert(CREDENTIAL_ID_KEY.to_owned(), vec![format!("JTI={}", claims.jti)]);
     }
     Ok(user)
 }
@@ -94,13 +95,14 @@ fn legacy_user(authenticator: &Authenticator, claims: &LegacyClaims, token: &str
     let storage = &*authenticator.storage;
     let namespace = Some(claims.namespace.as_str());
     let secret = read(storage, "secrets", namespace, &claims.secret);
-    let kept = secret.filter(|own| own["type"] == SECRET_TYPE && own["metadata"]["deletionTimestamp"].is_null());
+    let active =
+        secret.filter(|secret| secret["type"] == SECRET_TYPE && secret["metadata"]["deletionTimestamp"].is_null());
     let encoded = base64::engine::general_purpose::STANDARD.encode(token);
-    let Some(secret) = kept.filter(|own| own["data"]["token"] == *encoded) else {
+    let Some(secret) = active.filter(|secret| secret["data"]["token"] == *encoded) else {
         return Err("service account token has been invalidated".to_owned());
     };
     let account = read(storage, "serviceaccounts", namespace, &claims.account);
-    if !account.is_some_and(|account| lives(&account, &claims.uid, storage.clock().now())) {
+    if !account.is_some_and(|account| is_live(&account, &claims.uid, storage.clock().now())) {
         return Err(format!("service account {:?} no longer exists, so the token is invalid", claims.account));
     }
     legacy_token_usage::check(authenticator, &claims.namespace, &claims.secret, &secret)?;
@@ -114,7 +116,7 @@ fn read(storage: &Storage, resource: &str, namespace: Option<&str>, name: &str) 
 }
 
 /// Returns whether the object has this UID and is at most [`LEEWAY`] seconds past its `deletionTimestamp`.
-fn lives(object: &Value, uid: &str, now: Timestamp) -> bool {
+fn is_live(object: &Value, uid: &str, now: Timestamp) -> bool {
     let metadata = &object["metadata"];
     let ended: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
     metadata["uid"] == *uid && ended.is_none_or(|ended| ended.as_second() + LEEWAY >= now.as_second())

@@ -14,12 +14,12 @@ use crate::http::request::Query;
 pub(crate) struct Attributes<'a> {
     /// The API verb, such as `list`; for a non-resource URL, the lowercase HTTP method.
     pub(crate) verb: Cow<'a, str>,
-    pub(crate) what: What<'a>,
+    pub(crate) target: AuthzTarget<'a>,
 }
 
 /// The target of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum What<'a> {
+pub(crate) enum AuthzTarget<'a> {
     /// An API resource.
     Resource(Resource<'a>),
     /// A non-resource URL.
@@ -40,48 +40,56 @@ pub(crate) struct Resource<'a> {
 }
 
 /// PersistentVolume label that names the node hosting the volume's data.
-pub(crate) const KEEPER_LABEL: &str = "corten.dev/node";
+pub(crate) const VOLUME_NODE_LABEL: &str = "corten.dev/node";
 /// The field by which objects of one node are selected.
 pub(crate) const NODE_FIELD: &str = "spec.nodeName";
 
 /// Subresources of a Namespace, as opposed to resources within it.
-const OF_NAMESPACES: [&str; 2] = ["status", "finalize"];
+const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl<'a> Attributes<'a> {
     /// Parses the attributes of a request.
-    pub(crate) fn of(method: &Method, path: &'a str, query: &Query) -> Self {
+    pub(crate) fn from_request(method: &Method, path: &'a str, query: &Query) -> Self {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         let (group, rest) = match parts.as_slice() {
             ["api", _version, rest @ ..] if !rest.is_empty() => ("", rest),
             ["apis", group, _version, rest @ ..] if !rest.is_empty() => (*group, rest),
-            _ => return Self { verb: method.as_str().to_lowercase().into(), what: What::Path(path) },
+            _ => return Self { verb: method.as_str().to_lowercase().into(), target: AuthzTarget::Path(path) },
         };
         let (watched, rest) = match rest {
             ["watch", rest @ ..] if !rest.is_empty() => (true, rest),
             rest => (query.flag("watch"), rest),
         };
         let (namespace, rest) = match rest {
-            ["namespaces", namespace, resource, ..] if !OF_NAMESPACES.contains(resource) => (*namespace, &rest[2..]),
+            ["namespaces", namespace, resource, ..] if !NAMESPACE_SUBRESOURCES.contains(resource) => {
+                (*namespace, &rest[2..])
+            }
             // A Namespace's namespace attribute is its own name.
             ["namespaces", namespace, ..] => (*namespace, rest),
             rest => ("", rest),
         };
-        let part = |at: usize| rest.get(at).copied().unwrap_or_default();
-        let mut resource =
-            Resource { group, resource: part(0), subresource: part(2), namespace, name: part(1).into(), node: None };
-        let one = !resource.name.is_empty();
+        let segment = |at: usize| rest.get(at).copied().unwrap_or_default();
+        let mut resource = Resource {
+            group,
+            resource: segment(0),
+            subresource: segment(2),
+            namespace,
+            name: segment(1).into(),
+            node: None,
+        };
+        let has_name = !resource.name.is_empty();
         let verb = match *method {
             Method::GET | Method::HEAD if watched && resource.subresource.is_empty() => "watch",
-            Method::GET | Method::HEAD if one => "get",
+            Method::GET | Method::HEAD if has_name => "get",
             Method::GET | Method::HEAD => "list",
             Method::POST => "create",
             Method::PUT => "update",
             Method::PATCH => "patch",
-            Method::DELETE if one => "delete",
+            Method::DELETE if has_name => "delete",
             Method::DELETE => "deletecollection",
             _ => "",
         };
-        if !one && ["list", "watch", "deletecollection"].contains(&verb) {
+        if !has_name && ["list", "watch", "deletecollection"].contains(&verb) {
             let selected = query.get("fieldSelector").and_then(|text| Fields::parse(text).ok()).unwrap_or_default();
             // A list or watch that selects a single name is authorized for that name.
             let name = selected.exact("metadata.name").filter(|name| verb != "deletecollection" && is_segment(name));
@@ -90,17 +98,17 @@ impl<'a> Attributes<'a> {
             }
             resource.node = if (group, resource.resource) == ("", "persistentvolumes") {
                 let labels = query.get("labelSelector").and_then(|text| Labels::parse(text).ok());
-                labels.and_then(|labels| labels.exact(KEEPER_LABEL).map(|node| node.to_owned().into()))
+                labels.and_then(|labels| labels.exact(VOLUME_NODE_LABEL).map(|node| node.to_owned().into()))
             } else {
                 selected.exact(NODE_FIELD).map(|node| node.to_owned().into())
             };
         }
-        Self { verb: verb.into(), what: What::Resource(resource) }
+        Self { verb: verb.into(), target: AuthzTarget::Resource(resource) }
     }
 
     /// Creates attributes for a verb on a resource.
-    pub(crate) fn to(verb: &'a str, resource: Resource<'a>) -> Self {
-        Self { verb: verb.into(), what: What::Resource(resource) }
+    pub(crate) fn for_resource(verb: &'a str, resource: Resource<'a>) -> Self {
+        Self { verb: verb.into(), target: AuthzTarget::Resource(resource) }
     }
 }
 
@@ -115,18 +123,23 @@ mod tests {
 
     fn show(method: &Method, url: &str) -> String {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
-        let asked = Attributes::of(method, path, &Query::parse(Some(query)));
-        match asked.what {
-            What::Path(path) => format!("{} {path}", asked.verb),
-            What::Resource(own) => format!(
+        let attributes = Attributes::from_request(method, path, &Query::parse(Some(query)));
+        match attributes.target {
+            AuthzTarget::Path(path) => format!("{} {path}", attributes.verb),
+            AuthzTarget::Resource(resource) => format!(
                 "{} {}.{}/{} in {:?} name {:?}",
-                asked.verb, own.resource, own.group, own.subresource, own.namespace, own.name
+                attributes.verb,
+                resource.resource,
+                resource.group,
+                resource.subresource,
+                resource.namespace,
+                resource.name
             ),
         }
     }
 
     #[test]
-    fn requests_are_read_off_their_paths() {
+    fn attributes_are_parsed_from_request_paths() {
         let (get, post, delete) = (Method::GET, Method::POST, Method::DELETE);
         let cases = [
             (&get, "/api/v1/pods"),

@@ -24,10 +24,10 @@ pub(crate) fn check(
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), Status> {
-    if names.group != GROUP || user.is_in(MASTERS) || old.is_some_and(|old| is_release(old, new)) {
+    if names.group != GROUP || user.is_in(MASTERS) || old.is_some_and(|old| only_changes_gc_fields(old, new)) {
         return Ok(());
     }
-    let write = Write {
+    let write = RbacWrite {
         authorizer,
         user,
         resource: names.plural,
@@ -35,16 +35,16 @@ pub(crate) fn check(
         name: new["metadata"]["name"].as_str().unwrap_or_default(),
     };
     match names.kind {
-        "Role" | "ClusterRole" => write.role(old, new),
-        "RoleBinding" | "ClusterRoleBinding" => write.binding(new),
+        "Role" | "ClusterRole" => write.check_role(old, new),
+        "RoleBinding" | "ClusterRoleBinding" => write.check_binding(new),
         _ => Ok(()),
     }
 }
 
 /// Returns whether an update changes only owner references and finalizers. These are exempt so that garbage collection
 /// can proceed.
-fn is_release(old: &Value, new: &Value) -> bool {
-    let rest = |object: &Value| {
+fn only_changes_gc_fields(old: &Value, new: &Value) -> bool {
+    let without_gc_fields = |object: &Value| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {
             for field in ["ownerReferences", "finalizers", "managedFields", "resourceVersion"] {
@@ -53,11 +53,11 @@ fn is_release(old: &Value, new: &Value) -> bool {
         }
         object
     };
-    old != new && rest(old) == rest(new)
+    old != new && without_gc_fields(old) == without_gc_fields(new)
 }
 
 /// A write of a role or a binding.
-struct Write<'a> {
+struct RbacWrite<'a> {
     authorizer: &'a Authorizer,
     user: &'a Identity,
     resource: &'a str,
@@ -65,14 +65,14 @@ struct Write<'a> {
     name: &'a str,
 }
 
-impl Write<'_> {
-    fn role(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+impl RbacWrite<'_> {
+    fn check_role(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
         // As upstream, a create is authorized without a resource name.
         let name = if old.is_some() { self.name } else { "" };
-        if self.may("escalate", self.resource, name) {
+        if self.is_allowed("escalate", self.resource, name) {
             return Ok(());
         }
-        self.holds(&rules(new)?)?;
+        self.require_held(&rules(new)?)?;
         let aggregates = |role: &Value| !role["aggregationRule"].is_null();
         if aggregates(new) || old.is_some_and(aggregates) {
             // Aggregation can later pull in arbitrary rules, so it requires full privileges.
@@ -82,22 +82,22 @@ impl Write<'_> {
                 Rule { verbs: everything(), paths: everything(), ..Rule::default() },
             ];
             if !self.missing(&all).0.is_empty() {
-                return Err(self.refusal("must have cluster-admin privileges to use the aggregationRule"));
+                return Err(self.denial_status("must have cluster-admin privileges to use the aggregationRule"));
             }
         }
         Ok(())
     }
 
-    fn binding(&self, new: &Value) -> Result<(), Status> {
+    fn check_binding(&self, new: &Value) -> Result<(), Status> {
         let role = RoleRef::deserialize(&new["roleRef"]).map_err(Status::internal)?;
         let resource = if role.kind == "ClusterRole" { "clusterroles" } else { "roles" };
-        if self.may("bind", resource, &role.name) {
+        if self.is_allowed("bind", resource, &role.name) {
             return Ok(());
         }
         let namespace = Some(self.namespace).filter(|namespace| !namespace.is_empty());
         let found = self.authorizer.policy(|policy| policy.role(&role, namespace).cloned());
         match found {
-            Ok(rules) => self.holds(&rules),
+            Ok(rules) => self.require_held(&rules),
             Err(why) => {
                 let mut status = Status::failure(404, "NotFound", why);
                 let kind = resource.trim_end_matches('s');
@@ -107,20 +107,20 @@ impl Write<'_> {
         }
     }
 
-    fn may(&self, verb: &str, resource: &str, name: &str) -> bool {
+    fn is_allowed(&self, verb: &str, resource: &str, name: &str) -> bool {
         let namespace = self.namespace;
         let resource = Resource { group: GROUP, resource, namespace, name: name.into(), ..Resource::default() };
-        self.authorizer.allows(self.user, &Attributes::to(verb, resource))
+        self.authorizer.allows(self.user, &Attributes::for_resource(verb, resource))
     }
 
     /// Returns the requested permissions that the user lacks, and errors for the user's unresolved roles.
-    fn missing(&self, wanted: &[Rule]) -> (Vec<String>, Vec<String>) {
+    fn missing(&self, requested: &[Rule]) -> (Vec<String>, Vec<String>) {
         let (held, unresolved) = self.authorizer.policy(|policy| policy.rules_of(self.user, self.namespace));
-        (missing(&held, wanted), unresolved)
+        (missing(&held, requested), unresolved)
     }
 
-    fn holds(&self, wanted: &[Rule]) -> Result<(), Status> {
-        let (missing, unresolved) = self.missing(wanted);
+    fn require_held(&self, requested: &[Rule]) -> Result<(), Status> {
+        let (missing, unresolved) = self.missing(requested);
         if missing.is_empty() {
             return Ok(());
         }
@@ -132,10 +132,10 @@ impl Write<'_> {
         if !unresolved.is_empty() {
             why.push_str(&format!("; resolution errors: [{}]", unresolved.join(", ")));
         }
-        Err(self.refusal(&why))
+        Err(self.denial_status(&why))
     }
 
-    fn refusal(&self, why: &str) -> Status {
+    fn denial_status(&self, why: &str) -> Status {
         forbidden(GROUP, self.resource, self.name, why)
     }
 }

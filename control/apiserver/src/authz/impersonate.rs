@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 
 use crate::authz::{Attributes, Authorizer, Resource};
-use crate::identity::{AUTHENTICATED, Identity, account_groups, account_of};
+use crate::identity::{AUTHENTICATED, Identity, account_groups, parse_account_name};
 
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
 const GROUP: HeaderName = HeaderName::from_static("impersonate-group");
@@ -22,7 +22,7 @@ const ANONYMOUS: &str = "system:anonymous";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// The constrained impersonation mode in which a pod impersonates the node that it runs on.
-const OWN_NODE: &str = "associated-node";
+const ASSOCIATED_NODE: &str = "associated-node";
 
 /// Authorizes and removes the impersonation headers. Returns the impersonated user, or `None` if there are no such
 /// headers. Constrained impersonation is tried first, then the legacy `impersonate` verb.
@@ -30,9 +30,9 @@ pub(crate) fn impersonate(
     authorizer: &Authorizer,
     real: &Identity,
     headers: &mut HeaderMap,
-    asked: &Attributes<'_>,
+    attributes: &Attributes<'_>,
 ) -> Result<Option<Identity>, Status> {
-    let Some(mut wanted) = wanted(headers)? else { return Ok(None) };
+    let Some(mut requested) = parse_headers(headers)? else { return Ok(None) };
     for header in [USER, GROUP, UID] {
         headers.remove(header);
     }
@@ -40,39 +40,39 @@ pub(crate) fn impersonate(
     for name in extra {
         headers.remove(name);
     }
-    let mut refusal = None;
-    for &mode in modes(real, &wanted) {
-        let verb = format!("impersonate-on:{mode}:{}", asked.verb);
-        let request = Attributes { verb: verb.into(), what: asked.what.clone() };
-        match authorizer.check(real, &request).and_then(|()| check(authorizer, real, &wanted, Some(mode))) {
+    let mut first_denial = None;
+    for &mode in modes(real, &requested) {
+        let verb = format!("impersonate-on:{mode}:{}", attributes.verb);
+        let request = Attributes { verb: verb.into(), target: attributes.target.clone() };
+        match authorizer.check(real, &request).and_then(|()| check(authorizer, real, &requested, Some(mode))) {
             Ok(()) => {
-                if node_of(&wanted.name).is_some() {
-                    wanted.groups.push("system:nodes".to_owned());
+                if node_of(&requested.name).is_some() {
+                    requested.groups.push("system:nodes".to_owned());
                 }
-                return Ok(Some(completed(wanted)));
+                return Ok(Some(with_implicit_groups(requested)));
             }
-            Err(status) => refusal = refusal.or(Some(status)),
+            Err(status) => first_denial = first_denial.or(Some(status)),
         }
     }
-    match check(authorizer, real, &wanted, None) {
-        Ok(()) => Ok(Some(completed(wanted))),
-        Err(status) => Err(refusal.unwrap_or(status)),
+    match check(authorizer, real, &requested, None) {
+        Ok(()) => Ok(Some(with_implicit_groups(requested))),
+        Err(status) => Err(first_denial.unwrap_or(status)),
     }
 }
 
 /// Returns the constrained impersonation modes that apply to the requested user.
 ///
 /// Behaviour: KEP-5284, and k8s.io/apiserver/pkg/endpoints/filters/impersonation/mode.go of Kubernetes v1.36.
-fn modes(real: &Identity, wanted: &Identity) -> &'static [&'static str] {
-    let Identity { name, uid, groups, extra } = wanted;
+fn modes(real: &Identity, requested: &Identity) -> &'static [&'static str] {
+    let Identity { name, uid, groups, extra } = requested;
     let is_plain = uid.is_empty() && groups.is_empty() && extra.is_empty();
     let is_on = |node: &str| {
-        let own = real.extra.get("authentication.kubernetes.io/node-name");
-        account_of(&real.name).is_some() && own.is_some_and(|own| *own == [node])
+        let node_names = real.extra.get("authentication.kubernetes.io/node-name");
+        parse_account_name(&real.name).is_some() && node_names.is_some_and(|names| *names == [node])
     };
-    match (node_of(name), account_of(name)) {
-        (None, None) if may_be_limited(wanted) => &["user-info"],
-        (Some(node), _) if is_plain && is_on(node) => &[OWN_NODE, "arbitrary-node"],
+    match (node_of(name), parse_account_name(name)) {
+        (None, None) if allows_constrained_mode(requested) => &["user-info"],
+        (Some(node), _) if is_plain && is_on(node) => &[ASSOCIATED_NODE, "arbitrary-node"],
         (Some(_), _) if is_plain => &["arbitrary-node"],
         (None, Some(_)) if is_plain => &["serviceaccount"],
         _ => &[],
@@ -80,13 +80,13 @@ fn modes(real: &Identity, wanted: &Identity) -> &'static [&'static str] {
 }
 
 /// Returns whether the requested groups and extras are eligible for constrained impersonation.
-fn may_be_limited(wanted: &Identity) -> bool {
+fn allows_constrained_mode(requested: &Identity) -> bool {
     let is_key = |key: &str| {
         key.split_once('/')
             .is_some_and(|(domain, path)| label::subdomain_problems(domain).is_empty() && !path.is_empty())
     };
-    wanted.groups.iter().all(|group| !group.is_empty() && group != "system:masters")
-        && wanted.extra.iter().all(|(key, values)| is_key(key) && values.iter().all(|value| !value.is_empty()))
+    requested.groups.iter().all(|group| !group.is_empty() && group != "system:masters")
+        && requested.extra.iter().all(|(key, values)| is_key(key) && values.iter().all(|value| !value.is_empty()))
 }
 
 /// Returns the node name in a node's user name.
@@ -95,42 +95,53 @@ fn node_of(user: &str) -> Option<&str> {
 }
 
 /// Authorizes impersonation of each requested attribute, in a constrained `mode` or with the legacy `impersonate` verb.
-fn check(authorizer: &Authorizer, real: &Identity, wanted: &Identity, mode: Option<&str>) -> Result<(), Status> {
+fn check(authorizer: &Authorizer, real: &Identity, requested: &Identity, mode: Option<&str>) -> Result<(), Status> {
     let (verb, group) = match mode {
         Some(mode) => (format!("impersonate:{mode}"), AUTHENTICATION),
         None => ("impersonate".to_owned(), ""),
     };
-    let may = |resource: Resource<'_>| authorizer.check(real, &Attributes::to(&verb, resource));
-    let node = node_of(&wanted.name).filter(|_| mode.is_some());
-    match (account_of(&wanted.name), node) {
+    let authorize = |resource: Resource<'_>| authorizer.check(real, &Attributes::for_resource(&verb, resource));
+    let node = node_of(&requested.name).filter(|_| mode.is_some());
+    match (parse_account_name(&requested.name), node) {
         (Some((namespace, name)), _) => {
-            may(Resource { group, resource: "serviceaccounts", namespace, name: name.into(), ..Resource::default() })?;
+            authorize(Resource {
+                group,
+                resource: "serviceaccounts",
+                namespace,
+                name: name.into(),
+                ..Resource::default()
+            })?;
         }
         (None, Some(name)) => {
-            let name = if mode == Some(OWN_NODE) { "*" } else { name };
-            may(Resource { group, resource: "nodes", name: name.into(), ..Resource::default() })?;
+            let name = if mode == Some(ASSOCIATED_NODE) { "*" } else { name };
+            authorize(Resource { group, resource: "nodes", name: name.into(), ..Resource::default() })?;
         }
         (None, None) => {
-            may(Resource { group, resource: "users", name: wanted.name.as_str().into(), ..Resource::default() })?;
+            authorize(Resource {
+                group,
+                resource: "users",
+                name: requested.name.as_str().into(),
+                ..Resource::default()
+            })?;
         }
     }
-    if !wanted.uid.is_empty() {
-        let name = wanted.uid.as_str().into();
-        may(Resource { group: AUTHENTICATION, resource: "uids", name, ..Resource::default() })?;
+    if !requested.uid.is_empty() {
+        let name = requested.uid.as_str().into();
+        authorize(Resource { group: AUTHENTICATION, resource: "uids", name, ..Resource::default() })?;
     }
-    for name in &wanted.groups {
-        may(Resource { group, resource: "groups", name: name.as_str().into(), ..Resource::default() })?;
+    for name in &requested.groups {
+        authorize(Resource { group, resource: "groups", name: name.as_str().into(), ..Resource::default() })?;
     }
-    for (key, value) in wanted.extra.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value))) {
+    for (key, value) in requested.extra.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value))) {
         let name = value.as_str().into();
         let group = AUTHENTICATION;
-        may(Resource { group, resource: "userextras", subresource: key, name, ..Resource::default() })?;
+        authorize(Resource { group, resource: "userextras", subresource: key, name, ..Resource::default() })?;
     }
     Ok(())
 }
 
 /// Parses the requested user from the impersonation headers, without adding implicit groups.
-fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
+fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let all = |name: &HeaderName| -> Result<Vec<String>, Status> {
         headers.get_all(name).iter().map(|value| text(name, value)).collect()
     };
@@ -165,16 +176,16 @@ fn text(name: &HeaderName, value: &HeaderValue) -> Result<String, Status> {
 }
 
 /// Adds the user's implicit groups.
-fn completed(mut user: Identity) -> Identity {
-    if let Some((namespace, _)) = account_of(&user.name).filter(|_| user.groups.is_empty()) {
+fn with_implicit_groups(mut user: Identity) -> Identity {
+    if let Some((namespace, _)) = parse_account_name(&user.name).filter(|_| user.groups.is_empty()) {
         user.groups = account_groups(namespace).into();
     }
-    let known = |user: &Identity, groups: &[&str]| groups.iter().any(|group| user.is_in(group));
+    let is_in_any = |user: &Identity, groups: &[&str]| groups.iter().any(|group| user.is_in(group));
     if user.name == ANONYMOUS {
-        if !known(&user, &[UNAUTHENTICATED]) {
+        if !is_in_any(&user, &[UNAUTHENTICATED]) {
             user.groups.push(UNAUTHENTICATED.to_owned());
         }
-    } else if !known(&user, &[AUTHENTICATED, UNAUTHENTICATED]) {
+    } else if !is_in_any(&user, &[AUTHENTICATED, UNAUTHENTICATED]) {
         user.groups.push(AUTHENTICATED.to_owned());
     }
     user
@@ -189,11 +200,11 @@ mod tests {
         for (name, value) in pairs {
             headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
-        wanted(&headers).map(|user| user.map(completed)).map_err(|status| status.message)
+        parse_headers(&headers).map(|user| user.map(with_implicit_groups)).map_err(|status| status.message)
     }
 
     #[test]
-    fn headers_name_a_user() {
+    fn user_is_parsed_from_headers() {
         assert_eq!(read(&[("accept", "x")]), Ok(None));
         let ann = read(&[
             ("impersonate-user", "ann"),
@@ -218,11 +229,11 @@ mod tests {
     }
 
     #[test]
-    fn names_of_all_letters_count_and_broken_ones_are_refused() {
+    fn utf8_names_are_accepted_and_invalid_utf8_is_rejected() {
         let mut headers = HeaderMap::new();
         headers.insert(USER, HeaderValue::from_bytes("jörg".as_bytes()).expect("a value"));
-        assert_eq!(wanted(&headers).expect("fine").expect("a user").name, "jörg");
+        assert_eq!(parse_headers(&headers).expect("fine").expect("a user").name, "jörg");
         headers.insert(USER, HeaderValue::from_bytes(b"j\xf6rg").expect("a value"));
-        assert_eq!(wanted(&headers).expect_err("not as the real user").code, 400);
+        assert_eq!(parse_headers(&headers).expect_err("not as the real user").code, 400);
     }
 }

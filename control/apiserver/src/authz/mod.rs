@@ -9,11 +9,11 @@
 mod attributes;
 pub(crate) mod default_policy;
 pub(crate) mod escalation;
-mod following;
 pub(crate) mod impersonate;
 mod node;
 mod policy;
 pub(crate) mod rules;
+mod synced_index;
 
 use std::sync::LazyLock;
 
@@ -24,12 +24,12 @@ use serde_json::{Map, Value, json};
 use crate::http::route::Target;
 use crate::identity::Identity;
 
-pub(crate) use attributes::{Attributes, KEEPER_LABEL, NODE_FIELD, Resource, What};
-pub(crate) use node::{MIRROR, Node, References};
+pub(crate) use attributes::{Attributes, AuthzTarget, NODE_FIELD, Resource, VOLUME_NODE_LABEL};
+pub(crate) use node::{MIRROR_ANNOTATION, Node, References};
 pub(crate) use policy::{Decision, Policy, RoleRef};
 
-use following::Following;
-use node::{NodeRights, PodsOfNodes};
+use node::{NodeAuthorizer, PodsByNode};
+use synced_index::SyncedIndex;
 
 /// The superuser group, whose members bypass authorization.
 pub(crate) const MASTERS: &str = "system:masters";
@@ -37,58 +37,61 @@ pub(crate) const MASTERS: &str = "system:masters";
 /// Authorizes requests with RBAC, and those of nodes also by the pods bound to them.
 pub(crate) struct Authorizer {
     store: Store,
-    policy: Following<Policy>,
-    pods: Following<PodsOfNodes>,
+    policy: SyncedIndex<Policy>,
+    pods: SyncedIndex<PodsByNode>,
 }
 
 impl Authorizer {
     pub(crate) fn new(store: Store) -> Self {
-        Self { policy: Following::new(store.clone()), pods: Following::new(store.clone()), store }
+        Self { policy: SyncedIndex::new(store.clone()), pods: SyncedIndex::new(store.clone()), store }
     }
 
     /// Calls `read` with the current policy.
-    pub(crate) fn policy<R>(&self, look: impl FnOnce(&Policy) -> R) -> R {
-        self.policy.look(look)
+    pub(crate) fn policy<R>(&self, read: impl FnOnce(&Policy) -> R) -> R {
+        self.policy.read(read)
     }
 
     /// Returns the decision with its reason.
-    pub(crate) fn explain(&self, user: &Identity, asked: &Attributes<'_>) -> Decision {
-        self.decide(user, asked, true)
+    pub(crate) fn explain(&self, user: &Identity, attributes: &Attributes<'_>) -> Decision {
+        self.decide(user, attributes, true)
     }
 
     /// Returns whether the request is allowed.
-    pub(crate) fn allows(&self, user: &Identity, asked: &Attributes<'_>) -> bool {
-        self.decide(user, asked, false).allowed
+    pub(crate) fn allows(&self, user: &Identity, attributes: &Attributes<'_>) -> bool {
+        self.decide(user, attributes, false).allowed
     }
 
     /// Returns a 403 unless the request is allowed.
-    pub(crate) fn check(&self, user: &Identity, asked: &Attributes<'_>) -> Result<(), Status> {
-        let decision = self.decide(user, asked, false);
-        if decision.allowed { Ok(()) } else { Err(refusal(user, asked, &decision.reason)) }
+    pub(crate) fn check(&self, user: &Identity, attributes: &Attributes<'_>) -> Result<(), Status> {
+        let decision = self.decide(user, attributes, false);
+        if decision.allowed { Ok(()) } else { Err(denial_status(user, attributes, &decision.reason)) }
     }
 
     /// For a node, the Node authorizer runs first; if it does not allow the request, RBAC still may.
-    fn decide(&self, user: &Identity, asked: &Attributes<'_>, explain: bool) -> Decision {
+    fn decide(&self, user: &Identity, attributes: &Attributes<'_>, explain: bool) -> Decision {
         if user.is_in(MASTERS) {
             return Decision { allowed: true, reason: String::new() };
         }
-        let of_node = match Node::of(user) {
+        let node_reason = match Node::from_user(user) {
             None => String::new(),
-            Some(node) => match self.rights_of(&node).decide(asked, &NODE_RULES) {
+            Some(node) => match self.node_authorizer(&node).decide(attributes, &NODE_RULES) {
                 Ok(()) => return Decision { allowed: true, reason: String::new() },
                 Err(why) => why,
             },
         };
-        let mut decision = self.policy(|policy| policy.decide(user, asked, explain));
-        if !decision.allowed && !of_node.is_empty() {
-            decision.reason =
-                [of_node, decision.reason].into_iter().filter(|own| !own.is_empty()).collect::<Vec<_>>().join("\n");
+        let mut decision = self.policy(|policy| policy.decide(user, attributes, explain));
+        if !decision.allowed && !node_reason.is_empty() {
+            decision.reason = [node_reason, decision.reason]
+                .into_iter()
+                .filter(|reason| !reason.is_empty())
+                .collect::<Vec<_>>()
+                .join("\n");
         }
         decision
     }
 
-    fn rights_of<'a>(&'a self, node: &'a Node<'_>) -> NodeRights<'a> {
-        NodeRights { node, pods: &self.pods, store: &self.store }
+    fn node_authorizer<'a>(&'a self, node: &'a Node<'_>) -> NodeAuthorizer<'a> {
+        NodeAuthorizer { node, pods: &self.pods, store: &self.store }
     }
 }
 
@@ -96,24 +99,28 @@ impl Authorizer {
 static NODE_RULES: LazyLock<Vec<rules::Rule>> = LazyLock::new(default_policy::node_rules);
 
 /// Authorizes a request, regardless of whether its path is served.
-pub(crate) fn request(authorizer: &Authorizer, user: &Identity, asked: &Attributes<'_>) -> Result<(), Status> {
-    authorizer.check(user, asked)?;
-    match &asked.what {
+pub(crate) fn authorize_request(
+    authorizer: &Authorizer,
+    user: &Identity,
+    attributes: &Attributes<'_>,
+) -> Result<(), Status> {
+    authorizer.check(user, attributes)?;
+    match &attributes.target {
         // Exec, attach and port forwarding also require `create` when opened with GET.
-        What::Resource(resource) if asked.verb == "get" && opens_stream(resource) => {
-            authorizer.check(user, &Attributes::to("create", resource.clone()))
+        AuthzTarget::Resource(resource) if attributes.verb == "get" && opens_stream(resource) => {
+            authorizer.check(user, &Attributes::for_resource("create", resource.clone()))
         }
         _ => Ok(()),
     }
 }
 
 /// Authorizes create-on-update: a PUT to an object that does not exist.
-pub(crate) fn creation(authorizer: &Authorizer, user: &Identity, target: &Target) -> Result<(), Status> {
-    verb(authorizer, user, "create", target)
+pub(crate) fn authorize_create(authorizer: &Authorizer, user: &Identity, target: &Target) -> Result<(), Status> {
+    authorize_verb(authorizer, user, "create", target)
 }
 
 /// Authorizes a verb on the target object in addition to the one implied by the HTTP method.
-pub(crate) fn verb(
+pub(crate) fn authorize_verb(
     authorizer: &Authorizer,
     user: &Identity,
     verb: &'static str,
@@ -128,7 +135,7 @@ pub(crate) fn verb(
         name: target.name.as_deref().unwrap_or_default().into(),
         node: None,
     };
-    authorizer.check(user, &Attributes::to(verb, resource))
+    authorizer.check(user, &Attributes::for_resource(verb, resource))
 }
 
 fn opens_stream(resource: &Resource<'_>) -> bool {
@@ -138,25 +145,25 @@ fn opens_stream(resource: &Resource<'_>) -> bool {
 }
 
 /// Builds the 403 with upstream's wording.
-fn refusal(user: &Identity, asked: &Attributes<'_>, reason: &str) -> Status {
-    let (verb, user) = (&asked.verb, &user.name);
+fn denial_status(user: &Identity, attributes: &Attributes<'_>, reason: &str) -> Status {
+    let (verb, user) = (&attributes.verb, &user.name);
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    let resource = match &asked.what {
-        What::Path(path) => {
+    let resource = match &attributes.target {
+        AuthzTarget::Path(path) => {
             let message = format!("forbidden: User {user:?} cannot {verb} path {path:?}{reason}");
             let mut status = Status::failure(403, "Forbidden", message);
             status.details = Some(json!({}));
             return status;
         }
-        What::Resource(resource) => resource,
+        AuthzTarget::Resource(resource) => resource,
     };
     let Resource { group, resource, subresource, namespace, name, .. } = resource;
-    let place = match *namespace {
+    let scope = match *namespace {
         "" => "at the cluster scope".to_owned(),
         namespace => format!("in the namespace {namespace:?}"),
     };
     let full = if subresource.is_empty() { (*resource).to_owned() } else { format!("{resource}/{subresource}") };
-    let why = format!("User {user:?} cannot {verb} resource {full:?} in API group {group:?} {place}{reason}");
+    let why = format!("User {user:?} cannot {verb} resource {full:?} in API group {group:?} {scope}{reason}");
     forbidden(group, resource, name, &why)
 }
 

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use corten_store::Entry;
 use serde::Deserialize;
 
-use super::attributes::{Attributes, What};
-use super::following::Index;
+use super::attributes::{Attributes, AuthzTarget};
 use super::rules::Rule;
+use super::synced_index::Index;
 use crate::identity::{Identity, account_name};
 
 /// Key prefixes of roles and bindings.
@@ -28,13 +28,13 @@ pub(crate) struct Policy {
     roles: HashMap<String, Arc<[Rule]>>,
     cluster_bindings: HashMap<String, Binding>,
     bindings: HashMap<String, Binding>,
-    users: HashMap<String, Bound>,
-    groups: HashMap<String, Bound>,
+    users: HashMap<String, SubjectBindings>,
+    groups: HashMap<String, SubjectBindings>,
 }
 
 /// Names of the bindings that include a subject.
 #[derive(Default)]
-struct Bound {
+struct SubjectBindings {
     cluster: BTreeSet<String>,
     /// By namespace.
     namespaced: BTreeMap<String, BTreeSet<String>>,
@@ -74,8 +74,8 @@ struct Subject {
 pub(crate) struct Grant<'a> {
     pub(crate) rule: &'a Rule,
     /// Name of the binding, and its namespace.
-    binding: (&'a str, Option<&'a str>),
-    given: &'a Binding,
+    binding_name: (&'a str, Option<&'a str>),
+    role_binding: &'a Binding,
     user: &'a Identity,
 }
 
@@ -93,22 +93,22 @@ impl Subject {
         match self.kind.as_str() {
             "User" => Some(self.name.clone()),
             "ServiceAccount" => {
-                let namespace = self.namespace.as_deref().filter(|own| !own.is_empty()).or(namespace)?;
+                let namespace = self.namespace.as_deref().filter(|value| !value.is_empty()).or(namespace)?;
                 Some(account_name(namespace, &self.name))
             }
             _ => None,
         }
     }
 
-    fn is(&self, user: &Identity, namespace: Option<&str>) -> bool {
+    fn applies_to(&self, user: &Identity, namespace: Option<&str>) -> bool {
         match self.kind.as_str() {
             "Group" => user.is_in(&self.name),
-            _ => self.user(namespace).is_some_and(|own| own == user.name),
+            _ => self.user(namespace).is_some_and(|name| name == user.name),
         }
     }
 
-    fn show(&self, namespace: Option<&str>) -> String {
-        let namespace = self.namespace.as_deref().filter(|own| !own.is_empty()).or(namespace).unwrap_or_default();
+    fn describe(&self, namespace: Option<&str>) -> String {
+        let namespace = self.namespace.as_deref().filter(|value| !value.is_empty()).or(namespace).unwrap_or_default();
         match self.kind.as_str() {
             "ServiceAccount" => format!("ServiceAccount {:?}", format!("{}/{namespace}", self.name)),
             kind => format!("{kind} {:?}", self.name),
@@ -118,15 +118,18 @@ impl Subject {
 
 impl Grant<'_> {
     /// Formats the reason for an allow decision.
-    fn show(&self) -> String {
-        let (name, namespace) = self.binding;
-        let subjects = self.given.subjects.iter().flatten();
-        let subject = subjects.filter(|own| own.is(self.user, namespace)).map(|own| own.show(namespace)).next();
+    fn describe(&self) -> String {
+        let (name, namespace) = self.binding_name;
+        let subjects = self.role_binding.subjects.iter().flatten();
+        let subject = subjects
+            .filter(|subject| subject.applies_to(self.user, namespace))
+            .map(|subject| subject.describe(namespace))
+            .next();
         let binding = match namespace {
             None => format!("ClusterRoleBinding {name:?}"),
             Some(namespace) => format!("RoleBinding {:?}", format!("{name}/{namespace}")),
         };
-        let RoleRef { kind, name } = &self.given.role_ref;
+        let RoleRef { kind, name } = &self.role_binding.role_ref;
         format!("RBAC: allowed by {binding} of {kind} {name:?} to {}", subject.unwrap_or_default())
     }
 }
@@ -165,7 +168,7 @@ impl Policy {
 
     fn rebind(&mut self, namespace: Option<&str>, name: &str, old: Option<&Binding>, new: Option<&Binding>) {
         for (binding, add) in [(old, false), (new, true)] {
-            for subject in binding.into_iter().flat_map(|own| own.subjects.iter().flatten()) {
+            for subject in binding.into_iter().flat_map(|binding| binding.subjects.iter().flatten()) {
                 let (map, key) = match subject.user(namespace) {
                     Some(user) => (&mut self.users, user),
                     None if subject.kind == "Group" => (&mut self.groups, subject.name.clone()),
@@ -205,27 +208,28 @@ impl Policy {
         &'a self,
         user: &'a Identity,
         namespace: &str,
-        mut see: impl FnMut(Grant<'a>) -> ControlFlow<()>,
+        mut visitor: impl FnMut(Grant<'a>) -> ControlFlow<()>,
     ) -> Vec<String> {
-        let own = self.users.get(&user.name).into_iter();
-        let bound: Vec<&Bound> = own.chain(user.groups.iter().filter_map(|group| self.groups.get(group))).collect();
+        let user_bindings = self.users.get(&user.name).into_iter();
+        let bound: Vec<&SubjectBindings> =
+            user_bindings.chain(user.groups.iter().filter_map(|group| self.groups.get(group))).collect();
         let mut missing = Vec::new();
-        let cluster = bound.iter().flat_map(|own| &own.cluster).map(|name| {
-            let given = self.cluster_bindings.get(name);
-            (name, None, given)
+        let cluster = bound.iter().flat_map(|bindings| &bindings.cluster).map(|name| {
+            let role_binding = self.cluster_bindings.get(name);
+            (name, None, role_binding)
         });
-        let namespaced = bound.iter().filter_map(|own| own.namespaced.get_key_value(namespace));
+        let namespaced = bound.iter().filter_map(|bindings| bindings.namespaced.get_key_value(namespace));
         let namespaced = namespaced.flat_map(|(namespace, names)| names.iter().map(move |name| (namespace, name)));
         let namespaced = namespaced.map(|(namespace, name)| {
-            let given = self.bindings.get(&format!("{namespace}/{name}"));
-            (name, Some(namespace.as_str()), given)
+            let role_binding = self.bindings.get(&format!("{namespace}/{name}"));
+            (name, Some(namespace.as_str()), role_binding)
         });
-        for (name, namespace, given) in cluster.chain(namespaced) {
-            let Some(given) = given else { continue };
-            match self.role(&given.role_ref, namespace) {
+        for (name, namespace, role_binding) in cluster.chain(namespaced) {
+            let Some(role_binding) = role_binding else { continue };
+            match self.role(&role_binding.role_ref, namespace) {
                 Ok(rules) => {
                     for rule in rules.iter() {
-                        if see(Grant { rule, binding: (name, namespace), given, user }).is_break() {
+                        if visitor(Grant { rule, binding_name: (name, namespace), role_binding, user }).is_break() {
                             return missing;
                         }
                     }
@@ -239,17 +243,17 @@ impl Policy {
     }
 
     /// Authorizes a request. An allow decision has a reason only if `explain` is set; a denial lists any missing roles.
-    pub(crate) fn decide(&self, user: &Identity, asked: &Attributes<'_>, explain: bool) -> Decision {
-        let namespace = match &asked.what {
-            What::Resource(resource) => resource.namespace,
-            What::Path(_) => "",
+    pub(crate) fn decide(&self, user: &Identity, attributes: &Attributes<'_>, explain: bool) -> Decision {
+        let namespace = match &attributes.target {
+            AuthzTarget::Resource(resource) => resource.namespace,
+            AuthzTarget::Path(_) => "",
         };
         let mut granted = None;
         let missing = self.visit(user, namespace, |grant| {
-            if !grant.rule.allows(asked) {
+            if !grant.rule.allows(attributes) {
                 return ControlFlow::Continue(());
             }
-            granted = Some(if explain { grant.show() } else { String::new() });
+            granted = Some(if explain { grant.describe() } else { String::new() });
             ControlFlow::Break(())
         });
         match granted {
@@ -308,13 +312,13 @@ mod tests {
         json!({"roleRef": {"kind": kind, "name": role}, "subjects": subjects})
     }
 
-    fn ask(policy: &Policy, user: &Identity, verb: &str, namespace: &str) -> Decision {
+    fn decide(policy: &Policy, user: &Identity, verb: &str, namespace: &str) -> Decision {
         let resource = Resource { resource: "pods", namespace, ..Resource::default() };
-        policy.decide(user, &Attributes::to(verb, resource), true)
+        policy.decide(user, &Attributes::for_resource(verb, resource), true)
     }
 
     #[test]
-    fn bindings_give_roles_where_they_are() {
+    fn bindings_grant_roles_within_their_scope() {
         let mut policy = Policy::default();
         let ann = Identity::new("ann", &["team"]);
         let account = Identity::service_account("a", "robot");
@@ -326,23 +330,23 @@ mod tests {
             "rolebindings/a/w",
             &binding("Role", "writer", &[("User", "ann"), ("ServiceAccount", "robot")]),
         );
-        let decision = ask(&policy, &ann, "get", "b");
+        let decision = decide(&policy, &ann, "get", "b");
         let reason = r#"RBAC: allowed by ClusterRoleBinding "all" of ClusterRole "reader" to Group "team""#;
         assert_eq!((decision.allowed, decision.reason.as_str()), (true, reason));
-        let decision = ask(&policy, &account, "create", "a");
+        let decision = decide(&policy, &account, "create", "a");
         let reason = r#"RBAC: allowed by RoleBinding "w/a" of Role "writer" to ServiceAccount "robot/a""#;
         assert_eq!((decision.allowed, decision.reason.as_str()), (true, reason));
-        assert!(ask(&policy, &ann, "create", "a").allowed);
+        assert!(decide(&policy, &ann, "create", "a").allowed);
         for (user, verb, namespace) in [(&ann, "create", "b"), (&ann, "create", ""), (&account, "get", "a")] {
-            assert_eq!(ask(&policy, user, verb, namespace), Decision::default(), "{verb} in {namespace:?}");
+            assert_eq!(decide(&policy, user, verb, namespace), Decision::default(), "{verb} in {namespace:?}");
         }
 
         set(&mut policy, "roles/a/writer", &Value::Null);
         let reason = "RBAC: role.rbac.authorization.k8s.io \"writer\" not found";
-        assert_eq!(ask(&policy, &ann, "create", "a").reason, reason);
+        assert_eq!(decide(&policy, &ann, "create", "a").reason, reason);
         set(&mut policy, "rolebindings/a/w", &binding("ClusterRole", "reader", &[("User", "bob")]));
-        assert_eq!(ask(&policy, &ann, "create", "a"), Decision::default());
-        assert!(ask(&policy, &Identity::new("bob", &[]), "get", "a").allowed);
+        assert_eq!(decide(&policy, &ann, "create", "a"), Decision::default());
+        assert!(decide(&policy, &Identity::new("bob", &[]), "get", "a").allowed);
         for key in ["rolebindings/a/w", "clusterrolebindings/all", "clusterroles/reader"] {
             set(&mut policy, key, &Value::Null);
         }

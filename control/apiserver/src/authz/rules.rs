@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::attributes::{Attributes, What};
+use super::attributes::{Attributes, AuthzTarget};
 
 /// A rule of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,59 +31,60 @@ fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Er
 
 const ALL: &str = "*";
 
-fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|own| own == ALL || own == wanted)
+fn has(list: &[String], value: &str) -> bool {
+    list.iter().any(|entry| entry == ALL || entry == value)
 }
 
 /// Returns whether a rule's resources match `resource` and `subresource`, which is empty for the main resource.
 fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
-    list.iter().any(|own| match own.split_once('/') {
-        _ if own == ALL => true,
-        None => subresource.is_empty() && own == resource,
-        Some((ALL, own)) => !subresource.is_empty() && own == subresource,
-        Some((parent, own)) => own == subresource && parent == resource,
+    list.iter().any(|entry| match entry.split_once('/') {
+        _ if entry == ALL => true,
+        None => subresource.is_empty() && entry == resource,
+        Some((ALL, entry_subresource)) => !subresource.is_empty() && entry_subresource == subresource,
+        Some((parent, entry_subresource)) => entry_subresource == subresource && parent == resource,
     })
 }
 
 /// Returns whether a rule's non-resource URLs match `path`: `/healthz/*` matches `/healthz/ping`.
 fn has_path(list: &[String], path: &str) -> bool {
-    list.iter().any(|own| own == path || own.strip_suffix('*').is_some_and(|start| path.starts_with(start)))
+    list.iter().any(|entry| entry == path || entry.strip_suffix('*').is_some_and(|start| path.starts_with(start)))
 }
 
 impl Rule {
     /// Returns whether the rule allows the request.
-    pub(crate) fn allows(&self, asked: &Attributes<'_>) -> bool {
-        if !has(&self.verbs, &asked.verb) {
+    pub(crate) fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        if !has(&self.verbs, &attributes.verb) {
             return false;
         }
-        match &asked.what {
-            What::Path(path) => has_path(&self.paths, path),
-            What::Resource(asked) => {
-                has(&self.api_groups, asked.group)
-                    && has_resource(&self.resources, asked.resource, asked.subresource)
-                    && (self.resource_names.is_empty() || self.resource_names.iter().any(|own| *own == *asked.name))
+        match &attributes.target {
+            AuthzTarget::Path(path) => has_path(&self.paths, path),
+            AuthzTarget::Resource(resource) => {
+                has(&self.api_groups, resource.group)
+                    && has_resource(&self.resources, resource.resource, resource.subresource)
+                    && (self.resource_names.is_empty()
+                        || self.resource_names.iter().any(|name| *name == *resource.name))
             }
         }
     }
 
     /// Returns whether this rule alone allows everything that `other` allows.
-    fn covers(&self, single: &Self) -> bool {
-        let all = |own: &[String], wanted: &[String]| wanted.iter().all(|wanted| has(own, wanted));
-        let resources = single.resources.iter().all(|wanted| {
-            let (resource, subresource) = wanted.split_once('/').unwrap_or((wanted, ""));
-            self.resources.contains(wanted) || has_resource(&self.resources, resource, subresource)
+    fn covers(&self, other: &Self) -> bool {
+        let all = |held: &[String], requested: &[String]| requested.iter().all(|requested| has(held, requested));
+        let resources = other.resources.iter().all(|requested| {
+            let (resource, subresource) = requested.split_once('/').unwrap_or((requested, ""));
+            self.resources.contains(requested) || has_resource(&self.resources, resource, subresource)
         });
         let names = self.resource_names.is_empty()
-            || (!single.resource_names.is_empty()
-                && single.resource_names.iter().all(|name| self.resource_names.contains(name)));
+            || (!other.resource_names.is_empty()
+                && other.resource_names.iter().all(|name| self.resource_names.contains(name)));
         // A path ending in `*` is covered by itself and by any shorter wildcard prefix.
-        let paths = single.paths.iter().all(|path| has_path(&self.paths, path));
-        all(&self.verbs, &single.verbs) && all(&self.api_groups, &single.api_groups) && resources && names && paths
+        let paths = other.paths.iter().all(|path| has_path(&self.paths, path));
+        all(&self.verbs, &other.verbs) && all(&self.api_groups, &other.api_groups) && resources && names && paths
     }
 
     /// Splits the rule into atomic rules: one verb with one group, one resource and at most one name, or one verb with
     /// one path.
-    fn singles(&self) -> Vec<Self> {
+    fn breakdown(&self) -> Vec<Self> {
         let one = |text: &String| vec![text.clone()];
         let mut singles = Vec::new();
         for verb in &self.verbs {
@@ -109,7 +110,7 @@ impl Rule {
     }
 
     /// Formats the rule for error messages.
-    fn show(&self) -> String {
+    fn describe(&self) -> String {
         let fields = [
             ("APIGroups", &self.api_groups),
             ("Resources", &self.resources),
@@ -130,50 +131,50 @@ pub(crate) fn quoted(list: &[String]) -> String {
 }
 
 /// Maximum number of atomic rules in a role. A larger role is rejected without comparison.
-const MOST_SINGLES: usize = 10_000;
+const MAX_ATOMIC_RULES: usize = 10_000;
 /// Maximum number of rules listed in an escalation error.
-const MOST_LINES: usize = 100;
+const MAX_LINES: usize = 100;
 
 /// Returns the permissions in `requested` that `held` does not cover, sorted, one line per resource.
-pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<String> {
+pub(crate) fn missing(held: &[Rule], requested: &[Rule]) -> Vec<String> {
     let size = |rule: &Rule| {
         let resources =
             rule.api_groups.len().saturating_mul(rule.resources.len()).saturating_mul(rule.resource_names.len().max(1));
         rule.verbs.len().saturating_mul(resources.saturating_add(rule.paths.len()))
     };
     let mut lines = BTreeSet::new();
-    if wanted.iter().fold(0_usize, |sum, rule| sum.saturating_add(size(rule))) > MOST_SINGLES {
-        lines.insert(format!("more than {MOST_SINGLES} permissions"));
+    if requested.iter().fold(0_usize, |sum, rule| sum.saturating_add(size(rule))) > MAX_ATOMIC_RULES {
+        lines.insert(format!("more than {MAX_ATOMIC_RULES} permissions"));
         return lines.into_iter().collect();
     }
-    for rule in wanted {
+    for rule in requested {
         // Fast path: most rules are covered whole by a single held rule.
         if held.iter().any(|held| held.covers(rule)) {
             continue;
         }
-        let singles = rule.singles().into_iter();
+        let singles = rule.breakdown().into_iter();
         let uncovered = singles.filter(|single| !held.iter().any(|held| held.covers(single)));
         let mut joined: Vec<Rule> = Vec::new();
-        let mut places = HashMap::new();
+        let mut positions = HashMap::new();
         for single in uncovered {
             if !single.paths.is_empty() {
                 joined.push(single);
                 continue;
             }
             let what = (single.api_groups.clone(), single.resources.clone(), single.resource_names.clone());
-            match places.get(&what).and_then(|place: &usize| joined.get_mut(*place)) {
-                Some(own) if !own.verbs.contains(&single.verbs[0]) => own.verbs.extend(single.verbs),
+            match positions.get(&what).and_then(|index: &usize| joined.get_mut(*index)) {
+                Some(existing) if !existing.verbs.contains(&single.verbs[0]) => existing.verbs.extend(single.verbs),
                 Some(_) => {}
                 None => {
-                    places.insert(what, joined.len());
+                    positions.insert(what, joined.len());
                     joined.push(single);
                 }
             }
         }
-        lines.extend(joined.iter().map(Rule::show));
+        lines.extend(joined.iter().map(Rule::describe));
     }
-    let more = lines.len().saturating_sub(MOST_LINES);
-    let mut lines: Vec<String> = lines.into_iter().take(MOST_LINES).collect();
+    let more = lines.len().saturating_sub(MAX_LINES);
+    let mut lines: Vec<String> = lines.into_iter().take(MAX_LINES).collect();
     if more > 0 {
         lines.push(format!("and {more} more"));
     }
@@ -181,8 +182,8 @@ pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<String> {
 }
 
 /// Returns the rules in `required` that `existing` does not cover.
-pub(crate) fn lacking(own: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    wanted.iter().filter(|rule| !missing(own, std::slice::from_ref(rule)).is_empty()).cloned().collect()
+pub(crate) fn uncovered_rules(existing: &[Rule], required: &[Rule]) -> Vec<Rule> {
+    required.iter().filter(|rule| !missing(existing, std::slice::from_ref(rule)).is_empty()).cloned().collect()
 }
 
 #[cfg(test)]
@@ -216,30 +217,30 @@ mod tests {
             resources: (0..count).map(|number| format!("r{number}")).collect(),
             ..Rule::default()
         };
-        assert_eq!(missing(&[], &[many(447)]), [format!("more than {MOST_SINGLES} permissions")]);
+        assert_eq!(missing(&[], &[many(447)]), [format!("more than {MAX_ATOMIC_RULES} permissions")]);
         let lines = missing(&[], &[many(99)]);
-        assert_eq!((lines.len(), lines[MOST_LINES].as_str()), (MOST_LINES + 1, "and 9701 more"));
+        assert_eq!((lines.len(), lines[MAX_LINES].as_str()), (MAX_LINES + 1, "and 9701 more"));
     }
 
     /// `verb group resource[/subresource] [name]`, or `verb /path`.
-    fn allows(own: &str, asked: &str) -> bool {
-        let parts: Vec<&str> = asked.split(' ').collect();
+    fn allows(rule_text: &str, request: &str) -> bool {
+        let parts: Vec<&str> = request.split(' ').collect();
         let attributes = match parts.as_slice() {
-            [verb, path] => Attributes { verb: (*verb).into(), what: What::Path(path) },
+            [verb, path] => Attributes { verb: (*verb).into(), target: AuthzTarget::Path(path) },
             [verb, group, resource, name @ ..] => {
                 let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
                 let group = if *group == "core" { "" } else { group };
                 let name = name.first().copied().unwrap_or_default().into();
                 let resource = Resource { group, resource, subresource, name, ..Resource::default() };
-                Attributes { verb: (*verb).into(), what: What::Resource(resource) }
+                Attributes { verb: (*verb).into(), target: AuthzTarget::Resource(resource) }
             }
-            _ => panic!("a request has two to four parts: {asked}"),
+            _ => panic!("a request has two to four parts: {request}"),
         };
-        rule(own).allows(&attributes)
+        rule(rule_text).allows(&attributes)
     }
 
     #[test]
-    fn rules_allow_what_they_say() {
+    fn rules_match_requests() {
         let cases = [
             ("get core pods", "get core pods", true),
             ("get core pods", "get core pods a", true),
@@ -265,18 +266,18 @@ mod tests {
             ("* *", "put /any", true),
             ("* *", "get core pods", false),
         ];
-        for (own, asked, expected) in cases {
-            assert_eq!(allows(own, asked), expected, "{own:?} and {asked:?}");
+        for (rule_text, request, expected) in cases {
+            assert_eq!(allows(rule_text, request), expected, "{rule_text:?} and {request:?}");
         }
     }
 
-    fn lines(held: &[&str], wanted: &[&str]) -> String {
+    fn lines(held: &[&str], requested: &[&str]) -> String {
         let rules = |texts: &[&str]| -> Vec<Rule> { texts.iter().map(|text| rule(text)).collect() };
-        missing(&rules(held), &rules(wanted)).join("\n")
+        missing(&rules(held), &rules(requested)).join("\n")
     }
 
     #[test]
-    fn what_is_missing_is_told_by_resource() {
+    fn missing_permissions_are_grouped_by_resource() {
         assert_eq!(lines(&["* * *", "* *"], &["get,list core,apps pods x", "get /a/*"]), "");
         assert_eq!(lines(&["get core pods", "list core pods"], &["get,list core pods"]), "");
         assert_eq!(lines(&["get core pods a", "get core pods b"], &["get core pods a,b"]), "");
@@ -286,14 +287,14 @@ mod tests {
         expect_test::expect![[r#"
             {APIGroups:["" ], Resources:["pods"], Verbs:["list" "watch"]}"#]]
         .assert_eq(&lines(&["get core pods"], &["get,list,watch core pods"]).replace("[\"\"]", "[\"\" ]"));
-        let wanted = ["get core pods", "get core secrets a,b", "get,put /a/*"];
+        let requested = ["get core pods", "get core secrets a,b", "get,put /a/*"];
         expect_test::expect![[r#"
             {APIGroups:[""], Resources:["pods"], Verbs:["get"]}
             {APIGroups:[""], Resources:["secrets"], ResourceNames:["a"], Verbs:["get"]}
             {APIGroups:[""], Resources:["secrets"], ResourceNames:["b"], Verbs:["get"]}
             {NonResourceURLs:["/a/*"], Verbs:["get"]}
             {NonResourceURLs:["/a/*"], Verbs:["put"]}"#]]
-        .assert_eq(&lines(&["get core pods a", "get /a"], &wanted));
+        .assert_eq(&lines(&["get core pods a", "get /a"], &requested));
         assert_eq!(lines(&["get core pods a"], &["get core pods"]).lines().count(), 1, "one name is not all");
         assert_eq!(lines(&["get core a/*"], &["get core a/b"]).lines().count(), 1, "only */b is special");
     }

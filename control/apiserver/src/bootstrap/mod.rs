@@ -21,9 +21,9 @@ const LOCAL_PATH: &str = "local-path";
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
 /// Upstream's post-start hook names, as reported by health checks.
-const NAMESPACES_MADE: &str = "start-system-namespaces-controller";
-const POLICY_MADE: &str = "rbac/bootstrap-roles";
-const SERVICE_MADE: &str = "bootstrap-controller";
+const NAMESPACES_HOOK: &str = "start-system-namespaces-controller";
+const RBAC_HOOK: &str = "rbac/bootstrap-roles";
+const SERVICE_HOOK: &str = "bootstrap-controller";
 
 /// The addresses that the bootstrap objects publish.
 #[derive(Clone, Copy)]
@@ -38,10 +38,10 @@ pub(crate) struct Addresses {
 
 /// The post-start hooks that have finished.
 #[derive(Default)]
-pub(crate) struct Started(Mutex<BTreeSet<&'static str>>);
+pub(crate) struct PostStartHooks(Mutex<BTreeSet<&'static str>>);
 
-impl Started {
-    fn done(&self, step: &'static str) {
+impl PostStartHooks {
+    fn mark_done(&self, step: &'static str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(step);
     }
 
@@ -53,13 +53,13 @@ impl Started {
 }
 
 /// Creates missing bootstrap objects and reconciles the addresses of the `kubernetes` Service.
-pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Started) -> Result<(), Status> {
+pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &PostStartHooks) -> Result<(), Status> {
     let storage = pipeline.storage();
     for name in NAMESPACES {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         ensure(pipeline, "Namespace", None, name, object, false).await?;
     }
-    started.done(NAMESPACES_MADE);
+    started.mark_done(NAMESPACES_HOOK);
     for (name, value, description) in SYSTEM_CLASSES {
         let class = json!({
             "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
@@ -69,7 +69,7 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &St
     }
     ensure(pipeline, "StorageClass", None, LOCAL_PATH, local_path(), false).await?;
     rbac::reconcile(storage).await?;
-    started.done(POLICY_MADE);
+    started.mark_done(RBAC_HOOK);
     system_objects::ensure(storage, addresses).await?;
     if addresses.second_service_range.is_some() {
         // The cluster may have been created without the second range.
@@ -103,9 +103,9 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &St
         "ports": [{"name": "https", "port": addresses.server.port(), "protocol": "TCP"}],
     });
     ensure(pipeline, "EndpointSlice", Some("default"), "kubernetes", slice, true).await?;
-    started.done(SERVICE_MADE);
+    started.mark_done(SERVICE_HOOK);
     let Some(address) = addresses.dns else { return Ok(()) };
-    ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns(address), false).await
+    ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns_service(address), false).await
 }
 
 /// The StorageClass of the built-in provisioner, which uses directories on the node of a claim's first consumer.
@@ -121,7 +121,7 @@ fn local_path() -> Value {
 }
 
 /// The Service by which clients find the cluster DNS. It has no endpoints: each node serves the address locally.
-fn dns(address: Ipv4Addr) -> Value {
+fn dns_service(address: Ipv4Addr) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {
@@ -144,18 +144,18 @@ async fn ensure(
     namespace: Option<&str>,
     name: &str,
     object: Value,
-    renew: bool,
+    overwrite: bool,
 ) -> Result<(), Status> {
     let kind: &'static dyn AnyKind = KINDS
         .iter()
         .copied()
-        .find(|own| own.names().kind == kind)
+        .find(|candidate| candidate.names().kind == kind)
         .ok_or_else(|| Status::internal(format!("{kind} is not served")))?;
     let target = Target::object(kind, namespace, name);
     let writer = FieldManager::server();
     let admin = Identity::admin();
     let write = Write::new(&admin, &target, Tracking::Update(&writer));
-    if renew {
+    if overwrite {
         let change = |old: &Value| {
             let mut new = old.clone();
             for (field, value) in object.as_object().into_iter().flatten().filter(|(field, _)| *field != "metadata") {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::authz::default_policy::{self, Entry, Preset, presets};
-use crate::authz::rules::{Rule, lacking};
+use crate::authz::rules::{Rule, uncovered_rules};
 use crate::meta;
 use crate::storage::{self, Storage};
 
@@ -39,8 +39,8 @@ fn plan(storage: &Storage, snapshot: &Snapshot, presets: &[Preset]) -> Result<Tx
     for preset in presets {
         let key = storage::key(preset.storage(), preset.namespace.as_deref(), &preset.name);
         let (revision, object) = match snapshot.get(&key) {
-            None => (0, Some(created(storage, preset, presets))),
-            Some(entry) => (entry.mod_revision, updated(storage, preset, storage::decode(entry)?)),
+            None => (0, Some(new_object(storage, preset, presets))),
+            Some(entry) => (entry.mod_revision, reconcile_object(storage, preset, storage::decode(entry)?)),
         };
         let Some(object) = object else { continue };
         let (value, stamp) = storage::encode(&object)?;
@@ -51,7 +51,7 @@ fn plan(storage: &Storage, snapshot: &Snapshot, presets: &[Preset]) -> Result<Tx
 }
 
 /// Builds a new object from a preset.
-fn created(storage: &Storage, preset: &Preset, presets: &[Preset]) -> Value {
+fn new_object(storage: &Storage, preset: &Preset, presets: &[Preset]) -> Value {
     let uid = storage.new_uid();
     let mut metadata = json!({
         "annotations": {AUTOUPDATE: "true"},
@@ -70,7 +70,7 @@ fn created(storage: &Storage, preset: &Preset, presets: &[Preset]) -> Value {
             if !from.is_empty() {
                 object["aggregationRule"] = selectors(from);
                 // Precompute the aggregated rules, so that they apply before the controller runs.
-                object["rules"] = json!(aggregated(from, presets));
+                object["rules"] = json!(aggregated_rules(from, presets));
             }
         }
         Entry::Binding { role, subjects } => {
@@ -88,13 +88,13 @@ fn selectors(from: &[String]) -> Value {
 }
 
 /// The rules of all roles that are labelled for one of `from`, in the order of their names.
-fn aggregated(from: &[String], presets: &[Preset]) -> Vec<Rule> {
+fn aggregated_rules(from: &[String], presets: &[Preset]) -> Vec<Rule> {
     let mut roles: Vec<(&str, Vec<Rule>)> = Vec::new();
     for preset in presets {
-        if let Entry::Role { rules, to, from: own } = &preset.entry
+        if let Entry::Role { rules, to, from: sources } = &preset.entry
             && from.iter().any(|role| to.contains(role))
         {
-            let rules = if own.is_empty() { rules.clone() } else { aggregated(own, presets) };
+            let rules = if sources.is_empty() { rules.clone() } else { aggregated_rules(sources, presets) };
             roles.push((&preset.name, rules));
         }
     }
@@ -109,19 +109,19 @@ fn aggregated(from: &[String], presets: &[Preset]) -> Vec<Rule> {
 }
 
 /// Adds the preset's missing content to an object; returns `None` if nothing changes.
-fn updated(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Value> {
+fn reconcile_object(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Value> {
     if object["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
     }
     let before = object.clone();
     for (key, value) in preset.labels() {
-        complete(&mut object["metadata"], "labels", &key, value);
+        insert_if_missing(&mut object["metadata"], "labels", &key, value);
     }
-    complete(&mut object["metadata"], "annotations", AUTOUPDATE, "true".into());
+    insert_if_missing(&mut object["metadata"], "annotations", AUTOUPDATE, "true".into());
     match &preset.entry {
         Entry::Role { rules, from, .. } if from.is_empty() => {
-            let own: Vec<Rule> = Vec::deserialize(&object["rules"]).unwrap_or_default();
-            let lacking = lacking(&own, rules);
+            let existing: Vec<Rule> = Vec::deserialize(&object["rules"]).unwrap_or_default();
+            let lacking = uncovered_rules(&existing, rules);
             if !lacking.is_empty() {
                 append(&mut object, "rules", lacking.iter().map(|rule| json!(rule)));
             }
@@ -134,14 +134,14 @@ fn updated(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Valu
         Entry::Binding { role, subjects } => {
             // `roleRef` is immutable, so the binding is recreated.
             if object["roleRef"] != json!(role) {
-                return Some(created(storage, preset, &[]));
+                return Some(new_object(storage, preset, &[]));
             }
-            let mut own = object["subjects"].as_array().cloned().unwrap_or_default();
-            if let Some(withdrawn) = preset.withdrawn() {
-                own.retain(|subject| *subject != withdrawn);
-                object["subjects"] = own.clone().into();
+            let mut existing = object["subjects"].as_array().cloned().unwrap_or_default();
+            if let Some(withdrawn) = preset.obsolete_subject() {
+                existing.retain(|subject| *subject != withdrawn);
+                object["subjects"] = existing.clone().into();
             }
-            let missing: Vec<Value> = subjects.iter().filter(|subject| !own.contains(subject)).cloned().collect();
+            let missing: Vec<Value> = subjects.iter().filter(|subject| !existing.contains(subject)).cloned().collect();
             if !missing.is_empty() {
                 append(&mut object, "subjects", missing);
             }
@@ -150,7 +150,7 @@ fn updated(storage: &Storage, preset: &Preset, mut object: Value) -> Option<Valu
     (object != before).then_some(object)
 }
 
-fn complete(metadata: &mut Value, field: &str, key: &str, value: Value) {
+fn insert_if_missing(metadata: &mut Value, field: &str, key: &str, value: Value) {
     if !metadata[field].is_object() {
         metadata[field] = Value::Object(Map::new());
     }

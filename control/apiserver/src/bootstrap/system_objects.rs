@@ -17,7 +17,7 @@ use crate::discovery::group_priority;
 use crate::encoding::decode;
 use crate::flow_control::defaults;
 use crate::meta;
-use crate::storage::claims::{self, FreeIn};
+use crate::storage::claims::{self, SnapshotAllocator};
 use crate::storage::{self, Storage};
 use crate::write::managed_fields;
 
@@ -49,36 +49,38 @@ fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result
         let name = metadata["name"].as_str().unwrap_or_default();
         let key = storage::key(kind.storage(), metadata["namespace"].as_str(), name);
         let (object, revision) = match snapshot.get(&key) {
-            None => (Some(created(storage, snapshot, *kind, object, status)?), 0),
-            Some(_) if !defaults::is_kept(&object) => continue,
-            Some(entry) => (renewed(storage, snapshot, *kind, &object, &storage::decode(entry)?)?, entry.mod_revision),
+            None => (Some(new_object(storage, snapshot, *kind, object, status)?), 0),
+            Some(_) if !defaults::is_auto_updated(&object) => continue,
+            Some(entry) => {
+                (updated_object(storage, snapshot, *kind, &object, &storage::decode(entry)?)?, entry.mod_revision)
+            }
         };
         let Some(object) = object else { continue };
         let (value, stamp) = storage::encode(&object)?;
         txn.compare.push(Compare::ModRevision(key.clone(), revision));
         txn.then.push(Op::Put { key, value, stamp: Some(stamp), lease: 0 });
     }
-    claims::renew(storage, snapshot, &mut txn)?;
+    claims::migrate_legacy_keys(storage, snapshot, &mut txn)?;
     Ok(txn)
 }
 
 /// Returns the stored object with the default spec, if it is auto-updated and its spec differs.
-fn renewed(
+fn updated_object(
     storage: &Storage,
     snapshot: &Snapshot,
     kind: &dyn AnyKind,
-    wanted: &Value,
+    desired: &Value,
     old: &Value,
 ) -> Result<Option<Value>, Status> {
-    if !defaults::is_kept(old) || wanted["spec"] == old["spec"] {
+    if !defaults::is_auto_updated(old) || desired["spec"] == old["spec"] {
         return Ok(None);
     }
     let mut old = old.clone();
     let managers = managed_fields::take(&mut old);
     decode::settle_empty(kind, &mut old);
     let mut new = old.clone();
-    new["spec"] = wanted["spec"].clone();
-    let (claims, warnings) = (&FreeIn { snapshot, storage }, &Warnings::default());
+    new["spec"] = desired["spec"].clone();
+    let (claims, warnings) = (&SnapshotAllocator { snapshot, storage }, &Warnings::default());
     let cx = WriteContext { now: storage.clock().now(), claims, user: None, warnings };
     let mut new = kind.process(new, Operation::Update { old: &old }, &cx)?;
     decode::settle_empty(kind, &mut new);
@@ -88,7 +90,7 @@ fn renewed(
 }
 
 /// Builds the object to store: applies its kind's defaulting and validation, and sets its initial status condition.
-fn created(
+fn new_object(
     storage: &Storage,
     snapshot: &Snapshot,
     kind: &dyn AnyKind,
@@ -98,7 +100,7 @@ fn created(
     let now = storage.clock().now();
     object["metadata"]["uid"] = storage.new_uid().into();
     object["metadata"]["creationTimestamp"] = meta::time(now);
-    let (claims, warnings) = (&FreeIn { snapshot, storage }, &Warnings::default());
+    let (claims, warnings) = (&SnapshotAllocator { snapshot, storage }, &Warnings::default());
     let cx = WriteContext { now, claims, user: None, warnings };
     let mut object = kind.process(object, Operation::Create, &cx)?;
     if let Value::Object(mut condition) = status {
@@ -114,7 +116,7 @@ fn objects(storage: &Storage, addresses: &Addresses) -> Vec<(Value, Value)> {
     let mut all: Vec<(Value, Value)> = api_services().into_iter().map(|service| (service, Value::Null)).collect();
     all.extend(defaults::levels().into_iter().map(|level| (level, Value::Null)));
     all.extend(defaults::schemas().into_iter().map(|schema| {
-        let found = defaults::found(&schema);
+        let found = defaults::not_dangling_condition(&schema);
         (schema, found)
     }));
     let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready"});

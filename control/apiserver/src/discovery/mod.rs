@@ -7,19 +7,19 @@ use std::net::SocketAddr;
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
-use corten_kinds::{AnyKind, KINDS, Proxied, Subresource};
+use corten_kinds::{AnyKind, KINDS, ProxyTarget, Subresource};
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::http::negotiate::{self, Form, Shape};
+use crate::http::negotiate::{self, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::subresource_name;
 
 /// Discovery priority of each group, as upstream. Higher values are listed first.
-const GROUPS: &[(&str, i32)] = &[
+const GROUP_PRIORITIES: &[(&str, i32)] = &[
     ("", 18_000),
     ("apiregistration.k8s.io", 17_900),
     ("apps", 17_800),
@@ -44,25 +44,25 @@ const GROUPS: &[(&str, i32)] = &[
     ("metrics.k8s.io", 100),
 ];
 /// Priority of groups that are not listed above.
-const OTHERS: i32 = 15_000;
+const DEFAULT_GROUP_PRIORITY: i32 = 15_000;
 
 /// Returns the discovery priority of a group.
 pub(crate) fn group_priority(group: &str) -> i32 {
-    GROUPS.iter().find(|(own, _)| *own == group).map_or(OTHERS, |(_, priority)| *priority)
+    GROUP_PRIORITIES.iter().find(|(name, _)| *name == group).map_or(DEFAULT_GROUP_PRIORITY, |(_, priority)| *priority)
 }
 
 /// Serves `/api`, `/apis` and their groups and versions. `address` is where clients reach this server.
 pub(crate) fn serve(address: SocketAddr, request: &Request, parts: &[&str]) -> Result<Response, Status> {
-    let is_plain = |form: Form| match form.shape {
-        Shape::Discovery(version) => Some(version),
+    let aggregated_version = |format: ResponseFormat| match format.representation {
+        Representation::Discovery(version) => Some(version),
         _ => None,
     };
     match parts {
-        ["api"] => document(request, |form| match is_plain(form) {
+        ["api"] => document(request, |format| match aggregated_version(format) {
             Some(version) => (aggregated(version, true), true),
             None => (legacy_versions(address), false),
         }),
-        ["apis"] => document(request, |form| match is_plain(form) {
+        ["apis"] => document(request, |format| match aggregated_version(format) {
             Some(version) => (aggregated(version, false), true),
             None => {
                 let groups: Vec<Value> = groups().into_iter().map(group).collect();
@@ -75,10 +75,10 @@ pub(crate) fn serve(address: SocketAddr, request: &Request, parts: &[&str]) -> R
             group["apiVersion"] = "v1".into();
             (group, false)
         }),
-        ["api", version] if served("", version).next().is_some() => {
+        ["api", version] if served_kinds("", version).next().is_some() => {
             document(request, |_| (resources("", version), false))
         }
-        ["apis", group, version] if served(group, version).next().is_some() => {
+        ["apis", group, version] if served_kinds(group, version).next().is_some() => {
             document(request, |_| (resources(group, version), false))
         }
         _ => Err(Status::no_such_path()),
@@ -86,16 +86,16 @@ pub(crate) fn serve(address: SocketAddr, request: &Request, parts: &[&str]) -> R
 }
 
 /// Responds with a document and its ETag. `make` also returns whether the document is aggregated discovery.
-fn document(request: &Request, make: impl FnOnce(Form) -> (Value, bool)) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
-    let (value, is_aggregated) = make(form);
+fn document(request: &Request, make: impl FnOnce(ResponseFormat) -> (Value, bool)) -> Result<Response, Status> {
+    let format = negotiate::accept(request.header(ACCEPT))?;
+    let (value, is_aggregated) = make(format);
     let text = value.to_string();
     let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(text.as_bytes())));
     if request.header(IF_NONE_MATCH) == Some(&etag) {
         return Ok(response::not_modified(&etag));
     }
-    let mut answer = match form.shape {
-        Shape::Discovery(version) if is_aggregated => {
+    let mut response = match format.representation {
+        Representation::Discovery(version) if is_aggregated => {
             let kind = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
             let kind = HeaderValue::from_str(&kind).map_err(Status::internal)?;
             response::new(StatusCode::OK, kind, response::full(text))
@@ -103,10 +103,10 @@ fn document(request: &Request, make: impl FnOnce(Form) -> (Value, bool)) -> Resu
         _ => response::value(StatusCode::OK, &value),
     };
     if let Ok(etag) = HeaderValue::from_str(&etag) {
-        answer.headers_mut().insert(ETAG, etag);
+        response.headers_mut().insert(ETAG, etag);
     }
-    answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
-    Ok(answer)
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
 }
 
 /// Groups other than the core one, the preferred first.
@@ -131,9 +131,9 @@ pub(crate) fn group_versions() -> Vec<(&'static str, &'static str)> {
 }
 
 /// Returns the kinds of a group version, sorted by resource name.
-fn served(group: &str, version: &str) -> impl Iterator<Item = &'static dyn AnyKind> {
-    let own = |kind: &&dyn AnyKind| kind.names().group == group && kind.names().version == version;
-    let mut kinds: Vec<&'static dyn AnyKind> = KINDS.iter().copied().filter(own).collect();
+fn served_kinds(group: &str, version: &str) -> impl Iterator<Item = &'static dyn AnyKind> {
+    let in_group_version = |kind: &&dyn AnyKind| kind.names().group == group && kind.names().version == version;
+    let mut kinds: Vec<&'static dyn AnyKind> = KINDS.iter().copied().filter(in_group_version).collect();
     kinds.sort_by_key(|kind| kind.names().plural);
     kinds.into_iter()
 }
@@ -146,7 +146,7 @@ fn subresources(kind: &dyn AnyKind) -> Vec<Subresource> {
 }
 
 fn versions_of(group: &str) -> Vec<&'static str> {
-    group_versions().into_iter().filter(|(own, _)| *own == group).map(|(_, version)| version).collect()
+    group_versions().into_iter().filter(|(name, _)| *name == group).map(|(_, version)| version).collect()
 }
 
 fn group(name: &str) -> Value {
@@ -165,31 +165,31 @@ fn legacy_versions(address: SocketAddr) -> Value {
 }
 
 /// Returns the group, version and kind of a subresource, and its verbs.
-pub(crate) fn spoken(
+pub(crate) fn subresource_gvk_and_verbs(
     kind: &dyn AnyKind,
     subresource: Subresource,
 ) -> ((&'static str, &'static str, &'static str), &'static [&'static str]) {
     let names = kind.names();
-    let own = (names.group, names.version, names.kind);
+    let parent = (names.group, names.version, names.kind);
     match subresource {
-        Subresource::Status => (own, &["get", "patch", "update"]),
-        Subresource::Finalize => (own, &["update"]),
+        Subresource::Status => (parent, &["get", "patch", "update"]),
+        Subresource::Finalize => (parent, &["update"]),
         Subresource::Scale => (("autoscaling", "v1", "Scale"), &["get", "patch", "update"]),
         Subresource::Binding => (("", "v1", "Binding"), &["create"]),
         Subresource::Eviction => (("policy", "v1", "Eviction"), &["create"]),
         Subresource::Token => (("authentication.k8s.io", "v1", "TokenRequest"), &["create"]),
-        Subresource::Log => (own, &["get"]),
+        Subresource::Log => (parent, &["get"]),
         Subresource::Exec => (("", "v1", "PodExecOptions"), &["create", "get"]),
         Subresource::Attach => (("", "v1", "PodAttachOptions"), &["create", "get"]),
         Subresource::PortForward => (("", "v1", "PodPortForwardOptions"), &["create", "get"]),
         Subresource::EphemeralContainers | Subresource::Resize | Subresource::Approval => {
-            (own, &["get", "patch", "update"])
+            (parent, &["get", "patch", "update"])
         }
         Subresource::Proxy => {
-            let options = match kind.proxied() {
-                Some(Proxied::Service) => "ServiceProxyOptions",
-                Some(Proxied::Node) => "NodeProxyOptions",
-                Some(Proxied::Pod) | None => "PodProxyOptions",
+            let options = match kind.proxy_target() {
+                Some(ProxyTarget::Service) => "ServiceProxyOptions",
+                Some(ProxyTarget::Node) => "NodeProxyOptions",
+                Some(ProxyTarget::Pod) | None => "PodProxyOptions",
             };
             (("", "v1", options), &["create", "delete", "get", "patch", "update"])
         }
@@ -198,7 +198,7 @@ pub(crate) fn spoken(
 
 fn resources(group: &str, version: &str) -> Value {
     let mut list = Vec::new();
-    for kind in served(group, version) {
+    for kind in served_kinds(group, version) {
         let names = kind.names();
         let namespaced = kind.scope() == Scope::Namespaced;
         let mut resource = json!({
@@ -216,14 +216,14 @@ fn resources(group: &str, version: &str) -> Value {
         }
         list.push(resource);
         for subresource in subresources(kind) {
-            let ((own_group, own_version, own_kind), verbs) = spoken(kind, subresource);
+            let ((sub_group, sub_version, sub_kind), verbs) = subresource_gvk_and_verbs(kind, subresource);
             let mut resource = json!({
                 "name": format!("{}/{}", names.plural, subresource_name(subresource)), "singularName": "",
-                "namespaced": namespaced, "kind": own_kind, "verbs": verbs,
+                "namespaced": namespaced, "kind": sub_kind, "verbs": verbs,
             });
-            if own_group != group {
-                resource["group"] = own_group.into();
-                resource["version"] = own_version.into();
+            if sub_group != group {
+                resource["group"] = sub_group.into();
+                resource["version"] = sub_version.into();
             }
             list.push(resource);
         }
@@ -254,7 +254,7 @@ fn aggregated(version: &str, core: bool) -> Value {
             let versions: Vec<Value> = versions_of(group)
                 .into_iter()
                 .map(|version| {
-                    let resources: Vec<Value> = served(group, version).map(aggregated_resource).collect();
+                    let resources: Vec<Value> = served_kinds(group, version).map(aggregated_resource).collect();
                     json!({"version": version, "resources": resources, "freshness": "Current"})
                 })
                 .collect();
@@ -271,10 +271,10 @@ fn aggregated_resource(kind: &'static dyn AnyKind) -> Value {
     let subresources: Vec<Value> = subresources(kind)
         .into_iter()
         .map(|subresource| {
-            let ((group, version, own), verbs) = spoken(kind, subresource);
+            let ((group, version, response_kind), verbs) = subresource_gvk_and_verbs(kind, subresource);
             json!({
                 "subresource": subresource_name(subresource), "verbs": verbs,
-                "responseKind": {"group": group, "version": version, "kind": own},
+                "responseKind": {"group": group, "version": version, "kind": response_kind},
             })
         })
         .collect();

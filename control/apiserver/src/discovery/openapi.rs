@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use corten_api::openapi::{Documents, Served, ServedPart, protobuf};
+use corten_api::openapi::{Documents, ServedResource, ServedSubresource, protobuf};
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS};
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, LOCATION, VARY};
@@ -14,15 +14,15 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{group_versions, spoken};
-use crate::http::negotiate::takes_gzip;
+use super::{group_versions, subresource_gvk_and_verbs};
+use crate::http::negotiate::accepts_gzip;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::subresource_name;
 use crate::version::KUBERNETES_VERSION;
 
 /// Common prefix of both protobuf media types: old clients request `…@v1.0+protobuf`, newer ones [`PROTOBUF`].
-const PROTOBUF_STEM: &str = "application/com.github.proto-openapi.spec.v2";
+const PROTOBUF_PREFIX: &str = "application/com.github.proto-openapi.spec.v2";
 /// The content type of all protobuf responses: Go clients cannot parse a media type with `@`, even though they request
 /// it.
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
@@ -58,15 +58,15 @@ impl Document {
         Ok(bytes.into())
     }
 
-    fn answer(&self, request: &Request, kind: &'static str) -> Result<Response, Status> {
+    fn respond(&self, request: &Request, content_type: &'static str) -> Result<Response, Status> {
         let etag = format!("\"{}\"", self.hash);
         if request.header(IF_NONE_MATCH) == Some(&etag) {
             return Ok(response::not_modified(&etag));
         }
-        let zipped = takes_gzip(&request.headers);
+        let zipped = accepts_gzip(&request.headers);
         let bytes = if zipped { self.compressed.clone() } else { self.bytes()? };
-        let mut answer = response::new(StatusCode::OK, HeaderValue::from_static(kind), response::full(bytes));
-        let headers = answer.headers_mut();
+        let mut response = response::new(StatusCode::OK, HeaderValue::from_static(content_type), response::full(bytes));
+        let headers = response.headers_mut();
         if zipped {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         }
@@ -74,7 +74,7 @@ impl Document {
         if let Ok(etag) = HeaderValue::from_str(&etag) {
             headers.insert(ETAG, etag);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -93,19 +93,19 @@ impl OpenApi {
 }
 
 /// OpenAPI descriptions of all kinds, for the lifetime of the process.
-static SERVED: LazyLock<Vec<Served>> = LazyLock::new(|| KINDS.iter().map(|kind| served(*kind)).collect());
+static SERVED: LazyLock<Vec<ServedResource>> = LazyLock::new(|| KINDS.iter().map(|kind| served(*kind)).collect());
 
-fn served(kind: &'static dyn AnyKind) -> Served {
+fn served(kind: &'static dyn AnyKind) -> ServedResource {
     let parts = kind.subresources().iter().map(|subresource| {
-        let (gvk, verbs) = spoken(kind, *subresource);
-        ServedPart { name: subresource_name(*subresource), gvk, verbs }
+        let (gvk, verbs) = subresource_gvk_and_verbs(kind, *subresource);
+        ServedSubresource { name: subresource_name(*subresource), gvk, verbs }
     });
-    Served {
+    ServedResource {
         names: kind.names(),
         list_kind: format!("{}List", kind.names().kind).leak(),
         scope: kind.scope(),
         verbs: kind.verbs(),
-        shows_deleted: kind.shows_deleted(),
+        returns_deleted_object: kind.returns_deleted_object(),
         subresources: parts.collect::<Vec<_>>().leak(),
     }
 }
@@ -117,10 +117,10 @@ pub(crate) async fn serve(cache: &Cache, request: &Request, path: &[&str]) -> Re
     match path {
         ["v2"] => {
             let accept = request.header(ACCEPT).unwrap_or_default();
-            if accept.contains(PROTOBUF_STEM) {
-                documents.v2_protobuf.answer(request, PROTOBUF)
+            if accept.contains(PROTOBUF_PREFIX) {
+                documents.v2_protobuf.respond(request, PROTOBUF)
             } else {
-                documents.v2.answer(request, "application/json")
+                documents.v2.respond(request, "application/json")
             }
         }
         ["v3"] => {
@@ -135,15 +135,15 @@ pub(crate) async fn serve(cache: &Cache, request: &Request, path: &[&str]) -> Re
             let name = rest.join("/");
             let document = documents.v3.get(&name).ok_or_else(Status::no_such_path)?;
             match request.query.get("hash") {
-                None => document.answer(request, "application/json"),
+                None => document.respond(request, "application/json"),
                 // A URL that contains the hash is immutable.
                 Some(hash) if hash == document.hash => {
-                    let mut answer = document.answer(request, "application/json")?;
+                    let mut response = document.respond(request, "application/json")?;
                     let forever = HeaderValue::from_static("public, immutable, max-age=31536000");
-                    answer.headers_mut().insert(CACHE_CONTROL, forever);
-                    Ok(answer)
+                    response.headers_mut().insert(CACHE_CONTROL, forever);
+                    Ok(response)
                 }
-                Some(_) => moved(&format!("/openapi/v3/{name}?hash={}", document.hash)),
+                Some(_) => redirect(&format!("/openapi/v3/{name}?hash={}", document.hash)),
             }
         }
         _ => Err(Status::no_such_path()),
@@ -151,8 +151,8 @@ pub(crate) async fn serve(cache: &Cache, request: &Request, path: &[&str]) -> Re
 }
 
 /// Redirects a request with a stale hash.
-fn moved(to: &str) -> Result<Response, Status> {
-    let mut answer = response::text(StatusCode::MOVED_PERMANENTLY, "");
-    answer.headers_mut().insert(LOCATION, HeaderValue::from_str(to).map_err(Status::internal)?);
-    Ok(answer)
+fn redirect(to: &str) -> Result<Response, Status> {
+    let mut response = response::text(StatusCode::MOVED_PERMANENTLY, "");
+    response.headers_mut().insert(LOCATION, HeaderValue::from_str(to).map_err(Status::internal)?);
+    Ok(response)
 }

@@ -23,7 +23,7 @@ pub(crate) fn serve(tokens: &Tokens, address: SocketAddr, request: &Request) -> 
         return Some(Err(Status::method_not_allowed()));
     }
     let body = response::full(document.to_string());
-    let mut answer = response::new(StatusCode::OK, HeaderValue::from_static(kind), body);
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
-    Some(Ok(answer))
+    let mut response = response::new(StatusCode::OK, HeaderValue::from_static(kind), body);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
+    Some(Ok(response))
 }

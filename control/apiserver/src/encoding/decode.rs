@@ -1,6 +1,6 @@
 //! Decoding of request bodies, and validation against the schema of their kind.
 
-use corten_api::codec::{self, Findings};
+use corten_api::codec::{self, StrictErrors};
 use corten_api::names::Names;
 use corten_api::protobuf::{self, Protobuf};
 use corten_api::schema::Schema;
@@ -30,7 +30,7 @@ fn field_validation(query: &Query) -> FieldValidation {
 }
 
 /// Parses a body by its content type. `names` are the default API version and kind for a protobuf body.
-pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Findings), Status> {
+pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, StrictErrors), Status> {
     let kind = request.header(CONTENT_TYPE).unwrap_or("application/json");
     let result = match kind.split(';').next().unwrap_or_default().trim() {
         // Some clients send JSON without a content type.
@@ -38,7 +38,7 @@ pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Fi
         "application/yaml" | "application/x-yaml" | "text/yaml" => codec::yaml(&request.body),
         protobuf::MEDIA_TYPE => {
             let decoded = Protobuf::shared().decode(&request.body, Some(names));
-            decoded.map(|decoded| (decoded.value, Findings::default()))
+            decoded.map(|decoded| (decoded.value, StrictErrors::default()))
         }
         _ => {
             return Err(Status::unsupported_media_type(format!(
@@ -51,8 +51,8 @@ pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, Fi
 
 /// Returns the start of a body, for error messages.
 fn summary(body: &[u8]) -> String {
-    const MOST: usize = 30;
-    let (start, more) = (&body[..body.len().min(MOST)], if body.len() > MOST { " ..." } else { "" });
+    const MAX: usize = 30;
+    let (start, more) = (&body[..body.len().min(MAX)], if body.len() > MAX { " ..." } else { "" });
     match start.first() {
         None => "<empty>".to_owned(),
         Some(b'{') => format!("{}{more}", String::from_utf8_lossy(start)),
@@ -92,7 +92,7 @@ pub(crate) fn conform(
     query: &Query,
     names: &Names,
     mut value: Value,
-    mut findings: Findings,
+    mut findings: StrictErrors,
 ) -> Result<(Value, Warnings), Status> {
     let (version, kind) = (names.api_version(), names.kind);
     let unrecognized =
@@ -111,12 +111,12 @@ pub(crate) fn conform(
         }
         _ => {}
     }
-    let cannot = |why: &str| {
+    let decode_error = |why: &str| {
         Status::bad_request(format!("{kind} in version {:?} cannot be handled as a {kind}: {why}", names.version))
     };
     let root = Schema::shared().find(names.group, names.version, kind).ok_or_else(Status::no_such_path)?;
-    codec::conform(Schema::shared(), root, &mut value, &mut findings).map_err(|error| cannot(&error.0))?;
-    let warnings = field_warnings(query, &findings, |why| cannot(&format!("strict decoding error: {why}")))?;
+    codec::conform(Schema::shared(), root, &mut value, &mut findings).map_err(|error| decode_error(&error.0))?;
+    let warnings = field_warnings(query, &findings, |why| decode_error(&format!("strict decoding error: {why}")))?;
     Ok((value, warnings))
 }
 
@@ -131,17 +131,17 @@ pub(crate) fn omit_empty(kind: &dyn AnyKind, object: &mut Value) {
 /// form.
 pub(crate) fn settle_empty(kind: &dyn AnyKind, object: &mut Value) {
     let names = kind.stored();
-    Protobuf::shared().settle_empty(&names.api_version(), names.kind, object);
+    Protobuf::shared().normalize_empty(&names.api_version(), names.kind, object);
 }
 
 /// Applies `fieldValidation` to the findings: ignores them, returns warnings, or fails with `strict_error`.
 pub(crate) fn field_warnings(
     query: &Query,
-    findings: &Findings,
-    cannot: impl FnOnce(&str) -> Status,
+    findings: &StrictErrors,
+    strict_error: impl FnOnce(&str) -> Status,
 ) -> Result<Warnings, Status> {
     match field_validation(query) {
-        FieldValidation::Strict if !findings.is_empty() => Err(cannot(&findings.messages().join(", "))),
+        FieldValidation::Strict if !findings.is_empty() => Err(strict_error(&findings.messages().join(", "))),
         FieldValidation::Warn => Ok(findings.messages()),
         _ => Ok(Vec::new()),
     }

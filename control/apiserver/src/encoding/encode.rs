@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::encoding::table;
 use crate::encoding::transcode::PROTOBUF;
 use crate::http::chunked::JsonList;
-use crate::http::negotiate::{Form, Shape, Syntax};
+use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -23,34 +23,34 @@ use crate::storage::layout;
 pub(crate) fn list(
     clock: &Clock,
     request: &Request,
-    form: Form,
+    format: ResponseFormat,
     target: &Target,
     items: &[Bytes],
     metadata: &Value,
 ) -> Result<Response, Status> {
     let names = target.kind.names();
-    let (version, kind) = match form.shape {
-        Shape::Table => {
+    let (version, kind) = match format.representation {
+        Representation::Table => {
             let include = request.query.get("includeObject");
-            let table = table::of(clock, form, target.kind, items, metadata.clone(), include)?;
+            let table = table::encode_table(clock, format, target.kind, items, metadata.clone(), include)?;
             return Ok(response::json(StatusCode::OK, table));
         }
-        Shape::Metadata => (format!("meta.k8s.io/{}", form.version), "PartialObjectMetadataList".to_owned()),
-        Shape::Object | Shape::Discovery(_) => (names.api_version(), format!("{}List", names.kind)),
+        Representation::Metadata => (format!("meta.k8s.io/{}", format.version), "PartialObjectMetadataList".to_owned()),
+        Representation::Object | Representation::Discovery(_) => (names.api_version(), format!("{}List", names.kind)),
     };
-    if form.syntax == Syntax::Protobuf {
-        return in_protobuf(form, target, items, metadata, (&version, &kind));
+    if format.encoding == Encoding::Protobuf {
+        return protobuf_list(format, target, items, metadata, (&version, &kind));
     }
     let mut head = json!({"kind": kind, "apiVersion": version, "metadata": metadata}).to_string();
     head.pop();
     head.push_str(",\"items\":");
     let item = |item: &Bytes| -> Result<Bytes, Status> {
-        if form.shape == Shape::Metadata {
+        if format.representation == Representation::Metadata {
             let mut partial = Vec::with_capacity(item.len() / 2);
-            write_partial(form, item, &mut partial)?;
+            write_partial(format, item, &mut partial)?;
             return Ok(Bytes::from(partial).slice(1..));
         }
-        let item = served(target.kind, item)?;
+        let item = to_served(target.kind, item)?;
         // List items omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
         let start = layout::body(&item).unwrap_or(1);
         Ok(item.slice(start.min(item.len())..))
@@ -59,8 +59,8 @@ pub(crate) fn list(
     Ok(response::object(StatusCode::OK, JsonList::new(head.into(), items).boxed_unsync()))
 }
 
-fn in_protobuf(
-    form: Form,
+fn protobuf_list(
+    format: ResponseFormat,
     target: &Target,
     items: &[Bytes],
     metadata: &Value,
@@ -68,15 +68,15 @@ fn in_protobuf(
 ) -> Result<Response, Status> {
     let converted: Vec<Bytes>;
     // Metadata-only responses need no conversion.
-    let items = if target.kind.is_view() && form.shape == Shape::Object {
-        converted = items.iter().map(|item| served(target.kind, item)).collect::<Result<_, _>>()?;
+    let items = if target.kind.is_view() && format.representation == Representation::Object {
+        converted = items.iter().map(|item| to_served(target.kind, item)).collect::<Result<_, _>>()?;
         converted.as_slice()
     } else {
         items
     };
     let texts = items.iter().map(AsRef::as_ref);
-    let pieces = Protobuf::shared().encode_list(version, kind, metadata.to_string().as_bytes(), texts);
-    let bytes = pieces.map_err(|error| Status::internal(corten_base::chain(&error)))?.concat();
+    let chunks = Protobuf::shared().encode_list(version, kind, metadata.to_string().as_bytes(), texts);
+    let bytes = chunks.map_err(|error| Status::internal(corten_base::chain(&error)))?.concat();
     Ok(response::new(StatusCode::OK, PROTOBUF, response::full(bytes)))
 }
 
@@ -84,39 +84,42 @@ fn in_protobuf(
 pub(crate) fn object(
     clock: &Clock,
     request: &Request,
-    form: Form,
+    format: ResponseFormat,
     kind: &'static dyn AnyKind,
     bytes: &Bytes,
     code: StatusCode,
     warnings: &Warnings,
 ) -> Result<Response, Status> {
-    Ok(warnings::attach(one(clock, request, form, kind, bytes, code)?, warnings))
+    Ok(warnings::attach(encode_object(clock, request, format, kind, bytes, code)?, warnings))
 }
 
-fn one(
+fn encode_object(
     clock: &Clock,
     request: &Request,
-    form: Form,
+    format: ResponseFormat,
     target: &'static dyn AnyKind,
     bytes: &Bytes,
     code: StatusCode,
 ) -> Result<Response, Status> {
-    match form.shape {
-        Shape::Table => {
+    match format.representation {
+        Representation::Table => {
             let include = request.query.get("includeObject");
-            Ok(response::json(code, table::of(clock, form, target, std::slice::from_ref(bytes), json!({}), include)?))
+            Ok(response::json(
+                code,
+                table::encode_table(clock, format, target, std::slice::from_ref(bytes), json!({}), include)?,
+            ))
         }
-        Shape::Metadata => {
+        Representation::Metadata => {
             let mut partial = Vec::with_capacity(bytes.len() / 2);
-            write_partial(form, bytes, &mut partial)?;
+            write_partial(format, bytes, &mut partial)?;
             Ok(response::json(code, partial))
         }
-        Shape::Object | Shape::Discovery(_) => Ok(response::json(code, served(target, bytes)?)),
+        Representation::Object | Representation::Discovery(_) => Ok(response::json(code, to_served(target, bytes)?)),
     }
 }
 
 /// Converts a stored object to the served version of `kind`.
-pub(crate) fn served(kind: &dyn AnyKind, bytes: &Bytes) -> Result<Bytes, Status> {
+pub(crate) fn to_served(kind: &dyn AnyKind, bytes: &Bytes) -> Result<Bytes, Status> {
     if !kind.is_view() {
         return Ok(bytes.clone());
     }
@@ -127,9 +130,9 @@ pub(crate) fn served(kind: &dyn AnyKind, bytes: &Bytes) -> Result<Bytes, Status>
 }
 
 /// Writes a stored object as `PartialObjectMetadata` JSON.
-pub(crate) fn write_partial(form: Form, object: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
+pub(crate) fn write_partial(format: ResponseFormat, object: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
     out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/");
-    out.extend_from_slice(form.version.as_bytes());
+    out.extend_from_slice(format.version.as_bytes());
     out.extend_from_slice(b"\",\"metadata\":");
     if let Some(range) = layout::metadata(object) {
         out.extend_from_slice(&object[range]);

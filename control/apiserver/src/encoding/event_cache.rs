@@ -8,34 +8,34 @@ use corten_store::Revision;
 
 /// Values derived from objects, by object key, revision and variant (`W`). The oldest are evicted, so watchers that lag
 /// further behind recompute them.
-pub(crate) struct Recent<W, V> {
-    most_bytes: usize,
+pub(crate) struct RevisionCache<W, V> {
+    max_bytes: usize,
     inner: Mutex<Inner<W, V>>,
 }
 
 struct Inner<W, V> {
-    made: HashMap<Revision, Vec<Made<W, V>>>,
+    entries: HashMap<Revision, Vec<CacheEntry<W, V>>>,
     /// Revisions, oldest first, with the bytes cached for each.
     order: VecDeque<(Revision, usize)>,
     bytes: usize,
 }
 
-struct Made<W, V> {
+struct CacheEntry<W, V> {
     key: Bytes,
-    what: W,
+    variant: W,
     value: V,
 }
 
 impl<W, V> Default for Inner<W, V> {
     fn default() -> Self {
-        Self { made: HashMap::new(), order: VecDeque::new(), bytes: 0 }
+        Self { entries: HashMap::new(), order: VecDeque::new(), bytes: 0 }
     }
 }
 
-impl<W: PartialEq, V: Clone> Recent<W, V> {
+impl<W: PartialEq, V: Clone> RevisionCache<W, V> {
     /// Creates a cache of at most `max_bytes`.
-    pub(crate) fn new(most_bytes: usize) -> Self {
-        Self { most_bytes, inner: Mutex::default() }
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, inner: Mutex::default() }
     }
 
     /// Removes all entries.
@@ -44,49 +44,50 @@ impl<W: PartialEq, V: Clone> Recent<W, V> {
     }
 
     /// Returns the cached value, computing it on a miss. `size` estimates its memory use.
-    pub(crate) fn get_or_make<E>(
+    pub(crate) fn get_or_compute<E>(
         &self,
         revision: Revision,
         key: &Bytes,
-        what: W,
+        variant: W,
         size: impl FnOnce(&V) -> usize,
         make: impl FnOnce() -> Result<V, E>,
     ) -> Result<V, E> {
-        let find = |inner: &Inner<W, V>, what: &W| {
-            let made = inner.made.get(&revision)?.iter().find(|made| made.what == *what && made.key == key)?;
-            Some(made.value.clone())
+        let find = |inner: &Inner<W, V>, variant: &W| {
+            let cached =
+                inner.entries.get(&revision)?.iter().find(|cached| cached.variant == *variant && cached.key == key)?;
+            Some(cached.value.clone())
         };
-        if let Some(value) = find(&self.inner.lock().unwrap_or_else(PoisonError::into_inner), &what) {
+        if let Some(value) = find(&self.inner.lock().unwrap_or_else(PoisonError::into_inner), &variant) {
             return Ok(value);
         }
         // Computed outside the lock: two watchers may duplicate the work, but neither blocks.
         let value = make()?;
         let size = size(&value) + 128;
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        if find(&inner, &what).is_none() {
-            inner.add(revision, size, Made { key: key.clone(), what, value: value.clone() });
-            inner.shrink(self.most_bytes);
+        if find(&inner, &variant).is_none() {
+            inner.add(revision, size, CacheEntry { key: key.clone(), variant, value: value.clone() });
+            inner.evict(self.max_bytes);
         }
         Ok(value)
     }
 }
 
 impl<W, V> Inner<W, V> {
-    fn add(&mut self, revision: Revision, size: usize, made: Made<W, V>) {
+    fn add(&mut self, revision: Revision, size: usize, entry: CacheEntry<W, V>) {
         self.bytes += size;
-        let all = self.made.entry(revision).or_default();
+        let all = self.entries.entry(revision).or_default();
         if all.is_empty() {
             self.order.push_back((revision, size));
         } else if let Some((_, sum)) = self.order.iter_mut().rev().find(|(known, _)| *known == revision) {
             *sum += size;
         }
-        all.push(made);
+        all.push(entry);
     }
 
-    fn shrink(&mut self, most_bytes: usize) {
-        while self.bytes > most_bytes && self.order.len() > 1 {
+    fn evict(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes && self.order.len() > 1 {
             let Some((oldest, size)) = self.order.pop_front() else { return };
-            self.made.remove(&oldest);
+            self.entries.remove(&oldest);
             self.bytes -= size;
         }
     }
@@ -99,17 +100,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_made_once_and_not_kept_for_ever() {
-        let recent: Recent<u8, Bytes> = Recent::new(100 << 10);
-        let mut made = 0;
+    fn values_are_computed_once_and_evicted() {
+        let recent: RevisionCache<u8, Bytes> = RevisionCache::new(100 << 10);
+        let mut computed = 0;
         let mut get = |revision: Revision, key: &'static [u8], what| {
             let make = || {
-                made += 1;
+                computed += 1;
                 Ok::<_, Infallible>(Bytes::from(vec![what; 1 << 10]))
             };
-            let value = recent.get_or_make(revision, &Bytes::from_static(key), what, Bytes::len, make).expect("made");
+            let value =
+                recent.get_or_compute(revision, &Bytes::from_static(key), what, Bytes::len, make).expect("created");
             assert_eq!(value[0], what);
-            made
+            computed
         };
         assert_eq!(
             [get(1, b"a", 1), get(1, b"a", 1), get(1, b"b", 1), get(1, b"a", 2), get(2, b"a", 1)],
@@ -120,9 +122,9 @@ mod tests {
         }
         let inner = recent.inner.lock().expect("not poisoned");
         let kept = (100 << 10) / (1024 + 128);
-        assert_eq!((inner.made.len(), inner.order.len(), inner.bytes), (kept, kept, kept * (1024 + 128)));
+        assert_eq!((inner.entries.len(), inner.order.len(), inner.bytes), (kept, kept, kept * (1024 + 128)));
         drop(inner);
         recent.clear();
-        assert!(recent.inner.lock().expect("not poisoned").made.is_empty());
+        assert!(recent.inner.lock().expect("not poisoned").entries.is_empty());
     }
 }

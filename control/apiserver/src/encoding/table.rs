@@ -7,13 +7,13 @@ use corten_kinds::AnyKind;
 use serde_json::{Value, json};
 
 use crate::encoding::encode;
-use crate::http::negotiate::Form;
+use crate::http::negotiate::ResponseFormat;
 use crate::storage::layout;
 
 /// A `Table` of stored objects, as JSON.
-pub(crate) fn of(
+pub(crate) fn encode_table(
     clock: &Clock,
-    form: Form,
+    format: ResponseFormat,
     kind: &'static dyn AnyKind,
     objects: &[Bytes],
     metadata: Value,
@@ -27,23 +27,23 @@ pub(crate) fn of(
                 "priority": i32::from(column.wide)})
         })
         .collect();
-    write(clock, form, kind, objects, metadata, include, &columns.into())
+    write(clock, format, kind, objects, metadata, include, &columns.into())
 }
 
 /// Encodes a `Table` of one stored object, without column definitions.
-pub(crate) fn row(
+pub(crate) fn encode_row(
     clock: &Clock,
-    form: Form,
+    format: ResponseFormat,
     kind: &'static dyn AnyKind,
     object: &Bytes,
     include: Option<&str>,
 ) -> Result<Vec<u8>, Status> {
-    write(clock, form, kind, std::slice::from_ref(object), json!({}), include, &Value::Null)
+    write(clock, format, kind, std::slice::from_ref(object), json!({}), include, &Value::Null)
 }
 
 fn write(
     clock: &Clock,
-    form: Form,
+    format: ResponseFormat,
     kind: &'static dyn AnyKind,
     objects: &[Bytes],
     mut metadata: Value,
@@ -61,7 +61,7 @@ fn write(
     {
         metadata["resourceVersion"] = version.into();
     }
-    let head = json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{}", form.version), "metadata": metadata,
+    let head = json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{}", format.version), "metadata": metadata,
         "columnDefinitions": columns});
     let mut out = head.to_string().into_bytes();
     out.pop();
@@ -77,8 +77,8 @@ fn write(
         out.extend_from_slice(b",\"object\":");
         match include {
             Some("None") => out.extend_from_slice(b"null"),
-            Some("Object") => out.extend_from_slice(&encode::served(kind, bytes)?),
-            _ => encode::write_partial(form, bytes, &mut out)?,
+            Some("Object") => out.extend_from_slice(&encode::to_served(kind, bytes)?),
+            _ => encode::write_partial(format, bytes, &mut out)?,
         }
         out.push(b'}');
     }

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::http::negotiate::{OutputFormat, Syntax};
+use crate::http::negotiate::{Encoding, OutputFormat};
 use crate::http::response::{self, Object, Response};
 
 const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
@@ -26,19 +26,19 @@ struct TypeMeta<'a> {
 }
 
 /// Transcodes an object response. Other responses, and objects that cannot be transcoded, are returned unchanged.
-pub(crate) async fn transcode(format: OutputFormat, mut answer: Response) -> Response {
-    if (format.syntax == Syntax::Json && !format.pretty) || answer.extensions_mut().remove::<Object>().is_none() {
-        return answer;
+pub(crate) async fn transcode(format: OutputFormat, mut response: Response) -> Response {
+    if (format.encoding == Encoding::Json && !format.pretty) || response.extensions_mut().remove::<Object>().is_none() {
+        return response;
     }
-    let (mut parts, incoming) = answer.into_parts();
+    let (mut parts, incoming) = response.into_parts();
     let json = match incoming.collect().await {
         Ok(collected) => collected.to_bytes(),
         Err(never) => match never {},
     };
-    let rewritten = match format.syntax {
-        Syntax::Json => pretty(&json),
-        Syntax::Yaml => yaml(&json).inspect(|_| drop(parts.headers.insert(CONTENT_TYPE, YAML))),
-        Syntax::Protobuf => in_protobuf(&json).inspect(|_| drop(parts.headers.insert(CONTENT_TYPE, PROTOBUF))),
+    let rewritten = match format.encoding {
+        Encoding::Json => pretty(&json),
+        Encoding::Yaml => yaml(&json).inspect(|_| drop(parts.headers.insert(CONTENT_TYPE, YAML))),
+        Encoding::Protobuf => to_protobuf(&json).inspect(|_| drop(parts.headers.insert(CONTENT_TYPE, PROTOBUF))),
     };
     Response::from_parts(parts, response::full(rewritten.map_or(json, Into::into)))
 }
@@ -53,7 +53,7 @@ fn yaml(json: &[u8]) -> Option<Vec<u8>> {
     serde_saphyr::to_string(&value).ok().map(String::into_bytes)
 }
 
-fn in_protobuf(json: &[u8]) -> Option<Vec<u8>> {
+fn to_protobuf(json: &[u8]) -> Option<Vec<u8>> {
     let names: TypeMeta<'_> = serde_json::from_slice(json).ok()?;
     match Protobuf::shared().encode(&names.api_version, &names.kind, json) {
         Ok(bytes) => Some(bytes),

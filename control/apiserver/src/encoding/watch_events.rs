@@ -17,92 +17,96 @@ use corten_kinds::AnyKind;
 use corten_store::{Entry, Event, Revision};
 use serde_json::json;
 
-use crate::encoding::event_cache::Recent;
+use crate::encoding::event_cache::RevisionCache;
 use crate::encoding::{encode, table};
-use crate::http::negotiate::{Form, Shape, Syntax};
+use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::route::Target;
 use crate::storage;
-use crate::storage::filter::Facts;
+use crate::storage::filter::ObjectAttributes;
 
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// The buffer is flushed when it reaches this size.
-const PIECE: usize = 32 << 10;
+const CHUNK_SIZE: usize = 32 << 10;
 
 /// Encodings and filter attributes of recent events.
 pub(crate) struct EventCache {
-    forms: Recent<FormOf, Bytes>,
+    encodings: RevisionCache<EncodingKey, Bytes>,
     /// Number of watches that use `encodings`, which is cleared when the last one ends.
     users: AtomicUsize,
-    facts: Recent<&'static Names, Arc<Facts>>,
+    attributes: RevisionCache<&'static Names, Arc<ObjectAttributes>>,
 }
 
 impl Default for EventCache {
     fn default() -> Self {
-        Self { forms: Recent::new(4 << 20), users: AtomicUsize::new(0), facts: Recent::new(1 << 20) }
+        Self {
+            encodings: RevisionCache::new(4 << 20),
+            users: AtomicUsize::new(0),
+            attributes: RevisionCache::new(1 << 20),
+        }
     }
 }
 
 /// Distinguishes the encodings of an object at one revision.
 #[derive(PartialEq)]
-struct FormOf {
+struct EncodingKey {
     kind: &'static Names,
-    form: Form,
+    format: ResponseFormat,
     include: Option<String>,
     /// Whether this is the object's state before this revision.
-    last: bool,
+    previous: bool,
 }
 
 /// An object in an event.
-pub(crate) enum Seen<'a> {
+pub(crate) enum EventObject<'a> {
     /// The state after the event.
-    Now(&'a Entry),
+    Current(&'a Entry),
     /// The state before it was deleted or stopped matching the selector.
-    Last(&'a Entry),
+    Previous(&'a Entry),
 }
 
 /// Encodes the events of one watch into a buffer.
-pub(crate) struct Events {
+pub(crate) struct EventWriter {
     cache: Arc<EventCache>,
     clock: Clock,
     kind: &'static dyn AnyKind,
-    form: Form,
+    format: ResponseFormat,
     include: Option<String>,
     /// Counter of sent events.
     sent: Arc<AtomicU64>,
     /// Whether the columns of a table have been sent.
-    headed: bool,
+    columns_sent: bool,
     buffer: BytesMut,
 }
 
-impl Drop for Events {
+impl Drop for EventWriter {
     fn drop(&mut self) {
         let cache = &self.cache;
-        if !self.is_plain() && cache.users.fetch_sub(1, Ordering::Relaxed) == 1 {
-            cache.forms.clear();
+        if !self.is_passthrough() && cache.users.fetch_sub(1, Ordering::Relaxed) == 1 {
+            cache.encodings.clear();
         }
     }
 }
 
-impl Events {
+impl EventWriter {
     pub(crate) fn new(
         cache: &Arc<EventCache>,
         clock: &Clock,
         sent: Arc<AtomicU64>,
         target: &Target,
-        form: Form,
+        format: ResponseFormat,
         include: Option<&str>,
     ) -> Self {
         let events = Self {
             cache: Arc::clone(cache),
             clock: clock.clone(),
             kind: target.kind,
-            form,
+            format,
             include: include.map(str::to_owned),
             sent,
-            headed: false,
+            columns_sent: false,
             buffer: BytesMut::new(),
         };
-        if !events.is_plain() {
+        if !events.is_passthrough() {
             cache.users.fetch_add(1, Ordering::Relaxed);
         }
         events
@@ -110,7 +114,7 @@ impl Events {
 
     /// Whether the buffer should be flushed.
     pub(crate) fn is_full(&self) -> bool {
-        self.buffer.len() >= PIECE
+        self.buffer.len() >= CHUNK_SIZE
     }
 
     /// Whether the buffer is empty.
@@ -124,10 +128,10 @@ impl Events {
     }
 
     /// Returns the attributes of an object that selectors match on.
-    pub(crate) fn facts(&self, key: &Bytes, entry: &Entry) -> Arc<Facts> {
-        let make = || Ok::<_, Infallible>(Arc::new(Facts::of(&entry.value)));
-        let facts = &self.cache.facts;
-        match facts.get_or_make(entry.mod_revision, key, self.kind.names(), |facts| facts.size(), make) {
+    pub(crate) fn attributes(&self, key: &Bytes, entry: &Entry) -> Arc<ObjectAttributes> {
+        let make = || Ok::<_, Infallible>(Arc::new(ObjectAttributes::parse(&entry.value)));
+        let facts = &self.cache.attributes;
+        match facts.get_or_compute(entry.mod_revision, key, self.kind.names(), |facts| facts.size(), make) {
             Ok(facts) => facts,
             Err(never) => match never {},
         }
@@ -135,30 +139,30 @@ impl Events {
 
     /// Writes an initial event.
     pub(crate) fn object(&mut self, event: &str, object: &Bytes) -> Result<(), Status> {
-        let body = if self.is_plain() { object.clone() } else { self.make(object)? };
+        let body = if self.is_passthrough() { object.clone() } else { self.encode_object(object)? };
         self.write(event, &body);
         Ok(())
     }
 
     /// Writes a change.
-    pub(crate) fn change(&mut self, event: &str, change: &Event, seen: &Seen<'_>) -> Result<(), Status> {
+    pub(crate) fn change(&mut self, event: &str, change: &Event, seen: &EventObject<'_>) -> Result<(), Status> {
         let object = match seen {
-            Seen::Now(entry) => Cow::Borrowed(&entry.value),
-            Seen::Last(entry) => Cow::Owned(storage::restamped(entry, change.revision)),
+            EventObject::Current(entry) => Cow::Borrowed(&entry.value),
+            EventObject::Previous(entry) => Cow::Owned(storage::restamped(entry, change.revision)),
         };
         // The first table row carries the column definitions, so it is not shared.
-        if self.is_plain() || (self.form.shape == Shape::Table && !self.headed) {
+        if self.is_passthrough() || (self.format.representation == Representation::Table && !self.columns_sent) {
             return self.object(event, &object);
         }
-        let what = FormOf {
+        let variant = EncodingKey {
             kind: self.kind.names(),
-            form: self.form,
+            format: self.format,
             include: self.include.clone(),
-            last: matches!(seen, Seen::Last(_)),
+            previous: matches!(seen, EventObject::Previous(_)),
         };
         let cache = Arc::clone(&self.cache);
-        let make = || self.make(&object);
-        let body = cache.forms.get_or_make(change.revision, &change.key, what, Bytes::len, make)?;
+        let make = || self.encode_object(&object);
+        let body = cache.encodings.get_or_compute(change.revision, &change.key, variant, Bytes::len, make)?;
         self.write(event, &body);
         Ok(())
     }
@@ -169,17 +173,17 @@ impl Events {
         if initial_end {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }
-        let (version, kind) = match self.form.shape {
-            Shape::Object | Shape::Discovery(_) => (names.api_version(), names.kind),
-            Shape::Metadata => (format!("meta.k8s.io/{}", self.form.version), "PartialObjectMetadata"),
-            Shape::Table => (format!("meta.k8s.io/{}", self.form.version), "Table"),
+        let (version, kind) = match self.format.representation {
+            Representation::Object | Representation::Discovery(_) => (names.api_version(), names.kind),
+            Representation::Metadata => (format!("meta.k8s.io/{}", self.format.version), "PartialObjectMetadata"),
+            Representation::Table => (format!("meta.k8s.io/{}", self.format.version), "Table"),
         };
         let mut object = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
-        if self.form.shape == Shape::Table {
+        if self.format.representation == Representation::Table {
             object["columnDefinitions"] = json!([]);
             object["rows"] = json!([]);
         }
-        match self.syntax(&version, kind, object.to_string().into()) {
+        match self.transcode(&version, kind, object.to_string().into()) {
             Ok(body) => self.write("BOOKMARK", &body),
             Err(status) => self.error(&status),
         }
@@ -187,40 +191,42 @@ impl Events {
 
     pub(crate) fn error(&mut self, status: &Status) {
         let text = Bytes::from(status.to_json().to_string());
-        match self.syntax("v1", "Status", text) {
+        match self.transcode("v1", "Status", text) {
             Ok(body) => self.write("ERROR", &body),
             Err(status) => tracing::error!(status = status.message, "cannot encode watch error event"),
         }
     }
 
     /// Whether the stored bytes can be sent unchanged.
-    fn is_plain(&self) -> bool {
-        self.form.syntax == Syntax::Json && self.form.shape == Shape::Object && !self.kind.is_view()
+    fn is_passthrough(&self) -> bool {
+        self.format.encoding == Encoding::Json
+            && self.format.representation == Representation::Object
+            && !self.kind.is_view()
     }
 
     /// Encodes a stored object in the negotiated format.
-    fn make(&mut self, object: &Bytes) -> Result<Bytes, Status> {
+    fn encode_object(&mut self, object: &Bytes) -> Result<Bytes, Status> {
         let names = self.kind.names();
-        let meta = || format!("meta.k8s.io/{}", self.form.version);
-        match self.form.shape {
-            Shape::Object | Shape::Discovery(_) => {
-                self.syntax(&names.api_version(), names.kind, encode::served(self.kind, object)?)
+        let meta = || format!("meta.k8s.io/{}", self.format.version);
+        match self.format.representation {
+            Representation::Object | Representation::Discovery(_) => {
+                self.transcode(&names.api_version(), names.kind, encode::to_served(self.kind, object)?)
             }
-            Shape::Metadata if self.form.syntax == Syntax::Protobuf => {
-                self.syntax(&meta(), "PartialObjectMetadata", object.clone())
+            Representation::Metadata if self.format.encoding == Encoding::Protobuf => {
+                self.transcode(&meta(), "PartialObjectMetadata", object.clone())
             }
-            Shape::Metadata => {
+            Representation::Metadata => {
                 let mut partial = Vec::with_capacity(object.len() / 2);
-                encode::write_partial(self.form, object, &mut partial)?;
+                encode::write_partial(self.format, object, &mut partial)?;
                 Ok(partial.into())
             }
-            Shape::Table => {
+            Representation::Table => {
                 let (clock, include) = (&self.clock, self.include.as_deref());
-                let headed = std::mem::replace(&mut self.headed, true);
-                let table = if headed {
-                    table::row(clock, self.form, self.kind, object, include)
+                let columns_sent = std::mem::replace(&mut self.columns_sent, true);
+                let table = if columns_sent {
+                    table::encode_row(clock, self.format, self.kind, object, include)
                 } else {
-                    table::of(clock, self.form, self.kind, std::slice::from_ref(object), json!({}), include)
+                    table::encode_table(clock, self.format, self.kind, std::slice::from_ref(object), json!({}), include)
                 };
                 table.map(Bytes::from)
             }
@@ -228,8 +234,8 @@ impl Events {
     }
 
     /// Transcodes JSON to the negotiated encoding.
-    fn syntax(&self, api_version: &str, kind: &str, json: Bytes) -> Result<Bytes, Status> {
-        if self.form.syntax != Syntax::Protobuf {
+    fn transcode(&self, api_version: &str, kind: &str, json: Bytes) -> Result<Bytes, Status> {
+        if self.format.encoding != Encoding::Protobuf {
             return Ok(json);
         }
         let encoded = Protobuf::shared().encode(api_version, kind, &json);
@@ -239,7 +245,7 @@ impl Events {
     /// Writes an event frame around an encoded object.
     fn write(&mut self, event: &str, body: &[u8]) {
         self.sent.fetch_add(1, Ordering::Relaxed);
-        if self.form.syntax == Syntax::Protobuf {
+        if self.format.encoding == Encoding::Protobuf {
             self.buffer.extend_from_slice(&Protobuf::watch_frame(event, body));
             return;
         }

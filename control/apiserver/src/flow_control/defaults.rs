@@ -4,9 +4,9 @@
 
 use serde_json::{Value, json};
 
-const FLOW: &str = "flowcontrol.apiserver.k8s.io/v1";
+const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 /// Annotation on objects whose spec is reset to the default.
-const FOLLOWS: &str = "apf.kubernetes.io/autoupdate-spec";
+const AUTOUPDATE_SPEC: &str = "apf.kubernetes.io/autoupdate-spec";
 
 pub(crate) fn levels() -> Vec<Value> {
     LEVELS.iter().map(priority_level).collect()
@@ -17,7 +17,7 @@ pub(crate) fn schemas() -> Vec<Value> {
 }
 
 /// Returns the `Dangling=False` condition of a flow schema whose priority level exists.
-pub(crate) fn found(schema: &Value) -> Value {
+pub(crate) fn not_dangling_condition(schema: &Value) -> Value {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let message =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} and it exists");
@@ -26,10 +26,10 @@ pub(crate) fn found(schema: &Value) -> Value {
 
 /// Whether an object's spec is reset to the default. The mandatory `catch-all` and `exempt` objects always are, except
 /// the `exempt` priority level, which the administrator may configure.
-pub(crate) fn is_kept(object: &Value) -> bool {
+pub(crate) fn is_auto_updated(object: &Value) -> bool {
     let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
-    let is_flow = object["apiVersion"] == FLOW && !(kind == "PriorityLevelConfiguration" && name == "exempt");
-    is_flow && (name == "catch-all" || name == "exempt" || object["metadata"]["annotations"][FOLLOWS] == "true")
+    let is_flow = object["apiVersion"] == API_VERSION && !(kind == "PriorityLevelConfiguration" && name == "exempt");
+    is_flow && (name == "catch-all" || name == "exempt" || object["metadata"]["annotations"][AUTOUPDATE_SPEC] == "true")
 }
 
 /// Name, shares, lendable percent, queues and hand size. Without queues, excess requests are rejected. Without shares,
@@ -58,11 +58,11 @@ fn priority_level(&(name, shares, lendable, queues, hand): &Level) -> Value {
         limited["limitResponse"] = response;
         json!({"type": "Limited", "limited": limited})
     };
-    json!({"apiVersion": FLOW, "kind": "PriorityLevelConfiguration", "metadata": metadata(name), "spec": spec})
+    json!({"apiVersion": API_VERSION, "kind": "PriorityLevelConfiguration", "metadata": metadata(name), "spec": spec})
 }
 
 fn metadata(name: &str) -> Value {
-    json!({"name": name, "annotations": {FOLLOWS: "true"}})
+    json!({"name": name, "annotations": {AUTOUPDATE_SPEC: "true"}})
 }
 
 /// Compact definition of a flow schema.
@@ -90,12 +90,12 @@ const fn flow(
     Flow { name, precedence, level, method, subjects, rules }
 }
 
-const EVERYBODY: &[&str] = &["g:system:unauthenticated", "g:system:authenticated"];
+const ALL_USERS: &[&str] = &["g:system:unauthenticated", "g:system:authenticated"];
 const LEADERS: &[&str] = &["get,create,update coordination.k8s.io leases *"];
 
 const FLOWS: &[Flow] = &[
     flow("exempt", (1, "exempt", ""), &["g:system:masters"], EVERYTHING),
-    flow("probes", (2, "exempt", ""), EVERYBODY, &["get /healthz,/readyz,/livez"]),
+    flow("probes", (2, "exempt", ""), ALL_USERS, &["get /healthz,/readyz,/livez"]),
     flow(
         "system-leader-election",
         (100, "leader-election", "ByUser"),
@@ -129,8 +129,8 @@ const FLOWS: &[Flow] = &[
     flow("kube-scheduler", (800, "workload-high", "ByNamespace"), &["u:system:kube-scheduler"], EVERYTHING),
     flow("kube-system-service-accounts", (900, "workload-high", "ByNamespace"), &["a:kube-system/*"], EVERYTHING),
     flow("service-accounts", (9000, "workload-low", "ByUser"), &["g:system:serviceaccounts"], EVERYTHING),
-    flow("global-default", (9900, "global-default", "ByUser"), EVERYBODY, EVERYTHING),
-    flow("catch-all", (10_000, "catch-all", "ByUser"), EVERYBODY, EVERYTHING),
+    flow("global-default", (9900, "global-default", "ByUser"), ALL_USERS, EVERYTHING),
+    flow("catch-all", (10_000, "catch-all", "ByUser"), ALL_USERS, EVERYTHING),
 ];
 
 fn flow_schema(flow: &Flow) -> Value {
@@ -150,7 +150,7 @@ fn flow_schema(flow: &Flow) -> Value {
     if !flow.method.is_empty() {
         spec["distinguisherMethod"] = json!({"type": flow.method});
     }
-    json!({"apiVersion": FLOW, "kind": "FlowSchema", "metadata": metadata(flow.name), "spec": spec})
+    json!({"apiVersion": API_VERSION, "kind": "FlowSchema", "metadata": metadata(flow.name), "spec": spec})
 }
 
 fn subject(text: &str) -> Value {
@@ -169,13 +169,13 @@ fn rule(text: &str) -> Value {
     let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<String>>();
     match text.split(' ').collect::<Vec<&str>>()[..] {
         [verbs, paths] => json!({"verbs": list(verbs), "nonResourceURLs": list(paths)}),
-        [verbs, group, resources, places] => {
-            let namespaces: Vec<String> = list(places).into_iter().filter(|place| place != "cluster").collect();
+        [verbs, group, resources, scopes] => {
+            let namespaces: Vec<String> = list(scopes).into_iter().filter(|scope| scope != "cluster").collect();
             let mut rule = json!({
                 "verbs": list(verbs), "apiGroups": [if group == "core" { "" } else { group }],
                 "resources": list(resources), "namespaces": namespaces,
             });
-            if places.contains("cluster") {
+            if scopes.contains("cluster") {
                 rule["clusterScope"] = true.into();
             }
             rule

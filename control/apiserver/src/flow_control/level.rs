@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// As upstream: a quarter of the request timeout.
-const PATIENCE: Duration = Duration::from_secs(15);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Concurrency and queuing limits of a level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,13 +24,13 @@ pub(super) struct Limits {
     /// If zero, a request that finds no free seat is rejected.
     pub(super) queues: usize,
     /// Number of queues dealt to each flow.
-    pub(super) hand: usize,
+    pub(super) hand_size: usize,
     pub(super) queue_length: usize,
 }
 
 /// Why a request is rejected, with upstream's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum RejectReason {
     ConcurrencyLimit,
     QueueFull,
     TimeOut,
@@ -45,13 +45,13 @@ struct State {
     limits: Limits,
     running: usize,
     waiting: usize,
-    queues: Vec<VecDeque<Waiting>>,
+    queues: Vec<VecDeque<Waiter>>,
     /// The next queue in round-robin order.
     next: usize,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct Waiter {
     /// Hash of the request's flow.
     hash: u64,
     seat: oneshot::Sender<Seat>,
@@ -63,20 +63,20 @@ pub(crate) struct Seat(Option<Arc<Level>>);
 
 impl Seat {
     /// The seat of a request that needs none.
-    pub(super) const FREE: Self = Self(None);
+    pub(super) const EXEMPT: Self = Self(None);
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
         if let Some(level) = self.0.take() {
-            level.leave();
+            level.release();
         }
     }
 }
 
 impl Level {
     /// Changes the limits; queued requests stay queued.
-    pub(super) fn set(self: &Arc<Self>, limits: Limits) {
+    pub(super) fn set_limits(self: &Arc<Self>, limits: Limits) {
         let mut state = self.state();
         if state.limits == limits {
             return;
@@ -88,16 +88,16 @@ impl Level {
             let queue = state.shortest(waiting.hash);
             state.queues[queue].push_back(waiting);
         }
-        self.hand_out(&mut state);
+        self.dispatch(&mut state);
     }
 
     /// Takes a free seat without waiting.
-    pub(super) fn free_seat(self: &Arc<Self>) -> Option<Seat> {
+    pub(super) fn try_acquire(self: &Arc<Self>) -> Option<Seat> {
         self.take(&mut self.state())
     }
 
     fn take(self: &Arc<Self>, state: &mut State) -> Option<Seat> {
-        let Some(seats) = state.limits.seats else { return Some(Seat::FREE) };
+        let Some(seats) = state.limits.seats else { return Some(Seat::EXEMPT) };
         let free = state.running < seats && state.waiting == 0;
         free.then(|| {
             state.running += 1;
@@ -106,21 +106,21 @@ impl Level {
     }
 
     /// Acquires a seat, queuing by flow hash if none is free.
-    pub(super) async fn seat(self: &Arc<Self>, hash: u64) -> Result<Seat, Refusal> {
+    pub(super) async fn acquire(self: &Arc<Self>, hash: u64) -> Result<Seat, RejectReason> {
         let receiver = {
             let mut state = self.state();
             if let Some(seat) = self.take(&mut state) {
                 return Ok(seat);
             }
             if state.limits.queues == 0 {
-                return Err(Refusal::ConcurrencyLimit);
+                return Err(RejectReason::ConcurrencyLimit);
             }
-            state.wait(hash)?
+            state.enqueue(hash)?
         };
         // An abandoned queue entry is skipped at dispatch.
-        match tokio::time::timeout(PATIENCE, receiver).await {
+        match tokio::time::timeout(QUEUE_TIMEOUT, receiver).await {
             Ok(Ok(seat)) => Ok(seat),
-            _ => Err(Refusal::TimeOut),
+            _ => Err(RejectReason::TimeOut),
         }
     }
 
@@ -130,18 +130,18 @@ impl Level {
         (state.running, state.waiting, state.limits.seats)
     }
 
-    fn leave(self: &Arc<Self>) {
+    fn release(self: &Arc<Self>) {
         let mut state = self.state();
         state.running -= 1;
         if state.waiting > 0 {
-            self.hand_out(&mut state);
+            self.dispatch(&mut state);
         }
     }
 
     /// Assigns free seats to queued requests.
-    fn hand_out(self: &Arc<Self>, state: &mut State) {
+    fn dispatch(self: &Arc<Self>, state: &mut State) {
         while state.limits.seats.is_none_or(|seats| state.running < seats) {
-            let Some(waiting) = state.take_next() else { return };
+            let Some(waiting) = state.dequeue() else { return };
             match waiting.seat.send(Seat(Some(Arc::clone(self)))) {
                 Ok(()) => state.running += 1,
                 // The client disconnected. Disarm the seat: dropping it would lock the level again.
@@ -156,7 +156,7 @@ impl Level {
 }
 
 impl State {
-    fn wait(&mut self, hash: u64) -> Result<oneshot::Receiver<Seat>, Refusal> {
+    fn enqueue(&mut self, hash: u64) -> Result<oneshot::Receiver<Seat>, RejectReason> {
         let queue = self.shortest(hash);
         if self.queues[queue].len() >= self.limits.queue_length {
             let before = self.queues[queue].len();
@@ -164,21 +164,21 @@ impl State {
             self.waiting -= before - self.queues[queue].len();
         }
         if self.queues[queue].len() >= self.limits.queue_length {
-            return Err(Refusal::QueueFull);
+            return Err(RejectReason::QueueFull);
         }
         let (seat, receiver) = oneshot::channel();
-        self.queues[queue].push_back(Waiting { hash, seat });
+        self.queues[queue].push_back(Waiter { hash, seat });
         self.waiting += 1;
         Ok(receiver)
     }
 
     /// The shortest queue of a flow's hand.
     fn shortest(&self, hash: u64) -> usize {
-        let hand = deal(hash, self.queues.len(), self.limits.hand);
+        let hand = deal(hash, self.queues.len(), self.limits.hand_size);
         hand.into_iter().min_by_key(|queue| self.queues[*queue].len()).unwrap_or(0)
     }
 
-    fn take_next(&mut self) -> Option<Waiting> {
+    fn dequeue(&mut self) -> Option<Waiter> {
         if self.waiting == 0 {
             return None;
         }
@@ -200,8 +200,8 @@ fn deal(mut hash: u64, queues: usize, hand: usize) -> Vec<usize> {
         for taken in &dealt {
             card += usize::from(*taken <= card);
         }
-        let place = dealt.partition_point(|taken| *taken < card);
-        dealt.insert(place, card);
+        let index = dealt.partition_point(|taken| *taken < card);
+        dealt.insert(index, card);
     }
     dealt
 }
@@ -215,12 +215,12 @@ mod tests {
 
     fn level(seats: usize, queues: usize, queue_length: usize) -> Arc<Level> {
         let level = Arc::new(Level::default());
-        level.set(Limits { seats: Some(seats), queues, hand: queues.min(2), queue_length });
+        level.set_limits(Limits { seats: Some(seats), queues, hand_size: queues.min(2), queue_length });
         level
     }
 
     #[test]
-    fn a_hand_is_of_different_queues_and_each_queue_is_dealt() {
+    fn hands_have_distinct_evenly_distributed_queues() {
         let mut seen = vec![0_u32; 16];
         for hash in 0..10_000_u64 {
             let hand = deal(hash.wrapping_mul(0x9E37_79B9_7F4A_7C15), 16, 4);
@@ -232,14 +232,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_waits_in_its_own_queues_and_others_take_turns_with_it() {
+    async fn flooding_flow_does_not_starve_others() {
         let level = level(1, 16, 50);
-        let first = level.seat(0).await.expect("a seat");
+        let first = level.acquire(0).await.expect("a seat");
         let order = Arc::new(Mutex::new(Vec::new()));
         let wait = |flow: u64| {
             let (level, order) = (Arc::clone(&level), Arc::clone(&order));
             async move {
-                let seat = level.seat(flow).await.expect("a seat");
+                let seat = level.acquire(flow).await.expect("a seat");
                 order.lock().expect("no panic").push(flow);
                 drop(seat);
             }
@@ -251,41 +251,41 @@ mod tests {
         assert_eq!(level.load(), (1, 41, Some(1)));
         drop(first);
         all.await;
-        let place = order.lock().expect("no panic").iter().position(|flow| *flow == 5);
-        assert!(place.is_some_and(|place| place < 3), "{place:?}");
+        let position = order.lock().expect("no panic").iter().position(|flow| *flow == 5);
+        assert!(position.is_some_and(|position| position < 3), "{position:?}");
         assert_eq!(level.load(), (0, 0, Some(1)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_finds_no_place_or_waits_too_long_is_refused_and_no_seat_is_lost() {
+    async fn rejects_on_full_queue_or_timeout_without_leaking_seats() {
         let strict = level(1, 0, 0);
-        let seat = strict.seat(0).await.expect("a seat");
-        assert_eq!(strict.seat(0).await.err(), Some(Refusal::ConcurrencyLimit));
+        let seat = strict.acquire(0).await.expect("a seat");
+        assert_eq!(strict.acquire(0).await.err(), Some(RejectReason::ConcurrencyLimit));
         drop(seat);
-        assert!(strict.seat(0).await.is_ok());
+        assert!(strict.acquire(0).await.is_ok());
 
         let level = level(1, 1, 2);
-        let seat = level.seat(0).await.expect("a seat");
-        let (left, waits) = (Box::pin(level.seat(0)), Box::pin(level.seat(0)));
+        let seat = level.acquire(0).await.expect("a seat");
+        let (left, waits) = (Box::pin(level.acquire(0)), Box::pin(level.acquire(0)));
         let (mut left, mut waits) = (left, waits);
         assert!(left.as_mut().now_or_never().is_none() && waits.as_mut().now_or_never().is_none());
-        assert_eq!(level.seat(0).await.err(), Some(Refusal::QueueFull));
+        assert_eq!(level.acquire(0).await.err(), Some(RejectReason::QueueFull));
         drop(left);
         drop(seat);
         let seat = waits.await.expect("the cancelled request is skipped");
-        assert_eq!(level.seat(0).await.err(), Some(Refusal::TimeOut));
+        assert_eq!(level.acquire(0).await.err(), Some(RejectReason::TimeOut));
         drop(seat);
-        assert!(level.seat(0).await.is_ok());
+        assert!(level.acquire(0).await.is_ok());
         assert_eq!(level.load(), (0, 0, Some(1)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn new_limits_hold_at_once_for_those_who_wait() {
+    async fn new_limits_apply_to_queued_requests() {
         let level = level(1, 4, 9);
-        let _seat = level.seat(0).await.expect("a seat");
-        let mut waits = Box::pin(level.seat(3));
+        let _seat = level.acquire(0).await.expect("a seat");
+        let mut waits = Box::pin(level.acquire(3));
         assert!(waits.as_mut().now_or_never().is_none());
-        level.set(Limits { seats: Some(2), queues: 1, hand: 1, queue_length: 1 });
+        level.set_limits(Limits { seats: Some(2), queues: 1, hand_size: 1, queue_length: 1 });
         assert!(waits.now_or_never().is_some_and(|seat| seat.is_ok()));
     }
 }

@@ -26,7 +26,7 @@ use corten_store::Snapshot;
 use http::{HeaderName, HeaderValue};
 use tokio::time::Instant;
 
-use crate::authz::{Attributes, What};
+use crate::authz::{Attributes, AuthzTarget};
 use crate::http::response::Response;
 use crate::identity::Identity;
 use crate::metrics::Histogram;
@@ -37,15 +37,15 @@ use level::{Level, Limits, Seat};
 pub(crate) const SCHEMAS: &str = "flowschemas";
 pub(crate) const LEVELS: &str = "prioritylevelconfigurations";
 /// Total concurrency limit of all levels: upstream's 400 read-only plus 200 mutating requests.
-const SEATS: i64 = 600;
+const TOTAL_SEATS: i64 = 600;
 /// Long-running subresources: streams and proxies.
-const LONG: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
+const LONG_RUNNING: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 
-const OF_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
-const OF_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
 /// Bucket upper bounds of the queue wait histogram, in seconds.
-pub(crate) const WAITS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
+pub(crate) const WAIT_BUCKETS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
 /// The active flow schemas, replaced as a whole when the configuration changes.
 #[derive(Default)]
@@ -63,101 +63,101 @@ pub(crate) struct Flow {
     schema_uid: HeaderValue,
     level_uid: HeaderValue,
     seats: Arc<Level>,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) stats: Arc<FlowStats>,
 }
 
 /// Request statistics of a flow schema.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct FlowStats {
     pub(crate) dispatched: AtomicU64,
     pub(crate) running: AtomicI64,
     pub(crate) waiting: AtomicI64,
     /// Indexed by `RejectReason`.
-    pub(crate) refused: [AtomicU64; 3],
+    pub(crate) rejected: [AtomicU64; 3],
     /// Wait times of queued requests.
-    pub(crate) waits: Mutex<Histogram<{ WAITS.len() }>>,
+    pub(crate) waits: Mutex<Histogram<{ WAIT_BUCKETS.len() }>>,
 }
 
 /// Increments a gauge until dropped.
-struct Counted(Arc<Tally>, fn(&Tally) -> &AtomicI64);
+struct GaugeGuard(Arc<FlowStats>, fn(&FlowStats) -> &AtomicI64);
 
-impl Counted {
-    fn new(tally: &Arc<Tally>, which: fn(&Tally) -> &AtomicI64) -> Self {
-        which(tally).fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(tally), which)
+impl GaugeGuard {
+    fn new(stats: &Arc<FlowStats>, gauge: fn(&FlowStats) -> &AtomicI64) -> Self {
+        gauge(stats).fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(stats), gauge)
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         (self.1)(&self.0).fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Permission for a request to execute; releases its seat when dropped.
-pub(crate) struct Turn {
+pub(crate) struct Permit {
     _seat: Seat,
-    _counted: Counted,
+    _running: GaugeGuard,
 }
 
 impl Flow {
     /// Waits for a seat, or fails with 429.
-    pub(crate) async fn turn(&self, user: &Identity, asked: &Attributes<'_>) -> Result<Turn, Status> {
-        let seat = match if is_long(asked) { Some(Seat::FREE) } else { self.seats.free_seat() } {
+    pub(crate) async fn acquire(&self, user: &Identity, attributes: &Attributes<'_>) -> Result<Permit, Status> {
+        let seat = match if is_long_running(attributes) { Some(Seat::EXEMPT) } else { self.seats.try_acquire() } {
             Some(seat) => seat,
-            None => self.wait(self.hash(user, asked)).await?,
+            None => self.wait(self.hash(user, attributes)).await?,
         };
-        self.tally.dispatched.fetch_add(1, Ordering::Relaxed);
-        Ok(Turn { _seat: seat, _counted: Counted::new(&self.tally, |tally| &tally.running) })
+        self.stats.dispatched.fetch_add(1, Ordering::Relaxed);
+        Ok(Permit { _seat: seat, _running: GaugeGuard::new(&self.stats, |tally| &tally.running) })
     }
 
     async fn wait(&self, hash: u64) -> Result<Seat, Status> {
-        let (began, counted) = (Instant::now(), Counted::new(&self.tally, |tally| &tally.waiting));
-        let seat = self.seats.seat(hash).await;
-        drop(counted);
-        let mut waits = self.tally.waits.lock().unwrap_or_else(PoisonError::into_inner);
-        waits.observe(&WAITS, began.elapsed().as_secs_f64());
-        seat.map_err(|refusal| {
-            self.tally.refused[refusal as usize].fetch_add(1, Ordering::Relaxed);
+        let (began, waiting) = (Instant::now(), GaugeGuard::new(&self.stats, |tally| &tally.waiting));
+        let seat = self.seats.acquire(hash).await;
+        drop(waiting);
+        let mut waits = self.stats.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        waits.observe(&WAIT_BUCKETS, began.elapsed().as_secs_f64());
+        seat.map_err(|reason| {
+            self.stats.rejected[reason as usize].fetch_add(1, Ordering::Relaxed);
             Status::failure(429, "TooManyRequests", "Too many requests, please try again later.")
         })
     }
 
     /// Hashes the schema name and the flow distinguisher.
-    fn hash(&self, user: &Identity, asked: &Attributes<'_>) -> u64 {
+    fn hash(&self, user: &Identity, attributes: &Attributes<'_>) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.schema.hash(&mut hasher);
-        match (self.spec.distinguisher_method.as_ref().map(|method| method.type_.as_str()), &asked.what) {
+        match (self.spec.distinguisher_method.as_ref().map(|method| method.type_.as_str()), &attributes.target) {
             (Some("ByUser"), _) => user.name.hash(&mut hasher),
-            (Some("ByNamespace"), What::Resource(resource)) => resource.namespace.hash(&mut hasher),
+            (Some("ByNamespace"), AuthzTarget::Resource(resource)) => resource.namespace.hash(&mut hasher),
             _ => {}
         }
         hasher.finish()
     }
 
     /// Adds the flow schema and priority level UID headers to a response.
-    pub(crate) fn mark(&self, answer: &mut Response) {
-        let headers = answer.headers_mut();
-        headers.insert(OF_SCHEMA, self.schema_uid.clone());
-        headers.insert(OF_LEVEL, self.level_uid.clone());
+    pub(crate) fn add_headers(&self, response: &mut Response) {
+        let headers = response.headers_mut();
+        headers.insert(FLOW_SCHEMA_UID, self.schema_uid.clone());
+        headers.insert(PRIORITY_LEVEL_UID, self.level_uid.clone());
     }
 
     /// Returns the executing requests, queued requests and seat limit of the priority level.
-    pub(crate) fn load_of_level(&self) -> (usize, usize, Option<usize>) {
+    pub(crate) fn level_load(&self) -> (usize, usize, Option<usize>) {
         self.seats.load()
     }
 }
 
 /// Streams are exempt because they would hold a seat for hours. A watch holds one only until it starts.
-fn is_long(asked: &Attributes<'_>) -> bool {
-    matches!(&asked.what, What::Resource(resource) if LONG.contains(&resource.subresource))
+fn is_long_running(attributes: &Attributes<'_>) -> bool {
+    matches!(&attributes.target, AuthzTarget::Resource(resource) if LONG_RUNNING.contains(&resource.subresource))
 }
 
 impl Flows {
     /// Returns the flow schema that matches a request.
-    pub(crate) fn of(&self, user: &Identity, asked: &Attributes<'_>) -> Option<Arc<Flow>> {
+    pub(crate) fn classify(&self, user: &Identity, attributes: &Attributes<'_>) -> Option<Arc<Flow>> {
         let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let found = table.0.iter().find(|flow| rules::matches(&flow.spec, user, asked));
+        let found = table.0.iter().find(|flow| rules::matches(&flow.spec, user, attributes));
         found.or(table.0.last()).cloned()
     }
 
@@ -167,14 +167,14 @@ impl Flows {
     }
 
     /// Reloads the configuration from the store. Executing and queued requests continue under the new limits.
-    pub(crate) fn renew(&self, snapshot: &Snapshot) {
+    pub(crate) fn reload(&self, snapshot: &Snapshot) {
         let before = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner));
-        let table = Arc::new(Table::build(&stored(snapshot, SCHEMAS), &stored(snapshot, LEVELS), &before));
+        let table = Arc::new(Table::build(&load_all(snapshot, SCHEMAS), &load_all(snapshot, LEVELS), &before));
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = table;
     }
 }
 
-fn stored<T: Typed>(snapshot: &Snapshot, kind: &str) -> Vec<T> {
+fn load_all<T: Typed>(snapshot: &Snapshot, kind: &str) -> Vec<T> {
     let prefix = storage::prefix(kind, None);
     let all = snapshot.prefix(&prefix);
     all.filter_map(|(_, entry)| T::from_json(&entry.value).ok()).collect()
@@ -194,16 +194,16 @@ impl Table {
             let Some(level) = levels.iter().find(|level| level.metadata.name.as_ref() == Some(name)) else { continue };
             let mut known = table.0.iter().chain(&before.0).filter(|flow| flow.level == *name);
             let seats = known.next().map(|flow| Arc::clone(&flow.seats)).unwrap_or_default();
-            seats.set(level.spec.as_ref().map(|spec| limits(spec, shares)).unwrap_or_default());
-            let own = schema.metadata.name.clone().unwrap_or_default();
-            let same = before.0.iter().find(|flow| flow.schema == own && flow.level == *name);
+            seats.set_limits(level.spec.as_ref().map(|spec| limits(spec, shares)).unwrap_or_default());
+            let schema_name = schema.metadata.name.clone().unwrap_or_default();
+            let same = before.0.iter().find(|flow| flow.schema == schema_name && flow.level == *name);
             let uid = |uid: &Option<String>| {
                 let uid = uid.as_deref().unwrap_or_default();
                 HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""))
             };
             table.0.push(Arc::new(Flow {
-                tally: same.map(|flow| Arc::clone(&flow.tally)).unwrap_or_default(),
-                schema: own,
+                stats: same.map(|flow| Arc::clone(&flow.stats)).unwrap_or_default(),
+                schema: schema_name,
                 level: name.clone(),
                 schema_uid: uid(&schema.metadata.uid),
                 level_uid: uid(&level.metadata.uid),
@@ -222,15 +222,15 @@ fn shares(spec: &PriorityLevelConfigurationSpec) -> Option<i64> {
 }
 
 fn limits(spec: &PriorityLevelConfigurationSpec, all_shares: i64) -> Limits {
-    let Some(own) = shares(spec) else { return Limits::default() };
-    let seats = (SEATS * own + all_shares - 1).checked_div(all_shares).unwrap_or(0);
+    let Some(level_shares) = shares(spec) else { return Limits::default() };
+    let seats = (TOTAL_SEATS * level_shares + all_shares - 1).checked_div(all_shares).unwrap_or(0);
     let response = spec.limited.as_ref().and_then(|limited| limited.limit_response.as_ref());
     let queuing = response.filter(|response| response.type_ == "Queue").and_then(|response| response.queuing.as_ref());
     let number = |of: Option<i32>| of.and_then(|number| usize::try_from(number).ok()).unwrap_or(0);
     Limits {
         seats: Some(usize::try_from(seats).unwrap_or(0)),
         queues: number(queuing.and_then(|queuing| queuing.queues)),
-        hand: number(queuing.and_then(|queuing| queuing.hand_size)),
+        hand_size: number(queuing.and_then(|queuing| queuing.hand_size)),
         queue_length: number(queuing.and_then(|queuing| queuing.queue_length_limit)),
     }
 }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_belong_where_upstream_puts_them() {
+    fn requests_are_classified_as_upstream() {
         let (flows, account) = (table(), Identity::service_account);
         let mut lines = String::new();
         for (user, method, path) in [
@@ -272,7 +272,8 @@ mod tests {
             (account("a", "x"), Method::GET, "/api/v1/pods"),
             (Identity { name: "raw".to_owned(), ..Identity::default() }, Method::GET, "/api/v1/pods"),
         ] {
-            let flow = flows.of(&user, &Attributes::of(&method, path, &Query::default())).expect("a flow");
+            let flow =
+                flows.classify(&user, &Attributes::from_request(&method, path, &Query::default())).expect("a flow");
             lines.push_str(&format!("{} {method} {path}: {} {}\n", user.name, flow.schema, flow.level));
         }
         expect_test::expect![[r#"
@@ -291,7 +292,7 @@ mod tests {
         "#]]
         .assert_eq(&lines);
         let seats: Vec<String> =
-            flows.list().iter().map(|flow| format!("{} {:?}", flow.level, flow.load_of_level().2)).collect();
+            flows.list().iter().map(|flow| format!("{} {:?}", flow.level, flow.level_load().2)).collect();
         expect_test::expect![[r#"
             exempt None
             exempt None
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_about_verbs_groups_resources_and_places() {
+    fn rules_match_verbs_groups_resources_and_namespaces() {
         let schema = |rule: serde_json::Value| -> FlowSchemaSpec {
             let subject = json!({"kind": "Group", "group": {"name": "*"}});
             serde_json::from_value(json!({
@@ -335,8 +336,8 @@ mod tests {
             (rule(&["*"], true, &["*"]), Method::DELETE, "/api/v1/nodes/x", false),
             (rule(&["*"], true, &["*"]), Method::GET, "/healthz", false),
         ] {
-            let asked = Attributes::of(&method, path, &Query::default());
-            assert_eq!(rules::matches(&spec, &Identity::anonymous(), &asked), matches, "{method} {path} {spec:?}");
+            let attributes = Attributes::from_request(&method, path, &Query::default());
+            assert_eq!(rules::matches(&spec, &Identity::anonymous(), &attributes), matches, "{method} {path} {spec:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use corten_store::Store;
 
 /// Timeout of the store health check.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A health check; returns the reason on failure.
 type Check = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -16,7 +16,7 @@ type Check = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 pub(crate) struct Components(Mutex<Vec<(&'static str, Check)>>);
 
 /// The result of a health check.
-pub(crate) struct Checked {
+pub(crate) struct CheckResult {
     pub(crate) name: &'static str,
     pub(crate) failure: Option<String>,
 }
@@ -30,11 +30,11 @@ impl Components {
     }
 
     /// Checks all components and the store.
-    pub(crate) async fn check(&self, datastore: &Store) -> Vec<Checked> {
-        let etcd = Checked { name: "etcd-0", failure: store(datastore).await.err() };
+    pub(crate) async fn check(&self, datastore: &Store) -> Vec<CheckResult> {
+        let etcd = CheckResult { name: "etcd-0", failure: check_store(datastore).await.err() };
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut checked: Vec<Checked> =
-            all.iter().map(|(name, check)| Checked { name, failure: check().err() }).collect();
+        let mut checked: Vec<CheckResult> =
+            all.iter().map(|(name, check)| CheckResult { name, failure: check().err() }).collect();
         checked.push(etcd);
         checked.sort_by_key(|checked| checked.name);
         checked
@@ -42,8 +42,8 @@ impl Components {
 }
 
 /// Checks that the store serves a linearizable read.
-pub(crate) async fn store(store: &Store) -> Result<(), String> {
-    match tokio::time::timeout(PATIENCE, store.read()).await {
+pub(crate) async fn check_store(store: &Store) -> Result<(), String> {
+    match tokio::time::timeout(TIMEOUT, store.read()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(corten_base::chain(&error)),
         Err(_) => Err("store health check timed out".to_owned()),

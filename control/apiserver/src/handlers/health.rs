@@ -13,7 +13,7 @@ use http::StatusCode;
 use tokio_util::sync::CancellationToken;
 
 use super::components::{self, Components};
-use crate::bootstrap::Started;
+use crate::bootstrap::PostStartHooks;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 
@@ -34,13 +34,13 @@ const CHECKS: &[(&str, &[&str])] = &[
 ];
 
 /// How long a log write may block, as upstream.
-const PATIENCE: Duration = Duration::from_secs(120);
+const LOG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The inputs of the health checks, and their results so far.
 pub(crate) struct Health {
     store: Store,
     stopping: CancellationToken,
-    pub(crate) started: Started,
+    pub(crate) post_start_hooks: PostStartHooks,
     pub(crate) components: Components,
     /// Result counts by (endpoint, check, success).
     results: Mutex<BTreeMap<(&'static str, &'static str, bool), u64>>,
@@ -51,7 +51,7 @@ impl Health {
         Self {
             store,
             stopping,
-            started: Started::default(),
+            post_start_hooks: PostStartHooks::default(),
             components: Components::default(),
             results: Mutex::default(),
         }
@@ -60,18 +60,18 @@ impl Health {
 
 async fn check(health: &Health, name: &str) -> Result<(), String> {
     match name {
-        "etcd" | "etcd-readiness" => components::store(&health.store).await,
-        "log" => log(corten_base::log_stuck_for()),
+        "etcd" | "etcd-readiness" => components::check_store(&health.store).await,
+        "log" => check_log(corten_base::log_stuck_for()),
         "shutdown" if health.stopping.is_cancelled() => Err("process is shutting down".to_owned()),
         // `ping` always passes, and so does `shutdown` while the server is running.
         "ping" | "shutdown" => Ok(()),
-        hook => health.started.check(hook.trim_start_matches("poststarthook/")),
+        hook => health.post_start_hooks.check(hook.trim_start_matches("poststarthook/")),
     }
 }
 
 /// Fails if logging is blocked, which will soon block every task that logs.
-fn log(stuck: Option<Duration>) -> Result<(), String> {
-    match stuck.filter(|time| *time >= PATIENCE) {
+fn check_log(stuck: Option<Duration>) -> Result<(), String> {
+    match stuck.filter(|time| *time >= LOG_TIMEOUT) {
         Some(time) => Err(format!("logging has been blocked for {} seconds", time.as_secs())),
         None => Ok(()),
     }
@@ -82,12 +82,13 @@ pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) ->
     let Some((endpoint, rest)) = parts.split_first() else { return Err(Status::no_such_path()) };
     let all: Vec<(&'static str, &'static str)> = CHECKS
         .iter()
-        .filter_map(|(name, endpoints)| Some((*name, *endpoints.iter().find(|own| *own == endpoint)?)))
+        .filter_map(|(name, endpoints)| Some((*name, *endpoints.iter().find(|candidate| *candidate == endpoint)?)))
         .collect();
     if !rest.is_empty() {
         let name = rest.join("/");
-        let (name, endpoint) = *all.iter().find(|(own, _)| *own == name).ok_or_else(Status::no_such_path)?;
-        return Ok(match tallied(health, endpoint, name).await {
+        let (name, endpoint) =
+            *all.iter().find(|(candidate, _)| *candidate == name).ok_or_else(Status::no_such_path)?;
+        return Ok(match check_and_record(health, endpoint, name).await {
             Ok(()) => text(StatusCode::OK, "ok".to_owned()),
             Err(why) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("internal server error: {why}\n")),
         });
@@ -96,11 +97,11 @@ pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) ->
     let (mut lines, mut failed) = (String::new(), false);
     for (name, endpoint) in all {
         if excluded.contains(&name) {
-            excluded.retain(|own| *own != name);
+            excluded.retain(|entry| *entry != name);
             let _ = writeln!(lines, "[+]{name} excluded: ok");
             continue;
         }
-        match tallied(health, endpoint, name).await {
+        match check_and_record(health, endpoint, name).await {
             Ok(()) => drop(writeln!(lines, "[+]{name} ok")),
             // The reason is only logged, because health endpoints allow anonymous access.
             Err(why) => {
@@ -123,42 +124,43 @@ pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) ->
     })
 }
 
-async fn tallied(health: &Health, endpoint: &'static str, name: &'static str) -> Result<(), String> {
+async fn check_and_record(health: &Health, endpoint: &'static str, name: &'static str) -> Result<(), String> {
     let result = check(health, name).await;
-    let mut tally = health.results.lock().unwrap_or_else(PoisonError::into_inner);
-    *tally.entry((endpoint, name, result.is_ok())).or_default() += 1;
+    let mut results = health.results.lock().unwrap_or_else(PoisonError::into_inner);
+    *results.entry((endpoint, name, result.is_ok())).or_default() += 1;
     result
 }
 
 fn text(code: StatusCode, text: String) -> Response {
-    let mut answer = response::text(code, text);
-    answer.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
-    answer
+    let mut response = response::text(code, text);
+    response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
+    response
 }
 
 /// Returns the paths of all endpoints and individual checks.
 pub(crate) fn paths() -> Vec<String> {
-    let each = CHECKS.iter().flat_map(|(name, endpoints)| endpoints.iter().map(move |own| format!("/{own}/{name}")));
-    [HEALTHZ, LIVEZ, READYZ].iter().map(|own| format!("/{own}")).chain(each).collect()
+    let each =
+        CHECKS.iter().flat_map(|(name, endpoints)| endpoints.iter().map(move |endpoint| format!("/{endpoint}/{name}")));
+    [HEALTHZ, LIVEZ, READYZ].iter().map(|endpoint| format!("/{endpoint}")).chain(each).collect()
 }
 
 /// Serves `/metrics/slis`: runs every check and reports the result counts.
-pub(crate) async fn indicators(health: &Health) -> String {
+pub(crate) async fn sli_metrics(health: &Health) -> String {
     let mut text = String::from(
         "# HELP kubernetes_healthcheck [STABLE] Result of a health check\n# TYPE kubernetes_healthcheck gauge\n",
     );
     for (name, endpoints) in CHECKS {
         for endpoint in *endpoints {
-            let well = u8::from(tallied(health, endpoint, name).await.is_ok());
-            let _ = writeln!(text, "kubernetes_healthcheck{{name=\"{name}\",type=\"{endpoint}\"}} {well}");
+            let healthy = u8::from(check_and_record(health, endpoint, name).await.is_ok());
+            let _ = writeln!(text, "kubernetes_healthcheck{{name=\"{name}\",type=\"{endpoint}\"}} {healthy}");
         }
     }
     text.push_str(
         "# HELP kubernetes_healthchecks_total [STABLE] Results of health checks\n# TYPE kubernetes_healthchecks_total counter\n",
     );
-    let tally = health.results.lock().unwrap_or_else(PoisonError::into_inner);
-    for ((endpoint, name, well), count) in tally.iter() {
-        let status = if *well { "success" } else { "error" };
+    let results = health.results.lock().unwrap_or_else(PoisonError::into_inner);
+    for ((endpoint, name, healthy), count) in results.iter() {
+        let status = if *healthy { "success" } else { "error" };
         let labels = format!("name=\"{name}\",status=\"{status}\",type=\"{endpoint}\"");
         let _ = writeln!(text, "kubernetes_healthchecks_total{{{labels}}} {count}");
     }
@@ -170,9 +172,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_may_be_slow_but_not_stuck() {
-        assert_eq!(log(None), Ok(()));
-        assert_eq!(log(Some(Duration::from_secs(119))), Ok(()));
-        assert_eq!(log(Some(Duration::from_secs(121))), Err("logging has been blocked for 121 seconds".to_owned()));
+    fn log_check_fails_only_after_timeout() {
+        assert_eq!(check_log(None), Ok(()));
+        assert_eq!(check_log(Some(Duration::from_secs(119))), Ok(()));
+        assert_eq!(
+            check_log(Some(Duration::from_secs(121))),
+            Err("logging has been blocked for 121 seconds".to_owned())
+        );
     }
 }

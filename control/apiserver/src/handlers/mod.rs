@@ -120,7 +120,7 @@ impl Handlers {
                 crate::flow_control::metrics::write(&mut text, &self.flows);
                 Ok(metrics(text))
             }
-            ["metrics", "slis"] => Ok(metrics(health::indicators(&self.health).await)),
+            ["metrics", "slis"] => Ok(metrics(health::sli_metrics(&self.health).await)),
             ["version"] => Ok(response::plain(&version::version())),
             ["openapi", rest @ ..] => openapi::serve(&self.openapi, request, rest).await,
             ["corten", "v1", name, rest @ ..] => self.documents.serve(name, rest),

@@ -13,14 +13,14 @@ use http_body::{Frame, SizeHint};
 use crate::http::response::Body;
 
 /// Target frame size, balancing per-frame overhead against memory.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// A JSON list body: a head, comma-separated items, and `]}`.
 pub(crate) struct JsonList {
     head: Option<Bytes>,
     /// Items without their opening brace.
     items: std::vec::IntoIter<Bytes>,
-    left: usize,
+    remaining: usize,
     first: bool,
 }
 
@@ -30,7 +30,7 @@ impl JsonList {
         // Two brackets, the closing brace, an opening brace per item, and the commas between items.
         let around = 3 + 2 * items.len() - usize::from(!items.is_empty());
         let left = head.len() + items.iter().map(Bytes::len).sum::<usize>() + around;
-        Self { head: Some(head), items: items.into_iter(), left, first: true }
+        Self { head: Some(head), items: items.into_iter(), remaining: left, first: true }
     }
 }
 
@@ -39,32 +39,32 @@ impl http_body::Body for JsonList {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Poll::Ready(None);
         }
-        let mut piece = BytesMut::with_capacity(self.left.min(PIECE + PIECE / 4));
+        let mut chunk = BytesMut::with_capacity(self.remaining.min(CHUNK_SIZE + CHUNK_SIZE / 4));
         if let Some(head) = self.head.take() {
-            piece.extend_from_slice(&head);
-            piece.put_u8(b'[');
+            chunk.extend_from_slice(&head);
+            chunk.put_u8(b'[');
         }
-        while piece.len() < PIECE {
+        while chunk.len() < CHUNK_SIZE {
             let Some(item) = self.items.next() else {
-                piece.extend_from_slice(b"]}");
+                chunk.extend_from_slice(b"]}");
                 break;
             };
-            piece.extend_from_slice(if std::mem::replace(&mut self.first, false) { b"{" } else { b",{" });
-            piece.extend_from_slice(&item);
+            chunk.extend_from_slice(if std::mem::replace(&mut self.first, false) { b"{" } else { b",{" });
+            chunk.extend_from_slice(&item);
         }
-        self.left -= piece.len();
-        Poll::Ready(Some(Ok(Frame::data(piece.freeze()))))
+        self.remaining -= chunk.len();
+        Poll::Ready(Some(Ok(Frame::data(chunk.freeze()))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.left == 0
+        self.remaining == 0
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left as u64)
+        SizeHint::with_exact(self.remaining as u64)
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use crate::http::response;
 
     #[tokio::test]
-    async fn lists_are_as_long_as_they_say() {
+    async fn size_hint_is_exact() {
         for count in [0, 1, 2, 3000] {
             let items: Vec<Bytes> = (0..count).map(|n| Bytes::from(format!("\"a\":\"{n:0100}\"}}"))).collect();
             let list = JsonList::new(Bytes::from_static(b"{\"items\":"), items);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_compressed_comes_back() {
+    async fn gzip_round_trips() {
         let items: Vec<Bytes> = (0..3000).map(|n| Bytes::from(format!("\"a\":{n}}}"))).collect();
         let list = || JsonList::new(Bytes::from_static(b"{\"items\":"), items.clone()).boxed_unsync();
         let plain = list().collect().await.expect("bytes").to_bytes();

@@ -9,7 +9,7 @@ use crate::http::request::Query;
 
 /// The representation of objects in a response (the `as` parameter).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Shape {
+pub(crate) enum Representation {
     /// Whole objects.
     Object,
     /// A `Table`.
@@ -22,7 +22,7 @@ pub(crate) enum Shape {
 
 /// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Syntax {
+pub(crate) enum Encoding {
     Json,
     Yaml,
     Protobuf,
@@ -30,15 +30,16 @@ pub(crate) enum Syntax {
 
 /// The negotiated encoding and representation of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Form {
-    pub(crate) shape: Shape,
-    pub(crate) syntax: Syntax,
+pub(crate) struct ResponseFormat {
+    pub(crate) representation: Representation,
+    pub(crate) encoding: Encoding,
     /// `v1` or `v1beta1` of meta.k8s.io.
     pub(crate) version: &'static str,
 }
 
-impl Form {
-    pub(crate) const JSON: Self = Self { shape: Shape::Object, syntax: Syntax::Json, version: "v1" };
+impl ResponseFormat {
+    pub(crate) const JSON: Self =
+        Self { representation: Representation::Object, encoding: Encoding::Json, version: "v1" };
 }
 
 /// The supported media types, for error messages.
@@ -47,27 +48,27 @@ pub(crate) const MEDIA_TYPES: &str = "application/json, application/yaml, applic
 /// The encoding and pretty-printing that a request asks for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutputFormat {
-    pub(crate) syntax: Syntax,
+    pub(crate) encoding: Encoding,
     /// Whether to indent JSON.
     pub(crate) pretty: bool,
 }
 
 impl OutputFormat {
     /// Reads the format from headers and query. Falls back to JSON if none is acceptable; the handler returns the 406.
-    pub(crate) fn of(headers: &HeaderMap, query: &Query) -> Self {
+    pub(crate) fn from_request(headers: &HeaderMap, query: &Query) -> Self {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let syntax = accept(text(header::ACCEPT)).map_or(Syntax::Json, |form| form.syntax);
+        let encoding = accept(text(header::ACCEPT)).map_or(Encoding::Json, |format| format.encoding);
         let pretty = match query.get("pretty") {
-            Some(wanted) => ["1", "t", "T", "true", "TRUE", "True"].contains(&wanted),
+            Some(value) => ["1", "t", "T", "true", "TRUE", "True"].contains(&value),
             None => text(header::USER_AGENT)
                 .is_some_and(|agent| ["curl", "Wget", "Mozilla/5.0"].iter().any(|one| agent.starts_with(one))),
         };
-        Self { syntax, pretty: pretty && syntax == Syntax::Json }
+        Self { encoding, pretty: pretty && encoding == Encoding::Json }
     }
 }
 
 /// Whether the client accepts gzip.
-pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let weight = |wanted: &str| {
         let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
         let mut codings = values.flat_map(|value| value.split(','));
@@ -81,37 +82,37 @@ pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the best supported format in an Accept header.
-pub(crate) fn accept(header: Option<&str>) -> Result<Form, Status> {
-    best(header, form)
+pub(crate) fn accept(header: Option<&str>) -> Result<ResponseFormat, Status> {
+    best(header, parse_media_range)
 }
 
 /// Like [`accept`], for kinds that have no `Table` representation, such as reviews.
-pub(crate) fn accept_no_table(header: Option<&str>) -> Result<Form, Status> {
-    best(header, |range| form(range).filter(|form| form.shape != Shape::Table))
+pub(crate) fn accept_no_table(header: Option<&str>) -> Result<ResponseFormat, Status> {
+    best(header, |range| parse_media_range(range).filter(|format| format.representation != Representation::Table))
 }
 
-fn best(header: Option<&str>, form: impl Fn(&str) -> Option<Form>) -> Result<Form, Status> {
-    let Some(header) = header.filter(|header| !header.trim().is_empty()) else { return Ok(Form::JSON) };
+fn best(header: Option<&str>, parse: impl Fn(&str) -> Option<ResponseFormat>) -> Result<ResponseFormat, Status> {
+    let Some(header) = header.filter(|header| !header.trim().is_empty()) else { return Ok(ResponseFormat::JSON) };
     // Fast path: most clients list types in order of preference, without weights.
     if !header.contains(";q=") && !header.contains("; q=") && !header.contains('*') {
-        return header.split(',').find_map(form).ok_or_else(not_acceptable);
+        return header.split(',').find_map(parse).ok_or_else(not_acceptable);
     }
     let mut ranges: Vec<(&str, f32, bool)> =
         header.split(',').map(|range| (range, weight(range), range.contains('*'))).filter(|one| one.1 > 0.0).collect();
     ranges.sort_by(|left, right| right.1.total_cmp(&left.1).then(left.2.cmp(&right.2)));
-    ranges.into_iter().find_map(|(range, ..)| form(range)).ok_or_else(not_acceptable)
+    ranges.into_iter().find_map(|(range, ..)| parse(range)).ok_or_else(not_acceptable)
 }
 
 fn not_acceptable() -> Status {
-    refusal(MEDIA_TYPES)
+    only_accepted(MEDIA_TYPES)
 }
 
 /// Returns the error for a media type that cannot be streamed.
-pub(crate) fn not_streamed() -> Status {
-    refusal("application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch")
+pub(crate) fn not_streamable() -> Status {
+    only_accepted("application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch")
 }
 
-fn refusal(types: &str) -> Status {
+fn only_accepted(types: &str) -> Status {
     Status::failure(406, "NotAcceptable", format!("only the following media types are accepted: {types}"))
 }
 
@@ -120,12 +121,12 @@ fn weight(range: &str) -> f32 {
     weight.filter(|weight: &f32| weight.is_finite()).unwrap_or(1.0)
 }
 
-fn form(range: &str) -> Option<Form> {
+fn parse_media_range(range: &str) -> Option<ResponseFormat> {
     let mut parts = range.split(';').map(str::trim);
-    let syntax = match parts.next()? {
-        "application/json" | "application/*" | "*/*" => Syntax::Json,
-        "application/yaml" => Syntax::Yaml,
-        protobuf::MEDIA_TYPE => Syntax::Protobuf,
+    let encoding = match parts.next()? {
+        "application/json" | "application/*" | "*/*" => Encoding::Json,
+        "application/yaml" => Encoding::Yaml,
+        protobuf::MEDIA_TYPE => Encoding::Protobuf,
         _ => return None,
     };
     let (mut shape, mut version, mut group) = ("", "", "");
@@ -144,18 +145,21 @@ fn form(range: &str) -> Option<Form> {
         "v2beta1" => "v2beta1",
         _ => return None,
     };
-    let shape = match (shape, group) {
-        ("", _) => Shape::Object,
-        ("Table", "meta.k8s.io") if !version.starts_with("v2") => Shape::Table,
-        ("PartialObjectMetadata" | "PartialObjectMetadataList", "meta.k8s.io") => Shape::Metadata,
-        ("APIGroupDiscoveryList", "apidiscovery.k8s.io") if version.starts_with("v2") => Shape::Discovery(version),
+    let representation = match (shape, group) {
+        ("", _) => Representation::Object,
+        ("Table", "meta.k8s.io") if !version.starts_with("v2") => Representation::Table,
+        ("PartialObjectMetadata" | "PartialObjectMetadataList", "meta.k8s.io") => Representation::Metadata,
+        ("APIGroupDiscoveryList", "apidiscovery.k8s.io") if version.starts_with("v2") => {
+            Representation::Discovery(version)
+        }
         _ => return None,
     };
     // Table cells are untyped, so they have no protobuf encoding.
-    if syntax == Syntax::Protobuf && matches!(shape, Shape::Table | Shape::Discovery(_)) {
+    if encoding == Encoding::Protobuf && matches!(representation, Representation::Table | Representation::Discovery(_))
+    {
         return None;
     }
-    Some(Form { shape, syntax, version })
+    Some(ResponseFormat { representation, encoding, version })
 }
 
 #[cfg(test)]
@@ -163,11 +167,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compression_is_for_those_who_take_it() {
+    fn gzip_follows_accept_encoding() {
         let takes = |value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT_ENCODING, http::HeaderValue::from_static(value));
-            takes_gzip(&headers)
+            accepts_gzip(&headers)
         };
         for value in ["gzip", "deflate, GZIP;q=0.5", "*", "*;q=0, gzip", "gzip; q=1"] {
             assert!(takes(value), "{value}");
@@ -175,50 +179,50 @@ mod tests {
         for value in ["", "deflate", "gzip;q=0", "gzip; q=0.000, *", "gzip;q=x", "*;q=0", "x-gzip"] {
             assert!(!takes(value), "{value}");
         }
-        assert!(!takes_gzip(&HeaderMap::new()));
+        assert!(!accepts_gzip(&HeaderMap::new()));
     }
 
-    fn wins(header: &str) -> Form {
+    fn negotiated(header: &str) -> ResponseFormat {
         accept(Some(header)).expect("a form")
     }
 
     #[test]
-    fn the_first_form_that_can_be_served_wins() {
+    fn first_supported_format_wins() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
-        assert_eq!(wins(table).shape, Shape::Table);
-        assert_eq!(wins("application/vnd.kubernetes.protobuf,application/json").syntax, Syntax::Protobuf);
-        assert_eq!(wins("application/cbor,application/json"), Form::JSON);
-        assert_eq!(accept(None).expect("fine"), Form::JSON);
-        assert_eq!(wins(""), Form::JSON);
-        assert_eq!(wins("*/*"), Form::JSON);
-        assert_eq!(wins("application/yaml").syntax, Syntax::Yaml);
+        assert_eq!(negotiated(table).representation, Representation::Table);
+        assert_eq!(negotiated("application/vnd.kubernetes.protobuf,application/json").encoding, Encoding::Protobuf);
+        assert_eq!(negotiated("application/cbor,application/json"), ResponseFormat::JSON);
+        assert_eq!(accept(None).expect("fine"), ResponseFormat::JSON);
+        assert_eq!(negotiated(""), ResponseFormat::JSON);
+        assert_eq!(negotiated("*/*"), ResponseFormat::JSON);
+        assert_eq!(negotiated("application/yaml").encoding, Encoding::Yaml);
         assert_eq!(accept(Some("text/html")).expect_err("none").code, 406);
         let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-        assert_eq!(wins(discovery).shape, Shape::Discovery("v2"));
+        assert_eq!(negotiated(discovery).representation, Representation::Discovery("v2"));
     }
 
     #[test]
     fn weights_count_and_wildcards_come_last() {
-        assert_eq!(wins("application/json;q=0.5, application/yaml").syntax, Syntax::Yaml);
-        assert_eq!(wins("*/*,application/vnd.kubernetes.protobuf").syntax, Syntax::Protobuf);
+        assert_eq!(negotiated("application/json;q=0.5, application/yaml").encoding, Encoding::Yaml);
+        assert_eq!(negotiated("*/*,application/vnd.kubernetes.protobuf").encoding, Encoding::Protobuf);
         assert_eq!(accept(Some("application/json;q=0")).expect_err("none").code, 406);
-        assert_eq!(wins("application/yaml;q=nan,application/json;q=0.1").syntax, Syntax::Yaml);
+        assert_eq!(negotiated("application/yaml;q=nan,application/json;q=0.1").encoding, Encoding::Yaml);
     }
 
     #[test]
-    fn some_things_have_no_rows() {
+    fn accept_no_table_skips_tables() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
         assert_eq!(accept_no_table(Some(table)).expect_err("none").code, 406);
-        assert_eq!(accept_no_table(Some(&format!("{table},application/json"))).expect("fine"), Form::JSON);
+        assert_eq!(accept_no_table(Some(&format!("{table},application/json"))).expect("fine"), ResponseFormat::JSON);
     }
 
     #[test]
-    fn tables_are_not_had_in_protobuf() {
-        let form = wins(
+    fn tables_are_not_served_as_protobuf() {
+        let format = negotiated(
             "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1;g=meta.k8s.io",
         );
-        assert_eq!((form.syntax, form.shape), (Syntax::Json, Shape::Table));
-        let partial = wins("application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io");
-        assert_eq!((partial.syntax, partial.shape), (Syntax::Protobuf, Shape::Metadata));
+        assert_eq!((format.encoding, format.representation), (Encoding::Json, Representation::Table));
+        let partial = negotiated("application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io");
+        assert_eq!((partial.encoding, partial.representation), (Encoding::Protobuf, Representation::Metadata));
     }
 }

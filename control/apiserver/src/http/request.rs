@@ -14,42 +14,42 @@ use percent_encoding::percent_decode_str;
 use crate::identity::Identity;
 
 /// Maximum request body size, as upstream.
-const MOST_BODY: usize = 3 << 20;
+const MAX_BODY_BYTES: usize = 3 << 20;
 /// An oversized body is drained up to this size, because clients that are still sending see an early response as a
 /// broken stream.
-const MOST_DROPPED: usize = 64 << 20;
+const MAX_OVERSIZED_DRAIN: usize = 64 << 20;
 
 /// An unbuffered request body.
 pub(crate) type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Timeout for reading a request body.
-const LONGEST_READ: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limits for draining the body of a request that was rejected by its headers. Clients that read only after sending
 /// still get the response to a small request, and unauthenticated clients cannot keep the server reading.
-const MOST_REFUSED: usize = 256 << 10;
-const LONGEST_REFUSED: Duration = Duration::from_secs(1);
+const MAX_REJECTED_DRAIN: usize = 256 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a body within the read timeout.
-pub(crate) async fn read_in_time(body: Incoming) -> Result<Bytes, Status> {
-    tokio::time::timeout(LONGEST_READ, read_body(body)).await.unwrap_or_else(|_| {
+pub(crate) async fn read_with_timeout(body: Incoming) -> Result<Bytes, Status> {
+    tokio::time::timeout(READ_TIMEOUT, read_body(body)).await.unwrap_or_else(|_| {
         let message = "Timeout: request did not complete within requested timeout - the request body is incomplete";
         Err(Status::failure(504, "Timeout", message))
     })
 }
 
 /// Drains a limited amount of a rejected request's body.
-pub(crate) async fn drop_body(mut body: Incoming) {
+pub(crate) async fn drain_body(mut body: Incoming) {
     let read = async {
         let mut length = 0;
         while let Some(Ok(frame)) = body.frame().await {
             length += frame.data_ref().map_or(0, Bytes::len);
-            if length > MOST_REFUSED {
+            if length > MAX_REJECTED_DRAIN {
                 break;
             }
         }
     };
     // The response is sent whether or not this times out.
-    let _ = tokio::time::timeout(LONGEST_REFUSED, read).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
 }
 
 /// Reads a body, up to the size limit.
@@ -68,16 +68,16 @@ where
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length <= MOST_BODY {
+        if length <= MAX_BODY_BYTES {
             bytes.extend_from_slice(&data);
-        } else if length > MOST_DROPPED {
+        } else if length > MAX_OVERSIZED_DRAIN {
             break;
         } else {
             bytes = BytesMut::new();
         }
     }
-    if length > MOST_BODY {
-        let message = format!("Request entity too large: limit is {MOST_BODY}");
+    if length > MAX_BODY_BYTES {
+        let message = format!("Request entity too large: limit is {MAX_BODY_BYTES}");
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
     Ok(bytes.freeze())

@@ -29,17 +29,17 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
 }
 
 /// Creates a streaming body.
-pub(crate) fn stream(pieces: impl Stream<Item = Bytes> + Send + 'static) -> Body {
+pub(crate) fn stream(chunks: impl Stream<Item = Bytes> + Send + 'static) -> Body {
     use futures::StreamExt;
-    StreamBody::new(pieces.map(|piece| Ok(Frame::data(piece)))).boxed_unsync()
+    StreamBody::new(chunks.map(|chunk| Ok(Frame::data(chunk)))).boxed_unsync()
 }
 
 /// Creates a response with a content type.
-pub(crate) fn new(code: StatusCode, kind: HeaderValue, body: Body) -> Response {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = code;
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
-    answer
+pub(crate) fn new(code: StatusCode, content_type: HeaderValue, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
 }
 
 /// Creates a transcodable JSON response from bytes.
@@ -49,9 +49,9 @@ pub(crate) fn json(code: StatusCode, bytes: impl Into<Bytes>) -> Response {
 
 /// Creates a transcodable JSON response from a body.
 pub(crate) fn object(code: StatusCode, body: Body) -> Response {
-    let mut answer = new(code, JSON, body);
-    answer.extensions_mut().insert(Object);
-    answer
+    let mut response = new(code, JSON, body);
+    response.extensions_mut().insert(Object);
+    response
 }
 
 /// Creates a transcodable JSON response from a value.
@@ -71,25 +71,25 @@ pub(crate) fn text(code: StatusCode, text: impl Into<Bytes>) -> Response {
 
 /// Creates a 304 response. It has no content type, because caches overwrite stored headers with those of a 304.
 pub(crate) fn not_modified(etag: &str) -> Response {
-    let mut answer = Response::new(full(Bytes::new()));
-    *answer.status_mut() = StatusCode::NOT_MODIFIED;
+    let mut response = Response::new(full(Bytes::new()));
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
     if let Ok(etag) = HeaderValue::from_str(etag) {
-        answer.headers_mut().insert(header::ETAG, etag);
+        response.headers_mut().insert(header::ETAG, etag);
     }
-    answer
+    response
 }
 
 /// Creates an error response from a `Status`.
 pub(crate) fn status(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut answer = value(code, &status.to_json());
+    let mut response = value(code, &status.to_json());
     // If the status has details, they alone determine `Retry-After`.
     let seconds = match &status.details {
         Some(details) => details["retryAfterSeconds"].as_u64(),
         None => (status.code == 429 || status.code == 503).then_some(1),
     };
     if let Some(seconds) = seconds {
-        answer.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }
-    answer
+    response
 }

@@ -109,8 +109,8 @@ pub(crate) fn route(path: &str) -> Result<Route, Status> {
     }
     let subresource = subresource
         .map(|name| {
-            let own = kind.subresources().iter().copied().find(|own| subresource_name(*own) == name);
-            own.ok_or_else(Status::no_such_path)
+            let candidate = kind.subresources().iter().copied().find(|candidate| subresource_name(*candidate) == name);
+            candidate.ok_or_else(Status::no_such_path)
         })
         .transpose()?;
     Ok(Route::Resource(Target {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lead_to_objects() {
+    fn paths_resolve_to_targets() {
         let cases = [
             "/api/v1/pods",
             "/api/v1/namespaces/a/pods/b/log",

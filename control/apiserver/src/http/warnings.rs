@@ -9,17 +9,17 @@ use crate::http::response::Response;
 pub(crate) type Warnings = Vec<String>;
 
 /// Maximum total size of warnings. Above it, each is truncated and the excess is dropped.
-const MOST_WARNED: usize = 4 << 10;
+const MAX_TOTAL_BYTES: usize = 4 << 10;
 
 /// Length of a truncated warning.
-const LONGEST_WARNING: usize = 256;
+const TRUNCATED_LEN: usize = 256;
 
 /// Returns the warnings, truncated to the size limit.
 fn truncated(warnings: &[String]) -> impl Iterator<Item = &str> {
     let all: usize = warnings.iter().map(String::len).sum();
-    let longest = if all > MOST_WARNED { LONGEST_WARNING } else { usize::MAX };
+    let longest = if all > MAX_TOTAL_BYTES { TRUNCATED_LEN } else { usize::MAX };
     let cut = move |text: &'_ str| text.floor_char_boundary(longest.min(text.len()));
-    let mut left = MOST_WARNED;
+    let mut left = MAX_TOTAL_BYTES;
     warnings.iter().map_while(move |warning| {
         let text = &warning[..cut(warning)];
         left = left.checked_sub(text.len())?;
@@ -28,14 +28,14 @@ fn truncated(warnings: &[String]) -> impl Iterator<Item = &str> {
 }
 
 /// Adds `Warning` headers (RFC 7234).
-pub(crate) fn attach(mut answer: Response, warnings: &Warnings) -> Response {
+pub(crate) fn attach(mut response: Response, warnings: &Warnings) -> Response {
     for warning in truncated(warnings) {
         let text = warning.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(header) = HeaderValue::from_str(&format!("299 - \"{text}\"")) {
-            answer.headers_mut().append(WARNING, header);
+            response.headers_mut().append(WARNING, header);
         }
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_fit_into_a_head() {
+    fn warnings_are_truncated_to_the_limit() {
         let lengths = |warnings: &[String]| truncated(warnings).map(str::len).collect::<Vec<_>>();
         assert_eq!(lengths(&["a".repeat(4000), "b".to_owned()]), [4000, 1], "short enough in all");
         assert_eq!(lengths(&["a".repeat(5000), "b".to_owned()]), [256, 1]);

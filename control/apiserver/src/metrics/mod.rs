@@ -23,12 +23,12 @@ use crate::http::response::{Body, Response};
 use crate::http::route::{Target, subresource_name};
 
 /// Bucket upper bounds of request durations, in seconds.
-const SECONDS: [f64; 23] = [
+const DURATION_BUCKETS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
 /// Bucket upper bounds of response sizes, in bytes.
-const BYTES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
+const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
 /// Group, version and plural of a kind.
 type Resource = (&'static str, &'static str, &'static str);
@@ -47,7 +47,7 @@ pub(crate) struct Labels {
 
 impl Labels {
     /// Returns the labels of a resource request.
-    pub(crate) fn of(verb: &'static str, request: &Request, target: &Target) -> Self {
+    pub(crate) fn for_resource(verb: &'static str, request: &Request, target: &Target) -> Self {
         let names = target.kind.names();
         let subresource = target.subresource.map_or("", subresource_name);
         let connects = ["attach", "exec", "portforward", "proxy"].contains(&subresource);
@@ -79,7 +79,7 @@ impl Labels {
     }
 
     /// Returns the labels of a non-resource request. Unknown paths share one series.
-    pub(crate) fn of_path(request: &Request) -> Self {
+    pub(crate) fn for_path(request: &Request) -> Self {
         const KNOWN: [&str; 8] = ["/api", "/apis", "/healthz", "/livez", "/metrics", "/openapi", "/readyz", "/version"];
         let top = KNOWN.iter().rev().find(|known| request.path.starts_with(**known));
         let verb = if request.method == Method::GET { "GET" } else { "other" };
@@ -99,7 +99,7 @@ impl Labels {
     }
 
     /// Whether the request is a watch or a stream.
-    fn is_long(&self) -> bool {
+    fn is_long_running(&self) -> bool {
         matches!(self.verb, "WATCH" | "CONNECT") || self.subresource == "log"
     }
 }
@@ -108,8 +108,8 @@ impl Labels {
 struct Series {
     /// Request counts by status code.
     codes: Vec<(u16, u64)>,
-    seconds: Histogram<{ SECONDS.len() }>,
-    bytes: Histogram<{ BYTES.len() }>,
+    seconds: Histogram<{ DURATION_BUCKETS.len() }>,
+    bytes: Histogram<{ SIZE_BUCKETS.len() }>,
     /// Number of open long-running requests.
     running: i64,
 }
@@ -149,13 +149,13 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     /// Starts measuring a request.
-    pub(crate) fn begin(self: &Arc<Self>, labels: Labels) -> Measured {
-        if labels.is_long() {
+    pub(crate) fn begin(self: &Arc<Self>, labels: Labels) -> RequestTimer {
+        if labels.is_long_running() {
             self.change(labels, |series| series.running += 1);
         } else {
             self.in_flight(&labels).fetch_add(1, Ordering::Relaxed);
         }
-        Measured { metrics: Arc::clone(self), labels, began: Instant::now(), code: 0, bytes: None }
+        RequestTimer { metrics: Arc::clone(self), labels, began: Instant::now(), code: 0, bytes: None }
     }
 
     /// The counter of the events that watches of this kind send.
@@ -174,7 +174,7 @@ impl Metrics {
 }
 
 /// Measures a request until dropped.
-pub(crate) struct Measured {
+pub(crate) struct RequestTimer {
     metrics: Arc<Metrics>,
     labels: Labels,
     began: Instant,
@@ -183,23 +183,23 @@ pub(crate) struct Measured {
     bytes: Option<u64>,
 }
 
-impl Measured {
+impl RequestTimer {
     /// Records the response. A long-running request is measured until its body is dropped.
-    pub(crate) fn answered(mut self, answer: Response) -> Response {
-        self.code = answer.status().as_u16();
-        self.bytes = answer.body().size_hint().exact();
-        if !self.labels.is_long() || self.bytes.is_some() {
-            return answer;
+    pub(crate) fn finish(mut self, response: Response) -> Response {
+        self.code = response.status().as_u16();
+        self.bytes = response.body().size_hint().exact();
+        if !self.labels.is_long_running() || self.bytes.is_some() {
+            return response;
         }
-        let (parts, body) = answer.into_parts();
-        Response::from_parts(parts, Guarded { body, _measured: self }.boxed_unsync())
+        let (parts, body) = response.into_parts();
+        Response::from_parts(parts, TimedBody { body, _timer: self }.boxed_unsync())
     }
 }
 
-impl Drop for Measured {
+impl Drop for RequestTimer {
     fn drop(&mut self) {
         let seconds = self.began.elapsed().as_secs_f64();
-        let long = self.labels.is_long();
+        let long = self.labels.is_long_running();
         if !long {
             self.metrics.in_flight(&self.labels).fetch_sub(1, Ordering::Relaxed);
         }
@@ -212,26 +212,26 @@ impl Drop for Measured {
             if code == 0 {
                 return;
             }
-            match series.codes.iter_mut().find(|(own, _)| *own == code) {
+            match series.codes.iter_mut().find(|(existing, _)| *existing == code) {
                 Some((_, count)) => *count += 1,
                 None => series.codes.push((code, 1)),
             }
-            series.seconds.observe(&SECONDS, seconds);
+            series.seconds.observe(&DURATION_BUCKETS, seconds);
             if let Some(bytes) = bytes {
                 #[expect(clippy::cast_precision_loss, reason = "response sizes are far below 2^52")]
-                series.bytes.observe(&BYTES, bytes as f64);
+                series.bytes.observe(&SIZE_BUCKETS, bytes as f64);
             }
         });
     }
 }
 
 /// A body that ends its request's measurement when dropped.
-struct Guarded {
+struct TimedBody {
     body: Body,
-    _measured: Measured,
+    _timer: RequestTimer,
 }
 
-impl http_body::Body for Guarded {
+impl http_body::Body for TimedBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use corten_kinds::KINDS;
 
-use super::{BYTES, Histogram, Labels, Metrics, SECONDS, Series};
+use super::{DURATION_BUCKETS, Histogram, Labels, Metrics, SIZE_BUCKETS, Series};
 use crate::storage::{self, Storage};
 use crate::version::{self, KUBERNETES_VERSION};
 
@@ -18,12 +18,12 @@ pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
     let mut out = String::with_capacity(64 << 10);
     requests(&mut out, &series);
 
-    head(&mut out, "apiserver_current_inflight_requests", "gauge", "Number of requests in flight");
+    write_header(&mut out, "apiserver_current_inflight_requests", "gauge", "Number of requests in flight");
     for (kind, number) in [("mutating", &metrics.mutating), ("readOnly", &metrics.reading)] {
         let number = number.load(Ordering::Relaxed).max(0);
         let _ = writeln!(out, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {number}");
     }
-    head(&mut out, "apiserver_watch_events_total", "counter", "Number of watch events sent");
+    write_header(&mut out, "apiserver_watch_events_total", "counter", "Number of watch events sent");
     let events = metrics.watch_events.lock().unwrap_or_else(PoisonError::into_inner);
     let mut events: Vec<_> = events.iter().map(|(names, count)| (*names, count.load(Ordering::Relaxed))).collect();
     events.sort_unstable();
@@ -32,7 +32,7 @@ pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
         let _ = writeln!(out, "apiserver_watch_events_total{{{labels}}} {count}");
     }
     objects(&mut out, storage);
-    head(&mut out, "kubernetes_build_info", "gauge", "The version that is served");
+    write_header(&mut out, "kubernetes_build_info", "gauge", "The version that is served");
     let _ = writeln!(
         out,
         "kubernetes_build_info{{git_version=\"{KUBERNETES_VERSION}\",major=\"1\",minor=\"36\",platform=\"{}\"}} 1",
@@ -42,33 +42,33 @@ pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
     out
 }
 
-pub(crate) fn head(out: &mut String, name: &str, kind: &str, help: &str) {
+pub(crate) fn write_header(out: &mut String, name: &str, kind: &str, help: &str) {
     let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
 fn requests(out: &mut String, series: &[(Labels, Series)]) {
-    let answered = || series.iter().filter(|(_, series)| series.seconds.count > 0);
-    head(out, "apiserver_request_total", "counter", "Number of requests by verb, resource and response code");
-    for (labels, series) in answered() {
+    let completed = || series.iter().filter(|(_, series)| series.seconds.count > 0);
+    write_header(out, "apiserver_request_total", "counter", "Number of requests by verb, resource and response code");
+    for (labels, series) in completed() {
         for (code, count) in &series.codes {
             let (labels, dry_run) = (common(labels), dry_run(labels));
             let _ = writeln!(out, "apiserver_request_total{{code=\"{code}\",{dry_run},{labels}}} {count}");
         }
     }
     let name = "apiserver_request_duration_seconds";
-    head(out, name, "histogram", "Time from the request headers to the end of the response");
-    for (labels, series) in answered() {
+    write_header(out, name, "histogram", "Time from the request headers to the end of the response");
+    for (labels, series) in completed() {
         let labels = format!("{},{}", dry_run(labels), common(labels));
-        histogram(out, name, &labels, &SECONDS, &series.seconds);
+        histogram(out, name, &labels, &DURATION_BUCKETS, &series.seconds);
     }
     let name = "apiserver_response_sizes";
-    head(out, name, "histogram", "Size in bytes of non-streaming responses");
+    write_header(out, name, "histogram", "Size in bytes of non-streaming responses");
     for (labels, series) in series.iter().filter(|(_, series)| series.bytes.count > 0) {
-        histogram(out, name, &common(labels), &BYTES, &series.bytes);
+        histogram(out, name, &common(labels), &SIZE_BUCKETS, &series.bytes);
     }
     let name = "apiserver_longrunning_requests";
-    head(out, name, "gauge", "Number of open watches and streams");
-    for (labels, series) in series.iter().filter(|(labels, _)| labels.is_long()) {
+    write_header(out, name, "gauge", "Number of open watches and streams");
+    for (labels, series) in series.iter().filter(|(labels, _)| labels.is_long_running()) {
         let _ = writeln!(out, "{name}{{{}}} {}", common(labels), series.running);
     }
 }
@@ -103,7 +103,7 @@ pub(crate) fn histogram<const N: usize>(
 
 /// Counts stored objects at scrape time, so that writes pay nothing.
 fn objects(out: &mut String, storage: &Storage) {
-    head(out, "apiserver_storage_objects", "gauge", "Stored objects, by kind");
+    write_header(out, "apiserver_storage_objects", "gauge", "Stored objects, by kind");
     let snapshot = storage.snapshot();
     for kind in KINDS.iter().filter(|kind| !kind.is_virtual() && !kind.is_view()) {
         let resource = kind.names().qualified_resource();

@@ -19,10 +19,14 @@ use crate::write::{Pipeline, Write};
 use crate::{flow_control, storage};
 
 /// Loads the flow control configuration and starts the tasks.
-pub(super) fn spawn(server: &Arc<Server>, addresses: Addresses, token_uses: mpsc::Receiver<legacy_token_usage::Used>) {
+pub(super) fn spawn(
+    server: &Arc<Server>,
+    addresses: Addresses,
+    token_uses: mpsc::Receiver<legacy_token_usage::SecretRef>,
+) {
     let store = server.handlers.pipeline.storage().store().clone();
     let snapshot = store.snapshot();
-    server.handlers.flows.renew(&snapshot);
+    server.handlers.flows.reload(&snapshot);
     let (weak, stopping) = (Arc::downgrade(server), server.stopping.clone());
     tokio::spawn(record_token_uses(weak.clone(), token_uses));
     tokio::spawn(reconcile_flow_control(weak, store, addresses, snapshot.revision(), stopping));
@@ -49,7 +53,7 @@ async fn reconcile_flow_control(
         let Some(server) = server.upgrade() else { return };
         let snapshot = store.snapshot();
         revision = snapshot.revision();
-        server.handlers.flows.renew(&snapshot);
+        server.handlers.flows.reload(&snapshot);
         if let Err(status) = system_objects::ensure(server.handlers.pipeline.storage(), &addresses).await {
             tracing::warn!(error = status.message, "cannot restore the default flow schemas");
         }
@@ -57,7 +61,7 @@ async fn reconcile_flow_control(
 }
 
 /// Writes the last-used label on the Secrets of legacy tokens.
-async fn record_token_uses(server: Weak<Server>, mut uses: mpsc::Receiver<legacy_token_usage::Used>) {
+async fn record_token_uses(server: Weak<Server>, mut uses: mpsc::Receiver<legacy_token_usage::SecretRef>) {
     while let Some((namespace, name)) = uses.recv().await {
         let Some(server) = server.upgrade() else { return };
         if let Err(status) = label_secret(&server.handlers.pipeline, &namespace, &name).await {

@@ -14,10 +14,10 @@ use super::Server;
 use crate::authz::impersonate::impersonate;
 use crate::authz::{self, Attributes};
 use crate::encoding::transcode::transcode;
-use crate::flow_control::{Flow, Turn};
+use crate::flow_control::{Flow, Permit};
 use crate::handlers;
 use crate::http::negotiate::OutputFormat;
-use crate::http::request::{PeerAddress, Query, Request, decode_path, drop_body, read_in_time};
+use crate::http::request::{PeerAddress, Query, Request, decode_path, drain_body, read_with_timeout};
 use crate::http::response::{self, Response};
 use crate::http::route::{Route, route};
 use crate::identity::Identity;
@@ -31,7 +31,7 @@ impl Server {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let query = Query::parse(request.uri().query());
-        let format = OutputFormat::of(request.headers(), &query);
+        let format = OutputFormat::from_request(request.headers(), &query);
         let response = match user {
             Ok(user) => self.dispatch(parse(user, query, request)).await,
             Err(status) => response::status(&status),
@@ -58,17 +58,17 @@ impl Server {
             Ok(Route::Resource(target)) => handlers::verb(&request, target),
             _ => Ok(""),
         };
-        let measured = self.handlers.metrics.begin(match (&route, &verb) {
-            (Ok(Route::Resource(target)), Ok(verb)) => Labels::of(verb, &request, target),
-            _ => Labels::of_path(&request),
+        let timer = self.handlers.metrics.begin(match (&route, &verb) {
+            (Ok(Route::Resource(target)), Ok(verb)) => Labels::for_resource(verb, &request, target),
+            _ => Labels::for_path(&request),
         });
         let mut flow = None;
         let result = self.filter_and_handle(request, route, verb, &mut flow).await;
         let mut response = result.unwrap_or_else(|status| response::status(&status));
         if let Some(flow) = flow {
-            flow.mark(&mut response);
+            flow.add_headers(&mut response);
         }
-        measured.answered(response)
+        timer.finish(response)
     }
 
     async fn filter_and_handle(
@@ -82,8 +82,8 @@ impl Server {
         let accepted = self.run_filters(&mut request, flow).await;
         if !proxied && let Some(incoming) = request.take_incoming() {
             match accepted {
-                Ok(_) => request.body = read_in_time(incoming).await?,
-                Err(_) => drop_body(incoming).await,
+                Ok(_) => request.body = read_with_timeout(incoming).await?,
+                Err(_) => drain_body(incoming).await,
             }
         }
         let _seat = accepted?;
@@ -96,18 +96,18 @@ impl Server {
 
     /// Impersonation, flow control and authorization. They need only the request head, so the body of a rejected request is
     /// never buffered.
-    async fn run_filters(&self, request: &mut Request, flow: &mut Option<Arc<Flow>>) -> Result<Option<Turn>, Status> {
+    async fn run_filters(&self, request: &mut Request, flow: &mut Option<Arc<Flow>>) -> Result<Option<Permit>, Status> {
         let authorizer = &self.handlers.authorizer;
-        let attributes = Attributes::of(&request.method, &request.path, &request.query);
+        let attributes = Attributes::from_request(&request.method, &request.path, &request.query);
         if let Some(impersonated) = impersonate(authorizer, &request.user, &mut request.headers, &attributes)? {
             request.user = impersonated;
         }
-        *flow = self.handlers.flows.of(&request.user, &attributes);
+        *flow = self.handlers.flows.classify(&request.user, &attributes);
         let seat = match flow {
-            Some(flow) => Some(flow.turn(&request.user, &attributes).await?),
+            Some(flow) => Some(flow.acquire(&request.user, &attributes).await?),
             None => None,
         };
-        authz::request(authorizer, &request.user, &attributes)?;
+        authz::authorize_request(authorizer, &request.user, &attributes)?;
         Ok(seat)
     }
 }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::{Lobby, Visit};
+use corten_base::{ConnectionLimiter, ConnectionSlot};
 use futures::future::{BoxFuture, FutureExt};
 use http::HeaderValue;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, VARY};
@@ -16,16 +16,16 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
-use crate::authn::{Peer, strip};
+use crate::authn::{Peer, strip_credentials};
 use crate::http::chunked::Gzip;
-use crate::http::negotiate::takes_gzip;
+use crate::http::negotiate::accepts_gzip;
 use crate::http::request::PeerAddress;
 use crate::http::response::Response;
 use crate::identity::AUTHENTICATED;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum body size for gzip compression, as upstream.
-const COMPRESS_FROM: u64 = 128 << 10;
+const GZIP_THRESHOLD: u64 = 128 << 10;
 
 impl Server {
     /// Serves until `cancel` fires.
@@ -36,9 +36,9 @@ impl Server {
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         async move {
-            let (acceptor, lobby) = (TlsAcceptor::from(tls), Lobby::default());
+            let (acceptor, limiter) = (TlsAcceptor::from(tls), ConnectionLimiter::default());
             corten_base::accept(&listener, "the API server", &cancel, |stream| {
-                lobby.receive(stream, |stream, visit| {
+                limiter.spawn(stream, |stream, visit| {
                     Arc::clone(&self).connection(stream, visit, acceptor.clone(), cancel.clone())
                 });
             })
@@ -51,7 +51,7 @@ impl Server {
     async fn connection(
         self: Arc<Self>,
         stream: TcpStream,
-        visit: Arc<Visit>,
+        visit: Arc<ConnectionSlot>,
         acceptor: TlsAcceptor,
         cancel: CancellationToken,
     ) {
@@ -61,14 +61,14 @@ impl Server {
             let (server, peer, visit) = (Arc::clone(&self), Arc::clone(&peer), Arc::clone(&visit));
             async move {
                 let user = server.handlers.authenticator.authenticate(&peer, request.headers());
-                strip(request.headers_mut());
+                strip_credentials(request.headers_mut());
                 if user.as_ref().is_ok_and(|user| user.is_in(AUTHENTICATED)) {
-                    visit.admit();
+                    visit.mark_authenticated();
                 }
                 request.extensions_mut().insert(PeerAddress(visit.address()));
-                let takes_gzip = takes_gzip(request.headers());
-                let answer = server.handle(user, request).await;
-                Ok::<_, Infallible>(if takes_gzip { compressed(answer) } else { answer })
+                let use_gzip = accepts_gzip(request.headers());
+                let response = server.handle(user, request).await;
+                Ok::<_, Infallible>(if use_gzip { compressed(response) } else { response })
             }
         });
         let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
@@ -87,12 +87,12 @@ impl Server {
 }
 
 /// Compresses a large response of known size. Streams such as watches are not compressed.
-fn compressed(answer: Response) -> Response {
-    let large = answer.body().size_hint().exact().is_some_and(|size| size >= COMPRESS_FROM);
-    if !large || answer.headers().contains_key(CONTENT_ENCODING) {
-        return answer;
+fn compressed(response: Response) -> Response {
+    let large = response.body().size_hint().exact().is_some_and(|size| size >= GZIP_THRESHOLD);
+    if !large || response.headers().contains_key(CONTENT_ENCODING) {
+        return response;
     }
-    let (mut parts, body) = answer.into_parts();
+    let (mut parts, body) = response.into_parts();
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     parts.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     parts.headers.remove(CONTENT_LENGTH);

@@ -94,14 +94,17 @@ impl Server {
             let (used_tokens, token_uses) = mpsc::channel(MAX_PENDING_TOKEN_USES);
             let server = Arc::new(Self::assemble(config, used_tokens)?);
             let Handlers { pipeline, health, .. } = &server.handlers;
-            bootstrap::run(pipeline, &addresses, &health.started).await.map_err(StartError::Bootstrap)?;
+            bootstrap::run(pipeline, &addresses, &health.post_start_hooks).await.map_err(StartError::Bootstrap)?;
             background::spawn(&server, addresses, token_uses);
             Ok(server)
         }
         .boxed()
     }
 
-    fn assemble(config: Config, used_legacy_tokens: mpsc::Sender<legacy_token_usage::Used>) -> Result<Self, PkiError> {
+    fn assemble(
+        config: Config,
+        used_legacy_tokens: mpsc::Sender<legacy_token_usage::SecretRef>,
+    ) -> Result<Self, PkiError> {
         let Config { store, clock, random, pki, dialer, .. } = config;
         let stopping = CancellationToken::new();
         let tokens = Arc::new(Tokens::new(pki.service_account_key(), random.clone())?);

@@ -11,7 +11,7 @@ use crate::encoding::decode;
 use crate::http::request::Query;
 use crate::meta;
 use crate::storage::Storage;
-use crate::storage::claims::FreeIn;
+use crate::storage::claims::SnapshotAllocator;
 
 impl Server {
     /// Decodes a YAML or JSON manifest into a defaulted pod and its warnings. Unknown fields are ignored, as in
@@ -28,12 +28,12 @@ fn read(storage: &Storage, manifest: &[u8]) -> Result<(Pod, Vec<String>), Status
     let kind = KINDS.iter().find(|kind| kind.names().group.is_empty() && kind.names().kind == "Pod");
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let lenient = Query::parse(Some("fieldValidation=Warn"));
-    let (mut object, mut told) = decode::conform(&lenient, kind.names(), value, findings)?;
+    let (mut object, mut all_warnings) = decode::conform(&lenient, kind.names(), value, findings)?;
     decode::omit_empty(*kind, &mut object);
     meta::metadata(&mut object).entry("namespace").or_insert_with(|| "default".into());
     let warnings = Warnings::default();
     let snapshot = storage.snapshot();
-    let claims = &FreeIn { snapshot: &snapshot, storage };
+    let claims = &SnapshotAllocator { snapshot: &snapshot, storage };
     let cx = WriteContext { now: storage.clock().now(), claims, user: None, warnings: &warnings };
     let object = kind.process(object, Operation::Create, &cx)?;
     if let Some(what) = References::kind_named_by(&object) {
@@ -41,6 +41,6 @@ fn read(storage: &Storage, manifest: &[u8]) -> Result<(Pod, Vec<String>), Status
             "a static pod runs without the API server, so that it cannot reference {what}"
         )));
     }
-    told.extend(warnings.take());
-    Ok((Pod::from_value(object).map_err(Status::internal)?, told))
+    all_warnings.extend(warnings.take());
+    Ok((Pod::from_value(object).map_err(Status::internal)?, all_warnings))
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use corten_kinds::{Claims, Range};
+use corten_kinds::{Cidr, Claims};
 use corten_store::{Compare, Entry, Op, Snapshot, Txn};
 use serde_json::{Value, json};
 
@@ -19,11 +19,11 @@ use crate::storage::{self, Storage};
 const ADDRESSES: &str = "ipaddresses";
 const SERVICES: &str = "services/specs";
 /// Prefix of cluster IP claims. Older versions stored these as bare keys too.
-const ADDRESS: &str = "clusterip/";
+const CLUSTER_IP_PREFIX: &str = "clusterip/";
 
 /// Key of a claim.
 pub(crate) fn key(claim: &str) -> Bytes {
-    match claim.strip_prefix(ADDRESS) {
+    match claim.strip_prefix(CLUSTER_IP_PREFIX) {
         Some(address) => storage::key(ADDRESSES, None, address),
         None => bare_key(claim),
     }
@@ -35,8 +35,8 @@ pub(crate) fn bare_key(claim: &str) -> Bytes {
 }
 
 /// Returns the operation that allocates a claim to the object at key `holder`.
-pub(crate) fn hold(storage: &Storage, claim: &str, holder: &Bytes, object: &Value) -> Result<Op, Status> {
-    let Some(address) = claim.strip_prefix(ADDRESS) else {
+pub(crate) fn allocate(storage: &Storage, claim: &str, holder: &Bytes, object: &Value) -> Result<Op, Status> {
+    let Some(address) = claim.strip_prefix(CLUSTER_IP_PREFIX) else {
         return Ok(Op::Put { key: key(claim), value: holder.clone(), stamp: None, lease: 0 });
     };
     let metadata = &object["metadata"];
@@ -48,14 +48,16 @@ pub(crate) fn hold(storage: &Storage, claim: &str, holder: &Bytes, object: &Valu
 pub(crate) fn held_by(snapshot: &Snapshot, holder: &Bytes) -> Vec<Bytes> {
     let (claims, addresses) = (bare_key(""), storage::prefix(ADDRESSES, None));
     let bare = snapshot.prefix(&claims).filter(|(_, entry)| entry.value == *holder);
-    let own = snapshot.prefix(&addresses).filter(|(_, entry)| is_address_of(entry, holder));
-    bare.chain(own).map(|(key, _)| key.clone()).collect()
+    let ip_addresses = snapshot.prefix(&addresses).filter(|(_, entry)| is_address_of(entry, holder));
+    bare.chain(ip_addresses).map(|(key, _)| key.clone()).collect()
 }
 
 /// Whether `holder` still holds a claim. After an IPAddress is deleted manually, another Service may have the address.
 pub(crate) fn is_held(snapshot: &Snapshot, claim: &str, holder: &Bytes) -> bool {
     let entry = snapshot.get(&key(claim));
-    entry.is_some_and(|own| if claim.starts_with(ADDRESS) { is_address_of(own, holder) } else { own.value == *holder })
+    entry.is_some_and(|entry| {
+        if claim.starts_with(CLUSTER_IP_PREFIX) { is_address_of(entry, holder) } else { entry.value == *holder }
+    })
 }
 
 fn is_address_of(entry: &Entry, holder: &Bytes) -> bool {
@@ -88,8 +90,8 @@ fn ip_address(address: &str, namespace: &str, name: &str, uid: &str, now: Timest
 }
 
 /// Migrates the bare cluster IP keys of older versions to IPAddress objects.
-pub(crate) fn renew(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Result<(), Status> {
-    let prefix = bare_key(ADDRESS);
+pub(crate) fn migrate_legacy_keys(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Result<(), Status> {
+    let prefix = bare_key(CLUSTER_IP_PREFIX);
     for (old, entry) in snapshot.prefix(&prefix) {
         txn.then.push(Op::Delete { key: old.clone() });
         let holder = String::from_utf8_lossy(&entry.value).into_owned();
@@ -106,12 +108,12 @@ pub(crate) fn renew(storage: &Storage, snapshot: &Snapshot, txn: &mut Txn) -> Re
 }
 
 /// Looks up free values in one snapshot.
-pub(crate) struct FreeIn<'a> {
+pub(crate) struct SnapshotAllocator<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) storage: &'a Storage,
 }
 
-impl Claims for FreeIn<'_> {
+impl Claims for SnapshotAllocator<'_> {
     fn is_free(&self, claim: &str) -> bool {
         self.snapshot.get(&key(claim)).is_none()
     }
@@ -120,7 +122,7 @@ impl Claims for FreeIn<'_> {
         self.storage.random().below(bound)
     }
 
-    fn service_ranges(&self) -> Vec<Range> {
+    fn service_ranges(&self) -> Vec<Cidr> {
         let prefix = storage::prefix("servicecidrs", None);
         let all = self.snapshot.prefix(&prefix);
         all.filter_map(|(_, entry)| storage::decode(entry).ok())
@@ -137,10 +139,13 @@ impl Claims for FreeIn<'_> {
 fn is_ready(cidr: &Value) -> bool {
     let conditions = cidr["status"]["conditions"].as_array();
     cidr["metadata"]["deletionTimestamp"].is_null()
-        && conditions.into_iter().flatten().any(|own| own["type"] == "Ready" && own["status"] == "True")
+        && conditions
+            .into_iter()
+            .flatten()
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-fn ranges(cidr: &Value) -> Vec<Range> {
+fn ranges(cidr: &Value) -> Vec<Cidr> {
     let parse = |text: &Value| {
         let (address, length) = text.as_str()?.split_once('/')?;
         Some((address.parse::<IpAddr>().ok()?, length.parse().ok()?))

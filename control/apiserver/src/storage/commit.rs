@@ -24,15 +24,15 @@ pub(crate) struct Commit<'a> {
 }
 
 /// The result of a commit.
-pub(crate) enum Committed {
+pub(crate) enum CommitResult {
     /// Committed: the new entry (`None` for a deletion) and the revision.
     Done(Option<Entry>, Revision),
     /// The object changed concurrently.
-    Changed,
+    ObjectConflict,
     /// Another object holds one of its claims.
-    Claimed(String),
+    AlreadyAllocated(String),
     /// A quota changed concurrently.
-    Charged,
+    QuotaConflict,
 }
 
 /// A quota usage update, committed with the write only if the quota is still at `revision`.
@@ -61,7 +61,7 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    pub(crate) fn of(snapshot: &Snapshot, namespace: &str, moves: bool) -> Self {
+    pub(crate) fn read(snapshot: &Snapshot, namespace: &str, moves: bool) -> Self {
         let key = claims::bare_key(&format!("quotas/{namespace}"));
         let revision = snapshot.get(&key).map_or(0, |entry| entry.mod_revision);
         Self { key, revision, moves }
@@ -69,7 +69,7 @@ impl Fence {
 }
 
 /// Commits a write together with the object's claims and quota charges.
-pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Committed, Status> {
+pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<CommitResult, Status> {
     let Commit { kind, key, old, new, lease, charges } = commit;
     let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
     let (before, after): (BTreeSet<String>, BTreeSet<String>) = (held(old.map(|(value, _)| value)), held(new));
@@ -88,7 +88,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
     let gained: Vec<&String> = after.difference(&before).collect();
     for claim in &gained {
         txn.compare.push(Compare::ModRevision(claims::key(claim), 0));
-        txn.then.push(claims::hold(storage, claim, &key, new.unwrap_or(&Value::Null))?);
+        txn.then.push(claims::allocate(storage, claim, &key, new.unwrap_or(&Value::Null))?);
     }
     for claim in before.difference(&after) {
         // Releasing a claim is rare. The snapshot is short-lived, so that it is not held during the transaction.
@@ -110,15 +110,15 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
     let expected = old.map_or(0, |(_, revision)| revision);
     match storage.store().transact(txn).await.map_err(unavailable)? {
         Outcome::Committed { revision, puts } => {
-            Ok(Committed::Done(puts.into_iter().next().filter(|_| new.is_some()), revision))
+            Ok(CommitResult::Done(puts.into_iter().next().filter(|_| new.is_some()), revision))
         }
         Outcome::Conflict { current, .. } => {
-            let is = current.first().and_then(Option::as_ref).map_or(0, |entry| entry.mod_revision);
+            let actual = current.first().and_then(Option::as_ref).map_or(0, |entry| entry.mod_revision);
             let taken = current.iter().skip(1).take(gained.len()).position(Option::is_some);
             Ok(match taken.and_then(|index| gained.get(index)) {
-                Some(claim) => Committed::Claimed((*claim).clone()),
-                None if is == expected => Committed::Charged,
-                None => Committed::Changed,
+                Some(claim) => CommitResult::AlreadyAllocated((*claim).clone()),
+                None if actual == expected => CommitResult::QuotaConflict,
+                None => CommitResult::ObjectConflict,
             })
         }
     }
@@ -131,8 +131,8 @@ pub(crate) async fn remove(
     key: &Bytes,
     revision: Revision,
 ) -> Result<Option<Revision>, Status> {
-    let gone = claims::held_by(snapshot, key).into_iter().chain([key.clone()]);
-    let then = gone.map(|key| Op::Delete { key }).collect();
+    let keys = claims::held_by(snapshot, key).into_iter().chain([key.clone()]);
+    let then = keys.map(|key| Op::Delete { key }).collect();
     let txn = Txn { compare: vec![Compare::ModRevision(key.clone(), revision)], then };
     match store.transact(txn).await.map_err(unavailable)? {
         Outcome::Committed { revision, .. } => Ok(Some(revision)),

@@ -52,7 +52,7 @@ struct Outer<'a> {
 }
 
 impl<'a> Meta<'a> {
-    fn of(object: &'a [u8]) -> Option<Self> {
+    fn parse(object: &'a [u8]) -> Option<Self> {
         match layout::metadata(object) {
             Some(range) => serde_json::from_slice(&object[range]).ok(),
             None => serde_json::from_slice::<Outer<'_>>(object).ok().map(|outer| outer.metadata),
@@ -61,29 +61,29 @@ impl<'a> Meta<'a> {
 }
 
 /// The selectable attributes of an object, cached across watchers.
-pub(crate) struct Facts {
-    meta: Option<OwnMeta>,
+pub(crate) struct ObjectAttributes {
+    meta: Option<OwnedMeta>,
     fields: OnceLock<Vec<(&'static str, String)>>,
 }
 
-struct OwnMeta {
+struct OwnedMeta {
     name: String,
     namespace: String,
     labels: Vec<(String, String)>,
 }
 
-impl OwnMeta {
+impl OwnedMeta {
     fn label(&self, key: &str) -> Option<&str> {
-        self.labels.iter().find(|(own, _)| own == key).map(|(_, value)| value.as_str())
+        self.labels.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 }
 
-impl Facts {
-    pub(crate) fn of(object: &[u8]) -> Self {
-        let own = |text: Option<Text<'_>>| text.map(|text| text.0.into_owned()).unwrap_or_default();
-        let meta = Meta::of(object).map(|meta| OwnMeta {
-            name: own(meta.name),
-            namespace: own(meta.namespace),
+impl ObjectAttributes {
+    pub(crate) fn parse(object: &[u8]) -> Self {
+        let to_owned = |text: Option<Text<'_>>| text.map(|text| text.0.into_owned()).unwrap_or_default();
+        let meta = Meta::parse(object).map(|meta| OwnedMeta {
+            name: to_owned(meta.name),
+            namespace: to_owned(meta.namespace),
             labels: meta.labels.into_iter().flatten().map(|(k, v)| (k.0.into_owned(), v.0.into_owned())).collect(),
         });
         Self { meta, fields: OnceLock::new() }
@@ -106,10 +106,11 @@ impl Filter {
         let labels = labels.map_err(|error| Status::bad_request(error.0))?;
         let text = query.get("fieldSelector").unwrap_or_default();
         let fields = Fields::parse(text).map_err(|error| Status::bad_request(error.0))?;
-        let own = kind.field_names();
+        let kind_fields = kind.field_names();
         // As upstream: a cluster-scoped kind with its own selectable fields does not support `metadata.namespace`.
-        let has_namespace = kind.scope() == Scope::Namespaced || own.is_empty();
-        let known = |name: &str| own.contains(&name) || is_shallow(name) && (has_namespace || name == "metadata.name");
+        let has_namespace = kind.scope() == Scope::Namespaced || kind_fields.is_empty();
+        let known =
+            |name: &str| kind_fields.contains(&name) || is_shallow(name) && (has_namespace || name == "metadata.name");
         if let Some((name, ..)) = fields.terms.iter().find(|(name, ..)| !known(name)) {
             return Err(Status::bad_request(kind.unknown_field(name)));
         }
@@ -118,7 +119,7 @@ impl Filter {
     }
 
     /// Limits the filter to one name, as a watch on one object does.
-    pub(crate) fn only(&mut self, name: &str) {
+    pub(crate) fn restrict_to_name(&mut self, name: &str) {
         self.fields.terms.push(("metadata.name".to_owned(), name.to_owned(), true));
     }
 
@@ -141,7 +142,7 @@ impl Filter {
         if self.is_empty() {
             return true;
         }
-        let Some(meta) = Meta::of(object) else { return false };
+        let Some(meta) = Meta::parse(object) else { return false };
         let label = |key: &str| meta.labels.as_ref().and_then(|labels| labels.get(key)).map(|text| &*text.0);
         if !self.labels.matches_by(label) {
             return false;
@@ -157,8 +158,8 @@ impl Filter {
     }
 
     /// Like [`Self::matches`], with cached attributes.
-    pub(crate) fn matches_facts(&self, facts: &Facts, object: &[u8]) -> bool {
-        let Some(meta) = &facts.meta else { return false };
+    pub(crate) fn matches_attributes(&self, attributes: &ObjectAttributes, object: &[u8]) -> bool {
+        let Some(meta) = &attributes.meta else { return false };
         if !self.labels.matches_by(|key| meta.label(key)) {
             return false;
         }
@@ -166,7 +167,7 @@ impl Filter {
         if !self.deep {
             return self.fields.matches(of_meta);
         }
-        self.deep_match(facts.fields.get_or_init(|| self.fields_of(object)), of_meta)
+        self.deep_match(attributes.fields.get_or_init(|| self.fields_of(object)), of_meta)
     }
 
     fn fields_of(&self, object: &[u8]) -> Vec<(&'static str, String)> {
@@ -174,12 +175,12 @@ impl Filter {
         self.kind.fields(&object)
     }
 
-    fn deep_match(&self, own: &[(&'static str, String)], of_meta: impl Fn(&str) -> Option<String>) -> bool {
+    fn deep_match(&self, values: &[(&'static str, String)], of_meta: impl Fn(&str) -> Option<String>) -> bool {
         self.fields.matches(|name| {
             if is_shallow(name) {
                 return of_meta(name);
             }
-            own.iter().find(|(own, _)| *own == name).map(|(_, value)| value.clone())
+            values.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone())
         })
     }
 }
@@ -198,16 +199,16 @@ mod tests {
         let pods = KINDS.iter().copied().find(|kind| kind.names().plural == "pods").expect("pods");
         let filter = Filter::parse(pods, &Query::parse(Some(query))).expect("parses");
         assert_eq!(filter.matches(object.as_bytes()), expected, "{query} {object}");
-        let facts = Facts::of(object.as_bytes());
+        let attributes = ObjectAttributes::parse(object.as_bytes());
         assert_eq!(
-            filter.is_empty() || filter.matches_facts(&facts, object.as_bytes()),
+            filter.is_empty() || filter.matches_attributes(&attributes, object.as_bytes()),
             expected,
             "{query} {object} with cached attributes"
         );
     }
 
     #[test]
-    fn a_field_that_no_object_has_is_refused_in_the_words_of_its_kind() {
+    fn unknown_field_is_rejected_with_kind_specific_message() {
         for (plural, field, expected) in [
             ("pods", "data.a", "field label not supported: data.a"),
             ("nodes", "metadata.namespace", "field label not supported: metadata.namespace"),
@@ -223,10 +224,10 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_chosen_by_labels_and_fields() {
+    fn objects_are_selected_by_labels_and_fields() {
         let pod = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"resourceVersion":"3","name":"a","namespace":"n","labels":{"app":"w\u0065b"}},"spec":{"nodeName":"x","containers":[]},"status":{"phase":"Running"}}"#;
-        let turned = r#"{"spec":{"nodeName":"x"},"metadata":{"name":"a","namespace":"n","labels":{"app":"web"}},"status":{"phase":"Running"}}"#;
-        for object in [pod, turned] {
+        let reordered = r#"{"spec":{"nodeName":"x"},"metadata":{"name":"a","namespace":"n","labels":{"app":"web"}},"status":{"phase":"Running"}}"#;
+        for object in [pod, reordered] {
             for (query, expected) in [
                 ("", true),
                 ("labelSelector=app%3Dweb", true),

@@ -7,8 +7,8 @@ use std::ops::Range;
 
 /// Where `"metadata"` begins, after apiVersion and kind.
 pub(crate) fn body(object: &[u8]) -> Option<usize> {
-    let at = text(object, 0, b"{\"apiVersion\":\"")?;
-    let at = text(object, at, b",\"kind\":\"")? + 1;
+    let at = skip_string(object, 0, b"{\"apiVersion\":\"")?;
+    let at = skip_string(object, at, b",\"kind\":\"")? + 1;
     object.get(at..)?.starts_with(b"\"metadata\":{").then_some(at)
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn resource_version(object: &[u8]) -> Option<&str> {
 }
 
 /// Returns the offset after the string value that follows `before` at `at`.
-fn text(object: &[u8], at: usize, before: &[u8]) -> Option<usize> {
+fn skip_string(object: &[u8], at: usize, before: &[u8]) -> Option<usize> {
     let start = at + before.len();
     object.get(at..)?.starts_with(before).then_some(())?;
     let length = object.get(start..)?.iter().position(|&byte| byte == b'"')?;
@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(tail in prop::collection::vec(prop::sample::select(b"{}[]\"\\a,:".to_vec()), 0..60)) {
+        fn arbitrary_bytes_do_not_panic(tail in prop::collection::vec(prop::sample::select(b"{}[]\"\\a,:".to_vec()), 0..60)) {
             let object = [b"{\"apiVersion\":\"v1\",\"kind\":\"Pod\",\"metadata\":{".as_slice(), &tail].concat();
             let _ = metadata(&object);
         }

@@ -139,7 +139,7 @@ fn push(text: &mut Vec<u8>, name: &str, value: &Value) -> Result<(), Status> {
 }
 
 /// Encodes an object with the given resourceVersion, for a dry run response.
-pub(crate) fn shown(object: &Value, revision: Revision) -> Result<Bytes, Status> {
+pub(crate) fn encode_at_revision(object: &Value, revision: Revision) -> Result<Bytes, Status> {
     let (bytes, at) = encode(object)?;
     check_size(object, bytes.len())?;
     let at = usize::try_from(at).map_err(Status::internal)?;
@@ -175,17 +175,18 @@ pub(crate) fn restamped(entry: &Entry, revision: Revision) -> Bytes {
 }
 
 /// Maximum size of a stored object: upstream's etcd request limit.
-const MOST_OBJECT: usize = 3 << 19;
+const MAX_OBJECT_BYTES: usize = 3 << 19;
 /// Terminating objects may be larger, so that deletion metadata and conditions always fit.
-const MOST_LEAVING: usize = 2 * MOST_OBJECT;
+const MAX_TERMINATING_OBJECT_BYTES: usize = 2 * MAX_OBJECT_BYTES;
 
 /// Rejects an oversized object. The request body limit alone does not stop growth over many patches.
 pub(crate) fn check_size(object: &Value, length: usize) -> Result<(), Status> {
-    let most = if object["metadata"]["deletionTimestamp"].is_null() { MOST_OBJECT } else { MOST_LEAVING };
-    if length <= most {
+    let limit =
+        if object["metadata"]["deletionTimestamp"].is_null() { MAX_OBJECT_BYTES } else { MAX_TERMINATING_OBJECT_BYTES };
+    if length <= limit {
         return Ok(());
     }
-    let message = format!("Request entity too large: the object would have {length} bytes, and limit is {most}");
+    let message = format!("Request entity too large: the object would have {length} bytes, and limit is {limit}");
     Err(Status::failure(413, "RequestEntityTooLarge", message))
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::prepare::Stored;
 use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline};
 use crate::admission::{AdmissionRequest, quota};
-use crate::storage::commit::{self, Commit, Committed};
+use crate::storage::commit::{self, Commit, CommitResult};
 use crate::storage::{self};
 
 /// What an admitted write does to the store.
@@ -55,7 +55,7 @@ impl Pipeline {
             }
             // Writes that charge the same quota would all conflict but one, so they queue up and charge again.
             if !charges.list.is_empty() && quota_lock.is_none() {
-                quota_lock = Some(self.quota_locks.take(request.namespace.unwrap_or_default()).await);
+                quota_lock = Some(self.quota_locks.lock(request.namespace.unwrap_or_default()).await);
                 continue;
             }
             let new = change.new_object().map(|object| &*object);
@@ -66,22 +66,24 @@ impl Pipeline {
             let old = request.old.map(|old| (old, revision));
             let transaction = Commit { kind: request.kind, key: key.clone(), old, new, lease, charges: &charges };
             match commit::commit(&self.storage, transaction).await? {
-                Committed::Done(Some(written), _) => {
-                    quota::settle(&self.storage, request.namespace, request.name, &charges).await;
+                CommitResult::Done(Some(written), _) => {
+                    quota::recount_if_needed(&self.storage, request.namespace, request.name, &charges).await;
                     return Ok(Outcome::Done { object: written.value, removed: false });
                 }
-                Committed::Done(None, revision) => {
+                CommitResult::Done(None, revision) => {
                     let entry = entry.ok_or_else(|| Status::internal("a created object has no entry"))?;
                     return Ok(Outcome::Done { object: storage::restamped(entry, revision), removed: true });
                 }
-                Committed::Changed => return conflict(request, intent),
-                Committed::Claimed(claim) => {
+                CommitResult::ObjectConflict => return conflict(request, intent),
+                CommitResult::AlreadyAllocated(claim) => {
                     let status = already_allocated(request.kind, request.name, &claim);
                     // Another attempt at a create allocates another address or port.
                     return if request.creates_object() { Ok(Outcome::Conflict(status)) } else { Err(status) };
                 }
-                Committed::Charged if quota_conflicts == MAX_ATTEMPTS => return Err(quota::raced(&charges)),
-                Committed::Charged => quota_conflicts += 1,
+                CommitResult::QuotaConflict if quota_conflicts == MAX_ATTEMPTS => {
+                    return Err(quota::conflict_error(&charges));
+                }
+                CommitResult::QuotaConflict => quota_conflicts += 1,
             }
         }
     }
@@ -97,7 +99,7 @@ impl Pipeline {
             return conflict(request, intent);
         }
         // Its usage is unknown, so the quotas are recounted.
-        quota::settle_all(&self.storage, request.namespace).await;
+        quota::recount_all(&self.storage, request.namespace).await;
         Ok(Outcome::Done { object: entry.value.clone(), removed: true })
     }
 }
@@ -131,7 +133,7 @@ pub(super) fn conflict(request: &AdmissionRequest<'_>, intent: Intent<'_>) -> Re
 fn dry_run(change: &Change, entry: Option<&Entry>) -> Result<Outcome, Status> {
     let object = match (change, entry) {
         (Change::Put(object) | Change::Remove(Some(object)), Some(entry)) => {
-            storage::shown(object, entry.mod_revision)?
+            storage::encode_at_revision(object, entry.mod_revision)?
         }
         (Change::Put(object), None) => {
             let (bytes, _) = storage::encode(object)?;

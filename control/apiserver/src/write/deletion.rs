@@ -10,7 +10,7 @@ use crate::meta;
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// Caps the grace period at a century, so that the deletion timestamp cannot overflow.
-const MOST_GRACE: i64 = 100 * 365 * 86_400;
+const MAX_GRACE_SECONDS: i64 = 100 * 365 * 86_400;
 
 /// Delete options, from the request body and query.
 #[derive(Clone, Debug, Default)]
@@ -35,11 +35,12 @@ pub(super) fn check_preconditions(
     name: &str,
 ) -> Result<(), Status> {
     let metadata = &object["metadata"];
-    let demands = [("UID", &options.uid, "uid"), ("ResourceVersion", &options.version, "resourceVersion")];
-    for (what, wanted, field) in demands {
-        let own = metadata[field].as_str().unwrap_or_default();
-        if let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != own) {
-            let why = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {own}");
+    let preconditions = [("UID", &options.uid, "uid"), ("ResourceVersion", &options.version, "resourceVersion")];
+    for (what, expected, field) in preconditions {
+        let actual = metadata[field].as_str().unwrap_or_default();
+        if let Some(expected) = expected.as_deref().filter(|expected| *expected != actual) {
+            let why =
+                format!("Precondition failed: {what} in precondition: {expected}, {what} in object meta: {actual}");
             return Err(Status::conflict(kind.names(), name, &why));
         }
     }
@@ -47,12 +48,17 @@ pub(super) fn check_preconditions(
 }
 
 /// Returns the object marked for deletion, or `None` if it can be removed immediately.
-pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Value> {
+pub(super) fn mark_for_deletion(
+    kind: &dyn AnyKind,
+    old: &Value,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> Option<Value> {
     let mut new = old.clone();
     let was_marked = old["metadata"]["deletionTimestamp"].is_string();
     let grace = match kind.deletion(old, options.grace) {
         Deletion::Immediate => 0,
-        Deletion::Graceful { seconds } => seconds.clamp(0, MOST_GRACE),
+        Deletion::Graceful { seconds } => seconds.clamp(0, MAX_GRACE_SECONDS),
     };
     let before = old["metadata"]["deletionGracePeriodSeconds"].as_i64();
     // During the grace period, a repeated delete can only shorten it.
@@ -98,7 +104,7 @@ pub(super) fn marked(kind: &dyn AnyKind, old: &Value, options: &DeleteOptions, n
     } else {
         metadata.insert("finalizers".to_owned(), finalizers.into());
     }
-    if is_released(kind, &new) {
+    if is_removable(kind, &new) {
         return None;
     }
     if !was_marked {
@@ -116,10 +122,10 @@ fn shortened(metadata: &Value, before: i64, grace: i64) -> Value {
 }
 
 /// Whether a terminating object has no finalizers or grace period left.
-pub(super) fn is_released(kind: &dyn AnyKind, object: &Value) -> bool {
+pub(super) fn is_removable(kind: &dyn AnyKind, object: &Value) -> bool {
     let metadata = &object["metadata"];
     metadata["deletionTimestamp"].is_string()
         && metadata["finalizers"].as_array().is_none_or(Vec::is_empty)
         && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
-        && !kind.held(object)
+        && !kind.blocks_deletion(object)
 }

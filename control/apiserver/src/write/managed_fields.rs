@@ -2,7 +2,7 @@
 //!
 //! The merge rules are in `corten_api::apply`; this module supplies kinds, versions and timestamps.
 
-use corten_api::apply::{Author, Managers, Operation, Reset, Typed, Versions, update};
+use corten_api::apply::{Author, Managers, Operation, ResetFields, Typed, Versions, update};
 use corten_api::schema::{Schema, TypeRef};
 use corten_api::status::Status;
 use corten_base::Clock;
@@ -15,7 +15,7 @@ use crate::http::route::{Target, subresource_name};
 use crate::meta;
 
 /// Maximum length of a field manager name.
-pub(crate) const LONGEST: usize = 128;
+pub(crate) const MAX_MANAGER_LEN: usize = 128;
 
 /// The field manager of a write.
 #[derive(Clone, Debug)]
@@ -28,11 +28,11 @@ pub(crate) struct FieldManager {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tracking<'a> {
     /// They stay unchanged.
-    Unseen,
+    Untracked,
     /// The manager takes ownership of the fields that it changes.
     Update(&'a FieldManager),
     /// They are taken from the new object, as computed by apply.
-    Given,
+    Precomputed,
 }
 
 impl FieldManager {
@@ -42,8 +42,8 @@ impl FieldManager {
     }
 
     /// Returns the manager of a request: `fieldManager`, or else the first part of the user agent.
-    pub(crate) fn of(request: &Request, target: &Target) -> Self {
-        let manager = request.query.get("fieldManager").map_or_else(|| unnamed(request), str::to_owned);
+    pub(crate) fn from_request(request: &Request, target: &Target) -> Self {
+        let manager = request.query.get("fieldManager").map_or_else(|| default_manager(request), str::to_owned);
         Self { manager, subresource: target.subresource.map_or("", subresource_name) }
     }
 
@@ -61,12 +61,12 @@ impl FieldManager {
 }
 
 /// Returns the default manager name. In-process clients have no user agent, so theirs is derived from the user name.
-fn unnamed(request: &Request) -> String {
+fn default_manager(request: &Request) -> String {
     let agent = request.header(USER_AGENT).unwrap_or_default();
     let mut name = String::new();
     let letters = agent.split('/').next().unwrap_or_default().chars().filter(|letter| !letter.is_control());
     for letter in letters {
-        if name.len() + letter.len_utf8() > LONGEST {
+        if name.len() + letter.len_utf8() > MAX_MANAGER_LEN {
             break;
         }
         name.push(letter);
@@ -85,12 +85,12 @@ fn unnamed(request: &Request) -> String {
 }
 
 /// Converts between the served versions of one stored kind.
-pub(crate) struct Served<'a> {
+pub(crate) struct ServedVersions<'a> {
     schema: &'a Schema,
     kind: &'a dyn AnyKind,
 }
 
-impl Served<'_> {
+impl ServedVersions<'_> {
     fn version(&self, api_version: &str) -> Option<&'static dyn AnyKind> {
         let same = |other: &&dyn AnyKind| {
             other.storage() == self.kind.storage()
@@ -102,7 +102,7 @@ impl Served<'_> {
     }
 }
 
-impl Versions for Served<'_> {
+impl Versions for ServedVersions<'_> {
     fn convert(&self, object: &Value, api_version: &str) -> Option<(Value, TypeRef)> {
         let from = self.version(object.get("apiVersion")?.as_str()?)?;
         let to = self.version(api_version)?;
@@ -117,15 +117,15 @@ impl Versions for Served<'_> {
 pub(crate) fn with_type<T>(kind: &dyn AnyKind, run: impl FnOnce(Typed<'_>) -> Result<T, Status>) -> Result<T, Status> {
     let (names, schema) = (kind.names(), Schema::shared());
     let root = schema.find(names.group, names.version, names.kind).ok_or_else(Status::no_such_path)?;
-    run(Typed { schema, root, versions: &Served { schema, kind } })
+    run(Typed { schema, root, versions: &ServedVersions { schema, kind } })
 }
 
 /// Returns the reset fields, which a write to this resource or subresource cannot own.
-pub(crate) fn reset(kind: &dyn AnyKind, subresource: Option<Subresource>) -> Reset {
+pub(crate) fn reset_fields(kind: &dyn AnyKind, subresource: Option<Subresource>) -> ResetFields {
     match subresource {
-        Some(Subresource::Status) => Reset::AllButStatus,
-        None if kind.subresources().contains(&Subresource::Status) => Reset::Status,
-        _ => Reset::Nothing,
+        Some(Subresource::Status) => ResetFields::AllButStatus,
+        None if kind.subresources().contains(&Subresource::Status) => ResetFields::Status,
+        _ => ResetFields::Nothing,
     }
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn put(object: &mut Value, managers: Option<Value>) {
 
 /// Returns the `managedFields` of a created object. `given` are those that the client sent, and `object` is its
 /// defaulted object.
-pub(crate) fn created(
+pub(crate) fn for_create(
     clock: &Clock,
     kind: &dyn AnyKind,
     tracking: Tracking<'_>,
@@ -158,7 +158,7 @@ pub(crate) fn created(
 
 /// Returns the `managedFields` after an update, and whether they changed. `before` are those of the old object, and
 /// `given` those that the client sent; both objects have had theirs removed.
-pub(crate) fn changed(
+pub(crate) fn for_update(
     clock: &Clock,
     kind: &dyn AnyKind,
     tracking: Tracking<'_>,
@@ -167,16 +167,18 @@ pub(crate) fn changed(
     (old, new): (&Value, &Value),
 ) -> (Option<Value>, bool) {
     let writer = match tracking {
-        Tracking::Unseen => return (before, false),
+        Tracking::Untracked => return (before, false),
         // A difference only in timestamps is not a change.
-        Tracking::Given if Managers::same(before.as_ref(), given.as_ref()) => return (before, false),
-        Tracking::Given => return (given, true),
+        Tracking::Precomputed if Managers::equal_ignoring_time(before.as_ref(), given.as_ref()) => {
+            return (before, false);
+        }
+        Tracking::Precomputed => return (given, true),
         Tracking::Update(writer) => writer,
     };
     let given = given.filter(|given| before.as_ref() != Some(given) && writer.subresource.is_empty());
     if given.as_ref().is_some_and(Managers::is_reset) {
-        let gone = before.is_some();
-        return (None, gone);
+        let cleared = before.is_some();
+        return (None, cleared);
     }
     // If a client drops or corrupts `managedFields`, the stored ones are kept.
     let edited = given.and_then(|given| Managers::parse(&given).ok()).filter(|managers| !managers.is_empty());
@@ -186,12 +188,12 @@ pub(crate) fn changed(
         None if before.is_none() || old == new => return (before, false),
         None => {
             let author = writer.author(clock, kind, Operation::Update);
-            return (record(kind, Managers::stored(before), &author, Some(old), new), true);
+            return (record(kind, Managers::from_stored(before), &author, Some(old), new), true);
         }
     };
     let author = writer.author(clock, kind, Operation::Update);
     let after = record(kind, managers, &author, Some(old), new);
-    let differ = !Managers::same(before.as_ref(), after.as_ref());
+    let differ = !Managers::equal_ignoring_time(before.as_ref(), after.as_ref());
     (after, differ)
 }
 
@@ -199,9 +201,9 @@ pub(crate) fn changed(
 fn record(kind: &dyn AnyKind, managers: Managers, author: &Author, old: Option<&Value>, new: &Value) -> Option<Value> {
     let (names, schema) = (kind.names(), Schema::shared());
     let Some(root) = schema.find(names.group, names.version, names.kind) else { return managers.encode() };
-    let typed = Typed { schema, root, versions: &Served { schema, kind } };
+    let typed = Typed { schema, root, versions: &ServedVersions { schema, kind } };
     // A subresource write changes only its own fields, so nothing needs resetting.
-    let reset = if author.subresource.is_empty() { reset(kind, None) } else { Reset::Nothing };
+    let reset = if author.subresource.is_empty() { reset_fields(kind, None) } else { ResetFields::Nothing };
     if !kind.is_view() {
         return update(typed, reset, managers, author, old, new).encode();
     }

@@ -18,9 +18,9 @@ pub(super) fn for_create(
 ) -> Result<Value, Status> {
     let metadata = meta::metadata(&mut object);
     if kind.scope() == Scope::Namespaced {
-        let own = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
+        let given = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
         let namespace = namespace.unwrap_or_default();
-        if !own.is_empty() && own != namespace {
+        if !given.is_empty() && given != namespace {
             return Err(Status::bad_request(
                 "the namespace of the provided object does not match the namespace sent on the request",
             ));
@@ -95,19 +95,19 @@ pub(crate) fn check_identity(target: &Target, object: &Value) -> Result<(), Stat
                 "the name of the object ({name} based on URL) was undeterminable: name must be provided"
             )));
         }
-        own if own != name => {
+        given if given != name => {
             return Err(Status::bad_request(format!(
-                "the name of the object ({own}) does not match the name on the URL ({name})"
+                "the name of the object ({given}) does not match the name on the URL ({name})"
             )));
         }
         _ => {}
     }
-    if let (Some(own), Some(namespace)) = (metadata["namespace"].as_str(), &target.namespace)
-        && !own.is_empty()
-        && own != namespace
+    if let (Some(given), Some(namespace)) = (metadata["namespace"].as_str(), &target.namespace)
+        && !given.is_empty()
+        && given != namespace
     {
         return Err(Status::bad_request(format!(
-            "the namespace of the object ({own}) does not match the namespace on the request ({namespace})"
+            "the namespace of the object ({given}) does not match the namespace on the request ({namespace})"
         )));
     }
     Ok(())

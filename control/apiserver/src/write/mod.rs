@@ -38,7 +38,7 @@ use crate::http::request::Request;
 use crate::http::route::Target;
 use crate::http::warnings::Warnings;
 use crate::identity::Identity;
-use crate::storage::claims::FreeIn;
+use crate::storage::claims::SnapshotAllocator;
 use crate::storage::{self, Storage};
 
 use commit::Change;
@@ -69,7 +69,7 @@ impl<'a> Write<'a> {
     }
 
     /// A write with the user and the `dryRun` parameter of a request.
-    pub(crate) fn of(request: &'a Request, target: &'a Target, tracking: Tracking<'a>) -> Self {
+    pub(crate) fn from_request(request: &'a Request, target: &'a Target, tracking: Tracking<'a>) -> Self {
         Self::new(&request.user, target, tracking).dry_run(request.is_dry_run())
     }
 
@@ -149,7 +149,7 @@ impl Pipeline {
         target: &Target,
         options: &DeleteOptions,
     ) -> Result<Written, Status> {
-        let write = Write::new(user, target, Tracking::Unseen).dry_run(options.dry_run);
+        let write = Write::new(user, target, Tracking::Untracked).dry_run(options.dry_run);
         self.run(&write, Intent::Delete(options)).await
     }
 
@@ -204,7 +204,7 @@ impl Pipeline {
             (Intent::Delete(options), Some(stored), _) => self.resolve_deletion(&request, options, stored)?,
             (_, _, Some(mut object)) if changed => {
                 managed_fields::put(&mut object, managers);
-                if deletion::is_released(request.kind, &object) {
+                if deletion::is_removable(request.kind, &object) {
                     Change::Remove(Some(object))
                 } else {
                     Change::Put(object)
@@ -223,11 +223,11 @@ impl Pipeline {
             (Some(old), Some(Subresource::Status)) => Operation::UpdateStatus { old },
             // The handler changed only `spec.finalizers`, which the strategy would reset.
             (Some(_), Some(Subresource::Finalize)) => return Ok(object),
-            (Some(old), Some(part)) => Operation::UpdatePart { old, part },
+            (Some(old), Some(subresource)) => Operation::UpdateSubresource { old, subresource },
         };
         let context = WriteContext {
             now: self.storage.clock().now(),
-            claims: &FreeIn { snapshot: &self.storage.snapshot(), storage: &self.storage },
+            claims: &SnapshotAllocator { snapshot: &self.storage.snapshot(), storage: &self.storage },
             user: Some(request.user.requester()),
             warnings: request.warnings,
         };
@@ -258,7 +258,7 @@ impl Pipeline {
         let (Some(old), Some(new)) = (old, new) else { return (managers.new, true) };
         let (clock, kind) = (self.storage.clock(), write.target.kind);
         let (managers, changed) =
-            managed_fields::changed(clock, kind, write.tracking, managers.old, managers.new, (old, new));
+            managed_fields::for_update(clock, kind, write.tracking, managers.old, managers.new, (old, new));
         // Both objects carry the stored resourceVersion, so equal means unchanged.
         (managers, changed || old != new)
     }
@@ -276,7 +276,7 @@ impl Pipeline {
             Err(status) => return Err(status.clone()),
         };
         deletion::check_preconditions(options, old, request.kind, request.name)?;
-        Ok(match deletion::marked(request.kind, old, options, self.storage.clock().now()) {
+        Ok(match deletion::mark_for_deletion(request.kind, old, options, self.storage.clock().now()) {
             Some(new) if new == *old => Change::None,
             Some(new) => Change::Put(new),
             None => Change::Remove(None),

@@ -64,9 +64,9 @@ fn create(storage: &Storage, write: &Write<'_>, mut object: Value) -> Result<Pre
     // The client owns the defaults of its fields, but not what admission and the strategy add later.
     let new = match write.tracking {
         Tracking::Update(_) => {
-            managed_fields::created(storage.clock(), kind, write.tracking, given.as_ref(), &kind.defaulted(&object)?)
+            managed_fields::for_create(storage.clock(), kind, write.tracking, given.as_ref(), &kind.defaulted(&object)?)
         }
-        Tracking::Unseen | Tracking::Given => given,
+        Tracking::Untracked | Tracking::Precomputed => given,
     };
     let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     Ok(Prepared { name, stored: None, object: Some(object), managers: Managers { old: None, new } })

@@ -13,11 +13,11 @@ pub(crate) struct QuotaLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>
 
 impl QuotaLocks {
     /// Locks a namespace until the guard is dropped.
-    pub(crate) async fn take(&self, namespace: &str) -> OwnedMutexGuard<()> {
-        self.lock_of(namespace).lock_owned().await
+    pub(crate) async fn lock(&self, namespace: &str) -> OwnedMutexGuard<()> {
+        self.mutex_for(namespace).lock_owned().await
     }
 
-    fn lock_of(&self, namespace: &str) -> Arc<tokio::sync::Mutex<()>> {
+    fn mutex_for(&self, namespace: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(lock) = all.get(namespace).and_then(Weak::upgrade) {
             return lock;
@@ -37,15 +37,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_those_of_one_namespace_wait_for_each_other() {
-        let turns = QuotaLocks::default();
-        let own = turns.take("a").await;
-        assert!(turns.take("a").now_or_never().is_none(), "the namespace is locked");
-        let other = turns.take("b").now_or_never().expect("another namespace is not locked");
-        drop(own);
-        assert!(turns.take("a").now_or_never().is_some());
-        let _third = turns.take("c").await;
-        let known = || turns.0.lock().expect("not poisoned").keys().cloned().collect::<std::collections::BTreeSet<_>>();
+    async fn locks_are_per_namespace() {
+        let locks = QuotaLocks::default();
+        let guard = locks.lock("a").await;
+        assert!(locks.lock("a").now_or_never().is_none(), "the namespace is locked");
+        let other = locks.lock("b").now_or_never().expect("another namespace is not locked");
+        drop(guard);
+        assert!(locks.lock("a").now_or_never().is_some());
+        let _third = locks.lock("c").await;
+        let known = || locks.0.lock().expect("not poisoned").keys().cloned().collect::<std::collections::BTreeSet<_>>();
         assert_eq!(known(), ["b", "c"].map(str::to_owned).into(), "unused locks are removed");
         drop(other);
     }

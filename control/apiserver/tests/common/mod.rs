@@ -34,7 +34,7 @@ impl NodeDialer for NoNodes {
 }
 
 /// Creates an empty store and a new PKI.
-async fn fresh() -> (Store, Arc<Pki>) {
+async fn new_cluster_state() -> (Store, Arc<Pki>) {
     let clock = Clock::system();
     let options =
         Options { dir: None, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
@@ -64,7 +64,7 @@ impl Api {
     pub(crate) async fn with(cluster: Option<(Store, Arc<Pki>)>, dialer: impl NodeDialer) -> Self {
         let (store, pki) = match cluster {
             Some(cluster) => cluster,
-            None => fresh().await,
+            None => new_cluster_state().await,
         };
         let config = Config {
             store: store.clone(),
@@ -87,16 +87,22 @@ impl Api {
         request: Request<Full<Bytes>>,
     ) -> http::Response<corten_apiserver::Body> {
         match self.server.service(user).oneshot(request).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(never) => match never {},
         }
     }
 
-    pub(crate) async fn send(&self, method: Method, path: &str, kind: &str, body: impl Into<Bytes>) -> (u16, Value) {
-        let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, kind);
-        let answer = self.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await;
-        let code = answer.status().as_u16();
-        let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    pub(crate) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: impl Into<Bytes>,
+    ) -> (u16, Value) {
+        let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, content_type);
+        let response = self.raw(Identity::admin(), request.body(Full::new(body.into())).expect("a request")).await;
+        let code = response.status().as_u16();
+        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned().into()))
     }
 
@@ -113,14 +119,14 @@ impl Api {
     }
 
     /// Returns the first watch events (at least `count`), each as `TYPE name`.
-    pub(crate) async fn watched(&self, path: &str, count: usize) -> Vec<String> {
+    pub(crate) async fn watch_events(&self, path: &str, count: usize) -> Vec<String> {
         let request = Request::get(path).body(Full::default()).expect("a request");
         let body = self.raw(Identity::admin(), request).await.into_body().into_data_stream();
         let mut text = String::new();
-        let mut pieces = Box::pin(body);
+        let mut chunks = Box::pin(body);
         while text.lines().count() < count {
-            let piece = tokio::time::timeout(Duration::from_secs(5), pieces.next()).await.expect("in time");
-            text.push_str(&String::from_utf8_lossy(&piece.expect("a chunk").expect("bytes")));
+            let chunk = tokio::time::timeout(Duration::from_secs(5), chunks.next()).await.expect("in time");
+            text.push_str(&String::from_utf8_lossy(&chunk.expect("a chunk").expect("bytes")));
         }
         let show = |line: &str| {
             let event: Value = serde_json::from_str(line).expect("JSON");
@@ -135,13 +141,13 @@ impl Api {
 }
 
 /// Handle to a server listening over TLS, with the CA certificate that clients trust.
-pub(crate) struct Listening {
+pub(crate) struct TlsServer {
     address: std::net::SocketAddr,
     ca: String,
     cancel: CancellationToken,
 }
 
-impl Drop for Listening {
+impl Drop for TlsServer {
     fn drop(&mut self) {
         self.cancel.cancel();
     }
@@ -149,16 +155,16 @@ impl Drop for Listening {
 
 impl Api {
     /// Serves TLS on an ephemeral port until the returned handle is dropped.
-    pub(crate) async fn listening(&self) -> Listening {
+    pub(crate) async fn listen(&self) -> TlsServer {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let cancel = CancellationToken::new();
         tokio::spawn(Arc::clone(&self.server).serve(listener, self.pki.apiserver_tls().expect("TLS"), cancel.clone()));
-        Listening { address, ca: self.pki.ca_pem().to_owned(), cancel }
+        TlsServer { address, ca: self.pki.ca_pem().to_owned(), cancel }
     }
 }
 
-impl Listening {
+impl TlsServer {
     /// Opens a TLS connection, with `credentials` as the client certificate if given.
     pub(crate) async fn connect(&self, credentials: Option<&Credentials>) -> TlsStream<tokio::net::TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
@@ -181,7 +187,7 @@ impl Listening {
     }
 
     /// Lists nodes and returns the HTTP status code, or an empty string if the handshake was rejected.
-    pub(crate) async fn ask(&self, credentials: Option<&Credentials>, token: Option<&str>) -> String {
+    pub(crate) async fn list_nodes_status(&self, credentials: Option<&Credentials>, token: Option<&str>) -> String {
         let mut stream = self.connect(credentials).await;
         let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
         let request = format!("GET /api/v1/nodes HTTP/1.1\r\nHost: x\r\n{token}Connection: close\r\n\r\n");

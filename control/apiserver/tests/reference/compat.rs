@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 
 /// Patterns of API property keys that may differ, each with its reason.
-pub(crate) struct Compat {
+pub(crate) struct KnownDifferences {
     rows: Vec<(String, String)>,
 }
 
-impl Compat {
+impl KnownDifferences {
     pub(crate) fn read() -> Self {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the project's folder");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the project's directory");
         let text = fs::read_to_string(root.join("docs/compat.md")).expect("docs/compat.md is there");
         Self::parse(&text)
     }
@@ -27,43 +27,43 @@ impl Compat {
         Self { rows }
     }
 
-    pub(crate) fn lists(&self, fact: &str) -> bool {
-        self.rows.iter().any(|(pattern, _)| matches(pattern, fact))
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.rows.iter().any(|(pattern, _)| matches(pattern, key))
     }
 
     /// Patterns that match none of the differences.
     pub(crate) fn stale<'a>(&self, differences: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
         let patterns = self.rows.iter().map(|(pattern, _)| pattern.as_str());
-        patterns.filter(|pattern| !differences.clone().any(|fact| matches(pattern, fact))).collect()
+        patterns.filter(|pattern| !differences.clone().any(|key| matches(pattern, key))).collect()
     }
 }
 
 /// Returns whether `pattern`, in which `*` matches any text, matches the whole key.
-fn matches(pattern: &str, fact: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == fact };
-    let Some(mut left) = fact.strip_prefix(head) else { return false };
+fn matches(pattern: &str, key: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else { return pattern == key };
+    let Some(mut remaining) = key.strip_prefix(head) else { return false };
     let mut parts: Vec<&str> = rest.split('*').collect();
     let tail = parts.pop().unwrap_or_default();
     for part in parts {
-        let Some(at) = left.find(part) else { return false };
-        left = &left[at + part.len()..];
+        let Some(at) = remaining.find(part) else { return false };
+        remaining = &remaining[at + part.len()..];
     }
-    left.ends_with(tail)
+    remaining.ends_with(tail)
 }
 
 #[test]
-fn a_star_stands_for_any_text() {
+fn wildcard_matches_any_text() {
     assert!(matches("GET /api/*", "GET /api/v1/pods"));
     assert!(matches("* /api/*/pods ?watch", "GET /api/v1/pods ?watch"));
     assert!(matches("a", "a"));
-    for (pattern, fact) in [("a", "ab"), ("* /api/*/pods", "GET /api/v1/pods ?x"), ("b*", "ab"), ("*ab*ba", "aba")] {
-        assert!(!matches(pattern, fact), "{pattern} {fact}");
+    for (pattern, key) in [("a", "ab"), ("* /api/*/pods", "GET /api/v1/pods ?x"), ("b*", "ab"), ("*ab*ba", "aba")] {
+        assert!(!matches(pattern, key), "{pattern} {key}");
     }
 }
 
 #[test]
-fn rows_that_nothing_needs_are_told() {
-    let compat = Compat::parse("| what | why |\n|---|---|\n| `a*`, `b` | beta |\n| `c` | gone |\n");
-    assert!(compat.lists("ab") && compat.lists("b") && !compat.lists("d"));
+fn unused_rows_are_reported_as_stale() {
+    let compat = KnownDifferences::parse("| what | why |\n|---|---|\n| `a*`, `b` | beta |\n| `c` | gone |\n");
+    assert!(compat.contains("ab") && compat.contains("b") && !compat.contains("d"));
     assert_eq!(compat.stale(["a1", "b"].into_iter()), ["c"]);
 }

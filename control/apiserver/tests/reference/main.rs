@@ -7,7 +7,7 @@
 #[expect(dead_code, reason = "other tests use more of it")]
 mod common;
 mod compat;
-mod facts;
+mod properties;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,111 +16,116 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use common::Api;
-use compat::Compat;
-use facts::Facts;
+use compat::KnownDifferences;
+use properties::ApiProperties;
 use serde_json::Value;
 
 /// Maximum number of differences in the failure message; the file that it names lists all of them.
-const SHOWN: usize = 80;
+const MAX_SHOWN_DIFFERENCES: usize = 80;
 
 /// Returns `$CORTEN_SHARED`, or the shared directory next to the project or to the main checkout of this worktree.
-fn shared() -> Option<PathBuf> {
+fn shared_dir() -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2)?;
-    let beside = root.ancestors().skip(1).take(2).map(|folder| folder.join("shared"));
+    let siblings = root.ancestors().skip(1).take(2).map(|dir| dir.join("shared"));
     std::env::var_os("CORTEN_SHARED")
         .map(PathBuf::from)
         .into_iter()
-        .chain(beside)
+        .chain(siblings)
         .find(|path| path.join("data").is_dir())
 }
 
-fn unpacked(path: &Path) -> String {
+fn read_gzip(path: &Path) -> String {
     let file = fs::File::open(path).expect("the reference data can be read");
     let mut text = String::new();
     flate2::read::GzDecoder::new(file).read_to_string(&mut text).expect("gzip");
     text
 }
 
-async fn document(api: &Api, path: &str) -> Value {
+async fn get_document(api: &Api, path: &str) -> Value {
     let (code, value) = api.get(path).await;
     assert_eq!(code, 200, "GET {path}: {value}");
     value
 }
 
 /// Collects API properties from the server's OpenAPI and discovery documents.
-async fn served() -> Facts {
+async fn served_properties() -> ApiProperties {
     let api = Api::new().await;
-    let mut served = Facts::default();
-    facts::described(&document(&api, "/openapi/v2").await, &mut served);
-    let groups = document(&api, "/apis").await;
+    let mut served = ApiProperties::default();
+    properties::add_openapi_v2(&get_document(&api, "/openapi/v2").await, &mut served);
+    let groups = get_document(&api, "/apis").await;
     let groups = groups["groups"].as_array().into_iter().flatten();
     let versions = groups.flat_map(|group| group["versions"].as_array().into_iter().flatten().cloned());
     let mut paths: Vec<String> =
         versions.filter_map(|version| version["groupVersion"].as_str().map(|name| format!("apis/{name}"))).collect();
     paths.push("api/v1".to_owned());
     for path in paths {
-        facts::discovered(&document(&api, &format!("/{path}")).await, &mut served);
-        facts::defaulted(&document(&api, &format!("/openapi/v3/{path}")).await, &mut served);
+        properties::add_discovery(&get_document(&api, &format!("/{path}")).await, &mut served);
+        properties::add_openapi_v3_defaults(&get_document(&api, &format!("/openapi/v3/{path}")).await, &mut served);
     }
     served
 }
 
 /// Collects API properties from the reference data.
-fn reference(data: &Path) -> Facts {
-    let text = unpacked(&data.join("kubernetes-1.36-openapi-v2.json.gz"));
+fn reference_properties(data: &Path) -> ApiProperties {
+    let text = read_gzip(&data.join("kubernetes-1.36-openapi-v2.json.gz"));
     let document = serde_json::from_str(&text).expect("JSON");
-    let mut reference = Facts::default();
-    facts::described(&document, &mut reference);
-    facts::discoverable(&document, &mut reference);
-    facts::declared_defaults(&unpacked(&data.join("kubernetes-1.36-fields.tsv.gz")), &document, &mut reference);
+    let mut reference = ApiProperties::default();
+    properties::add_openapi_v2(&document, &mut reference);
+    properties::add_expected_discovery(&document, &mut reference);
+    properties::add_declared_defaults(
+        &read_gzip(&data.join("kubernetes-1.36-fields.tsv.gz")),
+        &document,
+        &mut reference,
+    );
     reference
 }
 
 /// Maps each differing key to a description. A missing operation or definition is reported once, without its details.
-fn differences(reference: &Facts, served: &Facts) -> BTreeMap<String, String> {
+fn differences(reference: &ApiProperties, served: &ApiProperties) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    for (fact, wanted) in reference {
-        match served.get(fact) {
-            None if facts::holder(fact).is_some_and(|holder| !served.contains_key(holder)) => {}
-            None => drop(found.insert(fact.clone(), format!("missing: {fact} = {wanted}"))),
-            Some(own) if own != wanted => {
-                found.insert(fact.clone(), format!("differs: {fact} = {own}, not {wanted}"));
+    for (key, expected) in reference {
+        match served.get(key) {
+            None if properties::parent_key(key).is_some_and(|parent| !served.contains_key(parent)) => {}
+            None => drop(found.insert(key.clone(), format!("missing: {key} = {expected}"))),
+            Some(actual) if actual != expected => {
+                found.insert(key.clone(), format!("differs: {key} = {actual}, not {expected}"));
             }
             Some(_) => {}
         }
     }
-    for (fact, own) in served.iter().filter(|(fact, _)| !reference.contains_key(*fact)) {
-        found.insert(fact.clone(), format!("more than the reference: {fact} = {own}"));
+    for (key, actual) in served.iter().filter(|(key, _)| !reference.contains_key(*key)) {
+        found.insert(key.clone(), format!("more than the reference: {key} = {actual}"));
     }
     found
 }
 
 #[tokio::test]
 async fn everything_in_the_reference_is_served_and_equal_or_listed() {
-    let Some(shared) = shared() else {
+    let Some(shared) = shared_dir() else {
         eprintln!("skipped: there is no reference data (../shared/data, or $CORTEN_SHARED/data)");
         return;
     };
-    let compat = Compat::read();
-    let differences = differences(&reference(&shared.join("data")), &served().await);
+    let compat = KnownDifferences::read();
+    let differences = differences(&reference_properties(&shared.join("data")), &served_properties().await);
     let unlisted: Vec<&str> =
-        differences.iter().filter(|(fact, _)| !compat.lists(fact)).map(|(_, line)| line.as_str()).collect();
+        differences.iter().filter(|(key, _)| !compat.contains(key)).map(|(_, line)| line.as_str()).collect();
     let stale = compat.stale(differences.keys().map(String::as_str));
     if unlisted.is_empty() && stale.is_empty() {
         return;
     }
     let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("reference-differences.txt");
     fs::write(&all, unlisted.join("\n")).expect("the differences can be written");
-    let mut said = String::new();
+    let mut message = String::new();
     for pattern in &stale {
-        let _ = writeln!(said, "docs/compat.md lists `{pattern}`, but nothing differs there any more: remove the row");
+        let _ =
+            writeln!(message, "docs/compat.md lists `{pattern}`, but nothing differs there any more: remove the row");
     }
     if !unlisted.is_empty() {
-        let _ = writeln!(said, "{} differences are not listed in docs/compat.md:", unlisted.len());
-        for line in unlisted.iter().take(SHOWN) {
-            let _ = writeln!(said, "  {line}");
+        let _ = writeln!(message, "{} differences are not listed in docs/compat.md:", unlisted.len());
+        for line in unlisted.iter().take(MAX_SHOWN_DIFFERENCES) {
+            let _ = writeln!(message, "  {line}");
         }
-        let _ = writeln!(said, "all of them: {}", all.display());
+        let _ = writeln!(message, "all of them: {}", all.display());
     }
-    panic!("{said}");
+    panic!("{message}");
 }

@@ -20,11 +20,11 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 use plan::{Step, plan};
 
 /// Delay before retrying an auto-approval that was not authorized.
-const ASK_AGAIN: Duration = Duration::from_secs(60);
+const APPROVAL_RETRY: Duration = Duration::from_secs(60);
 
 /// A signing request for the cluster CA.
 #[derive(Clone, Debug)]
@@ -61,11 +61,11 @@ impl Debug for Signer {
 }
 
 pub(crate) async fn run(cx: Context) {
-    let requests = cx.informers.of::<CertificateSigningRequest>();
+    let requests = cx.informers.get::<CertificateSigningRequest>();
     let queue = cx.queue.clone();
-    requests.on_change(move |_, new| new.into_iter().for_each(|request| queue.add(Key::of(request))));
+    requests.on_change(move |_, new| new.into_iter().for_each(|request| queue.add(Key::from_object(request))));
     requests.synced().await;
-    cx.work(1, move |cx, key| sync(cx, requests.clone(), key)).await;
+    cx.run_workers(1, move |cx, key| sync(cx, requests.clone(), key)).await;
 }
 
 async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: Key) -> Result<Next, Error> {
@@ -74,40 +74,42 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
     let mut writes = Writes::default();
     let now = cx.config.clock.now();
     let written = match plan(&request, now) {
-        Step::Wait(until) => return Ok(until.map_or(Next::Wait, Next::After)),
+        Step::Wait(until) => return Ok(until.map_or(Next::Wait, Next::RequeueAfter)),
         Step::Delete => {
             let preconditions = Preconditions { uid: request.uid(), resource_version: request.resource_version() };
             let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-            or_gone(api.delete(&key.name, &params).await)?.flatten()
+            ignore_not_found(api.delete(&key.name, &params).await)?.flatten()
         }
-        Step::Approve { may, message } => {
-            if !allowed(&cx, &request, may).await? {
+        Step::Approve { subresource: may, message } => {
+            if !is_authorized(&cx, &request, may).await? {
                 tracing::debug!(request = key.name, may, "certificate signing request needs manual approval");
-                return Ok(Next::After(ASK_AGAIN));
+                return Ok(Next::RequeueAfter(APPROVAL_RETRY));
             }
-            let patch = conditions(
+            let patch = add_condition_patch(
                 &request,
                 json!({
                     "type": "Approved", "status": "True", "reason": "AutoApproved", "message": message,
                 }),
             );
-            or_gone(api.patch_part("approval", &key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?
+            ignore_not_found(
+                api.patch_subresource("approval", &key.name, &PatchParams::default(), &Patch::Merge(patch)).await,
+            )?
         }
-        Step::Fail(message) => fail(&api, &request, "SignerValidationFailure", &message).await?,
+        Step::Fail(message) => mark_failed(&api, &request, "SignerValidationFailure", &message).await?,
         Step::Sign { usages, lifetime } => {
             let (serial, bytes) = (cx.config.random.bytes16(), request.spec.request.0.clone());
             match (cx.config.signer.0)(CertificateOrder { request: bytes, usages, lifetime, serial, now }) {
                 Ok(certificate) => {
                     let mut patch = json!({"status": {"certificate": base64(&certificate)}});
                     patch["metadata"] = json!({"resourceVersion": request.resource_version()});
-                    or_gone(api.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?
+                    ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?
                 }
-                Err(why) => fail(&api, &request, "SigningFailure", &why).await?,
+                Err(message) => mark_failed(&api, &request, "SigningFailure", &message).await?,
             }
         }
     };
-    written.iter().for_each(|request| writes.note(&requests, request));
-    writes.settle().await;
+    written.iter().for_each(|request| writes.record(&requests, request));
+    writes.wait_for_caches().await;
     Ok(Next::Wait)
 }
 
@@ -116,37 +118,37 @@ fn base64(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
-async fn fail(
+async fn mark_failed(
     api: &Api<CertificateSigningRequest>,
     request: &CertificateSigningRequest,
     reason: &str,
     message: &str,
 ) -> Result<Option<CertificateSigningRequest>, Error> {
     let condition = json!({"type": "Failed", "status": "True", "reason": reason, "message": message});
-    let patch = Patch::Merge(conditions(request, condition));
-    Ok(or_gone(api.patch_status(&request.name_any(), &PatchParams::default(), &patch).await)?)
+    let patch = Patch::Merge(add_condition_patch(request, condition));
+    Ok(ignore_not_found(api.patch_status(&request.name_any(), &PatchParams::default(), &patch).await)?)
 }
 
 /// Returns a patch that appends a condition to the request.
-fn conditions(request: &CertificateSigningRequest, condition: Value) -> Value {
-    let known = request.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let mut all: Vec<Value> = known.iter().map(|known| json!(known)).collect();
+fn add_condition_patch(request: &CertificateSigningRequest, condition: Value) -> Value {
+    let existing = request.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
+    let mut all: Vec<Value> = existing.iter().map(|existing| json!(existing)).collect();
     all.push(condition);
     json!({"metadata": {"resourceVersion": request.resource_version()}, "status": {"conditions": all}})
 }
 
 /// Checks with a SubjectAccessReview whether the requester is allowed auto-approval.
-async fn allowed(cx: &Context, request: &CertificateSigningRequest, may: &str) -> Result<bool, Error> {
+async fn is_authorized(cx: &Context, request: &CertificateSigningRequest, subresource: &str) -> Result<bool, Error> {
     let spec = &request.spec;
     let review = json!({"metadata": {}, "spec": {
         "user": spec.username, "uid": spec.uid, "groups": spec.groups, "extra": spec.extra,
         "resourceAttributes": {
             "group": "certificates.k8s.io", "resource": "certificatesigningrequests", "verb": "create",
-            "subresource": may, "version": "*",
+            "subresource": subresource, "version": "*",
         },
     }});
     let review = SubjectAccessReview::from_value(review)?;
     let api: Api<SubjectAccessReview> = Api::all(cx.client.clone());
-    let answer = api.create(&PostParams::default(), &review).await?;
-    Ok(answer.status.is_some_and(|status| status.allowed))
+    let response = api.create(&PostParams::default(), &review).await?;
+    Ok(response.status.is_some_and(|status| status.allowed))
 }

@@ -6,14 +6,16 @@ use corten_api::api::certificates::v1::{CertificateSigningRequest, CertificateSi
 use corten_base::Timestamp;
 use x509_parser::pem::Pem;
 
-use super::request::{CLIENT, NODE_CLIENT, NODE_SERVER, client, names, node_client, node_server};
+use super::request::{
+    CLIENT, NODE_CLIENT, NODE_SERVER, parse_names, validate_client, validate_node_client, validate_node_server,
+};
 
 /// Default and maximum certificate lifetime, as upstream.
-const LIFETIME: Duration = Duration::from_secs(365 * 86_400);
-const LEAST_LIFETIME: Duration = Duration::from_secs(600);
+const MAX_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+const MIN_LIFETIME: Duration = Duration::from_secs(600);
 /// Retention of issued, denied or failed requests, and of pending ones.
-const DECIDED: Duration = Duration::from_secs(3600);
-const PENDING: Duration = Duration::from_secs(24 * 3600);
+const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
+const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Next action for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub(super) enum Step {
     /// Its retention period is over or its certificate has expired.
     Delete,
     /// Approve it if the requester may `create` this CSR subresource.
-    Approve { may: &'static str, message: &'static str },
+    Approve { subresource: &'static str, message: &'static str },
     /// The signer rejects it.
     Fail(String),
     /// Sign it.
@@ -37,13 +39,13 @@ pub(super) fn plan(request: &CertificateSigningRequest, now: Timestamp) -> Step 
     let (approved, denied, failed) = (find("Approved"), find("Denied"), find("Failed"));
     let issued = status.certificate.filter(|bytes| !bytes.0.is_empty());
     if let Some(condition) = denied.or(failed) {
-        return forget(since(condition), DECIDED, now);
+        return delete_after(condition_time(condition), FINISHED_RETENTION, now);
     }
     if let (Some(condition), Some(certificate)) = (approved, &issued) {
         if has_expired(&certificate.0, now) {
             return Step::Delete;
         }
-        return forget(since(condition), DECIDED, now);
+        return delete_after(condition_time(condition), FINISHED_RETENTION, now);
     }
     if approved.is_some() {
         return sign(request);
@@ -51,20 +53,20 @@ pub(super) fn plan(request: &CertificateSigningRequest, now: Timestamp) -> Step 
     if let Some(step) = approve(request) {
         return step;
     }
-    forget(request.metadata.creation_timestamp.as_ref().map(|time| time.0), PENDING, now)
+    delete_after(request.metadata.creation_timestamp.as_ref().map(|time| time.0), PENDING_RETENTION, now)
 }
 
-fn since(condition: &CertificateSigningRequestCondition) -> Option<Timestamp> {
+fn condition_time(condition: &CertificateSigningRequestCondition) -> Option<Timestamp> {
     condition.last_update_time.as_ref().or(condition.last_transition_time.as_ref()).map(|time| time.0)
 }
 
 /// Deletes the request once `after` has passed since `since`.
-fn forget(since: Option<Timestamp>, after: Duration, now: Timestamp) -> Step {
-    let Some(left) = since.and_then(|since| since.checked_add(after).ok()) else { return Step::Wait(None) };
-    if left <= now {
+fn delete_after(since: Option<Timestamp>, after: Duration, now: Timestamp) -> Step {
+    let Some(deadline) = since.and_then(|since| since.checked_add(after).ok()) else { return Step::Wait(None) };
+    if deadline <= now {
         return Step::Delete;
     }
-    Step::Wait(Some(Duration::try_from(left.duration_since(now)).unwrap_or_default() + Duration::from_secs(1)))
+    Step::Wait(Some(Duration::try_from(deadline.duration_since(now)).unwrap_or_default() + Duration::from_secs(1)))
 }
 
 fn has_expired(pem: &[u8], now: Timestamp) -> bool {
@@ -79,35 +81,36 @@ fn approve(request: &CertificateSigningRequest) -> Option<Step> {
     if spec.signer_name != NODE_CLIENT {
         return None;
     }
-    let names = names(&spec.request.0).ok()?;
-    node_client(&names, spec.usages.as_deref().unwrap_or_default()).ok()?;
+    let names = parse_names(&spec.request.0).ok()?;
+    validate_node_client(&names, spec.usages.as_deref().unwrap_or_default()).ok()?;
     // Renewing one's own certificate needs a different permission than bootstrapping a new node.
-    let own = spec.username.as_deref() == Some(names.common_name.as_str());
-    Some(if own {
+    let is_self = spec.username.as_deref() == Some(names.common_name.as_str());
+    Some(if is_self {
         let message = "Auto approving self kubelet client certificate after SubjectAccessReview.";
-        Step::Approve { may: "selfnodeclient", message }
+        Step::Approve { subresource: "selfnodeclient", message }
     } else {
         let message = "Auto approving kubelet client certificate after SubjectAccessReview.";
-        Step::Approve { may: "nodeclient", message }
+        Step::Approve { subresource: "nodeclient", message }
     })
 }
 
 fn sign(request: &CertificateSigningRequest) -> Step {
     let spec = &request.spec;
     let usages = spec.usages.clone().unwrap_or_default();
-    let judged = match spec.signer_name.as_str() {
-        CLIENT => client(&usages),
-        NODE_CLIENT => names(&spec.request.0).and_then(|names| node_client(&names, &usages)),
-        NODE_SERVER => names(&spec.request.0).and_then(|names| node_server(&names, &usages)),
+    let validated = match spec.signer_name.as_str() {
+        CLIENT => validate_client(&usages),
+        NODE_CLIENT => parse_names(&spec.request.0).and_then(|names| validate_node_client(&names, &usages)),
+        NODE_SERVER => parse_names(&spec.request.0).and_then(|names| validate_node_server(&names, &usages)),
         // An external signer.
         _ => return Step::Wait(None),
     };
-    if let Err(why) = judged {
-        return Step::Fail(why);
+    if let Err(message) = validated {
+        return Step::Fail(message);
     }
-    let asked =
-        spec.expiration_seconds.map_or(LIFETIME, |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
-    Step::Sign { usages, lifetime: asked.clamp(LEAST_LIFETIME, LIFETIME) }
+    let requested = spec
+        .expiration_seconds
+        .map_or(MAX_LIFETIME, |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+    Step::Sign { usages, lifetime: requested.clamp(MIN_LIFETIME, MAX_LIFETIME) }
 }
 
 #[cfg(test)]
@@ -152,19 +155,22 @@ mod tests {
     const CLIENT_USAGES: [&str; 2] = ["digital signature", "client auth"];
 
     #[test]
-    fn nodes_get_their_clients_certificates_without_anybodys_word() {
+    fn node_client_certificates_are_auto_approved() {
         let node = pem("system:node:n1", "system:nodes", &[], &[]);
-        let look = |signer: &str, text: &str, usages: &[&str]| match plan(
+        let approval = |signer: &str, text: &str, usages: &[&str]| match plan(
             &request(signer, text, usages, json!({})),
             at("01T00:00"),
         ) {
-            Step::Approve { may, .. } => may,
+            Step::Approve { subresource: may, .. } => may,
             _ => "",
         };
-        assert_eq!(look(NODE_CLIENT, &node, &CLIENT_USAGES), "selfnodeclient");
+        assert_eq!(approval(NODE_CLIENT, &node, &CLIENT_USAGES), "selfnodeclient");
         let with_key = ["client auth", "key encipherment", "digital signature"];
-        assert_eq!(look(NODE_CLIENT, &node, &with_key), "selfnodeclient");
-        assert_eq!(look(NODE_CLIENT, &pem("system:node:n2", "system:nodes", &[], &[]), &CLIENT_USAGES), "nodeclient");
+        assert_eq!(approval(NODE_CLIENT, &node, &with_key), "selfnodeclient");
+        assert_eq!(
+            approval(NODE_CLIENT, &pem("system:node:n2", "system:nodes", &[], &[]), &CLIENT_USAGES),
+            "nodeclient"
+        );
         for (signer, text, usages) in [
             (CLIENT, &node, &CLIENT_USAGES[..]),
             (NODE_SERVER, &node, &["digital signature", "server auth"]),
@@ -175,35 +181,35 @@ mod tests {
             (NODE_CLIENT, &pem("system:node:n1", "system:nodes", &["api"], &[]), &CLIENT_USAGES),
             (NODE_CLIENT, &"no request".to_owned(), &CLIENT_USAGES),
         ] {
-            assert_eq!(look(signer, text, usages), "", "{signer} {usages:?} {text}");
+            assert_eq!(approval(signer, text, usages), "", "{signer} {usages:?} {text}");
         }
     }
 
     #[test]
-    fn what_is_approved_is_signed_by_its_signers_rules() {
+    fn approved_requests_are_validated_by_their_signer() {
         let server_usages = ["digital signature", "server auth"];
         let address = SanType::IpAddress([192, 0, 2, 1].into());
         let uri = SanType::URI("spiffe://x".try_into().expect("a name"));
         let text = |others: &[SanType]| pem("system:node:n1", "system:nodes", &[], others);
-        let look = |signer: &str, text: &str, usages: &[&str]| match plan(
+        let outcome = |signer: &str, text: &str, usages: &[&str]| match plan(
             &request(signer, text, usages, condition("Approved")),
             at("01T01:00"),
         ) {
             Step::Sign { lifetime, .. } => format!("signed for {} days", lifetime.as_secs() / 86_400),
-            Step::Fail(why) => why,
+            Step::Fail(message) => message,
             Step::Wait(None) => "left alone".to_owned(),
             other => format!("{other:?}"),
         };
         let lines = [
-            look(CLIENT, &pem("jane", "dev", &[], &[]), &["client auth"]),
-            look(CLIENT, &pem("jane", "dev", &[], &[]), &["digital signature"]),
-            look(CLIENT, &pem("jane", "dev", &[], &[]), &["client auth", "server auth"]),
-            look(NODE_CLIENT, &text(&[]), &CLIENT_USAGES),
-            look(NODE_CLIENT, &text(std::slice::from_ref(&address)), &CLIENT_USAGES),
-            look(NODE_SERVER, &text(std::slice::from_ref(&address)), &server_usages),
-            look(NODE_SERVER, &text(&[]), &server_usages),
-            look(NODE_SERVER, &text(&[address, uri]), &server_usages),
-            look("example.com/own", &text(&[]), &server_usages),
+            outcome(CLIENT, &pem("jane", "dev", &[], &[]), &["client auth"]),
+            outcome(CLIENT, &pem("jane", "dev", &[], &[]), &["digital signature"]),
+            outcome(CLIENT, &pem("jane", "dev", &[], &[]), &["client auth", "server auth"]),
+            outcome(NODE_CLIENT, &text(&[]), &CLIENT_USAGES),
+            outcome(NODE_CLIENT, &text(std::slice::from_ref(&address)), &CLIENT_USAGES),
+            outcome(NODE_SERVER, &text(std::slice::from_ref(&address)), &server_usages),
+            outcome(NODE_SERVER, &text(&[]), &server_usages),
+            outcome(NODE_SERVER, &text(&[address, uri]), &server_usages),
+            outcome("example.com/own", &text(&[]), &server_usages),
         ];
         expect_test::expect![[r#"
             signed for 365 days
@@ -217,29 +223,29 @@ mod tests {
             left alone"#]]
         .assert_eq(&lines.join("\n"));
         let mut short = request(CLIENT, &pem("jane", "dev", &[], &[]), &["client auth"], condition("Approved"));
-        for (asked, given) in [(600, 600), (3600, 3600), (i32::MAX, 365 * 86_400)] {
-            short.spec.expiration_seconds = Some(asked);
+        for (requested, granted) in [(600, 600), (3600, 3600), (i32::MAX, 365 * 86_400)] {
+            short.spec.expiration_seconds = Some(requested);
             let Step::Sign { lifetime, .. } = plan(&short, at("01T01:00")) else { panic!("not signed") };
-            assert_eq!(lifetime.as_secs(), given);
+            assert_eq!(lifetime.as_secs(), granted);
         }
     }
 
     #[test]
-    fn what_is_done_is_forgotten() {
-        let look =
+    fn old_requests_are_deleted() {
+        let step =
             |status: Value, time: &str| plan(&request("example.com/own", "", &["client auth"], status), at(time));
         let hour_and_a_second = Step::Wait(Some(Duration::from_secs(3601)));
         for kind in ["Denied", "Failed"] {
-            assert_eq!(look(condition(kind), "01T01:00"), hour_and_a_second, "{kind}");
-            assert_eq!(look(condition(kind), "01T02:00"), Step::Delete, "{kind}");
+            assert_eq!(step(condition(kind), "01T01:00"), hour_and_a_second, "{kind}");
+            assert_eq!(step(condition(kind), "01T02:00"), Step::Delete, "{kind}");
         }
         let mut issued = condition("Approved");
         issued["certificate"] = "eA==".into();
-        assert_eq!(look(issued.clone(), "01T01:00"), hour_and_a_second);
-        assert_eq!(look(issued, "01T02:00"), Step::Delete);
-        assert_eq!(look(json!({}), "01T23:59"), Step::Wait(Some(Duration::from_secs(61))));
-        assert_eq!(look(json!({}), "02T00:00"), Step::Delete);
+        assert_eq!(step(issued.clone(), "01T01:00"), hour_and_a_second);
+        assert_eq!(step(issued, "01T02:00"), Step::Delete);
+        assert_eq!(step(json!({}), "01T23:59"), Step::Wait(Some(Duration::from_secs(61))));
+        assert_eq!(step(json!({}), "02T00:00"), Step::Delete);
         // Approved but not signed: kept for its external signer.
-        assert_eq!(look(condition("Approved"), "31T00:00"), Step::Wait(None));
+        assert_eq!(step(condition("Approved"), "31T00:00"), Step::Wait(None));
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Names {
 }
 
 /// Parses a PEM CSR.
-pub(super) fn names(pem: &[u8]) -> Result<Names, String> {
+pub(super) fn parse_names(pem: &[u8]) -> Result<Names, String> {
     let block = Pem::iter_from_buffer(pem).next().and_then(Result::ok);
     let block = block.filter(|block| block.label == "CERTIFICATE REQUEST");
     let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
@@ -56,30 +56,30 @@ pub(super) fn names(pem: &[u8]) -> Result<Names, String> {
 }
 
 /// Validates a request for a node client certificate.
-pub(super) fn node_client(names: &Names, usages: &[String]) -> Result<(), String> {
-    node(names)?;
+pub(super) fn validate_node_client(names: &Names, usages: &[String]) -> Result<(), String> {
+    validate_node_names(names)?;
     if names.hosts > 0 {
         return Err("DNS subjectAltNames are not allowed".to_owned());
     }
     if names.addresses > 0 {
         return Err("IP subjectAltNames are not allowed".to_owned());
     }
-    exactly(usages, "client auth")
+    validate_usages(usages, "client auth")
 }
 
 /// Validates a request for a node serving certificate.
-pub(super) fn node_server(names: &Names, usages: &[String]) -> Result<(), String> {
-    node(names)?;
+pub(super) fn validate_node_server(names: &Names, usages: &[String]) -> Result<(), String> {
+    validate_node_names(names)?;
     if names.hosts == 0 && names.addresses == 0 {
         return Err("DNS or IP subjectAltName is required".to_owned());
     }
-    exactly(usages, "server auth")
+    validate_usages(usages, "server auth")
 }
 
 /// Validates a request for an API server client certificate.
-pub(super) fn client(usages: &[String]) -> Result<(), String> {
-    let known = ["digital signature", "key encipherment", "client auth"];
-    if let Some(usage) = usages.iter().find(|usage| !known.contains(&usage.as_str())) {
+pub(super) fn validate_client(usages: &[String]) -> Result<(), String> {
+    let allowed = ["digital signature", "key encipherment", "client auth"];
+    if let Some(usage) = usages.iter().find(|usage| !allowed.contains(&usage.as_str())) {
         return Err(format!("invalid usage for client certificate: {usage}"));
     }
     if !usages.iter().any(|usage| usage == "client auth") {
@@ -88,7 +88,7 @@ pub(super) fn client(usages: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-fn node(names: &Names) -> Result<(), String> {
+fn validate_node_names(names: &Names) -> Result<(), String> {
     if names.organizations != ["system:nodes"] {
         return Err("subject organization is not system:nodes".to_owned());
     }
@@ -105,14 +105,14 @@ fn node(names: &Names) -> Result<(), String> {
 }
 
 /// Requires exactly `purpose`, digital signature and, optionally, key encipherment.
-fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
-    let mut own: Vec<&str> = usages.iter().map(String::as_str).collect();
-    own.sort_unstable();
-    own.dedup();
-    let mut wanted = [purpose, "digital signature", "key encipherment"];
-    wanted.sort_unstable();
-    let without: Vec<&str> = wanted.iter().copied().filter(|usage| *usage != "key encipherment").collect();
-    if own == wanted || own == without {
+fn validate_usages(usages: &[String], purpose: &str) -> Result<(), String> {
+    let mut actual: Vec<&str> = usages.iter().map(String::as_str).collect();
+    actual.sort_unstable();
+    actual.dedup();
+    let mut expected = [purpose, "digital signature", "key encipherment"];
+    expected.sort_unstable();
+    let without: Vec<&str> = expected.iter().copied().filter(|usage| *usage != "key encipherment").collect();
+    if actual == expected || actual == without {
         return Ok(());
     }
     Err("usages did not match".to_owned())

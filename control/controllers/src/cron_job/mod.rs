@@ -12,14 +12,14 @@ use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 use crate::{owners, statuses};
 use plan::{Event, Plan, plan, with_started};
 
 pub(crate) async fn run(cx: Context) {
-    let (crons, jobs) = (cx.informers.of::<CronJob>(), cx.informers.of::<Job>());
+    let (crons, jobs) = (cx.informers.get::<CronJob>(), cx.informers.get::<Job>());
     let queue = cx.queue.clone();
-    crons.on_change(move |old, new| new.or(old).into_iter().for_each(|cron| queue.add(Key::of(cron))));
+    crons.on_change(move |old, new| new.or(old).into_iter().for_each(|cron| queue.add(Key::from_object(cron))));
     let queue = cx.queue.clone();
     jobs.on_change(move |old, new| {
         for job in [old, new].into_iter().flatten() {
@@ -29,23 +29,23 @@ pub(crate) async fn run(cx: Context) {
         }
     });
     tokio::join!(crons.synced(), jobs.synced());
-    cx.work(5, move |cx, key| sync(cx, crons.clone(), jobs.clone(), key)).await;
+    cx.run_workers(5, move |cx, key| sync(cx, crons.clone(), jobs.clone(), key)).await;
 }
 
 async fn sync(cx: Context, crons: Informer<CronJob>, jobs: Informer<Job>, key: Key) -> Result<Next, Error> {
     let Some(cron) = crons.by_key(&key) else { return Ok(Next::Wait) };
     let all = jobs.list_in(&key.namespace).into_iter();
-    let own: Vec<_> = all.filter(|job| owners::is_controlled_by(&job.metadata, &cron.metadata)).collect();
-    let plan = plan(&cron, &own, cx.config.clock.now());
-    let again = plan.again;
+    let owned: Vec<_> = all.filter(|job| owners::is_controlled_by(&job.metadata, &cron.metadata)).collect();
+    let plan = plan(&cron, &owned, cx.config.clock.now());
+    let requeue_after = plan.requeue_after;
     let mut writes = Writes::default();
-    let result = carry_out(&cx, &cron, plan, &crons, &jobs, &mut writes).await;
-    writes.settle().await;
+    let result = execute(&cx, &cron, plan, &crons, &jobs, &mut writes).await;
+    writes.wait_for_caches().await;
     result?;
-    Ok(again.map_or(Next::Wait, Next::After))
+    Ok(requeue_after.map_or(Next::Wait, Next::RequeueAfter))
 }
 
-async fn carry_out(
+async fn execute(
     cx: &Context,
     cron: &CronJob,
     plan: Plan,
@@ -54,18 +54,20 @@ async fn carry_out(
     writes: &mut Writes,
 ) -> Result<(), Error> {
     let api: Api<Job> = Api::namespaced(cx.client.clone(), &cron.namespace().unwrap_or_default());
-    let told = plan.events.iter();
-    told.for_each(|event| tell(cx, cron, event));
+    let events = plan.events.iter();
+    events.for_each(|event| record_event(cx, cron, event));
     for job in &plan.delete {
         let preconditions = Preconditions { uid: job.uid(), resource_version: None };
-        match or_gone(api.delete(&job.name_any(), &DeleteParams::background().preconditions(preconditions)).await) {
+        match ignore_not_found(
+            api.delete(&job.name_any(), &DeleteParams::background().preconditions(preconditions)).await,
+        ) {
             Ok(None) => {}
-            Ok(Some(left)) => {
-                left.iter().for_each(|job| writes.note(jobs, job));
-                tell(cx, cron, &Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name_any())));
+            Ok(Some(terminating)) => {
+                terminating.iter().for_each(|job| writes.record(jobs, job));
+                record_event(cx, cron, &Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name_any())));
             }
             Err(error) => {
-                tell(cx, cron, &Event::warning("FailedDelete", format!("Deleted job: {error}")));
+                record_event(cx, cron, &Event::warning("FailedDelete", format!("Deleted job: {error}")));
                 return Err(error.into());
             }
         }
@@ -74,7 +76,7 @@ async fn carry_out(
     if let Some((new, at)) = &plan.create {
         let started = match api.create(&PostParams::default(), new).await {
             Ok(job) => {
-                tell(cx, cron, &Event::normal("SuccessfulCreate", format!("Created job {}", job.name_any())));
+                record_event(cx, cron, &Event::normal("SuccessfulCreate", format!("Created job {}", job.name_any())));
                 Some(job)
             }
             // Either created earlier but not recorded in the status, or owned by something else and taken to cover this
@@ -84,20 +86,20 @@ async fn carry_out(
                 .await?
                 .filter(|job| owners::is_controlled_by(&job.metadata, &cron.metadata)),
             Err(error) => {
-                tell(cx, cron, &Event::warning("FailedCreate", format!("Error creating job: {error}")));
+                record_event(cx, cron, &Event::warning("FailedCreate", format!("Error creating job: {error}")));
                 return Err(error.into());
             }
         };
         if let Some(job) = started {
-            writes.note(jobs, &job);
+            writes.record(jobs, &job);
             status = with_started(status, &job, *at);
         }
     }
     let before = cron.status.clone().unwrap_or_default();
-    statuses::write(cx, cron, &before, &status, crons, writes).await
+    statuses::update_if_changed(cx, cron, &before, &status, crons, writes).await
 }
 
-fn tell(cx: &Context, cron: &CronJob, event: &Event) {
+fn record_event(cx: &Context, cron: &CronJob, event: &Event) {
     let (clock, cron) = (&cx.config.clock, reference(cron));
     if event.warning {
         cx.recorder.warning(clock, cron, event.reason, &*event.message);

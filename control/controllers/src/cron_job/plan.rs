@@ -13,15 +13,15 @@ use corten_base::Timestamp;
 use corten_client::reference;
 use kube::ResourceExt;
 
-use crate::job::{COMPLETE, finished};
+use crate::job::{COMPLETE, finished_condition};
 use crate::owners;
 
 /// Annotation with a Job's scheduled time.
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// More missed start times than this cause a warning event.
-const MANY: usize = 100;
+const MAX_MISSED_STARTS: usize = 100;
 /// Added to the requeue delay, because timers may fire early.
-const DELTA: Duration = Duration::from_millis(100);
+const SCHEDULE_SLACK: Duration = Duration::from_millis(100);
 
 /// Changes to make for a CronJob.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) struct Plan {
     /// The status before that Job is created.
     pub(super) status: CronJobStatus,
     /// Time until the next scheduled run.
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// An event to record on the CronJob.
@@ -58,10 +58,10 @@ impl Event {
 /// Plans for a CronJob and the Jobs that it owns.
 pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: cron.status.clone().unwrap_or_default(), ..Plan::default() };
-    look_at_jobs(jobs, &mut plan);
-    keep_the_last(cron, jobs, &mut plan);
+    sync_active_jobs(jobs, &mut plan);
+    prune_history(cron, jobs, &mut plan);
     if cron.metadata.deletion_timestamp.is_none() {
-        start(cron, jobs, now, &mut plan);
+        schedule_job(cron, jobs, now, &mut plan);
     }
     plan.status.active.take_if(|active| active.is_empty());
     plan
@@ -70,7 +70,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
 /// Returns the status updated with a newly created Job.
 pub(super) fn with_started(mut status: CronJobStatus, job: &Job, at: Timestamp) -> CronJobStatus {
     let active = status.active.get_or_insert_default();
-    if !active.iter().any(|own| own.uid == job.metadata.uid) {
+    if !active.iter().any(|entry| entry.uid == job.metadata.uid) {
         active.push(reference(job));
     }
     status.last_schedule_time = Some(Time(at));
@@ -78,48 +78,48 @@ pub(super) fn with_started(mut status: CronJobStatus, job: &Job, at: Timestamp) 
 }
 
 fn is_active(status: &CronJobStatus, job: &Job) -> bool {
-    status.active.iter().flatten().any(|own| own.uid == job.metadata.uid)
+    status.active.iter().flatten().any(|entry| entry.uid == job.metadata.uid)
 }
 
 /// Updates the active list and records events for finished, unexpected and missing Jobs.
-fn look_at_jobs(jobs: &[Arc<Job>], plan: &mut Plan) {
+fn sync_active_jobs(jobs: &[Arc<Job>], plan: &mut Plan) {
     for job in jobs {
         let name = job.name_any();
-        match (is_active(&plan.status, job), finished(job)) {
+        match (is_active(&plan.status, job), finished_condition(job)) {
             (false, None) => {
                 let message = format!("Saw a job that the controller did not create or forgot: {name}");
                 plan.events.push(Event::warning("UnexpectedJob", message));
             }
             (true, Some(end)) => {
-                plan.status.active.iter_mut().for_each(|active| active.retain(|own| own.uid != job.metadata.uid));
+                plan.status.active.iter_mut().for_each(|active| active.retain(|entry| entry.uid != job.metadata.uid));
                 let message = format!("Saw completed job: {name}, condition: {}", end.type_);
                 plan.events.push(Event::normal("SawCompletedJob", message));
             }
             _ => {}
         }
-        if finished(job).is_some_and(|end| end.type_ == COMPLETE) {
+        if finished_condition(job).is_some_and(|end| end.type_ == COMPLETE) {
             let end = job.status.as_ref().and_then(|status| status.completion_time.clone());
             let last = plan.status.last_successful_time.take();
             plan.status.last_successful_time = end.max(last);
         }
     }
     let mut missing = Vec::new();
-    let there = |own: &ObjectReference| jobs.iter().any(|job| job.metadata.uid == own.uid);
+    let exists = |entry: &ObjectReference| jobs.iter().any(|job| job.metadata.uid == entry.uid);
     for active in plan.status.active.iter_mut() {
-        missing.extend(active.extract_if(.., |own| !there(own)));
+        missing.extend(active.extract_if(.., |entry| !exists(entry)));
     }
-    for gone in missing {
-        let message = format!("Active job went missing: {}", gone.name.unwrap_or_default());
+    for entry in missing {
+        let message = format!("Active job went missing: {}", entry.name.unwrap_or_default());
         plan.events.push(Event::normal("MissingJob", message));
     }
 }
 
 /// Deletes the oldest finished Jobs beyond the history limits.
-fn keep_the_last(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
+fn prune_history(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
     let limits = [(true, cron.spec.successful_jobs_history_limit), (false, cron.spec.failed_jobs_history_limit)];
     for (success, limit) in limits {
         let Some(limit) = limit else { continue };
-        let ended = |job: &&Arc<Job>| finished(job).is_some_and(|end| (end.type_ == COMPLETE) == success);
+        let ended = |job: &&Arc<Job>| finished_condition(job).is_some_and(|end| (end.type_ == COMPLETE) == success);
         let mut ended: Vec<&Arc<Job>> = jobs.iter().filter(ended).collect();
         ended.sort_by_cached_key(|job| {
             let start = job.status.as_ref().and_then(|status| status.start_time.clone());
@@ -131,7 +131,7 @@ fn keep_the_last(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
 }
 
 /// Plans a Job if one is due.
-fn start(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
+fn schedule_job(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
     let spec = &cron.spec;
     let zone = match spec.time_zone.as_deref() {
         None => TimeZone::UTC,
@@ -148,28 +148,29 @@ fn start(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
     }
     let schedule = match Schedule::parse(&spec.schedule) {
         Ok(schedule) => schedule,
-        Err(why) => {
-            let message = format!("unparseable schedule: {:?} : {why}", spec.schedule);
+        Err(error) => {
+            let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
             return plan.events.push(Event::warning("UnparseableSchedule", message));
         }
     };
-    let earliest = earliest(cron, now);
+    let earliest = earliest_start(cron, now);
     let due = schedule.last(earliest, now, &zone);
     let next = schedule.next(due.unwrap_or(earliest), &zone);
-    plan.again = next.map(|next| Duration::try_from(next.duration_since(now)).unwrap_or_default() + DELTA);
+    plan.requeue_after =
+        next.map(|next| Duration::try_from(next.duration_since(now)).unwrap_or_default() + SCHEDULE_SLACK);
     let Some(due) = due else { return };
     let mut missed = 0;
     let mut time = Some(earliest);
-    while missed <= MANY && time.is_some_and(|time| time < due) {
+    while missed <= MAX_MISSED_STARTS && time.is_some_and(|time| time < due) {
         time = time.and_then(|time| schedule.next(time, &zone));
         missed += 1;
     }
-    if missed > MANY {
+    if missed > MAX_MISSED_STARTS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
         plan.events.push(Event::warning("TooManyMissedTimes", message.to_owned()));
     }
     let name = format!("{}-{}", cron.name_any(), due.as_second().div_euclid(60));
-    let started = plan.status.active.iter().flatten().any(|own| own.name.as_deref() == Some(&name));
+    let started = plan.status.active.iter().flatten().any(|entry| entry.name.as_deref() == Some(&name));
     let last = plan.status.last_schedule_time.as_ref().map(|time| time.0);
     if started || last == Some(due) {
         return;
@@ -187,11 +188,11 @@ fn start(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Plan) {
         }
         _ => {}
     }
-    plan.create = Some((job_of(cron, name, due, spec.time_zone.as_ref().map(|_| &zone)), due));
+    plan.create = Some((build_job(cron, name, due, spec.time_zone.as_ref().map(|_| &zone)), due));
 }
 
 /// Returns the earliest start time to consider; times past the starting deadline are ignored.
-fn earliest(cron: &CronJob, now: Timestamp) -> Timestamp {
+fn earliest_start(cron: &CronJob, now: Timestamp) -> Timestamp {
     let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
     let since = last.or(cron.metadata.creation_timestamp.as_ref()).map_or(now, |time| time.0);
     let seconds = cron.spec.starting_deadline_seconds.map(|seconds| seconds.max(0).unsigned_abs());
@@ -199,11 +200,11 @@ fn earliest(cron: &CronJob, now: Timestamp) -> Timestamp {
     deadline.map_or(since, |deadline| since.max(deadline))
 }
 
-fn job_of(cron: &CronJob, name: String, due: Timestamp, zone: Option<&TimeZone>) -> Job {
+fn build_job(cron: &CronJob, name: String, due: Timestamp, zone: Option<&TimeZone>) -> Job {
     let template = &cron.spec.job_template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
-    let text = zone.map_or_else(|| due.to_string(), |zone| in_zone(due, zone));
+    let text = zone.map_or_else(|| due.to_string(), |zone| format_in_zone(due, zone));
     annotations.insert(SCHEDULED_AT.to_owned(), text);
     Job {
         metadata: ObjectMeta {
@@ -220,7 +221,7 @@ fn job_of(cron: &CronJob, name: String, due: Timestamp, zone: Option<&TimeZone>)
 }
 
 /// Formats a time as RFC 3339 with the zone's offset.
-fn in_zone(time: Timestamp, zone: &TimeZone) -> String {
+fn format_in_zone(time: Timestamp, zone: &TimeZone) -> String {
     let offset = zone.to_offset(time);
     if offset.seconds() == 0 { time.to_string() } else { time.display_with_offset(offset).to_string() }
 }

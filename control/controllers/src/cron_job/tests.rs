@@ -51,17 +51,17 @@ fn show(cron: &CronJob, jobs: &[&str], now: &str) -> String {
     if let Some((job, due)) = &plan.create {
         parts.push(format!("create {} for {}", job.name_any(), due.strftime("%d %H:%M:%S")));
     }
-    let names: Vec<String> = plan.status.active.iter().flatten().filter_map(|own| own.name.clone()).collect();
+    let names: Vec<String> = plan.status.active.iter().flatten().filter_map(|entry| entry.name.clone()).collect();
     parts.push(format!("active [{}]", names.join(",")));
     if let Some(time) = &plan.status.last_successful_time {
         parts.push(format!("succeeded {}", time.0.strftime("%H:%M")));
     }
-    parts.push(format!("again {:?}", plan.again.map(|again| again.as_secs())));
+    parts.push(format!("again {:?}", plan.requeue_after.map(|delay| delay.as_secs())));
     parts.join("; ")
 }
 
 #[test]
-fn jobs_are_made_in_time() {
+fn jobs_are_created_on_schedule() {
     let last = |time: &str| json!({"lastScheduleTime": at(time)});
     let none = json!({});
     let lines = [
@@ -97,7 +97,7 @@ fn jobs_are_made_in_time() {
 }
 
 #[test]
-fn what_still_runs_is_let_run_waited_for_or_replaced() {
+fn concurrency_policy_allows_forbids_or_replaces() {
     let status = json!({"lastScheduleTime": at("01T00:10:00"), "active": active(&["c-10"])});
     let lines = ["Allow", "Forbid", "Replace"]
         .map(|policy| show(&cron(json!({"concurrencyPolicy": policy}), status.clone()), &["c-10"], "01T00:20:00"));
@@ -109,10 +109,10 @@ fn what_still_runs_is_let_run_waited_for_or_replaced() {
 }
 
 #[test]
-fn jobs_that_ended_are_noticed_and_the_last_are_kept() {
+fn finished_jobs_leave_the_active_list_and_history_is_pruned() {
     let status = json!({"lastScheduleTime": at("01T00:50:00"), "active": active(&["c-40", "c-45", "c-50", "gone"])});
     let ended = ["c-10 Complete", "c-20 Complete", "c-30 Failed", "c-32 Complete", "c-35 Failed", "c-40 Complete"];
-    let jobs = [&ended[..], &["c-45 Failed", "c-50", "stranger-1"]].concat();
+    let jobs = [&ended[..], &["c-45 Failed", "c-50", "foreign-1"]].concat();
     let lines = [
         show(&cron(json!({}), status.clone()), &jobs, "01T00:55:00"),
         show(
@@ -127,11 +127,11 @@ fn jobs_that_ended_are_noticed_and_the_last_are_kept() {
 }
 
 #[test]
-fn a_job_says_for_what_time_it_is_and_is_made_once() {
+fn job_has_its_scheduled_timestamp_and_is_created_once() {
     let spec = json!({"timeZone": "Europe/Vienna"});
-    let mut own = cron(spec, json!({}));
+    let mut cron_job = cron(spec, json!({}));
     let now = at("01T00:10:01");
-    let first = plan(&own, &[], now);
+    let first = plan(&cron_job, &[], now);
     let (job, due) = first.create.expect("a job");
     let text = serde_json::to_value(&job).expect("a job");
     let annotations = json!({"batch.kubernetes.io/cronjob-scheduled-timestamp": "2026-01-01T01:10:00+01:00"});
@@ -140,8 +140,8 @@ fn a_job_says_for_what_time_it_is_and_is_made_once() {
     assert_eq!(text["metadata"]["name"], format!("c-{}", due.as_second() / 60));
     let mut job = job;
     job.metadata.uid = Some("new".to_owned());
-    own.status = Some(with_started(first.status, &job, due));
-    assert!(plan(&own, &[Arc::new(job)], now).create.is_none());
+    cron_job.status = Some(with_started(first.status, &job, due));
+    assert!(plan(&cron_job, &[Arc::new(job)], now).create.is_none());
     let zoneless = plan(&cron(json!({}), json!({})), &[], now).create.expect("a job").0;
     assert_eq!(zoneless.annotations().values().collect::<Vec<_>>(), ["2026-01-01T00:10:00Z"]);
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{ControllerRevision, DaemonSet};
 use corten_api::api::core::v1::{Node, Pod};
 use corten_api::meta::LabelSelector;
-use corten_api::placement::target;
+use corten_api::placement::target_node;
 use corten_api::selector::Labels;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
@@ -25,12 +25,12 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::claims::{self, Claims};
-use crate::context::{Context, Error, or_gone};
-use crate::history::{self, HASH, History};
+use crate::context::{Context, Error, ignore_not_found};
+use crate::controller_ref::{self, Claims};
+use crate::failed_pod_backoff::FailedPodBackoff;
+use crate::history::{self, History, REVISION_HASH_LABEL};
 use crate::pods::phase;
-use crate::retries::Retries;
-use crate::{own_pods, owners, statuses};
+use crate::{owners, pod_control, statuses};
 use plan::{Plan, View, plan};
 
 struct Caches {
@@ -38,42 +38,47 @@ struct Caches {
     pods: Informer<Pod>,
     nodes: Informer<Node>,
     revisions: Informer<ControllerRevision>,
-    retries: Retries,
+    backoff: FailedPodBackoff,
 }
 
 pub(crate) async fn run(cx: Context) {
     let caches = Arc::new(Caches {
-        sets: cx.informers.of(),
-        pods: cx.informers.of(),
-        nodes: cx.informers.of(),
-        revisions: cx.informers.of(),
-        retries: Retries::default(),
+        sets: cx.informers.get(),
+        pods: cx.informers.get(),
+        nodes: cx.informers.get(),
+        revisions: cx.informers.get(),
+        backoff: FailedPodBackoff::default(),
     });
-    owners::follow(&cx.queue, &caches.sets, &caches.pods);
-    let (queue, known) = (cx.queue.clone(), caches.sets.clone());
+    owners::enqueue_on_change(&cx.queue, &caches.sets, &caches.pods);
+    let (queue, set_cache) = (cx.queue.clone(), caches.sets.clone());
     caches.nodes.on_change(move |old, new| {
         // Ignore heartbeats; only labels and taints affect eligibility.
-        let looks =
+        let relevant_fields =
             |node: &Node| (node.metadata.labels.clone(), node.spec.as_ref().and_then(|spec| spec.taints.clone()));
-        if old.map(looks) != new.map(looks) {
-            known.list().iter().for_each(|set| queue.add(Key::of(&**set)));
+        if old.map(relevant_fields) != new.map(relevant_fields) {
+            set_cache.list().iter().for_each(|set| queue.add(Key::from_object(&**set)));
         }
     });
     let Caches { sets, pods, nodes, revisions, .. } = &*caches;
     tokio::join!(sets.synced(), pods.synced(), nodes.synced(), revisions.synced());
-    cx.work(2, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
+    cx.run_workers(2, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
 }
 
 async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error> {
     let Some(set) = caches.sets.by_key(&key) else { return Ok(Next::Wait) };
     let mut writes = Writes::default();
-    let result = bring(&cx, &set, &caches, &mut writes).await;
-    writes.settle().await;
-    Ok(result?.map_or(Next::Wait, Next::After))
+    let result = reconcile(&cx, &set, &caches, &mut writes).await;
+    writes.wait_for_caches().await;
+    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
 }
 
 /// Reconciles a DaemonSet and returns the requeue delay.
-async fn bring(cx: &Context, set: &DaemonSet, caches: &Caches, writes: &mut Writes) -> Result<Option<Duration>, Error> {
+async fn reconcile(
+    cx: &Context,
+    set: &DaemonSet,
+    caches: &Caches,
+    writes: &mut Writes,
+) -> Result<Option<Duration>, Error> {
     let Some(spec) = &set.spec else { return Ok(None) };
     let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
     if spec.selector == LabelSelector::default() {
@@ -85,54 +90,55 @@ async fn bring(cx: &Context, set: &DaemonSet, caches: &Caches, writes: &mut Writ
         return Ok(None);
     }
     let namespace = set.namespace().unwrap_or_default();
-    let own = Claims::of(&set.metadata, &selector, &claims::candidates(&set.metadata, &caches.pods));
-    claims::settle(cx, set, &own, &[], &caches.pods, writes).await?;
-    let known = Claims::of(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
-    claims::settle(cx, set, &known, &[], &caches.revisions, writes).await?;
-    let revisions = history::sorted(known.own);
+    let pod_claims = Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &caches.pods));
+    controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
+    let revision_claims = Claims::new(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
+    controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
+    let revisions = history::sorted(revision_claims.owned);
 
     let before = set.status.clone().unwrap_or_default();
-    let history = History { cx, owner: set, label: HASH, cache: &caches.revisions };
+    let history = History { cx, owner: set, label: REVISION_HASH_LABEL, cache: &caches.revisions };
     let mut collisions = before.collision_count;
     let current = history.record(&revisions, &spec.template, &mut collisions, writes).await?;
     let hash = hash_of(&current);
-    let is_copy =
-        |own: &Arc<ControllerRevision>| own.data == current.data && own.metadata.name != current.metadata.name;
-    let (copies, revisions): (Vec<_>, Vec<_>) = revisions.into_iter().partition(is_copy);
-    if !copies.is_empty() {
+    let is_duplicate = |revision: &Arc<ControllerRevision>| {
+        revision.data == current.data && revision.metadata.name != current.metadata.name
+    };
+    let (duplicates, revisions): (Vec<_>, Vec<_>) = revisions.into_iter().partition(is_duplicate);
+    if !duplicates.is_empty() {
         // Remove duplicates, or a rollback would return to the current template.
-        rename(cx, &own.own, &copies, &hash, &caches.pods, writes).await?;
-        history.drop(copies).await?;
+        relabel_pods(cx, &pod_claims.owned, &duplicates, &hash, &caches.pods, writes).await?;
+        history.delete(duplicates).await?;
     }
     let view = View {
         set,
         spec,
         nodes: caches.nodes.list(),
-        held: held(set, &own.own, &caches.retries),
-        pods: own.own,
+        backoff: failed_pod_delays(set, &pod_claims.owned, &caches.backoff),
+        pods: pod_claims.owned,
         hash: &hash,
         collisions,
     };
     let plan = plan(&view, cx.config.clock.now());
-    let (again, status) = (plan.again, plan.status.clone());
-    let result = carry_out(cx, set, plan, caches, writes).await;
-    let written = statuses::write(cx, set, &before, &status, &caches.sets, writes).await;
+    let (requeue_after, status) = (plan.requeue_after, plan.status.clone());
+    let result = execute(cx, set, plan, caches, writes).await;
+    let written = statuses::update_if_changed(cx, set, &before, &status, &caches.sets, writes).await;
     result.and(written)?;
-    let live = history::named_by(view.pods.iter().map(|pod| &pod.metadata));
-    let lives = |revision: &ControllerRevision| {
+    let live = history::referenced_by(view.pods.iter().map(|pod| &pod.metadata));
+    let is_live = |revision: &ControllerRevision| {
         live.contains(&*hash_of(revision)) || revision.metadata.name == current.metadata.name
     };
-    history.drop(history::surplus(&revisions, spec.revision_history_limit, lives)).await?;
-    Ok(again)
+    history.delete(history::revisions_to_prune(&revisions, spec.revision_history_limit, is_live)).await?;
+    Ok(requeue_after)
 }
 
 /// Returns the hash that pods use to refer to a revision.
 fn hash_of(revision: &ControllerRevision) -> String {
-    revision.labels().get(HASH).cloned().unwrap_or_else(|| revision.name_any())
+    revision.labels().get(REVISION_HASH_LABEL).cloned().unwrap_or_else(|| revision.name_any())
 }
 
 /// Relabels the pods of `revisions` with `hash`.
-async fn rename(
+async fn relabel_pods(
     cx: &Context,
     pods: &[Arc<Pod>],
     revisions: &[Arc<ControllerRevision>],
@@ -140,38 +146,34 @@ async fn rename(
     cache: &Informer<Pod>,
     writes: &mut Writes,
 ) -> Result<(), Error> {
-    let others: Vec<String> = revisions.iter().map(|own| hash_of(own)).filter(|own| own != hash).collect();
-    for pod in pods.iter().filter(|pod| pod.labels().get(HASH).is_some_and(|own| others.contains(own))) {
+    let others: Vec<String> = revisions.iter().map(|other| hash_of(other)).filter(|other| other != hash).collect();
+    for pod in
+        pods.iter().filter(|pod| pod.labels().get(REVISION_HASH_LABEL).is_some_and(|label| others.contains(label)))
+    {
         let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
-        let patch = Patch::Merge(json!({"metadata": {"uid": pod.uid(), "labels": {HASH: hash}}}));
+        let patch = Patch::Merge(json!({"metadata": {"uid": pod.uid(), "labels": {REVISION_HASH_LABEL: hash}}}));
         let patched = api.patch(&pod.name_any(), &PatchParams::default(), &patch).await;
-        or_gone(patched)?.iter().for_each(|pod| writes.note(cache, pod));
+        ignore_not_found(patched)?.iter().for_each(|pod| writes.record(cache, pod));
     }
     Ok(())
 }
 
 /// Returns the remaining backoff of each failed pod, by UID.
-fn held(set: &DaemonSet, pods: &[Arc<Pod>], retries: &Retries) -> BTreeMap<String, Duration> {
-    let place = format!("{}/{}", set.uid().unwrap_or_default(), set.metadata.generation.unwrap_or(0));
+fn failed_pod_delays(set: &DaemonSet, pods: &[Arc<Pod>], backoff: &FailedPodBackoff) -> BTreeMap<String, Duration> {
+    let prefix = format!("{}/{}", set.uid().unwrap_or_default(), set.metadata.generation.unwrap_or(0));
     let failed = pods.iter().filter(|pod| phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none());
     failed
         .filter_map(|pod| {
-            let (uid, node) = (pod.uid()?, target(pod.spec.as_ref()?)?);
-            let left = retries.left(&format!("{place}/{node}"), &uid, Instant::now());
-            Some((uid, left))
+            let (uid, node) = (pod.uid()?, target_node(pod.spec.as_ref()?)?);
+            let remaining = backoff.remaining(&format!("{prefix}/{node}"), &uid, Instant::now());
+            Some((uid, remaining))
         })
         .collect()
 }
 
-async fn carry_out(
-    cx: &Context,
-    set: &DaemonSet,
-    plan: Plan,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<(), Error> {
+async fn execute(cx: &Context, set: &DaemonSet, plan: Plan, caches: &Caches, writes: &mut Writes) -> Result<(), Error> {
     let clock = &cx.config.clock;
-    for (pod, node) in &plan.ended {
+    for (pod, node) in &plan.terminal {
         let name = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
         if phase(pod) == "Failed" {
             let message = format!("Found failed daemon pod {name} on node {node}, will try to kill it");
@@ -181,7 +183,7 @@ async fn carry_out(
             cx.recorder.normal(clock, reference(set), "SucceededDaemonPod", message);
         }
     }
-    let deleted = own_pods::delete(cx, set, &plan.delete, &caches.pods, writes).await;
-    let made = own_pods::create(cx, set, plan.create, &caches.pods, writes).await;
-    made.and(deleted)
+    let deleted = pod_control::delete(cx, set, &plan.delete, &caches.pods, writes).await;
+    let created = pod_control::create(cx, set, plan.create, &caches.pods, writes).await;
+    created.and(deleted)
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use corten_api::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use corten_api::api::core::v1::{Node, Pod};
-use corten_api::placement::target;
+use corten_api::placement::target_node;
 use corten_base::Timestamp;
 use kube::ResourceExt;
 
-use super::rollout::{Limits, roll};
+use super::rollout::{Limits, rolling_update};
 use super::status;
-use super::template::{Verdict, is_updated, pod_for, template, verdict};
-use crate::pods::{available_in, has_ended, is_ready, phase};
+use super::template::{Eligibility, is_updated, node_eligibility, pod_for, template};
+use crate::pods::{available_in, is_ready, is_terminal, phase};
 
 /// Maximum pods created or deleted per reconcile.
 const BURST: usize = 250;
@@ -31,7 +31,7 @@ pub(super) struct View<'a> {
     pub(super) hash: &'a str,
     pub(super) collisions: Option<i32>,
     /// Remaining backoff of failed pods, by UID.
-    pub(super) held: BTreeMap<String, Duration>,
+    pub(super) backoff: BTreeMap<String, Duration>,
 }
 
 /// Changes to make for a DaemonSet.
@@ -40,26 +40,26 @@ pub(super) struct Plan {
     pub(super) create: Vec<Pod>,
     pub(super) delete: Vec<Arc<Pod>>,
     /// The pods in `delete` that failed or succeeded, each with its node.
-    pub(super) ended: Vec<(Arc<Pod>, String)>,
+    pub(super) terminal: Vec<(Arc<Pod>, String)>,
     pub(super) status: DaemonSetStatus,
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// A node and its daemon pods, oldest first, excluding terminal pods that are being deleted.
-pub(super) struct Place {
-    pub(super) node: String,
-    pub(super) verdict: Verdict,
+pub(super) struct NodePods {
+    pub(super) node_name: String,
+    pub(super) eligibility: Eligibility,
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
 /// A DaemonSet with its pods grouped by node.
-pub(super) struct Scene<'a> {
+pub(super) struct SetState<'a> {
     pub(super) view: &'a View<'a>,
-    pub(super) places: Vec<Place>,
+    pub(super) nodes: Vec<NodePods>,
     pub(super) now: Timestamp,
 }
 
-impl Scene<'_> {
+impl SetState<'_> {
     pub(super) fn is_new(&self, pod: &Pod) -> bool {
         is_updated(self.view.set, pod, self.view.hash)
     }
@@ -78,90 +78,102 @@ pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
     let template = template(view.set, view.hash);
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in &view.pods {
-        let gone = has_ended(pod) && pod.metadata.deletion_timestamp.is_some();
-        if let Some(node) = pod.spec.as_ref().and_then(target).filter(|_| !gone) {
+        let is_finished = is_terminal(pod) && pod.metadata.deletion_timestamp.is_some();
+        if let Some(node) = pod.spec.as_ref().and_then(target_node).filter(|_| !is_finished) {
             by_node.entry(node.to_owned()).or_default().push(Arc::clone(pod));
         }
     }
-    by_node.values_mut().for_each(|pods| pods.sort_by_cached_key(|pod| seniority(pod)));
+    by_node.values_mut().for_each(|pods| pods.sort_by_cached_key(|pod| sort_key(pod)));
     let spec = template.spec.clone().unwrap_or_default();
-    let place = |node: &Arc<Node>| {
+    let node_pods = |node: &Arc<Node>| {
         let name = node.name_any();
         let pods = by_node.remove(&name).unwrap_or_default();
-        Place { verdict: verdict(&spec, node), pods, node: name }
+        NodePods { eligibility: node_eligibility(&spec, node), pods, node_name: name }
     };
-    let scene = Scene { view, places: view.nodes.iter().map(place).collect(), now };
-    let limits = Limits::of(&scene);
-    let (status, again) = status::status(&scene);
-    let mut plan = Plan { status, again, ..Plan::default() };
+    let state = SetState { view, nodes: view.nodes.iter().map(node_pods).collect(), now };
+    let limits = Limits::new(&state);
+    let (status, requeue_after) = status::status(&state);
+    let mut plan = Plan { status, requeue_after, ..Plan::default() };
     if view.set.metadata.deletion_timestamp.is_some() {
         return plan;
     }
-    let mut made = Vec::new();
-    for place in &scene.places {
-        settle(&scene, place, limits.surges(), &mut made, &mut plan);
+    let mut create_on = Vec::new();
+    for node in &state.nodes {
+        plan_node(&state, node, limits.allows_surge(), &mut create_on, &mut plan);
     }
     // Delete unscheduled pods whose node no longer exists; the pod GC handles scheduled ones.
     let waiting = by_node.into_values().flatten().filter(|pod| {
-        let unplaced = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
-        unplaced && pod.metadata.deletion_timestamp.is_none()
+        let unscheduled = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
+        unscheduled && pod.metadata.deletion_timestamp.is_none()
     });
     plan.delete.extend(waiting);
     // Continue a rollout only when every node has its pod.
-    if made.is_empty() && plan.delete.is_empty() && limits.rolls() {
-        roll(&scene, &limits, &mut made, &mut plan.delete);
+    if create_on.is_empty() && plan.delete.is_empty() && limits.is_rolling() {
+        rolling_update(&state, &limits, &mut create_on, &mut plan.delete);
     }
     plan.delete.truncate(BURST);
-    plan.create = made.into_iter().take(BURST).map(|node| pod_for(view.set, &template, node)).collect();
+    plan.create = create_on.into_iter().take(BURST).map(|node| pod_for(view.set, &template, node)).collect();
     plan
 }
 
 /// Sort key for the pods of one node: scheduled ones first, then the oldest.
-fn seniority(pod: &Pod) -> impl Ord + use<> {
-    let unplaced = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
-    (unplaced, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.name_any())
+fn sort_key(pod: &Pod) -> impl Ord + use<> {
+    let unscheduled = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
+    (unscheduled, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.name_any())
 }
 
 /// Ensures that a node has exactly one pod, if it should have one.
-fn settle<'a>(scene: &Scene<'_>, place: &'a Place, surges: bool, made: &mut Vec<&'a str>, plan: &mut Plan) {
-    let stays = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_none();
-    match place.verdict {
-        Verdict::Runs if place.pods.is_empty() => made.push(&place.node),
-        Verdict::Not => plan.delete.extend(place.pods.iter().filter(stays).cloned()),
-        Verdict::Runs | Verdict::Keeps => {
-            let (ended, alive): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) =
-                place.pods.iter().filter(stays).partition(|pod| has_ended(pod));
-            for pod in ended {
+fn plan_node<'a>(
+    state: &SetState<'_>,
+    node: &'a NodePods,
+    surges: bool,
+    create_on: &mut Vec<&'a str>,
+    plan: &mut Plan,
+) {
+    let not_terminating = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_none();
+    match node.eligibility {
+        Eligibility::ShouldRun if node.pods.is_empty() => create_on.push(&node.node_name),
+        Eligibility::Ineligible => plan.delete.extend(node.pods.iter().filter(not_terminating).cloned()),
+        Eligibility::ShouldRun | Eligibility::KeepRunning => {
+            let (terminal, alive): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) =
+                node.pods.iter().filter(not_terminating).partition(|pod| is_terminal(pod));
+            for pod in terminal {
                 let failed = phase(pod) == "Failed";
-                let held = pod.uid().and_then(|uid| scene.view.held.get(&uid)).filter(|left| failed && !left.is_zero());
-                match held {
+                let backoff = pod
+                    .uid()
+                    .and_then(|uid| state.view.backoff.get(&uid))
+                    .filter(|remaining| failed && !remaining.is_zero());
+                match backoff {
                     // Back off, because the node may reject the pod repeatedly.
-                    Some(&left) => plan.again = Some(plan.again.map_or(left, |before| before.min(left))),
+                    Some(&remaining) => {
+                        plan.requeue_after = Some(plan.requeue_after.map_or(remaining, |before| before.min(remaining)))
+                    }
                     None => {
-                        plan.ended.push((Arc::clone(pod), place.node.clone()));
+                        plan.terminal.push((Arc::clone(pod), node.node_name.clone()));
                         plan.delete.push(Arc::clone(pod));
                     }
                 }
             }
-            let kept: BTreeSet<Option<String>> = if surges { pair(scene, &alive) } else { first(&alive) };
+            let kept: BTreeSet<Option<String>> =
+                if surges { keep_surge_pair(state, &alive) } else { keep_oldest(&alive) };
             plan.delete.extend(alive.into_iter().filter(|pod| !kept.contains(&pod.uid())).cloned());
         }
     }
 }
 
-fn first(alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
+fn keep_oldest(alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
     alive.first().map(|pod| pod.uid()).into_iter().collect()
 }
 
 /// Returns the pods to keep in a surge update: the oldest updated pod, and the oldest outdated pod while it is ready
 /// and the updated one is not yet available.
-fn pair(scene: &Scene<'_>, alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
+fn keep_surge_pair(state: &SetState<'_>, alive: &[&Arc<Pod>]) -> BTreeSet<Option<String>> {
     if alive.len() <= 1 {
-        return first(alive);
+        return keep_oldest(alive);
     }
-    let new = alive.iter().find(|pod| scene.is_new(pod));
-    let old = alive.iter().find(|pod| !scene.is_new(pod));
-    let takes_over = |old: &Pod| new.is_some_and(|new| !is_ready(old) || scene.is_available(new));
-    let old = old.filter(|old| !takes_over(old));
+    let new = alive.iter().find(|pod| state.is_new(pod));
+    let old = alive.iter().find(|pod| !state.is_new(pod));
+    let is_replaced = |old: &Pod| new.is_some_and(|new| !is_ready(old) || state.is_available(new));
+    let old = old.filter(|old| !is_replaced(old));
     [new, old].into_iter().flatten().map(|pod| pod.uid()).collect()
 }

@@ -6,10 +6,10 @@ use corten_api::api::core::v1::{
     Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
     Toleration,
 };
-use corten_api::placement::{selects, tolerates};
+use corten_api::placement::{matches_node, tolerates};
 use kube::ResourceExt;
 
-use crate::{history, own_pods};
+use crate::{history, pod_control};
 
 /// Template generation, as an annotation on the set and a label on its pods.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -25,7 +25,7 @@ const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// Also tolerated by host-network pods, which do not need the pod network.
-const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 fn generation(set: &DaemonSet) -> Option<&String> {
     set.annotations().get(GENERATION)
@@ -34,22 +34,23 @@ fn generation(set: &DaemonSet) -> Option<&String> {
 /// Whether a pod matches the set's current template, whose revision has this hash.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let label = |name: &str| pod.labels().get(name);
-    let of_generation = generation(set).is_some_and(|own| label(POD_GENERATION) == Some(own));
-    of_generation || label(history::HASH).is_some_and(|own| own == hash)
+    let of_generation = generation(set).is_some_and(|value| label(POD_GENERATION) == Some(value));
+    of_generation || label(history::REVISION_HASH_LABEL).is_some_and(|value| value == hash)
 }
 
 /// Returns the set's pod template with the revision labels and default tolerations.
 pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
     let mut template = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
-    labels.insert(history::HASH.to_owned(), hash.to_owned());
-    labels.extend(generation(set).map(|own| (POD_GENERATION.to_owned(), own.clone())));
+    labels.insert(history::REVISION_HASH_LABEL.to_owned(), hash.to_owned());
+    labels.extend(generation(set).map(|value| (POD_GENERATION.to_owned(), value.clone())));
     let spec = template.spec.get_or_insert_default();
-    let network = Some(NETWORK).filter(|_| spec.host_network == Some(true));
+    let network = Some(NETWORK_UNAVAILABLE).filter(|_| spec.host_network == Some(true));
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in TOLERATED.iter().copied().chain(network) {
         // Replace the set's own toleration for this taint, so that it has no time limit and no value.
-        tolerations.retain(|own| own.key.as_deref() != Some(key) || own.effect.as_deref() != Some(effect));
+        tolerations
+            .retain(|existing| existing.key.as_deref() != Some(key) || existing.effect.as_deref() != Some(effect));
         tolerations.push(Toleration {
             key: Some(key.to_owned()),
             operator: Some("Exists".to_owned()),
@@ -62,7 +63,7 @@ pub(super) fn template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
 
 /// Builds the pod for a node.
 pub(super) fn pod_for(set: &DaemonSet, template: &PodTemplateSpec, node: &str) -> Pod {
-    let mut pod = own_pods::of_template(set, template);
+    let mut pod = pod_control::from_template(set, template);
     let requirement = NodeSelectorRequirement {
         key: "metadata.name".to_owned(),
         operator: "In".to_owned(),
@@ -79,28 +80,29 @@ pub(super) fn pod_for(set: &DaemonSet, template: &PodTemplateSpec, node: &str) -
 
 /// Whether a node should run a daemon pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Eligibility {
     /// It should run a pod.
-    Runs,
+    ShouldRun,
     /// It gets no new pod, but an existing one keeps running.
-    Keeps,
+    KeepRunning,
     /// It must not run a pod.
-    Not,
+    Ineligible,
 }
 
 /// Returns a node's eligibility. `spec` is the template's pod spec, including the default tolerations.
-pub(super) fn verdict(spec: &PodSpec, node: &Node) -> Verdict {
+pub(super) fn node_eligibility(spec: &PodSpec, node: &Node) -> Eligibility {
     let name = node.name_any();
-    let named = spec.node_name.as_deref().is_none_or(|own| own.is_empty() || own == name);
-    if !named || !selects(spec, &name, node.metadata.labels.as_ref()) {
-        return Verdict::Not;
+    let named = spec.node_name.as_deref().is_none_or(|node_name| node_name.is_empty() || node_name == name);
+    if !named || !matches_node(spec, &name, node.metadata.labels.as_ref()) {
+        return Eligibility::Ineligible;
     }
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let repels = |effect: &str| taints.clone().any(|taint| taint.effect == effect && !tolerates(tolerations, taint));
-    match (repels("NoExecute"), repels("NoSchedule")) {
-        (true, _) => Verdict::Not,
-        (false, true) => Verdict::Keeps,
-        (false, false) => Verdict::Runs,
+    let has_untolerated =
+        |effect: &str| taints.clone().any(|taint| taint.effect == effect && !tolerates(tolerations, taint));
+    match (has_untolerated("NoExecute"), has_untolerated("NoSchedule")) {
+        (true, _) => Eligibility::Ineligible,
+        (false, true) => Eligibility::KeepRunning,
+        (false, false) => Eligibility::ShouldRun,
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use corten_api::api::apps::v1::DaemonSet;
 use corten_api::api::core::v1::{Node, Pod};
-use corten_api::placement::target;
+use corten_api::placement::target_node;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::plan::{Plan, View, plan};
-use super::template::{Verdict, template, verdict};
+use super::template::{Eligibility, node_eligibility, template};
 
 fn set(unavailable: Value, surge: Value) -> DaemonSet {
     let rolling = json!({"maxUnavailable": unavailable, "maxSurge": surge});
@@ -86,7 +86,7 @@ fn view<'a>(set: &'a DaemonSet, nodes: &str, pods: &str) -> View<'a> {
         pods: pods.split_whitespace().map(pod).collect(),
         hash: "new",
         collisions: None,
-        held: BTreeMap::new(),
+        backoff: BTreeMap::new(),
     }
 }
 
@@ -96,7 +96,7 @@ fn planned(view: &View<'_>) -> Plan {
 
 fn show(set: &DaemonSet, nodes: &str, pods: &str) -> String {
     let plan = planned(&view(set, nodes, pods));
-    let node_of = |pod: &Pod| pod.spec.as_ref().and_then(target).unwrap_or("nowhere").to_owned();
+    let node_of = |pod: &Pod| pod.spec.as_ref().and_then(target_node).unwrap_or("nowhere").to_owned();
     let mut words: Vec<String> = plan.create.iter().map(|pod| format!("create on {}", node_of(pod))).collect();
     words.extend(plan.delete.iter().map(|pod| format!("delete {}", pod.name_any())));
     let status = &plan.status;
@@ -112,7 +112,7 @@ fn show(set: &DaemonSet, nodes: &str, pods: &str) -> String {
 }
 
 #[test]
-fn every_node_that_fits_has_one_pod() {
+fn every_eligible_node_has_one_pod() {
     let set = set(json!(1), json!(0));
     let lines = [
         show(&set, "a b- c", ""),
@@ -138,7 +138,7 @@ fn every_node_that_fits_has_one_pod() {
 }
 
 #[test]
-fn a_rolling_update_keeps_enough_nodes_served() {
+fn rolling_update_respects_max_unavailable() {
     let lines = [
         show(&set(json!(1), json!(0)), "a b c", "a1old b1old c1old"),
         show(&set(json!(1), json!(0)), "a b c", "a1oldx b1old c1old"),
@@ -168,8 +168,8 @@ fn a_rolling_update_keeps_enough_nodes_served() {
 }
 
 #[test]
-fn a_surge_lets_the_new_pod_take_over_from_the_old_one() {
-    let surge = |most: Value| set(json!(0), most);
+fn surge_deletes_the_old_pod_once_the_new_one_is_available() {
+    let surge = |max_surge: Value| set(json!(0), max_surge);
     let lines = [
         show(&surge(json!(1)), "a b c", "a1old b1old c1old"),
         show(&surge(json!(1)), "a b c", "a1old a2new- b1old c1old"),
@@ -192,13 +192,13 @@ fn a_surge_lets_the_new_pod_take_over_from_the_old_one() {
 }
 
 #[test]
-fn a_node_that_refuses_pods_is_not_asked_in_a_hot_loop() {
+fn failed_pods_are_replaced_with_backoff() {
     let set = set(json!(1), json!(0));
-    let mut held = view(&set, "a", "a1newf");
-    held.held.insert("a1".to_owned(), Duration::from_secs(4));
-    let plan = planned(&held);
+    let mut backing_off = view(&set, "a", "a1newf");
+    backing_off.backoff.insert("a1".to_owned(), Duration::from_secs(4));
+    let plan = planned(&backing_off);
     assert!(plan.delete.is_empty() && plan.create.is_empty());
-    assert_eq!(plan.again, Some(Duration::from_secs(4)));
+    assert_eq!(plan.requeue_after, Some(Duration::from_secs(4)));
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn a_pod_of_the_current_generation_is_new_whatever_its_hash() {
 }
 
 #[test]
-fn daemon_pods_tolerate_what_others_do_not() {
+fn daemon_pods_get_default_tolerations() {
     let set = set(json!(1), json!(0));
     let template = template(&set, "new");
     let spec = template.spec.clone().expect("a spec");
@@ -221,18 +221,18 @@ fn daemon_pods_tolerate_what_others_do_not() {
         let mut node = (*node("a")).clone();
         let taints = json!([{"key": key, "effect": effect}]);
         node.spec.get_or_insert_default().taints = serde_json::from_value(taints).ok();
-        verdict(&spec, &node)
+        node_eligibility(&spec, &node)
     };
-    for (key, effect, wanted) in [
-        ("node.kubernetes.io/not-ready", "NoExecute", Verdict::Runs),
-        ("node.kubernetes.io/unschedulable", "NoSchedule", Verdict::Runs),
-        ("node.kubernetes.io/disk-pressure", "NoSchedule", Verdict::Runs),
-        ("node.kubernetes.io/not-ready", "NoSchedule", Verdict::Keeps),
-        ("node.kubernetes.io/network-unavailable", "NoSchedule", Verdict::Keeps),
-        ("mine", "NoExecute", Verdict::Not),
-        ("mine", "PreferNoSchedule", Verdict::Runs),
+    for (key, effect, expected) in [
+        ("node.kubernetes.io/not-ready", "NoExecute", Eligibility::ShouldRun),
+        ("node.kubernetes.io/unschedulable", "NoSchedule", Eligibility::ShouldRun),
+        ("node.kubernetes.io/disk-pressure", "NoSchedule", Eligibility::ShouldRun),
+        ("node.kubernetes.io/not-ready", "NoSchedule", Eligibility::KeepRunning),
+        ("node.kubernetes.io/network-unavailable", "NoSchedule", Eligibility::KeepRunning),
+        ("mine", "NoExecute", Eligibility::Ineligible),
+        ("mine", "PreferNoSchedule", Eligibility::ShouldRun),
     ] {
-        assert_eq!(tainted(key, effect), wanted, "{key} {effect}");
+        assert_eq!(tainted(key, effect), expected, "{key} {effect}");
     }
     let labels = template.metadata.and_then(|meta| meta.labels).unwrap_or_default();
     assert_eq!(labels.get("pod-template-generation").map(String::as_str), Some("7"));
@@ -240,6 +240,6 @@ fn daemon_pods_tolerate_what_others_do_not() {
     let mut set = set;
     set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).expect("a spec").host_network = Some(true);
     let spec = super::template::template(&set, "new").spec.expect("a spec");
-    let keys = spec.tolerations.iter().flatten().filter_map(|own| own.key.as_deref());
+    let keys = spec.tolerations.iter().flatten().filter_map(|toleration| toleration.key.as_deref());
     assert!(keys.into_iter().any(|key| key == "node.kubernetes.io/network-unavailable"));
 }

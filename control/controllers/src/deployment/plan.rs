@@ -12,15 +12,15 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::status;
-use crate::pods::{has_ended, is_active};
-use crate::{amounts, history, owners};
+use crate::pods::{is_active, is_terminal};
+use crate::{history, int_or_percent, owners};
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
-const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-const MAX: &str = "deployment.kubernetes.io/max-replicas";
+const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 /// Maximum length of the revision history annotation.
-const LONGEST_HISTORY: usize = 2000;
+const MAX_HISTORY_LENGTH: usize = 2000;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) const HASH: &str = "pod-template-hash";
 
@@ -52,7 +52,7 @@ pub(super) enum Op {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) ops: Vec<Op>,
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// A Deployment with its new and old ReplicaSets.
@@ -70,7 +70,7 @@ pub(super) struct Rollout<'a> {
 
 impl Rollout<'_> {
     /// Returns `replicas` plus `maxSurge`.
-    fn most(&self) -> i32 {
+    fn max_replicas(&self) -> i32 {
         self.replicas.saturating_add(self.surge)
     }
 }
@@ -80,12 +80,12 @@ pub(super) fn sum(sets: &[&ReplicaSet], count: impl Fn(&ReplicaSet) -> i32) -> i
     sets.iter().map(|set| count(set)).fold(0, i32::saturating_add)
 }
 
-pub(super) fn wanted(set: &ReplicaSet) -> i32 {
+pub(super) fn spec_replicas(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
 /// Returns a set's `status.replicas`.
-pub(super) fn actual(set: &ReplicaSet) -> i32 {
+pub(super) fn status_replicas(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
 
@@ -94,7 +94,7 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
 }
 
 /// Whether a set reports available pods in a status that predates its latest spec.
-fn is_behind(set: &ReplicaSet) -> bool {
+fn has_stale_availability(set: &ReplicaSet) -> bool {
     available(set) > 0 && set.status.as_ref().and_then(|status| status.observed_generation) < set.metadata.generation
 }
 
@@ -111,50 +111,50 @@ pub(super) fn plan(view: &View, now: Timestamp) -> Plan {
     let deployment = &*view.deployment;
     let mut plan = Plan::default();
     let Some(spec) = &deployment.spec else { return plan };
-    let mut own: Vec<&ReplicaSet> = view.sets.iter().map(|set| &**set).collect();
-    own.sort_by_key(|set| (set.metadata.creation_timestamp.as_ref().map(|time| time.0), set.name_any()));
-    let new = set_of(&own, &spec.template);
+    let mut owned: Vec<&ReplicaSet> = view.sets.iter().map(|set| &**set).collect();
+    owned.sort_by_key(|set| (set.metadata.creation_timestamp.as_ref().map(|time| time.0), set.name_any()));
+    let new = find_new_set(&owned, &spec.template);
     let old: Vec<&ReplicaSet> =
-        own.iter().copied().filter(|set| new.is_none_or(|new| new.uid() != set.uid())).collect();
+        owned.iter().copied().filter(|set| new.is_none_or(|new| new.uid() != set.uid())).collect();
     let replicas = spec.replicas.unwrap_or(1);
-    let (surge, unavailable) = bounds(spec, replicas);
+    let (surge, unavailable) = resolve_fenceposts(spec, replicas);
     let rollout = Rollout { deployment, spec, new, old, replicas, surge, unavailable };
-    let mut outlook = Outlook::default();
+    let mut summary = PlanSummary::default();
     if deployment.metadata.deletion_timestamp.is_none() {
         if let Some(new) = new {
-            renew(&rollout, new, &mut plan.ops);
+            sync_new_set(&rollout, new, &mut plan.ops);
         }
         // Recreate never scales proportionally, so with several active sets it would wait forever.
-        let can_scale = !is_recreate(spec) || own.iter().filter(|set| wanted(set) > 0).count() <= 1;
+        let can_scale = !is_recreate(spec) || owned.iter().filter(|set| spec_replicas(set) > 0).count() <= 1;
         if spec.paused == Some(true) || (can_scale && is_scaling(&rollout)) {
             scale(&rollout, &mut plan.ops);
         } else {
-            outlook.rolls = true;
+            summary.rolling_out = true;
             if is_recreate(spec) {
                 recreate(&rollout, view, &mut plan.ops);
             } else {
-                roll(&rollout, &mut plan.ops);
+                rolling_update(&rollout, &mut plan.ops);
             }
         }
-        outlook.created = plan.ops.iter().find_map(|op| match op {
+        summary.created = plan.ops.iter().find_map(|op| match op {
             Op::CreateSet(set) => Some(set.name_any()),
             _ => None,
         });
-        if spec.paused == Some(true) || (outlook.rolls && status::is_complete(&rollout)) {
+        if spec.paused == Some(true) || (summary.rolling_out && status::is_complete(&rollout)) {
             clean_up(&rollout, &mut plan.ops);
         }
     }
-    let (status, again) = status::status(&rollout, &outlook, now);
+    let (status, requeue_after) = status::status(&rollout, &summary, now);
     plan.ops.extend(status.map(|status| Op::Status(Box::new(status))));
-    plan.again = again;
+    plan.requeue_after = requeue_after;
     plan
 }
 
 /// The parts of a plan that affect the status.
 #[derive(Debug, Default)]
-pub(super) struct Outlook {
+pub(super) struct PlanSummary {
     /// The rollout is proceeding: it is neither paused nor waiting for scaling.
-    pub(super) rolls: bool,
+    pub(super) rolling_out: bool,
     /// Name of the set being created for the current template.
     pub(super) created: Option<String>,
 }
@@ -164,21 +164,23 @@ pub(super) fn is_recreate(spec: &DeploymentSpec) -> bool {
 }
 
 /// Resolves `maxSurge` (rounded up) and `maxUnavailable` (rounded down). They are never both 0.
-fn bounds(spec: &DeploymentSpec, replicas: i32) -> (i32, i32) {
+fn resolve_fenceposts(spec: &DeploymentSpec, replicas: i32) -> (i32, i32) {
     let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let Some(rolling) = rolling else { return (0, 0) };
-    let surge = amounts::of(replicas, rolling.max_surge.as_ref(), true);
-    let unavailable = amounts::of(replicas, rolling.max_unavailable.as_ref(), false).min(replicas);
+    let surge = int_or_percent::scale(replicas, rolling.max_surge.as_ref(), true);
+    let unavailable = int_or_percent::scale(replicas, rolling.max_unavailable.as_ref(), false).min(replicas);
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
 /// Returns the set that has this template.
-fn set_of<'a>(sets: &[&'a ReplicaSet], template: &PodTemplateSpec) -> Option<&'a ReplicaSet> {
-    let own = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.template.clone()).map(without_hash);
-    let wanted = without_hash(template.clone());
-    sets.iter().copied().find(|set| own(set).as_ref() == Some(&wanted)).or_else(|| {
-        let wanted = history::settled(&wanted);
-        sets.iter().copied().find(|set| own(set).is_some_and(|own| history::settled(&own) == wanted))
+fn find_new_set<'a>(sets: &[&'a ReplicaSet], template: &PodTemplateSpec) -> Option<&'a ReplicaSet> {
+    let template_of = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.template.clone()).map(without_hash);
+    let expected = without_hash(template.clone());
+    sets.iter().copied().find(|set| template_of(set).as_ref() == Some(&expected)).or_else(|| {
+        let expected = history::normalized(&expected);
+        sets.iter()
+            .copied()
+            .find(|set| template_of(set).is_some_and(|candidate| history::normalized(&candidate) == expected))
     })
 }
 
@@ -197,31 +199,31 @@ fn without_hash(mut template: PodTemplateSpec) -> PodTemplateSpec {
 /// Whether the desired replica count has changed, possibly during a rollout.
 fn is_scaling(rollout: &Rollout<'_>) -> bool {
     active(rollout).any(|set| {
-        annotation(&set.metadata, DESIRED)
+        annotation(&set.metadata, DESIRED_REPLICAS)
             .and_then(|text| text.parse::<i32>().ok())
             .is_some_and(|desired| desired != rollout.replicas)
     })
 }
 
 fn active<'a>(rollout: &'a Rollout<'_>) -> impl Iterator<Item = &'a ReplicaSet> {
-    rollout.old.iter().copied().chain(rollout.new).filter(|set| wanted(set) > 0)
+    rollout.old.iter().copied().chain(rollout.new).filter(|set| spec_replicas(set) > 0)
 }
 
 /// Scales a set and records an event.
 fn resize(rollout: &Rollout<'_>, set: &ReplicaSet, to: i32, ops: &mut Vec<Op>) {
-    let from = wanted(set);
+    let from = spec_replicas(set);
     let annotations = json!({
-        DESIRED: rollout.replicas.to_string(), MAX: rollout.most().to_string(),
+        DESIRED_REPLICAS: rollout.replicas.to_string(), MAX_REPLICAS: rollout.max_replicas().to_string(),
     });
     let same = |name: &str| annotation(&set.metadata, name) == annotations[name].as_str();
-    if from == to && same(DESIRED) && same(MAX) {
+    if from == to && same(DESIRED_REPLICAS) && same(MAX_REPLICAS) {
         return;
     }
     let patch = json!({"metadata": {"uid": set.uid(), "annotations": annotations}, "spec": {"replicas": to}});
     ops.push(Op::PatchSet { name: set.name_any(), patch });
     if from != to {
-        let way = if to > from { "up" } else { "down" };
-        ops.push(Op::Event(format!("Scaled {way} replica set {} from {from} to {to}", set.name_any())));
+        let direction = if to > from { "up" } else { "down" };
+        ops.push(Op::Event(format!("Scaled {direction} replica set {} from {from} to {to}", set.name_any())));
     }
 }
 
@@ -241,56 +243,56 @@ fn scale(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
         return;
     }
     if !is_recreate(rollout.spec) {
-        share_out(rollout, sets, ops);
+        scale_proportionally(rollout, sets, ops);
     }
 }
 
 /// Whether a set has all of the Deployment's replicas available and an up-to-date desired-replicas annotation.
 fn is_saturated(rollout: &Rollout<'_>, set: &ReplicaSet) -> bool {
-    let told = number(&set.metadata, DESIRED) == Some(rollout.replicas);
-    told && wanted(set) == rollout.replicas && available(set) == rollout.replicas
+    let annotated = int_annotation(&set.metadata, DESIRED_REPLICAS) == Some(rollout.replicas);
+    annotated && spec_replicas(set) == rollout.replicas && available(set) == rollout.replicas
 }
 
-fn number(meta: &ObjectMeta, name: &str) -> Option<i32> {
+fn int_annotation(meta: &ObjectMeta, name: &str) -> Option<i32> {
     annotation(meta, name).and_then(|text| text.parse().ok())
 }
 
 /// Scales the sets proportionally during a rollout; the largest gets the remainder.
-fn share_out(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: &mut Vec<Op>) {
-    let total = sum(&sets, wanted);
-    let allowed = if rollout.replicas > 0 { rollout.most() } else { 0 };
+fn scale_proportionally(rollout: &Rollout<'_>, mut sets: Vec<&ReplicaSet>, ops: &mut Vec<Op>) {
+    let total = sum(&sets, spec_replicas);
+    let allowed = if rollout.replicas > 0 { rollout.max_replicas() } else { 0 };
     let change = allowed.saturating_sub(total);
     let created = |set: &ReplicaSet| set.metadata.creation_timestamp.as_ref().map(|time| time.0);
     if change > 0 {
-        sets.sort_by_key(|set| std::cmp::Reverse((wanted(set), created(set))));
+        sets.sort_by_key(|set| std::cmp::Reverse((spec_replicas(set), created(set))));
     } else {
-        sets.sort_by_key(|set| (std::cmp::Reverse(wanted(set)), created(set)));
+        sets.sort_by_key(|set| (std::cmp::Reverse(spec_replicas(set)), created(set)));
     }
-    let mut left = change;
+    let mut remaining = change;
     let sizes: Vec<i32> = sets
         .iter()
         .map(|set| {
-            let share = share(rollout, set, allowed);
-            let share = if change > 0 { share.min(left) } else { share.max(left) };
+            let share = proportional_change(rollout, set, allowed);
+            let share = if change > 0 { share.min(remaining) } else { share.max(remaining) };
             let share = if change == 0 { 0 } else { share };
-            left -= share;
-            wanted(set).saturating_add(share)
+            remaining -= share;
+            spec_replicas(set).saturating_add(share)
         })
         .collect();
     for (index, (set, size)) in sets.iter().zip(sizes).enumerate() {
-        let extra = if index == 0 { left } else { 0 };
+        let extra = if index == 0 { remaining } else { 0 };
         resize(rollout, set, size.saturating_add(extra).max(0), ops);
     }
 }
 
 /// Returns the change in a set's size that keeps its proportion of the maximum replica count.
-fn share(rollout: &Rollout<'_>, set: &ReplicaSet, allowed: i32) -> i32 {
-    let size = wanted(set);
+fn proportional_change(rollout: &Rollout<'_>, set: &ReplicaSet, allowed: i32) -> i32 {
+    let size = spec_replicas(set);
     if rollout.replicas == 0 {
         return -size;
     }
     let status = rollout.deployment.status.as_ref().and_then(|status| status.replicas);
-    let before = number(&set.metadata, MAX).or(status).filter(|&before| before > 0);
+    let before = int_annotation(&set.metadata, MAX_REPLICAS).or(status).filter(|&before| before > 0);
     let Some(before) = before else { return 0 };
     // Rounded to the nearest.
     let (size, allowed, before) = (i64::from(size), i64::from(allowed), i64::from(before));
@@ -300,15 +302,15 @@ fn share(rollout: &Rollout<'_>, set: &ReplicaSet, allowed: i32) -> i32 {
 
 /// Plans the Recreate strategy: all old pods terminate before new ones are created.
 fn recreate(rollout: &Rollout<'_>, view: &View, ops: &mut Vec<Op>) {
-    let mut running = rollout.old.iter().filter(|set| wanted(set) > 0).peekable();
+    let mut running = rollout.old.iter().filter(|set| spec_replicas(set) > 0).peekable();
     if running.peek().is_some() {
         return running.for_each(|set| resize(rollout, set, 0, ops));
     }
-    if rollout.old.iter().any(|set| actual(set) > 0) {
+    if rollout.old.iter().any(|set| status_replicas(set) > 0) {
         return;
     }
     let is_old = |pod: &Pod| rollout.old.iter().any(|set| owners::is_controlled_by(&pod.metadata, &set.metadata));
-    if view.pods.iter().any(|pod| is_old(pod) && (is_active(pod) || !has_ended(pod))) {
+    if view.pods.iter().any(|pod| is_old(pod) && (is_active(pod) || !is_terminal(pod))) {
         return;
     }
     match rollout.new {
@@ -318,45 +320,45 @@ fn recreate(rollout: &Rollout<'_>, view: &View, ops: &mut Vec<Op>) {
 }
 
 /// Plans one step of a rolling update.
-fn roll(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
+fn rolling_update(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     let all: Vec<&ReplicaSet> = rollout.old.iter().copied().chain(rollout.new).collect();
-    let total = sum(&all, wanted);
+    let total = sum(&all, spec_replicas);
     let Some(new) = rollout.new else {
-        return create(rollout, rollout.most().saturating_sub(total).clamp(0, rollout.replicas), ops);
+        return create(rollout, rollout.max_replicas().saturating_sub(total).clamp(0, rollout.replicas), ops);
     };
-    let size = wanted(new);
+    let size = spec_replicas(new);
     if size > rollout.replicas {
         return resize(rollout, new, rollout.replicas, ops);
     }
-    let room = rollout.most().saturating_sub(total);
-    if size < rollout.replicas && room > 0 {
-        return resize(rollout, new, size + room.min(rollout.replicas - size), ops);
+    let headroom = rollout.max_replicas().saturating_sub(total);
+    if size < rollout.replicas && headroom > 0 {
+        return resize(rollout, new, size + headroom.min(rollout.replicas - size), ops);
     }
     resize(rollout, new, size, ops);
     // The status of a set that was just scaled down still counts terminating pods; do not scale down further based on
     // it.
-    if all.iter().any(|set| is_behind(set)) {
+    if all.iter().any(|set| has_stale_availability(set)) {
         return;
     }
-    let available = |set: &ReplicaSet| available(set).min(wanted(set));
-    let least = rollout.replicas - rollout.unavailable;
+    let available = |set: &ReplicaSet| available(set).min(spec_replicas(set));
+    let min_available = rollout.replicas - rollout.unavailable;
     let missing = size - available(new);
-    let mut removable = total.saturating_sub(least).saturating_sub(missing);
+    let mut removable = total.saturating_sub(min_available).saturating_sub(missing);
     // Remove unavailable old pods first.
-    let mut sizes: BTreeMap<String, i32> = rollout.old.iter().map(|set| (set.name_any(), wanted(set))).collect();
+    let mut sizes: BTreeMap<String, i32> = rollout.old.iter().map(|set| (set.name_any(), spec_replicas(set))).collect();
     for set in &rollout.old {
-        let useless = (wanted(set) - available(set)).clamp(0, removable.max(0));
-        removable -= useless;
-        sizes.entry(set.name_any()).and_modify(|size| *size -= useless);
+        let unhealthy = (spec_replicas(set) - available(set)).clamp(0, removable.max(0));
+        removable -= unhealthy;
+        sizes.entry(set.name_any()).and_modify(|size| *size -= unhealthy);
     }
     // Then available ones, as long as enough remain.
-    let mut spare = sum(&all, available).saturating_sub(least).min(removable).max(0);
+    let mut spare = sum(&all, available).saturating_sub(min_available).min(removable).max(0);
     for set in &rollout.old {
-        let left = sizes.get(&set.name_any()).copied().unwrap_or(0);
-        let down = left.min(spare);
+        let remaining = sizes.get(&set.name_any()).copied().unwrap_or(0);
+        let down = remaining.min(spare);
         spare -= down;
-        if left - down != wanted(set) {
-            resize(rollout, set, left - down, ops);
+        if remaining - down != spec_replicas(set) {
+            resize(rollout, set, remaining - down, ops);
         }
     }
 }
@@ -373,10 +375,10 @@ fn create(rollout: &Rollout<'_>, size: i32, ops: &mut Vec<Op>) {
     let labels = labels.clone();
     let mut selector: LabelSelector = rollout.spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH.to_owned(), hash.clone());
-    let mut annotations = inherited(deployment);
+    let mut annotations = inherited_annotations(deployment);
     annotations.insert(REVISION.to_owned(), number.to_string());
-    annotations.insert(DESIRED.to_owned(), rollout.replicas.to_string());
-    annotations.insert(MAX.to_owned(), rollout.most().to_string());
+    annotations.insert(DESIRED_REPLICAS.to_owned(), rollout.replicas.to_string());
+    annotations.insert(MAX_REPLICAS.to_owned(), rollout.max_replicas().to_string());
     let name = format!("{}-{hash}", deployment.name_any());
     let set = ReplicaSet {
         metadata: ObjectMeta {
@@ -403,23 +405,26 @@ fn create(rollout: &Rollout<'_>, size: i32, ops: &mut Vec<Op>) {
 }
 
 /// Returns the annotations that a set inherits from its Deployment.
-fn inherited(deployment: &Deployment) -> BTreeMap<String, String> {
-    let own = [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED, MAX, "deprecated.deployment.rollback.to"];
+fn inherited_annotations(deployment: &Deployment) -> BTreeMap<String, String> {
+    let excluded =
+        [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, "deprecated.deployment.rollback.to"];
     let all = deployment.metadata.annotations.iter().flatten();
-    all.filter(|(name, _)| !own.contains(&name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
+    all.filter(|(name, _)| !excluded.contains(&name.as_str()))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Syncs the new set's annotations and `minReadySeconds`. After a rollback it gets the highest revision.
-fn renew(rollout: &Rollout<'_>, new: &ReplicaSet, ops: &mut Vec<Op>) {
+fn sync_new_set(rollout: &Rollout<'_>, new: &ReplicaSet, ops: &mut Vec<Op>) {
     let newest = rollout.old.iter().map(|set| revision(set)).max().unwrap_or(0);
-    let own = revision(new);
-    let number = if own > newest { own } else { newest.saturating_add(1) };
-    let mut annotations = inherited(rollout.deployment);
+    let current = revision(new);
+    let number = if current > newest { current } else { newest.saturating_add(1) };
+    let mut annotations = inherited_annotations(rollout.deployment);
     annotations.retain(|name, value| annotation(&new.metadata, name) != Some(value.as_str()));
-    if number != own {
+    if number != current {
         annotations.insert(REVISION.to_owned(), number.to_string());
-        if own > 0 {
-            annotations.insert(REVISION_HISTORY.to_owned(), past(new, own));
+        if current > 0 {
+            annotations.insert(REVISION_HISTORY.to_owned(), extended_history(new, current));
         }
     }
     let min_ready = rollout.spec.min_ready_seconds;
@@ -435,11 +440,11 @@ fn renew(rollout: &Rollout<'_>, new: &ReplicaSet, ops: &mut Vec<Op>) {
 }
 
 /// Returns a set's revision history with `revision` appended, dropping the oldest entries if it is too long.
-fn past(set: &ReplicaSet, revision: i64) -> String {
-    let known = annotation(&set.metadata, REVISION_HISTORY).unwrap_or_default();
-    let mut all: Vec<String> = known.split(',').filter(|text| !text.is_empty()).map(str::to_owned).collect();
+fn extended_history(set: &ReplicaSet, revision: i64) -> String {
+    let existing = annotation(&set.metadata, REVISION_HISTORY).unwrap_or_default();
+    let mut all: Vec<String> = existing.split(',').filter(|text| !text.is_empty()).map(str::to_owned).collect();
     all.push(revision.to_string());
-    while all.len() > 1 && all.iter().map(|text| text.len() + 1).sum::<usize>() > LONGEST_HISTORY {
+    while all.len() > 1 && all.iter().map(|text| text.len() + 1).sum::<usize>() > MAX_HISTORY_LENGTH {
         all.remove(0);
     }
     all.join(",")
@@ -459,9 +464,9 @@ fn clean_up(rollout: &Rollout<'_>, ops: &mut Vec<Op>) {
     alive.sort_by_key(|set| revision(set));
     let surplus = alive.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
     let is_idle = |set: &&&ReplicaSet| {
-        let seen = set.status.as_ref().and_then(|status| status.observed_generation);
-        wanted(set) == 0 && actual(set) == 0 && seen >= set.metadata.generation
+        let observed = set.status.as_ref().and_then(|status| status.observed_generation);
+        spec_replicas(set) == 0 && status_replicas(set) == 0 && observed >= set.metadata.generation
     };
-    let gone = alive.into_iter().take(surplus).filter(is_idle);
-    ops.extend(gone.map(|set| Op::DeleteSet(Box::new(set.metadata.clone()))));
+    let expired = alive.into_iter().take(surplus).filter(is_idle);
+    ops.extend(expired.map(|set| Op::DeleteSet(Box::new(set.metadata.clone()))));
 }

@@ -7,7 +7,7 @@ use corten_api::meta::Time;
 use corten_base::Timestamp;
 use kube::ResourceExt;
 
-use super::plan::{Outlook, Rollout, actual, available, sum, wanted};
+use super::plan::{PlanSummary, Rollout, available, spec_replicas, status_replicas, sum};
 
 const PROGRESSING: &str = "Progressing";
 const FAILURE: &str = "ReplicaFailure";
@@ -15,12 +15,12 @@ const FAILURE: &str = "ReplicaFailure";
 // Reasons of the `Progressing` condition, which clients rely on.
 const CREATED: &str = "NewReplicaSetCreated";
 const FOUND: &str = "FoundNewReplicaSet";
-const MOVING: &str = "ReplicaSetUpdated";
-const DONE: &str = "NewReplicaSetAvailable";
-const LATE: &str = "ProgressDeadlineExceeded";
+const UPDATED: &str = "ReplicaSetUpdated";
+const COMPLETE: &str = "NewReplicaSetAvailable";
+const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 const RESUMED: &str = "DeploymentResumed";
-pub(super) const NOT_CREATED: &str = "ReplicaSetCreateError";
+pub(super) const CREATE_ERROR: &str = "ReplicaSetCreateError";
 
 fn ready(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0)
@@ -42,30 +42,32 @@ fn terminating(sets: &[&ReplicaSet]) -> Option<i32> {
 
 /// Whether every pod is of the new template and available, and no old one is left.
 pub(super) fn is_complete(rollout: &Rollout<'_>) -> bool {
-    let old = sum(&rollout.old, actual);
+    let old = sum(&rollout.old, status_replicas);
     rollout.new.is_some_and(|new| {
-        actual(new) == rollout.replicas && available(new) == rollout.replicas && wanted(new) == rollout.replicas
+        status_replicas(new) == rollout.replicas
+            && available(new) == rollout.replicas
+            && spec_replicas(new) == rollout.replicas
     }) && old == 0
 }
 
 /// Returns the status if it changed, and the requeue delay.
 pub(super) fn status(
     rollout: &Rollout<'_>,
-    outlook: &Outlook,
+    summary: &PlanSummary,
     now: Timestamp,
 ) -> (Option<DeploymentStatus>, Option<Duration>) {
     let deployment = rollout.deployment;
     let before = deployment.status.clone().unwrap_or_default();
     let all: Vec<&ReplicaSet> = rollout.old.iter().copied().chain(rollout.new).collect();
-    let some = |number: i32| Some(number).filter(|&number| number != 0);
+    let nonzero = |number: i32| Some(number).filter(|&number| number != 0);
     let total_available = sum(&all, available);
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: some(sum(&all, actual)),
-        updated_replicas: some(rollout.new.map_or(0, actual)),
-        ready_replicas: some(sum(&all, ready)),
-        available_replicas: some(total_available),
-        unavailable_replicas: some((sum(&all, wanted) - total_available).max(0)),
+        replicas: nonzero(sum(&all, status_replicas)),
+        updated_replicas: nonzero(rollout.new.map_or(0, status_replicas)),
+        ready_replicas: nonzero(sum(&all, ready)),
+        available_replicas: nonzero(total_available),
+        unavailable_replicas: nonzero((sum(&all, spec_replicas) - total_available).max(0)),
         terminating_replicas: terminating(&all),
         collision_count: before.collision_count,
         conditions: None,
@@ -77,26 +79,26 @@ pub(super) fn status(
     } else {
         ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.".to_owned())
     };
-    set(&mut conditions, "Available", condition, false, now);
-    let again = progress(rollout, outlook, &before, &status, &mut conditions, now);
-    if outlook.rolls {
-        failure(rollout, &mut conditions);
+    set_condition(&mut conditions, "Available", condition, false, now);
+    let requeue_after = update_progressing(rollout, summary, &before, &status, &mut conditions, now);
+    if summary.rolling_out {
+        copy_replica_failure(rollout, &mut conditions);
     }
     conditions.sort_by(|left, right| left.type_.cmp(&right.type_));
     status.conditions = Some(conditions);
-    ((status != before).then_some(status), again)
+    ((status != before).then_some(status), requeue_after)
 }
 
 /// Copies the `ReplicaFailure` condition from the sets, preferring the new set's.
-fn failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
-    let own = |set: &ReplicaSet| {
+fn copy_replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
+    let failure_of = |set: &ReplicaSet| {
         let conditions = set.status.as_ref().and_then(|status| status.conditions.clone());
         conditions.into_iter().flatten().find(|condition| condition.type_ == FAILURE)
     };
-    let failed = rollout.new.and_then(own).or_else(|| rollout.old.iter().copied().find_map(own));
-    let known = conditions.iter().find(|condition| condition.type_ == FAILURE);
+    let failed = rollout.new.and_then(failure_of).or_else(|| rollout.old.iter().copied().find_map(failure_of));
+    let existing = conditions.iter().find(|condition| condition.type_ == FAILURE);
     let same = |failed: &ReplicaSetCondition| {
-        known.is_some_and(|known| known.status == failed.status && known.reason == failed.reason)
+        existing.is_some_and(|existing| existing.status == failed.status && existing.reason == failed.reason)
     };
     if failed.as_ref().is_some_and(same) {
         return;
@@ -113,9 +115,9 @@ fn failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
 }
 
 /// Updates the `Progressing` condition and returns the time until the progress deadline.
-fn progress(
+fn update_progressing(
     rollout: &Rollout<'_>,
-    outlook: &Outlook,
+    summary: &PlanSummary,
     before: &DeploymentStatus,
     status: &DeploymentStatus,
     conditions: &mut Vec<DeploymentCondition>,
@@ -131,30 +133,30 @@ fn progress(
         condition.map(|condition| condition.reason.clone().unwrap_or_default())
     };
     // Pausing does not hide an exceeded deadline.
-    let late = reason_now(conditions).is_some_and(|reason| reason == LATE);
+    let timed_out = reason_now(conditions).is_some_and(|reason| reason == TIMED_OUT);
     let paused = reason_now(conditions).is_some_and(|reason| reason == PAUSED);
     if rollout.spec.paused == Some(true) {
-        if !paused && !late {
-            set(conditions, PROGRESSING, ("Unknown", PAUSED, "Deployment is paused".to_owned()), true, now);
+        if !paused && !timed_out {
+            set_condition(conditions, PROGRESSING, ("Unknown", PAUSED, "Deployment is paused".to_owned()), true, now);
         }
         return None;
     }
     if paused {
-        set(conditions, PROGRESSING, ("Unknown", RESUMED, "Deployment is resumed".to_owned()), true, now);
+        set_condition(conditions, PROGRESSING, ("Unknown", RESUMED, "Deployment is resumed".to_owned()), true, now);
     }
-    if !outlook.rolls {
+    if !summary.rolling_out {
         return None;
     }
-    if let Some(created) = &outlook.created {
+    if let Some(created) = &summary.created {
         let message = format!("Created new replica set {created:?}");
-        set(conditions, PROGRESSING, ("True", CREATED, message), true, now);
+        set_condition(conditions, PROGRESSING, ("True", CREATED, message), true, now);
         return Some(Duration::from_secs(deadline.unsigned_abs() + 1));
     }
     if let Some(new) = rollout.new
         && reason_now(conditions).is_none()
     {
         let message = format!("Found new replica set {:?}", new.name_any());
-        set(conditions, PROGRESSING, ("True", FOUND, message), true, now);
+        set_condition(conditions, PROGRESSING, ("True", FOUND, message), true, now);
     }
     let subject = match rollout.new {
         Some(new) => format!("ReplicaSet {:?}", new.name_any()),
@@ -164,52 +166,57 @@ fn progress(
     let reason = current.as_ref().and_then(|condition| condition.reason.clone()).unwrap_or_default();
     if is_complete(rollout) {
         let message = format!("{subject} has successfully progressed.");
-        if reason != DONE || current.as_ref().and_then(|c| c.message.as_ref()) != Some(&message) {
-            set(conditions, PROGRESSING, ("True", DONE, message), true, now);
+        if reason != COMPLETE || current.as_ref().and_then(|c| c.message.as_ref()) != Some(&message) {
+            set_condition(conditions, PROGRESSING, ("True", COMPLETE, message), true, now);
         }
         return None;
     }
     let count = |number: Option<i32>| number.unwrap_or(0);
     // A complete rollout stays complete when pods change; only a new template starts another.
-    if reason == DONE && count(status.replicas) == count(status.updated_replicas) {
+    if reason == COMPLETE && count(status.replicas) == count(status.updated_replicas) {
         return None;
     }
     let old = |status: &DeploymentStatus| count(status.replicas) - count(status.updated_replicas);
-    let moved = count(status.updated_replicas) > count(before.updated_replicas)
+    let progressed = count(status.updated_replicas) > count(before.updated_replicas)
         || old(status) < old(before)
         || count(status.ready_replicas) > count(before.ready_replicas)
         || count(status.available_replicas) > count(before.available_replicas);
     // `COMPLETE` here means a rollback: any other template would have created a set.
-    if moved || reason == DONE {
+    if progressed || reason == COMPLETE {
         let message = format!("{subject} is progressing.");
-        set(conditions, PROGRESSING, ("True", MOVING, message), true, now);
+        set_condition(conditions, PROGRESSING, ("True", UPDATED, message), true, now);
         return Some(Duration::from_secs(deadline.unsigned_abs() + 1));
     }
-    if reason == LATE {
+    if reason == TIMED_OUT {
         return None;
     }
     let since = current.and_then(|condition| condition.last_update_time).map_or(now, |time| time.0);
-    let left = since.as_second() + deadline - now.as_second();
-    if left <= 0 {
+    let remaining = since.as_second() + deadline - now.as_second();
+    if remaining <= 0 {
         let message = format!("{subject} has timed out progressing.");
-        set(conditions, PROGRESSING, ("False", LATE, message), true, now);
+        set_condition(conditions, PROGRESSING, ("False", TIMED_OUT, message), true, now);
         return None;
     }
-    Some(Duration::from_secs(left.unsigned_abs() + 1))
+    Some(Duration::from_secs(remaining.unsigned_abs() + 1))
 }
 
 /// Returns the status with a condition that reports why a set could not be created.
-pub(super) fn not_created(before: &DeploymentStatus, name: &str, error: &str, now: Timestamp) -> DeploymentStatus {
+pub(super) fn with_create_error(
+    before: &DeploymentStatus,
+    name: &str,
+    error: &str,
+    now: Timestamp,
+) -> DeploymentStatus {
     let mut status = before.clone();
     let mut conditions = status.conditions.take().unwrap_or_default();
     let message = format!("Failed to create new replica set {name:?}: {error}");
-    set(&mut conditions, PROGRESSING, ("False", NOT_CREATED, message), false, now);
+    set_condition(&mut conditions, PROGRESSING, ("False", CREATE_ERROR, message), false, now);
     status.conditions = Some(conditions);
     status
 }
 
 /// Sets a condition. Its transition time changes only with its status.
-fn set(
+fn set_condition(
     conditions: &mut Vec<DeploymentCondition>,
     kind: &str,
     (status, reason, message): (&str, &str, String),

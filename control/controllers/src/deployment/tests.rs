@@ -26,7 +26,7 @@ fn rolling(surge: Value, unavailable: Value) -> Value {
 }
 
 /// Builds a set for this image with its spec, status and available replica counts.
-fn set(image: &str, revision: i64, wanted: i32, there: i32, available: i32, desired: i32) -> Arc<ReplicaSet> {
+fn set(image: &str, revision: i64, in_spec: i32, in_status: i32, available: i32, desired: i32) -> Arc<ReplicaSet> {
     let mut pods = template(image);
     pods["metadata"]["labels"][HASH] = image.into();
     let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "d", "controller": true});
@@ -36,14 +36,14 @@ fn set(image: &str, revision: i64, wanted: i32, there: i32, available: i32, desi
         "metadata": {"name": format!("web-{image}"), "namespace": "a", "uid": image, "generation": 1,
             "labels": {"app": "web"}, "ownerReferences": [owner], "annotations": annotations,
             "creationTimestamp": format!("2026-01-01T00:00:{revision:02}Z")},
-        "spec": {"replicas": wanted, "selector": {"matchLabels": {"app": "web"}}, "template": pods},
-        "status": {"replicas": there, "readyReplicas": available, "availableReplicas": available, "observedGeneration": 1},
+        "spec": {"replicas": in_spec, "selector": {"matchLabels": {"app": "web"}}, "template": pods},
+        "status": {"replicas": in_status, "readyReplicas": available, "availableReplicas": available, "observedGeneration": 1},
     });
     Arc::new(serde_json::from_value(object).expect("a set"))
 }
 
 #[test]
-fn a_rollout_that_is_done_does_not_time_out_when_a_pod_falls_ill() {
+fn complete_rollout_does_not_time_out_when_a_pod_becomes_unready() {
     let mut done = deployment(3, "v1", rolling(json!(1), json!(0)));
     let progressing = json!({"type": "Progressing", "status": "True", "reason": "NewReplicaSetAvailable",
         "message": "ReplicaSet \"web-v1\" has successfully progressed.",
@@ -57,7 +57,7 @@ fn a_rollout_that_is_done_does_not_time_out_when_a_pod_falls_ill() {
     let Some(Op::Status(status)) = plan.ops.last() else { panic!("a status is due: {:?}", plan.ops) };
     assert_eq!(reason(status, "Approved"), Some("ByOthers"), "others' conditions stay");
     assert_eq!(reason(status, "Progressing"), Some("NewReplicaSetAvailable"));
-    assert_eq!(plan.again, None);
+    assert_eq!(plan.requeue_after, None);
 }
 
 fn reason<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a str> {
@@ -104,7 +104,8 @@ fn show(deployment: Deployment, sets: Vec<Arc<ReplicaSet>>) -> String {
             Op::Event(_) => {}
             Op::Status(status) => {
                 let conditions = status.conditions.as_deref().unwrap_or_default();
-                let reasons: Vec<&str> = conditions.iter().filter_map(|own| own.reason.as_deref()).collect();
+                let reasons: Vec<&str> =
+                    conditions.iter().filter_map(|condition| condition.reason.as_deref()).collect();
                 lines.push(format!("status {}", reasons.join(" ")));
             }
         }
@@ -113,7 +114,7 @@ fn show(deployment: Deployment, sets: Vec<Arc<ReplicaSet>>) -> String {
 }
 
 #[test]
-fn a_rolling_update_goes_step_by_step_and_never_below_its_bounds() {
+fn rolling_update_respects_max_surge_and_max_unavailable() {
     let two = || deployment(3, "v2", rolling(json!("25%"), json!("25%")));
     let lines = [
         show(deployment(3, "v1", rolling(json!("25%"), json!("25%"))), vec![]),
@@ -176,14 +177,14 @@ fn undo_scaling_recreate_and_history() {
 }
 
 #[test]
-fn each_set_keeps_its_share_when_a_deployment_is_scaled_in_the_middle_of_a_rollout() {
+fn scaling_during_a_rollout_is_proportional() {
     // 10 replicas, `maxSurge` 3, `maxUnavailable` 2: the rollout is stuck at 8 and 5.
     let sized = |replicas: i32| deployment(replicas, "v2", rolling(json!(3), json!(2)));
-    let stuck = |old: i32, new: i32, most: i32, desired: i32| {
+    let stuck = |old: i32, new: i32, max_replicas: i32, desired: i32| {
         let mut sets = vec![set("v1", 1, old, old, old, desired), set("v2", 2, new, new, 0, desired)];
         for set in &mut sets {
             let annotations = Arc::make_mut(set).metadata.annotations.get_or_insert_default();
-            annotations.insert("deployment.kubernetes.io/max-replicas".to_owned(), most.to_string());
+            annotations.insert("deployment.kubernetes.io/max-replicas".to_owned(), max_replicas.to_string());
         }
         sets
     };
@@ -202,56 +203,57 @@ fn each_set_keeps_its_share_when_a_deployment_is_scaled_in_the_middle_of_a_rollo
 }
 
 #[test]
-fn a_pause_is_told_and_taken_back_and_hides_no_lateness() {
-    let of = |paused: bool, before: &str| {
-        let mut own = progressing(deployment(1, "v1", rolling(json!(1), json!(0))), before, 1);
-        own.spec.as_mut().expect("a spec").paused = Some(paused);
-        let status = status_of(own, vec![set("v1", 1, 1, 1, 0, 1)]);
+fn pause_and_resume_are_reported_without_hiding_a_timeout() {
+    let reason_after = |paused: bool, before: &str| {
+        let mut subject = progressing(deployment(1, "v1", rolling(json!(1), json!(0))), before, 1);
+        subject.spec.as_mut().expect("a spec").paused = Some(paused);
+        let status = status_of(subject, vec![set("v1", 1, 1, 1, 0, 1)]);
         reason(&status, "Progressing").unwrap_or_default().to_owned()
     };
-    assert_eq!(of(true, "ReplicaSetUpdated"), "DeploymentPaused");
-    assert_eq!(of(true, "ProgressDeadlineExceeded"), "ProgressDeadlineExceeded");
-    assert_eq!(of(false, "DeploymentPaused"), "DeploymentResumed");
-    assert_eq!(of(false, "ReplicaSetUpdated"), "ReplicaSetUpdated");
+    assert_eq!(reason_after(true, "ReplicaSetUpdated"), "DeploymentPaused");
+    assert_eq!(reason_after(true, "ProgressDeadlineExceeded"), "ProgressDeadlineExceeded");
+    assert_eq!(reason_after(false, "DeploymentPaused"), "DeploymentResumed");
+    assert_eq!(reason_after(false, "ReplicaSetUpdated"), "ReplicaSetUpdated");
     let mut endless = progressing(deployment(1, "v1", rolling(json!(1), json!(0))), "ReplicaSetUpdated", 1);
     endless.spec.as_mut().expect("a spec").progress_deadline_seconds = Some(i32::MAX);
     assert_eq!(reason(&status_of(endless, vec![set("v1", 1, 1, 1, 0, 1)]), "Progressing"), None);
 }
 
 #[test]
-fn a_new_set_is_named_and_the_trouble_of_sets_is_the_deployments() {
-    let own = || deployment(1, "v1", rolling(json!(1), json!(0)));
-    let status = status_of(own(), vec![]);
-    let condition = status.conditions.iter().flatten().find(|own| own.type_ == "Progressing").expect("a condition");
+fn conditions_name_the_new_set_and_copy_replica_failures() {
+    let subject = || deployment(1, "v1", rolling(json!(1), json!(0)));
+    let status = status_of(subject(), vec![]);
+    let condition =
+        status.conditions.iter().flatten().find(|condition| condition.type_ == "Progressing").expect("a condition");
     let message = condition.message.as_deref().unwrap_or_default();
     assert!(message.starts_with("Created new replica set \"web-"), "{message}");
     let mut failed = set("v1", 1, 1, 0, 0, 1);
     let condition = json!([{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "quota"}]);
     let status = &mut Arc::make_mut(&mut failed).status;
     status.as_mut().expect("a status").conditions = serde_json::from_value(condition).ok();
-    assert_eq!(reason(&status_of(own(), vec![failed]), "ReplicaFailure"), Some("FailedCreate"));
-    assert_eq!(reason(&status_of(own(), vec![set("v1", 1, 1, 0, 0, 1)]), "ReplicaFailure"), None);
+    assert_eq!(reason(&status_of(subject(), vec![failed]), "ReplicaFailure"), Some("FailedCreate"));
+    assert_eq!(reason(&status_of(subject(), vec![set("v1", 1, 1, 0, 0, 1)]), "ReplicaFailure"), None);
 }
 
 #[test]
-fn pods_that_are_ending_are_counted_once_all_sets_tell_of_theirs() {
-    let telling = |image: &str, count: Option<i32>| {
+fn terminating_replicas_are_counted_once_all_sets_report_them() {
+    let reporting = |image: &str, count: Option<i32>| {
         let mut set = set(image, 1, 1, 1, 1, 1);
         Arc::make_mut(&mut set).status.as_mut().expect("a status").terminating_replicas = count;
         set
     };
-    let of = |sets| status_of(deployment(1, "v1", rolling(json!(1), json!(0))), sets).terminating_replicas;
-    assert_eq!(of(vec![telling("v1", Some(2)), telling("v2", Some(1))]), Some(3));
-    assert_eq!(of(vec![telling("v1", Some(2)), telling("v2", None)]), None);
+    let terminating = |sets| status_of(deployment(1, "v1", rolling(json!(1), json!(0))), sets).terminating_replicas;
+    assert_eq!(terminating(vec![reporting("v1", Some(2)), reporting("v2", Some(1))]), Some(3));
+    assert_eq!(terminating(vec![reporting("v1", Some(2)), reporting("v2", None)]), None);
 }
 
 #[test]
 fn recreating_waits_for_the_last_old_pod() {
-    let own = || deployment(2, "v2", json!({"type": "Recreate"}));
+    let subject = || deployment(2, "v2", json!({"type": "Recreate"}));
     let owner =
         json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-v1", "uid": "v1", "controller": true}]);
     let ops = |pods: Vec<Arc<Pod>>, actual: i32| {
-        let view = View { deployment: Arc::new(own()), sets: vec![set("v1", 1, 0, actual, 0, 2)], pods };
+        let view = View { deployment: Arc::new(subject()), sets: vec![set("v1", 1, 0, actual, 0, 2)], pods };
         let plan = plan(&view, "2026-01-01T01:00:00Z".parse().expect("a time"));
         plan.ops.iter().any(|op| matches!(op, Op::CreateSet(_)))
     };
@@ -266,7 +268,7 @@ fn recreating_waits_for_the_last_old_pod() {
 }
 
 #[test]
-fn what_another_version_of_the_server_stores_rolls_nothing_out() {
+fn empty_field_differences_do_not_start_a_rollout() {
     let mut stored = deployment(1, "v1", rolling(json!(1), json!(0)));
     let template = stored.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).expect("a template");
     template.host_network = Some(false);
@@ -277,16 +279,19 @@ fn what_another_version_of_the_server_stores_rolls_nothing_out() {
 }
 
 #[test]
-fn numbers_that_nobody_can_mean_do_no_harm() {
+fn huge_replica_counts_do_not_overflow() {
     let huge = || deployment(i32::MAX, "v2", rolling(json!("100%"), json!("25%")));
     let sets = vec![set("v1", 1, i32::MAX, 0, 0, i32::MAX), set("v2", 2, i32::MAX, 0, 0, i32::MAX)];
     show(huge(), sets.clone());
-    assert!(show(deployment(1, "v2", rolling(json!(1), json!(0))), sets).contains("web-v2 to"), "scaling down still works");
+    assert!(
+        show(deployment(1, "v2", rolling(json!(1), json!(0))), sets).contains("web-v2 to"),
+        "scaling down still works"
+    );
     assert!(show(huge(), vec![]).contains("create of 2147483647"));
 }
 
 #[test]
-fn no_old_pod_goes_for_the_sake_of_pods_that_are_going() {
+fn stale_availability_does_not_scale_down_old_sets() {
     let shrinks = |replicas, new| {
         let old = set("v1", 1, 1, 1, 1, replicas);
         show(deployment(replicas, "v2", rolling(json!(1), json!(0))), vec![old, new]).contains("web-v1 to")
@@ -296,13 +301,13 @@ fn no_old_pod_goes_for_the_sake_of_pods_that_are_going() {
     Arc::make_mut(&mut new).metadata.generation = Some(3);
     assert!(!shrinks(1, new), "it may have been scaled to zero and back since its last status");
     let sets = vec![set("v1", 1, 2, 2, 2, 2), set("v2", 2, 1, 2, 2, 2)];
-    let said = show(deployment(2, "v2", rolling(json!(1), json!(0))), sets);
-    assert!(said.contains("web-v1 to 1"), "one of two new pods stays: {said}");
+    let shown = show(deployment(2, "v2", rolling(json!(1), json!(0))), sets);
+    assert!(shown.contains("web-v1 to 1"), "one of two new pods stays: {shown}");
 }
 
 #[test]
 fn recreate_takes_over_a_rolling_update_of_another_size() {
     let sets = vec![set("v1", 1, 2, 2, 2, 2), set("v2", 2, 1, 1, 1, 2)];
-    let said = show(deployment(3, "v2", json!({"type": "Recreate"})), sets);
-    assert!(said.contains("web-v1 to 0"), "{said}");
+    let shown = show(deployment(3, "v2", json!({"type": "Recreate"})), sets);
+    assert!(shown.contains("web-v1 to 0"), "{shown}");
 }

@@ -17,30 +17,32 @@ use kube::ResourceExt;
 use crate::context::{Context, Error};
 use crate::statuses;
 use plan::{Plan, plan};
-use scales::Scales;
+use scales::ScaleFinder;
 
 pub(crate) async fn run(cx: Context) {
-    let (budgets, pods) = (cx.informers.of::<PodDisruptionBudget>(), cx.informers.of::<Pod>());
-    let scales = Scales::new(&cx);
-    let marked = Queue::default();
+    let (budgets, pods) = (cx.informers.get::<PodDisruptionBudget>(), cx.informers.get::<Pod>());
+    let scales = ScaleFinder::new(&cx);
+    let stale_queue = Queue::default();
     let queue = cx.queue.clone();
-    budgets.on_change(move |_, new| new.into_iter().for_each(|budget| queue.add(Key::of(budget))));
-    let (queue, known, stale) = (cx.queue.clone(), budgets.clone(), marked.clone());
+    budgets.on_change(move |_, new| new.into_iter().for_each(|budget| queue.add(Key::from_object(budget))));
+    let (queue, budget_cache, stale) = (cx.queue.clone(), budgets.clone(), stale_queue.clone());
     pods.on_change(move |old, new| {
         let pod = new.or(old);
-        for budget in known.list_in(&pod.and_then(ResourceExt::namespace).unwrap_or_default()) {
+        for budget in budget_cache.list_in(&pod.and_then(ResourceExt::namespace).unwrap_or_default()) {
             if [old, new].into_iter().flatten().any(|pod| selects(&budget, pod)) {
-                queue.add(Key::of(&*budget));
+                queue.add(Key::from_object(&*budget));
             }
         }
-        new.filter(|pod| stale::mark(pod).is_some()).into_iter().for_each(|pod| stale.add(Key::of(pod)));
+        new.filter(|pod| stale::disruption_condition(pod).is_some())
+            .into_iter()
+            .for_each(|pod| stale.add(Key::from_object(pod)));
     });
     tokio::join!(budgets.synced(), pods.synced(), scales.synced());
-    let conditions = cx.with_queue(marked);
-    let known = pods.clone();
+    let conditions = cx.with_queue(stale_queue);
+    let pod_cache = pods.clone();
     tokio::join!(
-        cx.work(4, move |cx, key| sync(cx, budgets.clone(), pods.clone(), scales.clone(), key)),
-        conditions.work(1, move |cx, key| stale::sync(cx, known.clone(), key)),
+        cx.run_workers(4, move |cx, key| sync(cx, budgets.clone(), pods.clone(), scales.clone(), key)),
+        conditions.run_workers(1, move |cx, key| stale::sync(cx, pod_cache.clone(), key)),
     );
 }
 
@@ -54,15 +56,15 @@ async fn sync(
     cx: Context,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
-    scales: Scales,
+    scales: ScaleFinder,
     key: Key,
 ) -> Result<Next, Error> {
-    let Some(budget) = budgets.by_key(&key).filter(|own| own.metadata.deletion_timestamp.is_none()) else {
+    let Some(budget) = budgets.by_key(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Wait);
     };
-    let own = pods.find_in(&key.namespace, |pod| selects(&budget, pod));
-    let scale = if plan::needs_scale(&budget) { scales.of(&cx, &own).await? } else { Ok(0) };
-    let Plan { status, events, overdue, again } = plan(&budget, &own, scale, cx.config.clock.now());
+    let selected = pods.find_in(&key.namespace, |pod| selects(&budget, pod));
+    let scale = if plan::needs_scale(&budget) { scales.expected_scale(&cx, &selected).await? } else { Ok(0) };
+    let Plan { status, events, overdue, requeue_after: again } = plan(&budget, &selected, scale, cx.config.clock.now());
     let clock = &cx.config.clock;
     for event in events {
         let object = reference(&*budget);
@@ -80,8 +82,8 @@ async fn sync(
     if let Some(status) = status {
         // Evictions also write the status, so the update is conditional on the cached version.
         let before = budget.status.clone().unwrap_or_default();
-        statuses::store(&cx, &*budget, &before, &status, &budgets, &mut writes).await?;
+        statuses::update(&cx, &*budget, &before, &status, &budgets, &mut writes).await?;
     }
-    writes.settle().await;
-    Ok(again.map_or(Next::Wait, Next::After))
+    writes.wait_for_caches().await;
+    Ok(again.map_or(Next::Wait, Next::RequeueAfter))
 }

@@ -11,11 +11,11 @@ use corten_api::meta::{Condition, Time};
 use corten_base::Timestamp;
 use kube::ResourceExt;
 
-use crate::amounts;
+use crate::int_or_percent;
 use crate::pods::is_ready;
 
 /// How long an evicted pod counts as disrupted before it is deleted.
-const PATIENCE: Duration = Duration::from_secs(120);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 const ALLOWED: &str = "DisruptionAllowed";
 
 /// Changes to make for a budget.
@@ -27,7 +27,7 @@ pub(super) struct Plan {
     /// Evicted pods that were not deleted in time.
     pub(super) overdue: Vec<Arc<Pod>>,
     /// Time until the next evicted pod is overdue.
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// An event to record on the budget.
@@ -62,23 +62,23 @@ pub(super) fn plan(
         plan.events.push(Event { warning: false, reason: "NoPods", message });
     }
     let mut status = before.clone();
-    match expected(budget, pods, scale) {
-        Err(why) => {
-            let message = format!("Failed to calculate the number of expected pods: {why}");
+    match expected_counts(budget, pods, scale) {
+        Err(error) => {
+            let message = format!("Failed to calculate the number of expected pods: {error}");
             plan.events.push(Event { warning: true, reason: "CalculateExpectedPodCountFailed", message });
             // Fail safe: allow no disruptions.
             status.disruptions_allowed = Some(0);
-            set_allowed(&mut status, generation, (false, "SyncFailed", &why), now);
+            set_allowed(&mut status, generation, (false, "SyncFailed", &error), now);
         }
-        Ok((wanted, desired)) => {
+        Ok((expected_pods, desired)) => {
             let disrupted = disrupted(budget, pods, now, &mut plan);
             let alive = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
             let healthy = alive.filter(|pod| is_ready(pod) && !disrupted.contains_key(&pod.name_any())).count();
             let healthy = i32::try_from(healthy).unwrap_or(i32::MAX);
-            let allowed = if wanted > 0 { healthy.saturating_sub(desired).max(0) } else { 0 };
+            let allowed = if expected_pods > 0 { healthy.saturating_sub(desired).max(0) } else { 0 };
             status.current_healthy = Some(healthy);
             status.desired_healthy = Some(desired);
-            status.expected_pods = Some(wanted);
+            status.expected_pods = Some(expected_pods);
             status.disruptions_allowed = Some(allowed);
             status.disrupted_pods = Some(disrupted).filter(|pods| !pods.is_empty());
             status.observed_generation = generation;
@@ -91,17 +91,23 @@ pub(super) fn plan(
 }
 
 /// Returns the expected and the desired healthy pod counts.
-fn expected(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], scale: Result<i32, String>) -> Result<(i32, i32), String> {
+fn expected_counts(
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+    scale: Result<i32, String>,
+) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
-        (Some(most), _) => {
+        (Some(max_unavailable), _) => {
             let scale = scale?;
-            Ok((scale, (scale - amounts::of(scale, Some(most), true)).max(0)))
+            Ok((scale, (scale - int_or_percent::scale(scale, Some(max_unavailable), true)).max(0)))
         }
-        (None, Some(IntOrString::Int(least))) => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), *least)),
-        (None, Some(least)) => {
+        (None, Some(IntOrString::Int(min_available))) => {
+            Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), *min_available))
+        }
+        (None, Some(min_available)) => {
             let scale = scale?;
-            Ok((scale, amounts::of(scale, Some(least), true)))
+            Ok((scale, int_or_percent::scale(scale, Some(min_available), true)))
         }
         (None, None) => Ok((0, 0)),
     }
@@ -115,18 +121,19 @@ fn disrupted(
     plan: &mut Plan,
 ) -> BTreeMap<String, Time> {
     let before = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
-    let mut still = BTreeMap::new();
+    let mut pending = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let Some(since) = before.and_then(|before| before.get(&pod.name_any())) else { continue };
-        let left = PATIENCE.saturating_sub(Duration::try_from(now.duration_since(since.0)).unwrap_or_default());
-        if left.is_zero() {
+        let remaining =
+            DELETION_TIMEOUT.saturating_sub(Duration::try_from(now.duration_since(since.0)).unwrap_or_default());
+        if remaining.is_zero() {
             plan.overdue.push(Arc::clone(pod));
         } else {
-            plan.again = Some(plan.again.map_or(left, |again| again.min(left)));
-            still.insert(pod.name_any(), since.clone());
+            plan.requeue_after = Some(plan.requeue_after.map_or(remaining, |earliest| earliest.min(remaining)));
+            pending.insert(pod.name_any(), since.clone());
         }
     }
-    still
+    pending
 }
 
 fn set_allowed(
@@ -137,8 +144,10 @@ fn set_allowed(
 ) {
     let text = if allowed { "True" } else { "False" };
     let conditions = status.conditions.get_or_insert_default();
-    let before = conditions.iter().position(|own| own.type_ == ALLOWED).map(|at| conditions.remove(at));
-    let since = before.filter(|own| own.status == text).map_or(Time(now), |own| own.last_transition_time);
+    let before = conditions.iter().position(|condition| condition.type_ == ALLOWED).map(|at| conditions.remove(at));
+    let since = before
+        .filter(|condition| condition.status == text)
+        .map_or(Time(now), |condition| condition.last_transition_time);
     conditions.push(Condition {
         type_: ALLOWED.to_owned(),
         status: text.to_owned(),
@@ -184,7 +193,8 @@ mod tests {
             || "unchanged".to_owned(),
             |status| {
                 let number = |value: Option<i32>| value.unwrap_or(0);
-                let reasons: Vec<_> = status.conditions.iter().flatten().map(|own| own.reason.clone()).collect();
+                let reasons: Vec<_> =
+                    status.conditions.iter().flatten().map(|condition| condition.reason.clone()).collect();
                 format!(
                     "{} of {} healthy, {} desired: {} may go ({}); evicted {:?}",
                     number(status.current_healthy),
@@ -198,12 +208,12 @@ mod tests {
         );
         plan.events.iter().for_each(|event| text += &format!("; event {}", event.reason));
         plan.overdue.iter().for_each(|pod| text += &format!("; overdue {}", pod.name_any()));
-        plan.again.iter().for_each(|again| text += &format!("; again {}", again.as_secs()));
+        plan.requeue_after.iter().for_each(|delay| text += &format!("; again {}", delay.as_secs()));
         text
     }
 
     #[test]
-    fn budgets_allow_what_is_healthy_beyond_what_is_needed() {
+    fn allowed_disruptions_are_healthy_minus_desired_pods() {
         let three = ["ready", "ready", "ready"];
         let evicted = json!({"disruptedPods": {"p0": at(0), "gone": at(0)}});
         let lines = [
@@ -237,11 +247,11 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_that_is_settled_is_left_alone() {
-        let mut own = budget(json!({"minAvailable": 2}), json!({}));
+    fn unchanged_budget_is_not_updated() {
+        let mut subject = budget(json!({"minAvailable": 2}), json!({}));
         let pods = pods(&["ready", "ready", "ready"]);
-        own.status = plan(&own, &pods, Ok(0), at(0)).status;
-        assert_eq!(plan(&own, &pods, Ok(0), at(60)).status, None);
+        subject.status = plan(&subject, &pods, Ok(0), at(0)).status;
+        assert_eq!(plan(&subject, &pods, Ok(0), at(60)).status, None);
         // Other conditions are preserved.
         let more = json!({"conditions": [{"type": "Own", "status": "True", "reason": "Own", "message": "", "lastTransitionTime": at(0)}]});
         let status = plan(&budget(json!({"minAvailable": 2}), more), &pods, Ok(0), at(0)).status.expect("a status");

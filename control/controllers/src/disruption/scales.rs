@@ -15,7 +15,7 @@ use crate::owners;
 
 /// Caches of the kinds that usually own pods.
 #[derive(Clone)]
-pub(super) struct Scales {
+pub(super) struct ScaleFinder {
     deployments: Informer<Deployment>,
     sets: Informer<ReplicaSet>,
     stateful_sets: Informer<StatefulSet>,
@@ -29,13 +29,13 @@ fn uid(meta: &ObjectMeta) -> String {
     meta.uid.clone().unwrap_or_default()
 }
 
-impl Scales {
+impl ScaleFinder {
     pub(super) fn new(cx: &Context) -> Self {
         Self {
-            deployments: cx.informers.of(),
-            sets: cx.informers.of(),
-            stateful_sets: cx.informers.of(),
-            replication_controllers: cx.informers.of(),
+            deployments: cx.informers.get(),
+            sets: cx.informers.get(),
+            stateful_sets: cx.informers.get(),
+            replication_controllers: cx.informers.get(),
         }
     }
 
@@ -50,18 +50,18 @@ impl Scales {
 
     /// Returns the total desired replicas of these pods' controllers, or why it is unknown. Pods without a controller
     /// are ignored.
-    pub(super) async fn of(&self, cx: &Context, pods: &[Arc<Pod>]) -> Result<Result<i32, String>, Error> {
+    pub(super) async fn expected_scale(&self, cx: &Context, pods: &[Arc<Pod>]) -> Result<Result<i32, String>, Error> {
         let mut found: BTreeMap<String, Option<Scale>> = BTreeMap::new();
         let mut total: BTreeMap<String, i32> = BTreeMap::new();
         for pod in pods {
             let Some(owner) = owners::controller(&pod.metadata) else { continue };
             let namespace = pod.namespace().unwrap_or_default();
             if !found.contains_key(&owner.uid) {
-                let scale = match self.known(&namespace, owner) {
+                let scale = match self.cached_scale(&namespace, owner) {
                     Some(scale) => Some(scale),
-                    None => match asked(cx, &namespace, owner).await? {
+                    None => match fetch_scale(cx, &namespace, owner).await? {
                         Ok(scale) => scale,
-                        Err(why) => return Ok(Err(why)),
+                        Err(error) => return Ok(Err(error)),
                     },
                 };
                 found.insert(owner.uid.clone(), scale);
@@ -74,27 +74,29 @@ impl Scales {
         Ok(Ok(total.into_values().fold(0, i32::saturating_add)))
     }
 
-    fn known(&self, namespace: &str, owner: &OwnerReference) -> Option<Scale> {
+    fn cached_scale(&self, namespace: &str, owner: &OwnerReference) -> Option<Scale> {
         match owner.kind.as_str() {
             "ReplicaSet" => {
-                let set = self.sets.get(namespace, &owner.name).filter(|own| uid(&own.metadata) == owner.uid)?;
+                let set = self.sets.get(namespace, &owner.name).filter(|set| uid(&set.metadata) == owner.uid)?;
                 // Use the Deployment's scale for all of its sets.
-                let above = owners::controller(&set.metadata).filter(|above| above.kind == "Deployment");
-                let deployment = above.and_then(|above| self.deployments.get(namespace, &above.name));
+                let parent = owners::controller(&set.metadata).filter(|parent| parent.kind == "Deployment");
+                let deployment = parent.and_then(|parent| self.deployments.get(namespace, &parent.name));
                 match deployment {
-                    Some(own) => Some((uid(&own.metadata), own.spec.as_ref()?.replicas.unwrap_or(1))),
+                    Some(deployment) => {
+                        Some((uid(&deployment.metadata), deployment.spec.as_ref()?.replicas.unwrap_or(1)))
+                    }
                     None => Some((owner.uid.clone(), set.spec.as_ref()?.replicas.unwrap_or(1))),
                 }
             }
             "StatefulSet" => {
-                let own = self.stateful_sets.get(namespace, &owner.name);
-                let own = own.filter(|own| uid(&own.metadata) == owner.uid)?;
-                Some((owner.uid.clone(), own.spec.as_ref()?.replicas.unwrap_or(1)))
+                let set = self.stateful_sets.get(namespace, &owner.name);
+                let set = set.filter(|set| uid(&set.metadata) == owner.uid)?;
+                Some((owner.uid.clone(), set.spec.as_ref()?.replicas.unwrap_or(1)))
             }
             "ReplicationController" => {
-                let own = self.replication_controllers.get(namespace, &owner.name);
-                let own = own.filter(|own| uid(&own.metadata) == owner.uid)?;
-                Some((owner.uid.clone(), own.spec.as_ref()?.replicas.unwrap_or(1)))
+                let controller = self.replication_controllers.get(namespace, &owner.name);
+                let controller = controller.filter(|controller| uid(&controller.metadata) == owner.uid)?;
+                Some((owner.uid.clone(), controller.spec.as_ref()?.replicas.unwrap_or(1)))
             }
             _ => None,
         }
@@ -103,13 +105,17 @@ impl Scales {
 
 /// Reads the scale subresource of a controller of any other kind. The controller may be deleted or lack the
 /// subresource.
-async fn asked(cx: &Context, namespace: &str, owner: &OwnerReference) -> Result<Result<Option<Scale>, String>, Error> {
+async fn fetch_scale(
+    cx: &Context,
+    namespace: &str,
+    owner: &OwnerReference,
+) -> Result<Result<Option<Scale>, String>, Error> {
     let (group, version) = owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
     let kind = GroupVersionKind::gvk(group, version, &owner.kind);
     let Ok((resource, capabilities)) = kube::discovery::pinned_kind(&cx.client, &kind).await else {
         return Ok(Ok(None));
     };
-    if !capabilities.subresources.iter().any(|(own, _)| own.plural == "scale") {
+    if !capabilities.subresources.iter().any(|(subresource, _)| subresource.plural == "scale") {
         let name = if group.is_empty() { resource.plural } else { format!("{}.{group}", resource.plural) };
         return Ok(Err(format!("{name} does not implement the scale subresource")));
     }

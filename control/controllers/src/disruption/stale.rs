@@ -9,34 +9,34 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 use crate::pods::is_active;
 
 /// Time after which the condition is stale.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STALE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the `DisruptionTarget` condition of an active pod. One set by the kubelet is ignored, because termination
 /// can take arbitrarily long.
-pub(super) fn mark(pod: &Pod) -> Option<&PodCondition> {
+pub(super) fn disruption_condition(pod: &Pod) -> Option<&PodCondition> {
     let conditions = pod.status.as_ref().filter(|_| is_active(pod))?.conditions.as_deref()?;
-    let mark = conditions.iter().find(|own| own.type_ == "DisruptionTarget" && own.status == "True");
-    mark.filter(|own| own.reason.as_deref() != Some("TerminationByKubelet"))
+    let found = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True");
+    found.filter(|condition| condition.reason.as_deref() != Some("TerminationByKubelet"))
 }
 
 pub(super) async fn sync(cx: Context, pods: Informer<Pod>, key: Key) -> Result<Next, Error> {
     let Some(pod) = pods.by_key(&key) else { return Ok(Next::Wait) };
-    let Some(mark) = mark(&pod) else { return Ok(Next::Wait) };
+    let Some(target) = disruption_condition(&pod) else { return Ok(Next::Wait) };
     let now = cx.config.clock.now();
-    let since = mark.last_transition_time.as_ref().map_or(now, |time| time.0);
-    let left = PATIENCE.saturating_sub(Duration::try_from(now.duration_since(since)).unwrap_or_default());
-    if !left.is_zero() {
-        return Ok(Next::After(left));
+    let since = target.last_transition_time.as_ref().map_or(now, |time| time.0);
+    let remaining = STALE_TIMEOUT.saturating_sub(Duration::try_from(now.duration_since(since)).unwrap_or_default());
+    if !remaining.is_zero() {
+        return Ok(Next::RequeueAfter(remaining));
     }
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let condition = json!({"type": "DisruptionTarget", "status": "False", "lastTransitionTime": at});
     let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.resource_version()});
     let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
-    or_gone(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
+    ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
     Ok(Next::Wait)
 }

@@ -15,36 +15,36 @@ pub(super) struct History {
     /// Replica counts computed from the metrics.
     pub(super) recommendations: Vec<(Timestamp, i32)>,
     /// Replicas added by each scale-up.
-    pub(super) ups: Vec<(Timestamp, i32)>,
+    pub(super) scale_ups: Vec<(Timestamp, i32)>,
     /// Replicas removed by each scale-down.
-    pub(super) downs: Vec<(Timestamp, i32)>,
+    pub(super) scale_downs: Vec<(Timestamp, i32)>,
 }
 
 /// The longest window that a rule can have.
-const MEMORY: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 
 impl History {
     /// Seeds an empty history with the current count, so that a new leader does not scale down immediately.
-    pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
+    pub(super) fn seed(&mut self, current: i32, now: Timestamp) {
         if self.recommendations.is_empty() {
             self.recommendations.push((now, current));
         }
     }
 
     /// Records a recommendation.
-    pub(super) fn recommend(&mut self, replicas: i32, now: Timestamp) {
+    pub(super) fn record_recommendation(&mut self, replicas: i32, now: Timestamp) {
         self.recommendations.push((now, replicas));
-        for list in [&mut self.recommendations, &mut self.ups, &mut self.downs] {
-            list.retain(|(at, _)| *at + MEMORY >= now);
+        for list in [&mut self.recommendations, &mut self.scale_ups, &mut self.scale_downs] {
+            list.retain(|(at, _)| *at + RETENTION >= now);
         }
     }
 
     /// Records a scale event.
-    pub(super) fn changed(&mut self, from: i32, to: i32, now: Timestamp) {
+    pub(super) fn record_scale_event(&mut self, from: i32, to: i32, now: Timestamp) {
         if to > from {
-            self.ups.push((now, to - from));
+            self.scale_ups.push((now, to - from));
         } else {
-            self.downs.push((now, from - to));
+            self.scale_downs.push((now, from - to));
         }
     }
 }
@@ -68,7 +68,7 @@ pub(super) fn limit(
     now: Timestamp,
 ) -> Limited {
     let behavior = spec.behavior.clone().unwrap_or_default();
-    let (up, down) = (rules(behavior.scale_up, &UP), rules(behavior.scale_down, &DOWN));
+    let (up, down) = (with_defaults(behavior.scale_up, &UP), with_defaults(behavior.scale_down, &DOWN));
     let stable = stabilized(current, desired, history, (window(&up), window(&down)), now);
     let able = if stable == desired {
         ("ReadyForNewScale", "recommended size matches current size")
@@ -97,7 +97,7 @@ const UP: Defaults = Defaults { window: 0, policies: &[("Pods", 4), ("Percent", 
 const DOWN: Defaults = Defaults { window: 300, policies: &[("Percent", 100)] };
 
 /// Fills in the defaults of scaling rules.
-fn rules(given: Option<HPAScalingRules>, defaults: &Defaults) -> HPAScalingRules {
+fn with_defaults(given: Option<HPAScalingRules>, defaults: &Defaults) -> HPAScalingRules {
     let mut rules = given.unwrap_or_default();
     rules.stabilization_window_seconds.get_or_insert(defaults.window);
     rules.select_policy.get_or_insert_with(|| "Max".to_owned());
@@ -125,13 +125,13 @@ fn stabilized(current: i32, desired: i32, history: &History, (up, down): (Durati
     let recent = |window: Duration| {
         history.recommendations.iter().filter(move |(at, _)| *at + window > now).map(|(_, replicas)| *replicas)
     };
-    let least = recent(up).min().unwrap_or(desired).min(desired);
-    let most = recent(down).max().unwrap_or(desired).max(desired);
+    let lowest = recent(up).min().unwrap_or(desired).min(desired);
+    let highest = recent(down).max().unwrap_or(desired).max(desired);
     // The scale-up window never causes a scale-down, and vice versa.
-    if current < least {
-        least
-    } else if current > most {
-        most
+    if current < lowest {
+        lowest
+    } else if current > highest {
+        highest
     } else {
         current
     }
@@ -147,9 +147,9 @@ fn bounded(
 ) -> (i32, (bool, &'static str, &'static str)) {
     if desired > current {
         // A limit never reverses a recent scale event.
-        let most = most(up, current, history, now).max(current);
-        let (allowed, reason, message) = if spec.max_replicas > most {
-            (most, "ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
+        let upper = scale_up_limit(up, current, history, now).max(current);
+        let (allowed, reason, message) = if spec.max_replicas > upper {
+            (upper, "ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
         } else {
             (spec.max_replicas, "TooManyReplicas", "the desired replica count is more than the maximum replica count")
         };
@@ -157,10 +157,10 @@ fn bounded(
             return (allowed, (true, reason, message));
         }
     } else if desired < current {
-        let least = least(down, current, history, now).min(current);
+        let lower = scale_down_limit(down, current, history, now).min(current);
         let minimum = spec.min_replicas.unwrap_or(1);
-        let (allowed, reason, message) = if minimum < least {
-            (least, "ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
+        let (allowed, reason, message) = if minimum < lower {
+            (lower, "ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
         } else {
             (minimum, "TooFewReplicas", "the desired replica count is less than the minimum replica count")
         };
@@ -172,16 +172,16 @@ fn bounded(
 }
 
 /// Returns the replica count at the start of a policy's period.
-fn before(current: i32, period: i32, history: &History, now: Timestamp) -> i32 {
+fn period_start_replicas(current: i32, period: i32, history: &History, now: Timestamp) -> i32 {
     let sum = |list: &[(Timestamp, i32)]| -> i32 {
         list.iter().filter(|(at, _)| *at + seconds(period) > now).map(|(_, change)| *change).sum()
     };
-    current - sum(&history.ups) + sum(&history.downs)
+    current - sum(&history.scale_ups) + sum(&history.scale_downs)
 }
 
-fn most(rules: &HPAScalingRules, current: i32, history: &History, now: Timestamp) -> i32 {
+fn scale_up_limit(rules: &HPAScalingRules, current: i32, history: &History, now: Timestamp) -> i32 {
     let limits = rules.policies.iter().flatten().map(|policy| {
-        let before = before(current, policy.period_seconds, history, now);
+        let before = period_start_replicas(current, policy.period_seconds, history, now);
         match policy.type_.as_str() {
             "Pods" => before.saturating_add(policy.value),
             _ => ceil(f64::from(before) * (1.0 + f64::from(policy.value) / 100.0)),
@@ -195,9 +195,9 @@ fn most(rules: &HPAScalingRules, current: i32, history: &History, now: Timestamp
     .unwrap_or(current)
 }
 
-fn least(rules: &HPAScalingRules, current: i32, history: &History, now: Timestamp) -> i32 {
+fn scale_down_limit(rules: &HPAScalingRules, current: i32, history: &History, now: Timestamp) -> i32 {
     let limits = rules.policies.iter().flatten().map(|policy| {
-        let before = before(current, policy.period_seconds, history, now);
+        let before = period_start_replicas(current, policy.period_seconds, history, now);
         match policy.type_.as_str() {
             "Pods" => before.saturating_sub(policy.value),
             // Round down, so that any percentage removes at least one pod.

@@ -17,15 +17,18 @@ use kube::Client;
 use serde_json::Value;
 
 use super::plan::{Failure, Reading};
-use super::replicas::{About, Proposal, Sample, Samples, Target, Tolerance, of_pods, of_share, of_value, ready};
-use super::targets::{encoded, get, resource_of};
+use super::replicas::{
+    MetricSource, Proposal, Sample, Samples, Target, Tolerance, from_average_value, from_pod_metrics, from_value,
+    ready_count,
+};
+use super::targets::{get, percent_encode, resource_of};
 
 const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1";
 const CUSTOM: &str = "/apis/custom.metrics.k8s.io/v1beta2";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
 
 /// Reads the metrics of one scale target.
-pub(super) struct Asker<'a> {
+pub(super) struct MetricsReader<'a> {
     pub(super) client: &'a Client,
     pub(super) namespace: &'a str,
     /// The target's selector, as text.
@@ -33,12 +36,12 @@ pub(super) struct Asker<'a> {
     pub(super) pods: &'a [&'a Pod],
     /// The target's `spec.replicas` and `status.replicas`.
     pub(super) current: i32,
-    pub(super) there: i32,
+    pub(super) status_replicas: i32,
     pub(super) tolerance: Tolerance,
     pub(super) now: Timestamp,
 }
 
-impl Asker<'_> {
+impl MetricsReader<'_> {
     /// Reads one metric and computes its replica count.
     pub(super) async fn read(&self, metric: &MetricSpec) -> Result<Reading, Failure> {
         let (reason, read) = match metric.type_.as_str() {
@@ -49,15 +52,15 @@ impl Asker<'_> {
             "External" => ("FailedGetExternalMetric", self.external(metric).await),
             other => ("InvalidMetricSourceType", Err(format!("unknown metric source type {other:?}"))),
         };
-        let word = |why| format!("the HPA was unable to compute the replica count: {why}");
-        read.map_err(|why| Failure { reason, message: word(why) })
+        let describe = |error| format!("the HPA was unable to compute the replica count: {error}");
+        read.map_err(|error| Failure { reason, message: describe(error) })
     }
 
     async fn resource(&self, metric: &MetricSpec) -> Result<Reading, String> {
         let source = metric.resource.as_ref().ok_or("invalid metric source: resource is not set")?;
-        let about = About { resource: &source.name, container: None };
-        let proposal = self.of_resource(about, &source.target).await?;
-        let current = shown(proposal, &source.target);
+        let about = MetricSource { resource: &source.name, container: None };
+        let proposal = self.resource_proposal(about, &source.target).await?;
+        let current = value_status(proposal, &source.target);
         let status = ResourceMetricStatus { name: source.name.clone(), current };
         let name = match source.target.average_utilization {
             Some(_) => format!("{} resource utilization (percentage of request)", source.name),
@@ -69,9 +72,9 @@ impl Asker<'_> {
 
     async fn container(&self, metric: &MetricSpec) -> Result<Reading, String> {
         let source = metric.container_resource.as_ref().ok_or("invalid metric source: containerResource is not set")?;
-        let about = About { resource: &source.name, container: Some(&source.container) };
-        let proposal = self.of_resource(about, &source.target).await?;
-        let current = shown(proposal, &source.target);
+        let about = MetricSource { resource: &source.name, container: Some(&source.container) };
+        let proposal = self.resource_proposal(about, &source.target).await?;
+        let current = value_status(proposal, &source.target);
         let status =
             ContainerResourceMetricStatus { name: source.name.clone(), container: source.container.clone(), current };
         let name = match source.target.average_utilization {
@@ -83,45 +86,47 @@ impl Asker<'_> {
         Ok(Reading { replicas: proposal.replicas, name, status })
     }
 
-    async fn of_resource(&self, about: About<'_>, target: &MetricTarget) -> Result<Proposal, String> {
-        let wanted = match (target.average_utilization, &target.average_value) {
+    async fn resource_proposal(&self, source: MetricSource<'_>, target: &MetricTarget) -> Result<Proposal, String> {
+        let goal = match (target.average_utilization, &target.average_value) {
             (Some(percent), _) => Target::Utilization(percent.into()),
             (None, Some(value)) => Target::Average(millis(value)?),
             (None, None) => return Err("invalid resource metric source: neither an average utilization target nor an average value (usage) target was set".to_owned()),
         };
-        let path = format!("{RESOURCES}/namespaces/{}/pods?labelSelector={}", self.namespace, encoded(self.selector));
+        let path =
+            format!("{RESOURCES}/namespaces/{}/pods?labelSelector={}", self.namespace, percent_encode(self.selector));
         let unable = |error| {
             format!(
                 "failed to get {} utilization: unable to get metrics for resource {}: unable to fetch metrics from resource metrics API: {}",
-                about.resource,
-                about.resource,
+                source.resource,
+                source.resource,
                 chain(&error)
             )
         };
         let list = get(self.client, &path).await.map_err(unable)?;
-        let samples = resource_samples(&list, about);
-        of_pods(self.current, self.pods, samples, about, (wanted, self.tolerance), self.now)
+        let samples = resource_samples(&list, source);
+        from_pod_metrics(self.current, self.pods, samples, source, (goal, self.tolerance), self.now)
     }
 
     async fn pods(&self, metric: &MetricSpec) -> Result<Reading, String> {
         let source = metric.pods.as_ref().ok_or("invalid metric source: pods is not set")?;
-        let target = source.target.average_value.as_ref().ok_or("invalid pods metric source: averageValue is not set")?;
+        let target =
+            source.target.average_value.as_ref().ok_or("invalid pods metric source: averageValue is not set")?;
         let name = &source.metric.name;
         let path = format!(
             "{CUSTOM}/namespaces/{}/pods/*/{name}?labelSelector={}&metricLabelSelector={}",
             self.namespace,
-            encoded(self.selector),
-            encoded(&text_of(source.metric.selector.as_ref()))
+            percent_encode(self.selector),
+            percent_encode(&selector_string(source.metric.selector.as_ref()))
         );
         let unable = |error| {
             format!("unable to get metric {name}: unable to fetch metrics from custom metrics API: {}", chain(&error))
         };
         let list = get(self.client, &path).await.map_err(unable)?;
-        let about = About { resource: "", container: None };
+        let about = MetricSource { resource: "", container: None };
         let target = (Target::Average(millis(target)?), self.tolerance);
-        let proposal = of_pods(self.current, self.pods, custom_samples(&list), about, target, self.now)?;
+        let proposal = from_pod_metrics(self.current, self.pods, custom_samples(&list), about, target, self.now)?;
         let current =
-            MetricValueStatus { average_value: Some(amount(proposal.average)), ..MetricValueStatus::default() };
+            MetricValueStatus { average_value: Some(quantity(proposal.average)), ..MetricValueStatus::default() };
         let status = PodsMetricStatus { metric: source.metric.clone(), current };
         let status = MetricStatus { type_: metric.type_.clone(), pods: Some(status), ..MetricStatus::default() };
         Ok(Reading { replicas: proposal.replicas, name: format!("pods metric {name}"), status })
@@ -129,37 +134,38 @@ impl Asker<'_> {
 
     async fn object(&self, metric: &MetricSpec) -> Result<Reading, String> {
         let source = metric.object.as_ref().ok_or("invalid metric source: object is not set")?;
-        let (of, name) = (&source.described_object, &source.metric.name);
-        let version = of.api_version.as_deref().unwrap_or("v1");
-        let resource = resource_of(self.client, version, &of.kind).await?;
+        let (described, name) = (&source.described_object, &source.metric.name);
+        let version = described.api_version.as_deref().unwrap_or("v1");
+        let resource = resource_of(self.client, version, &described.kind).await?;
         let group = version.split_once('/').map_or(String::new(), |(group, _)| format!(".{group}"));
-        let selector = encoded(&text_of(source.metric.selector.as_ref()));
+        let selector = percent_encode(&selector_string(source.metric.selector.as_ref()));
         let path = format!(
             "{CUSTOM}/namespaces/{}/{resource}{group}/{}/{name}?metricLabelSelector={selector}",
-            self.namespace, of.name
+            self.namespace, described.name
         );
         let unable = |error| {
             format!(
                 "unable to get metric {name}: {} on {}: unable to fetch metrics from custom metrics API: {}",
-                of.kind,
-                of.name,
+                described.kind,
+                described.name,
                 chain(&error)
             )
         };
         let list = get(self.client, &path).await.map_err(unable)?;
         let value = list["items"][0]["value"].as_str().and_then(|text| text.parse::<Quantity>().ok());
         let value = value.ok_or_else(|| format!("no metrics returned from custom metrics API for {name}"))?.millis();
-        let (proposal, current) = self.of_one(value, &source.target)?;
-        let status = ObjectMetricStatus { metric: source.metric.clone(), described_object: of.clone(), current };
+        let (proposal, current) = self.value_proposal(value, &source.target)?;
+        let status = ObjectMetricStatus { metric: source.metric.clone(), described_object: described.clone(), current };
         let status = MetricStatus { type_: metric.type_.clone(), object: Some(status), ..MetricStatus::default() };
-        Ok(Reading { replicas: proposal.replicas, name: format!("{} metric {name}", of.kind), status })
+        Ok(Reading { replicas: proposal.replicas, name: format!("{} metric {name}", described.kind), status })
     }
 
     async fn external(&self, metric: &MetricSpec) -> Result<Reading, String> {
         let source = metric.external.as_ref().ok_or("invalid metric source: external is not set")?;
         let MetricIdentifier { name, selector } = &source.metric;
-        let selector = text_of(selector.as_ref());
-        let path = format!("{EXTERNAL}/namespaces/{}/{name}?labelSelector={}", self.namespace, encoded(&selector));
+        let selector = selector_string(selector.as_ref());
+        let path =
+            format!("{EXTERNAL}/namespaces/{}/{name}?labelSelector={}", self.namespace, percent_encode(&selector));
         let unable = |error| {
             format!(
                 "unable to get external metric {}/{name}/{selector}: unable to fetch metrics from external metrics API: {}",
@@ -178,57 +184,59 @@ impl Asker<'_> {
             return Err(format!("no metrics returned from external metrics API for {name}"));
         }
         let sum = values.into_iter().fold(0, i64::saturating_add);
-        let (proposal, current) = self.of_one(sum, &source.target)?;
+        let (proposal, current) = self.value_proposal(sum, &source.target)?;
         let status = ExternalMetricStatus { metric: source.metric.clone(), current };
         let status = MetricStatus { type_: metric.type_.clone(), external: Some(status), ..MetricStatus::default() };
         Ok(Reading { replicas: proposal.replicas, name: format!("external metric {name}({selector})"), status })
     }
 
     /// Computes the proposal for a single value, against a total or a per-pod average target.
-    fn of_one(&self, value: i64, target: &MetricTarget) -> Result<(Proposal, MetricValueStatus), String> {
+    fn value_proposal(&self, value: i64, target: &MetricTarget) -> Result<(Proposal, MetricValueStatus), String> {
         if let Some(share) = &target.average_value {
-            let proposal = of_share(self.there, value, millis(share)?, self.tolerance);
-            let average_value = Some(amount(proposal.average));
+            let proposal = from_average_value(self.status_replicas, value, millis(share)?, self.tolerance);
+            let average_value = Some(quantity(proposal.average));
             return Ok((proposal, MetricValueStatus { average_value, ..MetricValueStatus::default() }));
         }
-        let wanted = target.value.as_ref().ok_or("neither a value target nor an average value target was set")?;
-        let proposal = of_value(self.current, ready(self.pods), value, millis(wanted)?, self.tolerance);
-        Ok((proposal, MetricValueStatus { value: Some(amount(value)), ..MetricValueStatus::default() }))
+        let goal = target.value.as_ref().ok_or("neither a value target nor an average value target was set")?;
+        let proposal = from_value(self.current, ready_count(self.pods), value, millis(goal)?, self.tolerance);
+        Ok((proposal, MetricValueStatus { value: Some(quantity(value)), ..MetricValueStatus::default() }))
     }
 }
 
-fn shown(proposal: Proposal, target: &MetricTarget) -> MetricValueStatus {
+fn value_status(proposal: Proposal, target: &MetricTarget) -> MetricValueStatus {
     let percent = target.average_utilization.and(proposal.utilization);
     MetricValueStatus {
-        average_value: Some(amount(proposal.average)),
+        average_value: Some(quantity(proposal.average)),
         average_utilization: percent.map(|percent| i32::try_from(percent).unwrap_or(i32::MAX)),
         value: None,
     }
 }
 
-fn amount(millis: i64) -> Text {
+fn quantity(millis: i64) -> Text {
     Text(Quantity::from_millis(millis).to_string())
 }
 
 fn millis(text: &Text) -> Result<i64, String> {
-    let value = Quantity::of(text).map_err(|error| error.to_string())?.millis();
+    let value = Quantity::from_api(text).map_err(|error| error.to_string())?.millis();
     // Validation rejects other values; this guards the division.
     if value > 0 { Ok(value) } else { Err(format!("the target {} is not positive", text.0)) }
 }
 
-fn text_of(selector: Option<&LabelSelector>) -> String {
+fn selector_string(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return String::new() };
     corten_api::selector::Labels::from_selector(selector).map(|labels| labels.to_string()).unwrap_or_default()
 }
 
 /// Sums the container usage of each pod. A pod is skipped if any of its containers lacks the metric.
-fn resource_samples(list: &Value, about: About<'_>) -> Samples {
+fn resource_samples(list: &Value, about: MetricSource<'_>) -> Samples {
     let mut samples = BTreeMap::new();
     for item in list["items"].as_array().into_iter().flatten() {
         let containers = item["containers"].as_array().cloned().unwrap_or_default();
-        let wanted = containers.iter().filter(|own| about.container.is_none_or(|name| own["name"] == name));
-        let values: Option<Vec<i64>> =
-            wanted.map(|own| Some(own["usage"][about.resource].as_str()?.parse::<Quantity>().ok()?.millis())).collect();
+        let matching =
+            containers.iter().filter(|container| about.container.is_none_or(|name| container["name"] == name));
+        let values: Option<Vec<i64>> = matching
+            .map(|container| Some(container["usage"][about.resource].as_str()?.parse::<Quantity>().ok()?.millis()))
+            .collect();
         let Some(values) = values.filter(|values| !values.is_empty()) else { continue };
         let value = values.into_iter().fold(0, i64::saturating_add);
         let window = item["window"].as_str().and_then(duration::parse).unwrap_or_default();
@@ -269,8 +277,8 @@ mod tests {
             {"metadata": {"name": "c"}},
         ]});
         let read = |resource, container| {
-            let samples = resource_samples(&list, About { resource, container });
-            samples.into_iter().map(|(pod, own)| (pod, own.value, own.window.as_secs())).collect::<Vec<_>>()
+            let samples = resource_samples(&list, MetricSource { resource, container });
+            samples.into_iter().map(|(pod, sample)| (pod, sample.value, sample.window.as_secs())).collect::<Vec<_>>()
         };
         assert_eq!(read("cpu", None), [("a".to_owned(), 350, 90)]);
         assert_eq!(read("cpu", Some("y")), [("a".to_owned(), 250, 90)]);

@@ -27,20 +27,20 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 use behavior::History;
-use metrics::Asker;
+use metrics::MetricsReader;
 use plan::{Conditions, Failure, Plan, needs_metrics};
 use replicas::Tolerance;
 use targets::Scale;
 
 /// Sync period, as upstream.
-const PERIOD: Duration = Duration::from_secs(15);
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
 const TOLERANCE: f64 = 0.1;
 
 pub(crate) async fn run(cx: Context) {
-    let autoscalers = cx.informers.of::<HorizontalPodAutoscaler>();
-    let pods = cx.informers.of::<Pod>();
+    let autoscalers = cx.informers.get::<HorizontalPodAutoscaler>();
+    let pods = cx.informers.get::<Pod>();
     let scaler = Scaler {
         autoscalers: autoscalers.clone(),
         pods: pods.clone(),
@@ -52,11 +52,11 @@ pub(crate) async fn run(cx: Context) {
         // Ignore status updates.
         let changed = new.filter(|new| old.is_none_or(|old| old.metadata.generation != new.metadata.generation));
         if let Some(autoscaler) = changed.or(old.filter(|_| new.is_none())) {
-            queue.add(Key::of(autoscaler));
+            queue.add(Key::from_object(autoscaler));
         }
     });
     tokio::join!(autoscalers.synced(), pods.synced());
-    cx.work(4, move |cx, key| {
+    cx.run_workers(4, move |cx, key| {
         let scaler = scaler.clone();
         async move { scaler.sync(&cx, &key).await }
     })
@@ -82,29 +82,29 @@ impl Scaler {
         let now = cx.config.clock.now();
         let target = &autoscaler.spec.scale_target_ref;
         let version = target.api_version.as_deref().unwrap_or("v1");
-        let scale = Scale::of(&cx.client, &key.namespace, version, &target.kind, &target.name).await;
+        let scale = Scale::fetch(&cx.client, &key.namespace, version, &target.kind, &target.name).await;
         let scale = match scale {
             Ok(scale) => scale,
-            Err(why) => {
-                let mut conditions = Conditions::of(&autoscaler, now);
-                let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+            Err(error) => {
+                let mut conditions = Conditions::new(&autoscaler, now);
+                let message = format!("the HPA controller was unable to get the target's current scale: {error}");
                 conditions.set("AbleToScale", false, "FailedGetScale", message);
-                let status = with(&autoscaler, conditions);
-                self.warn(cx, &autoscaler, &status, &[("FailedGetScale", why)]);
-                return self.tell(cx, &autoscaler, status).await;
+                let status = status_with(&autoscaler, conditions);
+                self.record_warnings(cx, &autoscaler, &status, &[("FailedGetScale", error)]);
+                return self.update_status(cx, &autoscaler, status).await;
             }
         };
-        let readings = if needs_metrics(&autoscaler, scale.wanted) {
-            match self.read(cx, &autoscaler, &scale).await {
+        let readings = if needs_metrics(&autoscaler, scale.spec_replicas) {
+            match self.read_metrics(cx, &autoscaler, &scale).await {
                 Ok(readings) => readings,
                 Err(Failure { reason, message }) => {
-                    let mut conditions = Conditions::of(&autoscaler, now);
+                    let mut conditions = Conditions::new(&autoscaler, now);
                     // The condition reports a missing selector as an invalid one.
-                    let why = if reason == "SelectorRequired" { "InvalidSelector" } else { reason };
-                    conditions.set("ScalingActive", false, why, message.clone());
-                    let status = with(&autoscaler, conditions);
-                    self.warn(cx, &autoscaler, &status, &[(reason, message)]);
-                    return self.tell(cx, &autoscaler, status).await;
+                    let condition_reason = if reason == "SelectorRequired" { "InvalidSelector" } else { reason };
+                    conditions.set("ScalingActive", false, condition_reason, message.clone());
+                    let status = status_with(&autoscaler, conditions);
+                    self.record_warnings(cx, &autoscaler, &status, &[(reason, message)]);
+                    return self.update_status(cx, &autoscaler, status).await;
                 }
             }
         } else {
@@ -112,15 +112,15 @@ impl Scaler {
         };
         let mut plan = {
             let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
-            plan::plan(&autoscaler, scale.wanted, &readings, histories.entry(key.clone()).or_default(), now)
+            plan::plan(&autoscaler, scale.spec_replicas, &readings, histories.entry(key.clone()).or_default(), now)
         };
-        self.warn(cx, &autoscaler, &plan.status, &plan.trouble);
+        self.record_warnings(cx, &autoscaler, &plan.status, &plan.warnings);
         self.scale(cx, key, &autoscaler, &scale, &mut plan).await;
-        self.tell(cx, &autoscaler, plan.status).await
+        self.update_status(cx, &autoscaler, plan.status).await
     }
 
     /// Reads the metrics of a target.
-    async fn read(
+    async fn read_metrics(
         &self,
         cx: &Context,
         autoscaler: &HorizontalPodAutoscaler,
@@ -137,42 +137,42 @@ impl Scaler {
         let namespace = autoscaler.namespace().unwrap_or_default();
         let selected = |pod: &Pod| selector.matches_optional(pod.metadata.labels.as_ref());
         let pods = self.pods.find_in(&namespace, selected);
-        let rivals = self.rivals(&Key::of(autoscaler), selector.clone(), &pods);
-        if !rivals.is_empty() {
-            let (own, rivals) = (autoscaler.name_any(), rivals.join(", "));
-            let message = format!("pods by selector {selector} are controlled by multiple HPAs: {own}, {rivals}");
+        let conflicting = self.conflicting_autoscalers(&Key::from_object(autoscaler), selector.clone(), &pods);
+        if !conflicting.is_empty() {
+            let (name, conflicting) = (autoscaler.name_any(), conflicting.join(", "));
+            let message = format!("pods by selector {selector} are controlled by multiple HPAs: {name}, {conflicting}");
             return Err(Failure { reason: "AmbiguousSelector", message });
         }
         let pods: Vec<&Pod> = pods.iter().map(|pod| &**pod).collect();
-        let asker = Asker {
+        let reader = MetricsReader {
             client: &cx.client,
             namespace: &namespace,
             selector: &scale.selector,
             pods: &pods,
-            current: scale.wanted,
-            there: scale.there,
+            current: scale.spec_replicas,
+            status_replicas: scale.status_replicas,
             tolerance: tolerance(autoscaler),
             now: cx.config.clock.now(),
         };
         let mut readings = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten() {
-            readings.push(asker.read(metric).await);
+            readings.push(reader.read(metric).await);
         }
         Ok(readings)
     }
 
     /// Returns the other autoscalers that select some of these pods. Each would scale on the load of the other's
     /// target.
-    fn rivals(&self, key: &Key, selector: Labels, pods: &[Arc<Pod>]) -> Vec<String> {
+    fn conflicting_autoscalers(&self, key: &Key, selector: Labels, pods: &[Arc<Pod>]) -> Vec<String> {
         let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         selectors.insert(key.clone(), selector);
-        let shares = |(other, own): &(&Key, &Labels)| {
-            let selects = |pod: &Arc<Pod>| own.matches_optional(pod.metadata.labels.as_ref());
+        let shares = |(other, other_selector): &(&Key, &Labels)| {
+            let selects = |pod: &Arc<Pod>| other_selector.matches_optional(pod.metadata.labels.as_ref());
             *other != key && other.namespace == key.namespace && pods.iter().any(selects)
         };
-        let mut rivals: Vec<String> = selectors.iter().filter(shares).map(|(other, _)| other.name.clone()).collect();
-        rivals.sort();
-        rivals
+        let mut names: Vec<String> = selectors.iter().filter(shares).map(|(other, _)| other.name.clone()).collect();
+        names.sort();
+        names
     }
 
     /// Sets the replica count; a failure is recorded in the plan's status.
@@ -189,45 +189,45 @@ impl Scaler {
         match scale.set(&cx.client, replicas).await {
             Ok(()) => {
                 let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
-                histories.entry(key.clone()).or_default().changed(scale.wanted, replicas, now);
+                histories.entry(key.clone()).or_default().record_scale_event(scale.spec_replicas, replicas, now);
                 drop(histories);
                 let message = format!("New size: {replicas}; reason: {reason}");
                 cx.recorder.normal(&cx.config.clock, reference(autoscaler), "SuccessfulRescale", message);
             }
-            Err(why) => {
-                let trouble = format!("New size: {replicas}; reason: {reason}; error: {why}");
-                let mut conditions = Conditions::of(autoscaler, now);
-                let message = format!("the HPA controller was unable to update the target scale: {why}");
+            Err(error) => {
+                let warning = format!("New size: {replicas}; reason: {reason}; error: {error}");
+                let mut conditions = Conditions::new(autoscaler, now);
+                let message = format!("the HPA controller was unable to update the target scale: {error}");
                 conditions.set("AbleToScale", false, "FailedUpdateScale", message);
                 plan.status = HorizontalPodAutoscalerStatus {
-                    desired_replicas: scale.wanted,
-                    current_replicas: Some(scale.wanted),
-                    ..with(autoscaler, conditions)
+                    desired_replicas: scale.spec_replicas,
+                    current_replicas: Some(scale.spec_replicas),
+                    ..status_with(autoscaler, conditions)
                 };
-                self.warn(cx, autoscaler, &plan.status, &[("FailedRescale", trouble)]);
+                self.record_warnings(cx, autoscaler, &plan.status, &[("FailedRescale", warning)]);
             }
         }
     }
 
     /// Records warning events, but only when the conditions change.
-    fn warn(
+    fn record_warnings(
         &self,
         cx: &Context,
         autoscaler: &HorizontalPodAutoscaler,
         status: &HorizontalPodAutoscalerStatus,
-        trouble: &[(&'static str, String)],
+        warnings: &[(&'static str, String)],
     ) {
         let before = autoscaler.status.as_ref().and_then(|status| status.conditions.as_ref());
         if before == status.conditions.as_ref() {
             return;
         }
-        for (reason, message) in trouble {
+        for (reason, message) in warnings {
             cx.recorder.warning(&cx.config.clock, reference(autoscaler), reason, message);
         }
     }
 
     /// Updates the status if it changed.
-    async fn tell(
+    async fn update_status(
         &self,
         cx: &Context,
         autoscaler: &HorizontalPodAutoscaler,
@@ -237,7 +237,7 @@ impl Scaler {
         let current_replicas = status.current_replicas.filter(|&current| current != 0);
         let stored = HorizontalPodAutoscalerStatus { current_replicas, ..status.clone() };
         if autoscaler.status.as_ref() == Some(&stored) {
-            return Ok(Next::After(PERIOD));
+            return Ok(Next::RequeueAfter(SYNC_PERIOD));
         }
         let mut value = serde_json::to_value(&status)?;
         if let (Value::Object(fields), None) = (&mut value, &status.current_metrics) {
@@ -247,26 +247,30 @@ impl Scaler {
         let namespace = autoscaler.namespace().unwrap_or_default();
         let api: Api<HorizontalPodAutoscaler> = Api::namespaced(cx.client.clone(), &namespace);
         let patch = Patch::Merge(json!({"metadata": metadata, "status": value}));
-        let written = or_gone(api.patch_status(&autoscaler.name_any(), &PatchParams::default(), &patch).await)?;
+        let written =
+            ignore_not_found(api.patch_status(&autoscaler.name_any(), &PatchParams::default(), &patch).await)?;
         let mut writes = Writes::default();
-        written.iter().for_each(|written| writes.note(&self.autoscalers, written));
-        writes.settle().await;
-        Ok(Next::After(PERIOD))
+        written.iter().for_each(|written| writes.record(&self.autoscalers, written));
+        writes.wait_for_caches().await;
+        Ok(Next::RequeueAfter(SYNC_PERIOD))
     }
 }
 
 /// Returns the current status with these conditions.
-fn with(autoscaler: &HorizontalPodAutoscaler, conditions: Conditions) -> HorizontalPodAutoscalerStatus {
+fn status_with(autoscaler: &HorizontalPodAutoscaler, conditions: Conditions) -> HorizontalPodAutoscalerStatus {
     let before = autoscaler.status.clone().unwrap_or_default();
-    HorizontalPodAutoscalerStatus { conditions: conditions.list(), ..before }
+    HorizontalPodAutoscalerStatus { conditions: conditions.into_list(), ..before }
 }
 
 fn tolerance(autoscaler: &HorizontalPodAutoscaler) -> Tolerance {
     let behavior = autoscaler.spec.behavior.clone().unwrap_or_default();
-    let of = |rules: Option<HPAScalingRules>| {
+    let from_rules = |rules: Option<HPAScalingRules>| {
         let text = rules.and_then(|rules| rules.tolerance)?;
-        let millis = i32::try_from(Quantity::of(&text).ok()?.millis()).ok()?;
+        let millis = i32::try_from(Quantity::from_api(&text).ok()?.millis()).ok()?;
         Some(f64::from(millis) / 1000.0)
     };
-    Tolerance { up: of(behavior.scale_up).unwrap_or(TOLERANCE), down: of(behavior.scale_down).unwrap_or(TOLERANCE) }
+    Tolerance {
+        up: from_rules(behavior.scale_up).unwrap_or(TOLERANCE),
+        down: from_rules(behavior.scale_down).unwrap_or(TOLERANCE),
+    }
 }

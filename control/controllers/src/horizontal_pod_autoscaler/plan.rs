@@ -32,7 +32,7 @@ pub(super) struct Plan {
     /// The status, assuming that scaling succeeds.
     pub(super) status: HorizontalPodAutoscalerStatus,
     /// Reason and message of each warning event.
-    pub(super) trouble: Vec<(&'static str, String)>,
+    pub(super) warnings: Vec<(&'static str, String)>,
 }
 
 /// The conditions of an autoscaler during a reconcile.
@@ -42,16 +42,16 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub(super) fn of(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
+    pub(super) fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
         let status = autoscaler.status.as_ref();
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
         Self { list: status.and_then(|status| status.conditions.clone()).unwrap_or_default(), now }
     }
 
-    pub(super) fn set(&mut self, type_: &str, holds: bool, reason: &str, message: impl Into<String>) {
-        let status = if holds { "True" } else { "False" };
-        let known = self.list.iter().find(|own| own.type_ == type_ && own.status == status);
-        let since = known.and_then(|own| own.last_transition_time.clone()).unwrap_or(Time(self.now));
+    pub(super) fn set(&mut self, type_: &str, is_true: bool, reason: &str, message: impl Into<String>) {
+        let status = if is_true { "True" } else { "False" };
+        let existing = self.list.iter().find(|entry| entry.type_ == type_ && entry.status == status);
+        let since = existing.and_then(|entry| entry.last_transition_time.clone()).unwrap_or(Time(self.now));
         let condition = HorizontalPodAutoscalerCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
@@ -59,13 +59,13 @@ impl Conditions {
             message: Some(message.into()),
             last_transition_time: Some(since),
         };
-        match self.list.iter_mut().find(|own| own.type_ == type_) {
-            Some(own) => *own = condition,
+        match self.list.iter_mut().find(|entry| entry.type_ == type_) {
+            Some(entry) => *entry = condition,
             None => self.list.push(condition),
         }
     }
 
-    pub(super) fn list(self) -> Option<Vec<HorizontalPodAutoscalerCondition>> {
+    pub(super) fn into_list(self) -> Option<Vec<HorizontalPodAutoscalerCondition>> {
         Some(self.list).filter(|list| !list.is_empty())
     }
 }
@@ -81,18 +81,18 @@ pub(super) fn plan(
 ) -> Plan {
     let spec = &autoscaler.spec;
     let before = autoscaler.status.clone().unwrap_or_default();
-    let mut conditions = Conditions::of(autoscaler, now);
+    let mut conditions = Conditions::new(autoscaler, now);
     conditions.set(
         "AbleToScale",
         true,
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
     );
-    history.begin(current, now);
+    history.seed(current, now);
     let mut plan = Plan::default();
     let (minimum, maximum) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     let mut desired = current;
-    let mut known = before.current_metrics.clone();
+    let mut current_metrics = before.current_metrics.clone();
     let mut reason = String::new();
     if !needs_metrics(autoscaler, current) {
         if current == 0 && minimum != 0 {
@@ -107,20 +107,21 @@ pub(super) fn plan(
         }
     } else {
         let statuses: Vec<MetricStatus> = readings.iter().flatten().map(|reading| reading.status.clone()).collect();
-        known = Some(statuses).filter(|statuses| !statuses.is_empty());
-        match most(readings, current) {
-            Ok(most) => {
-                let message = format!("the HPA was able to successfully calculate a replica count from {}", most.name);
+        current_metrics = Some(statuses).filter(|statuses| !statuses.is_empty());
+        match highest_reading(readings, current) {
+            Ok(highest) => {
+                let message =
+                    format!("the HPA was able to successfully calculate a replica count from {}", highest.name);
                 conditions.set("ScalingActive", true, "ValidMetricFound", message);
-                history.recommend(most.replicas, now);
-                let limited = limit(spec, current, most.replicas, history, now);
+                history.record_recommendation(highest.replicas, now);
+                let limited = limit(spec, current, highest.replicas, history, now);
                 conditions.set("AbleToScale", true, limited.able.0, limited.able.1);
                 conditions.set("ScalingLimited", limited.limited.0, limited.limited.1, limited.limited.2);
                 desired = limited.replicas;
                 reason = if desired < current {
                     "All metrics below target".to_owned()
                 } else {
-                    format!("{} above target", most.name)
+                    format!("{} above target", highest.name)
                 };
             }
             Err(failure) => {
@@ -131,8 +132,8 @@ pub(super) fn plan(
                     readings.len(),
                     failure.message
                 );
-                plan.trouble.push((failure.reason, failure.message));
-                plan.trouble.push(("FailedComputeMetricsReplicas", message));
+                plan.warnings.push((failure.reason, failure.message));
+                plan.warnings.push(("FailedComputeMetricsReplicas", message));
             }
         }
     }
@@ -146,10 +147,10 @@ pub(super) fn plan(
     plan.status = HorizontalPodAutoscalerStatus {
         current_replicas: Some(current),
         desired_replicas: desired,
-        current_metrics: known,
+        current_metrics,
         last_scale_time: last,
         observed_generation: autoscaler.metadata.generation,
-        conditions: conditions.list(),
+        conditions: conditions.into_list(),
     };
     plan
 }
@@ -161,8 +162,11 @@ pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, current: i32) 
 }
 
 /// Returns the reading with the highest replica count. If some metrics failed, the others cannot cause a scale-down.
-fn most(readings: &[Result<Reading, Failure>], current: i32) -> Result<&Reading, Failure> {
-    let found = readings.iter().flatten().reduce(|most, own| if own.replicas > most.replicas { own } else { most });
+fn highest_reading(readings: &[Result<Reading, Failure>], current: i32) -> Result<&Reading, Failure> {
+    let found = readings
+        .iter()
+        .flatten()
+        .reduce(|highest, reading| if reading.replicas > highest.replicas { reading } else { highest });
     let failure = readings.iter().find_map(|reading| reading.as_ref().err());
     match (found, failure) {
         (Some(found), None) => Ok(found),

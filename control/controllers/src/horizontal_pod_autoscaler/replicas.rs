@@ -14,9 +14,9 @@ use kube::ResourceExt;
 use crate::pods::phase;
 
 /// CPU initialization period: for this long after a pod starts, its CPU usage may not be representative.
-const INITIALIZATION: Duration = Duration::from_secs(300);
+const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready this soon after its start counts as never having been ready.
-const INITIAL_READINESS: Duration = Duration::from_secs(30);
+const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 /// A metric sample of one pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) struct Tolerance {
 }
 
 impl Tolerance {
-    fn holds(self, ratio: f64) -> bool {
+    fn contains(self, ratio: f64) -> bool {
         ratio >= 1.0 - self.down && ratio <= 1.0 + self.up
     }
 }
@@ -65,7 +65,7 @@ pub(super) struct Proposal {
 
 /// The resource and container that a metric measures.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct About<'a> {
+pub(super) struct MetricSource<'a> {
     /// `cpu`, `memory`, or empty for a custom pod metric.
     pub(super) resource: &'a str,
     /// Restricts the metric to one container.
@@ -73,38 +73,38 @@ pub(super) struct About<'a> {
 }
 
 /// Computes the replica count for a per-pod metric.
-pub(super) fn of_pods(
+pub(super) fn from_pod_metrics(
     current: i32,
     pods: &[&Pod],
     mut samples: Samples,
-    about: About<'_>,
+    source: MetricSource<'_>,
     (target, tolerance): (Target, Tolerance),
     now: Timestamp,
 ) -> Result<Proposal, String> {
     if pods.is_empty() {
         return Err("no pods returned by selector while calculating replica count".to_owned());
     }
-    let groups = Groups::of(pods, &samples, about.resource == "cpu", now);
+    let groups = PodGroups::new(pods, &samples, source.resource == "cpu", now);
     samples.retain(|pod, _| !groups.ignored.contains(pod) && !groups.unready.contains(pod));
     if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
     let mut values: BTreeMap<String, i64> = samples.into_iter().map(|(pod, sample)| (pod, sample.value)).collect();
     let requests = match target {
-        Target::Utilization(_) => requests(pods, about)?,
+        Target::Utilization(_) => requests(pods, source)?,
         Target::Average(_) => BTreeMap::new(),
     };
     let (ratio, utilization, average) = usage(&values, &requests, target)?;
     let proposal = |replicas| Proposal { replicas, utilization, average };
     let up_with_unready = !groups.unready.is_empty() && ratio > 1.0;
     if !up_with_unready && groups.missing.is_empty() {
-        if tolerance.holds(ratio) {
+        if tolerance.contains(ratio) {
             return Ok(proposal(current));
         }
         return Ok(proposal(ceil(ratio * groups.ready)));
     }
     for pod in &groups.missing {
-        let careful = match target {
+        let assumed = match target {
             // When scaling down, assume that pods without metrics are fully used.
             Target::Utilization(percent) if ratio < 1.0 => {
                 requests.get(pod).copied().unwrap_or(0) * percent.max(100) / 100
@@ -112,27 +112,27 @@ pub(super) fn of_pods(
             Target::Average(value) if ratio < 1.0 => value,
             _ => 0,
         };
-        values.insert(pod.clone(), careful);
+        values.insert(pod.clone(), assumed);
     }
     if up_with_unready {
         values.extend(groups.unready.iter().map(|pod| (pod.clone(), 0)));
     }
-    let (careful, ..) = usage(&values, &requests, target)?;
+    let (adjusted, ..) = usage(&values, &requests, target)?;
     // Do not scale if the assumed values bring the ratio within tolerance or reverse its direction.
-    if tolerance.holds(careful) || (ratio < 1.0 && careful > 1.0) || (ratio > 1.0 && careful < 1.0) {
+    if tolerance.contains(adjusted) || (ratio < 1.0 && adjusted > 1.0) || (ratio > 1.0 && adjusted < 1.0) {
         return Ok(proposal(current));
     }
-    let replicas = ceil(careful * count(values.len()));
-    let turned = (careful < 1.0 && replicas > current) || (careful > 1.0 && replicas < current);
-    Ok(proposal(if turned { current } else { replicas }))
+    let replicas = ceil(adjusted * count(values.len()));
+    let reversed = (adjusted < 1.0 && replicas > current) || (adjusted > 1.0 && replicas < current);
+    Ok(proposal(if reversed { current } else { replicas }))
 }
 
 /// Computes the replica count for an object or external metric with a value target, in milli-units.
-pub(super) fn of_value(current: i32, ready: usize, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
+pub(super) fn from_value(current: i32, ready: usize, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
     let ratio = divide(value, target);
     let replicas = if current == 0 {
         ceil(ratio)
-    } else if tolerance.holds(ratio) {
+    } else if tolerance.contains(ratio) {
         current
     } else {
         ceil(ratio * count(ready))
@@ -141,10 +141,10 @@ pub(super) fn of_value(current: i32, ready: usize, value: i64, target: i64, tole
 }
 
 /// Computes the replica count for an object or external metric with a per-pod average target.
-pub(super) fn of_share(known: i32, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
-    let ratio = if known == 0 { f64::INFINITY } else { divide(value, target) / f64::from(known) };
-    let replicas = if tolerance.holds(ratio) { known } else { ceil(divide(value, target)) };
-    let average = if known == 0 { 0 } else { value.div_ceil_by(i64::from(known)) };
+pub(super) fn from_average_value(status_replicas: i32, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
+    let ratio = if status_replicas == 0 { f64::INFINITY } else { divide(value, target) / f64::from(status_replicas) };
+    let replicas = if tolerance.contains(ratio) { status_replicas } else { ceil(divide(value, target)) };
+    let average = if status_replicas == 0 { 0 } else { value.div_ceil_by(i64::from(status_replicas)) };
     Proposal { replicas, utilization: None, average }
 }
 
@@ -160,22 +160,22 @@ impl DivCeil for i64 {
 }
 
 /// Counts the running and ready pods.
-pub(super) fn ready(pods: &[&Pod]) -> usize {
+pub(super) fn ready_count(pods: &[&Pod]) -> usize {
     let is_ready = |pod: &&&Pod| phase(pod) == "Running" && crate::pods::is_ready(pod);
     pods.iter().filter(is_ready).count()
 }
 
 /// Pods grouped by readiness and metric availability.
 #[derive(Debug, Default)]
-struct Groups {
+struct PodGroups {
     ready: f64,
     unready: Vec<String>,
     missing: Vec<String>,
     ignored: Vec<String>,
 }
 
-impl Groups {
-    fn of(pods: &[&Pod], samples: &Samples, cpu: bool, now: Timestamp) -> Self {
+impl PodGroups {
+    fn new(pods: &[&Pod], samples: &Samples, cpu: bool, now: Timestamp) -> Self {
         let mut groups = Self::default();
         for pod in pods {
             let name = pod.name_any();
@@ -184,7 +184,7 @@ impl Groups {
             } else if phase(pod) == "Pending" {
                 groups.unready.push(name);
             } else if let Some(sample) = samples.get(&name) {
-                if cpu && starts(pod, *sample, now) {
+                if cpu && is_initializing(pod, *sample, now) {
                     groups.unready.push(name);
                 } else {
                     groups.ready += 1.0;
@@ -198,21 +198,21 @@ impl Groups {
 }
 
 /// Whether a pod's CPU sample may still include its startup load.
-fn starts(pod: &Pod, sample: Sample, now: Timestamp) -> bool {
+fn is_initializing(pod: &Pod, sample: Sample, now: Timestamp) -> bool {
     let Some(status) = &pod.status else { return true };
     let condition = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     let (Some(condition), Some(start)) = (condition, &status.start_time) else { return true };
     let Some(since) = condition.last_transition_time.as_ref().map(|time| time.0) else { return true };
-    if start.0 + INITIALIZATION > now {
+    if start.0 + CPU_INITIALIZATION_PERIOD > now {
         // The sample window starts before the pod became ready.
         condition.status == "False" || sample.at < since + sample.window
     } else {
-        condition.status == "False" && start.0 + INITIAL_READINESS > since
+        condition.status == "False" && start.0 + INITIAL_READINESS_DELAY > since
     }
 }
 
 /// Returns each pod's request, in milli-units.
-fn requests(pods: &[&Pod], about: About<'_>) -> Result<BTreeMap<String, i64>, String> {
+fn requests(pods: &[&Pod], source: MetricSource<'_>) -> Result<BTreeMap<String, i64>, String> {
     let mut all = BTreeMap::new();
     for pod in pods {
         let Some(spec) = &pod.spec else { continue };
@@ -221,13 +221,13 @@ fn requests(pods: &[&Pod], about: About<'_>) -> Result<BTreeMap<String, i64>, St
         let sidecars = spec.init_containers.iter().flatten().filter(sidecar);
         let mut sum = 0_i64;
         for container in spec.containers.iter().chain(sidecars) {
-            if about.container.is_some_and(|name| name != container.name) {
+            if source.container.is_some_and(|name| name != container.name) {
                 continue;
             }
             let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-            let amount = requests.and_then(|requests| requests.get(about.resource));
-            let amount = amount.and_then(|amount| Quantity::of(amount).ok()).ok_or_else(|| {
-                let (resource, name) = (about.resource, pod.name_any());
+            let amount = requests.and_then(|requests| requests.get(source.resource));
+            let amount = amount.and_then(|amount| Quantity::from_api(amount).ok()).ok_or_else(|| {
+                let (resource, name) = (source.resource, pod.name_any());
                 format!("missing request for {resource} in container {} of Pod {name}", container.name)
             })?;
             sum = sum.saturating_add(amount.millis());
@@ -250,15 +250,15 @@ fn usage(
             Ok((divide(average, target), None, average))
         }
         Target::Utilization(target) => {
-            let known: Vec<(i64, i64)> =
+            let pairs: Vec<(i64, i64)> =
                 values.iter().filter_map(|(pod, value)| Some((*value, *requests.get(pod)?))).collect();
-            let total = known.iter().fold(0_i64, |sum, (value, _)| sum.saturating_add(*value));
-            let requested = known.iter().fold(0_i64, |sum, (_, request)| sum.saturating_add(*request));
+            let total = pairs.iter().fold(0_i64, |sum, (value, _)| sum.saturating_add(*value));
+            let requested = pairs.iter().fold(0_i64, |sum, (_, request)| sum.saturating_add(*request));
             if requested == 0 {
                 return Err("no metrics returned matched known pods".to_owned());
             }
             let percent = i64::try_from(i128::from(total) * 100 / i128::from(requested)).unwrap_or(i64::MAX);
-            Ok((divide(percent, target), Some(percent), mean(total, known.len())))
+            Ok((divide(percent, target), Some(percent), mean(total, pairs.len())))
         }
     }
 }

@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 pub(super) struct Scale {
     path: String,
     version: Value,
-    pub(super) wanted: i32,
-    pub(super) there: i32,
+    pub(super) spec_replicas: i32,
+    pub(super) status_replicas: i32,
     /// The serialized label selector; empty if there is none.
     pub(super) selector: String,
 }
 
 impl Scale {
     /// Fetches the scale of a target.
-    pub(super) async fn of(
+    pub(super) async fn fetch(
         client: &Client,
         namespace: &str,
         version: &str,
@@ -32,8 +32,8 @@ impl Scale {
         Ok(Self {
             path,
             version: scale["metadata"]["resourceVersion"].clone(),
-            wanted: number(&scale["spec"]["replicas"]),
-            there: number(&scale["status"]["replicas"]),
+            spec_replicas: number(&scale["spec"]["replicas"]),
+            status_replicas: number(&scale["status"]["replicas"]),
             selector: scale["status"]["selector"].as_str().unwrap_or_default().to_owned(),
         })
     }
@@ -56,10 +56,10 @@ fn root(version: &str) -> String {
 /// Returns the resource name (plural) of a kind.
 pub(super) async fn resource_of(client: &Client, version: &str, kind: &str) -> Result<String, String> {
     let list = get(client, &root(version)).await.map_err(|error| chain(&error))?;
-    let own = |resource: &&Value| {
+    let is_match = |resource: &&Value| {
         resource["kind"] == kind && resource["name"].as_str().is_some_and(|name| !name.contains('/'))
     };
-    let found = list["resources"].as_array().into_iter().flatten().find(own);
+    let found = list["resources"].as_array().into_iter().flatten().find(is_match);
     let name = found.and_then(|resource| resource["name"].as_str()).map(str::to_owned);
     name.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))
 }
@@ -71,7 +71,7 @@ pub(super) async fn get(client: &Client, path: &str) -> Result<Value, kube::Erro
 }
 
 /// Percent-encodes a query value.
-pub(super) fn encoded(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     let mut all = String::new();
     for byte in text.bytes() {
         match byte {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use corten_base::Timestamp;
 
-const FIRST: Duration = Duration::from_secs(10);
-const MOST: Duration = Duration::from_secs(600);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 /// A Job's pod failures since its last success. Held in memory; after a restart it is rebuilt from the remaining pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Creates a record of consecutive failures, the last one at `last`.
-    pub(super) fn after(failures: u32, last: Timestamp) -> Self {
+    pub(super) fn with_failures(failures: u32, last: Timestamp) -> Self {
         Self { failures, last: Some(last) }
     }
 
@@ -30,10 +30,10 @@ impl Backoff {
     }
 
     /// Returns the remaining backoff.
-    pub(super) fn left(&self, now: Timestamp) -> Duration {
+    pub(super) fn remaining(&self, now: Timestamp) -> Duration {
         let (Some(last), Some(doubled)) = (self.last, self.failures.checked_sub(1)) else { return Duration::ZERO };
-        let whole = FIRST.saturating_mul(1_u32.checked_shl(doubled).unwrap_or(u32::MAX)).min(MOST);
-        whole.saturating_sub(Duration::try_from(now.duration_since(last)).unwrap_or_default())
+        let total = INITIAL_BACKOFF.saturating_mul(1_u32.checked_shl(doubled).unwrap_or(u32::MAX)).min(MAX_BACKOFF);
+        total.saturating_sub(Duration::try_from(now.duration_since(last)).unwrap_or_default())
     }
 }
 
@@ -46,21 +46,22 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_up_to_ten_minutes() {
-        let waits: Vec<u64> = (0..8).map(|failures| Backoff::after(failures, at(0)).left(at(0)).as_secs()).collect();
+    fn backoff_doubles_up_to_ten_minutes() {
+        let waits: Vec<u64> =
+            (0..8).map(|failures| Backoff::with_failures(failures, at(0)).remaining(at(0)).as_secs()).collect();
         assert_eq!(waits, [0, 10, 20, 40, 80, 160, 320, 600]);
-        assert_eq!(Backoff::after(60, at(0)).left(at(0)), MOST);
-        assert_eq!(Backoff::after(2, at(100)).left(at(113)).as_secs(), 7);
-        assert_eq!(Backoff::after(2, at(100)).left(at(200)), Duration::ZERO);
+        assert_eq!(Backoff::with_failures(60, at(0)).remaining(at(0)), MAX_BACKOFF);
+        assert_eq!(Backoff::with_failures(2, at(100)).remaining(at(113)).as_secs(), 7);
+        assert_eq!(Backoff::with_failures(2, at(100)).remaining(at(200)), Duration::ZERO);
     }
 
     #[test]
-    fn a_success_ends_the_row() {
+    fn success_resets_the_backoff() {
         let two = Backoff::default().next(&[], &[at(10), at(20)]);
-        assert_eq!(two, Backoff::after(2, at(20)));
-        assert_eq!(two.next(&[], &[at(30)]), Backoff::after(3, at(30)));
+        assert_eq!(two, Backoff::with_failures(2, at(20)));
+        assert_eq!(two.next(&[], &[at(30)]), Backoff::with_failures(3, at(30)));
         assert_eq!(two.next(&[], &[]), two);
         assert_eq!(two.next(&[at(40)], &[]), Backoff::default());
-        assert_eq!(two.next(&[at(40)], &[at(35), at(45)]), Backoff::after(1, at(45)));
+        assert_eq!(two.next(&[at(40)], &[at(35), at(45)]), Backoff::with_failures(1, at(45)));
     }
 }

@@ -13,14 +13,14 @@ pub(super) const FAILURE_TARGET: &str = "FailureTarget";
 pub(super) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 
 /// Returns the condition of this type if its status is `True`.
-pub(super) fn holding<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
-    status.conditions.iter().flatten().find(|own| own.type_ == kind && own.status == "True")
+pub(super) fn find_true<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
+    status.conditions.iter().flatten().find(|condition| condition.type_ == kind && condition.status == "True")
 }
 
 /// Returns the `Complete` or `Failed` condition of a finished Job.
-pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
+pub(crate) fn finished_condition(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
-    holding(status, COMPLETE).or_else(|| holding(status, FAILED))
+    find_true(status, COMPLETE).or_else(|| find_true(status, FAILED))
 }
 
 /// Sets a condition and returns whether it changed. An absent condition is not added as `False`.
@@ -39,11 +39,11 @@ pub(super) fn set(
         last_probe_time: Some(Time(now)),
         last_transition_time: Some(Time(now)),
     };
-    let known = status.conditions.iter_mut().flatten().find(|own| own.type_ == kind);
-    match known {
-        Some(own) if own.status == text => false,
-        Some(own) => {
-            *own = new();
+    let existing = status.conditions.iter_mut().flatten().find(|condition| condition.type_ == kind);
+    match existing {
+        Some(condition) if condition.status == text => false,
+        Some(condition) => {
+            *condition = new();
             true
         }
         None if !value => false,

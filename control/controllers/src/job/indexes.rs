@@ -18,11 +18,11 @@ impl Indexes {
                 intervals.push((first, last));
             }
         }
-        Self::of(intervals)
+        Self::from_intervals(intervals)
     }
 
     /// Sorts and merges intervals.
-    fn of(mut intervals: Vec<(i32, i32)>) -> Self {
+    fn from_intervals(mut intervals: Vec<(i32, i32)>) -> Self {
         intervals.sort_unstable();
         let mut joined: Vec<(i32, i32)> = Vec::with_capacity(intervals.len());
         for (first, last) in intervals {
@@ -37,12 +37,12 @@ impl Indexes {
     /// Returns the set with more indexes added.
     pub(super) fn with(&self, more: impl IntoIterator<Item = i32>) -> Self {
         let more = more.into_iter().map(|index| (index, index));
-        Self::of(self.0.iter().copied().chain(more).collect())
+        Self::from_intervals(self.0.iter().copied().chain(more).collect())
     }
 
     /// Returns the union of two sets.
     pub(super) fn union(&self, other: &Self) -> Self {
-        Self::of(self.0.iter().chain(&other.0).copied().collect())
+        Self::from_intervals(self.0.iter().chain(&other.0).copied().collect())
     }
 
     pub(super) fn contains(&self, index: i32) -> bool {
@@ -57,7 +57,7 @@ impl Indexes {
     }
 
     /// Returns the number of indexes in both sets.
-    pub(super) fn common(&self, other: &Self) -> i32 {
+    pub(super) fn intersection_count(&self, other: &Self) -> i32 {
         let (mut left, mut right, mut total) = (self.0.iter().peekable(), other.0.iter().peekable(), 0_i64);
         while let (Some(&&(a, b)), Some(&&(c, d))) = (left.peek(), right.peek()) {
             total += (i64::from(b.min(d)) - i64::from(a.max(c)) + 1).max(0);
@@ -75,8 +75,8 @@ impl Indexes {
         let mut found = Vec::new();
         let mut next = 0;
         for (first, last) in self.0.iter().copied().chain([(end, end)]) {
-            let room = count - found.len();
-            found.extend((next..first.min(end)).take(room));
+            let needed = count - found.len();
+            found.extend((next..first.min(end)).take(needed));
             next = next.max(last.saturating_add(1));
         }
         found
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_written_in_the_shortest_form_and_read_again() {
+    fn sets_round_trip_in_the_shortest_form() {
         for (indexes, text) in [
             (vec![], ""),
             (vec![3], "3"),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_know_what_they_have_and_lack() {
+    fn set_operations() {
         let set = Indexes::parse("1,3-5", 10);
         let inside: Vec<i32> = (0..8).filter(|index| set.contains(*index)).collect();
         assert_eq!(inside, [1, 3, 4, 5]);
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(set.missing(9, 8), [0, 2, 6, 7]);
         assert_eq!(set.missing(9, 4), [0, 2]);
         assert_eq!(Indexes::default().missing(2, 10), [0, 1]);
-        assert_eq!(set.common(&Indexes::parse("0-3,5-9", 10)), 3);
+        assert_eq!(set.intersection_count(&Indexes::parse("0-3,5-9", 10)), 3);
         assert_eq!(set.union(&Indexes::parse("2,9", 10)).to_string(), "1-5,9");
         assert_eq!(Indexes::parse("0-2147483646", i32::MAX).total(), i32::MAX);
     }

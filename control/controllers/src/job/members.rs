@@ -8,7 +8,7 @@ use corten_api::api::core::v1::Pod;
 use corten_base::Timestamp;
 use corten_client::Key;
 
-use crate::pods::{has_ended, is_active, is_ready, phase, ready_since, restarts};
+use crate::pods::{is_active, is_ready, is_terminal, max_restarts, phase, ready_since};
 
 /// Keeps a pod until it has been counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -26,7 +26,7 @@ pub(super) struct Member<'a> {
     /// Its completion index, if valid for the Job.
     pub(super) index: Option<i32>,
     /// Whether it has the tracking finalizer and so is still to be counted.
-    pub(super) held: bool,
+    pub(super) tracked: bool,
     pub(super) active: bool,
     /// Being deleted but not yet in a terminal phase.
     pub(super) terminating: bool,
@@ -36,7 +36,7 @@ pub(super) struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    pub(super) fn of(spec: &JobSpec, pod: &'a Arc<Pod>) -> Self {
+    pub(super) fn new(spec: &JobSpec, pod: &'a Arc<Pod>) -> Self {
         let deleted = pod.metadata.deletion_timestamp.is_some();
         let succeeded = phase(pod) == "Succeeded";
         let end = spec.completions.filter(|_| is_indexed(spec));
@@ -44,9 +44,9 @@ impl<'a> Member<'a> {
             pod,
             uid: pod.metadata.uid.as_deref().unwrap_or_default(),
             index: end.and_then(|end| annotation(pod, INDEX).filter(|index| (0..end).contains(index))),
-            held: is_held(pod),
+            tracked: has_tracking_finalizer(pod),
             active: is_active(pod),
-            terminating: deleted && !has_ended(pod),
+            terminating: deleted && !is_terminal(pod),
             succeeded,
             // A pod on a lost node never reaches the `Failed` phase.
             failed: phase(pod) == "Failed" || (deleted && !succeeded && !replaces_only_failed(spec)),
@@ -75,8 +75,8 @@ impl<'a> Member<'a> {
         let later_first = |at: Option<Timestamp>| std::cmp::Reverse(at.map(|at| at.as_second()));
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
         let ready = later_first(ready_since(pod));
-        let restarts = std::cmp::Reverse(restarts(pod));
-        (assigned, phase, is_ready(pod), ready, restarts, later_first(created), Key::of(&**pod))
+        let restarts = std::cmp::Reverse(max_restarts(pod));
+        (assigned, phase, is_ready(pod), ready, restarts, later_first(created), Key::from_object(&**pod))
     }
 }
 
@@ -84,8 +84,8 @@ fn annotation(pod: &Pod, key: &str) -> Option<i32> {
     pod.metadata.annotations.as_ref()?.get(key)?.parse().ok()
 }
 
-pub(super) fn is_held(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|own| own == FINALIZER)
+pub(super) fn has_tracking_finalizer(pod: &Pod) -> bool {
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 
 pub(super) fn is_indexed(spec: &JobSpec) -> bool {
@@ -98,7 +98,7 @@ pub(super) fn replaces_only_failed(spec: &JobSpec) -> bool {
 }
 
 /// Whether another controller manages the Job (`managedBy`).
-pub(super) fn is_foreign(job: &Job) -> bool {
+pub(super) fn is_managed_externally(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }
@@ -107,10 +107,12 @@ pub(super) fn is_foreign(job: &Job) -> bool {
 pub(super) fn finished_at(pod: &Pod) -> Timestamp {
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
-    let ends: Option<Vec<Timestamp>> =
-        containers.iter().map(|own| Some(own.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0)).collect();
+    let ends: Option<Vec<Timestamp>> = containers
+        .iter()
+        .map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0))
+        .collect();
     let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let unready = conditions.iter().find(|own| own.type_ == "Ready" && own.status == "False");
+    let unready = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "False");
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
     let grace = Duration::from_secs(grace.max(0).unsigned_abs());
     ends.and_then(|ends| ends.into_iter().max())

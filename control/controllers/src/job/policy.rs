@@ -10,7 +10,7 @@ use super::indexes::Indexes;
 
 /// Action for a failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum FailureAction {
     /// The failure counts normally.
     Count,
     /// The failure does not count.
@@ -22,7 +22,7 @@ pub(super) enum Verdict {
 }
 
 /// Returns the action of the first matching rule.
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureAction {
     for (index, rule) in policy.into_iter().flat_map(|policy| &policy.rules).enumerate() {
         let action = rule.action.as_str();
         let name = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
@@ -38,41 +38,45 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
         };
         match (found, action) {
             (None, _) => {}
-            (Some(_), "Ignore") => return Verdict::Ignore,
-            (Some(_), "FailIndex") => return Verdict::FailIndex,
-            (Some(why), "FailJob") => return Verdict::FailJob(why),
-            (Some(_), _) => return Verdict::Count,
+            (Some(_), "Ignore") => return FailureAction::Ignore,
+            (Some(_), "FailIndex") => return FailureAction::FailIndex,
+            (Some(message), "FailJob") => return FailureAction::FailJob(message),
+            (Some(_), _) => return FailureAction::Count,
         }
     }
-    Verdict::Count
+    FailureAction::Count
 }
 
 fn matching_container<'a>(pod: &'a Pod, codes: &PodFailurePolicyOnExitCodesRequirement) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
     let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    let of_name = |own: &&ContainerStatus| codes.container_name.as_ref().is_none_or(|name| *name == own.name);
-    all.filter(of_name).find_map(|own| {
-        let code = own.state.as_ref()?.terminated.as_ref()?.exit_code;
+    let of_name =
+        |container: &&ContainerStatus| codes.container_name.as_ref().is_none_or(|name| *name == container.name);
+    all.filter(of_name).find_map(|container| {
+        let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
         let listed = codes.values.contains(&code);
-        let fits = if codes.operator == "In" { listed } else { !listed };
-        (code != 0 && fits).then_some((own.name.as_str(), code))
+        let is_match = if codes.operator == "In" { listed } else { !listed };
+        (code != 0 && is_match).then_some((container.name.as_str(), code))
     })
 }
 
 fn matching_condition<'a>(pod: &'a Pod, patterns: &[PodFailurePolicyOnPodConditionsPattern]) -> Option<&'a str> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
-    let fits = |kind: &str, status: &str| {
+    let is_match = |kind: &str, status: &str| {
         patterns.iter().any(|pattern| pattern.type_ == kind && pattern.status.as_deref().unwrap_or("True") == status)
     };
-    conditions.iter().find(|own| fits(&own.type_, &own.status)).map(|own| own.type_.as_str())
+    conditions
+        .iter()
+        .find(|condition| is_match(&condition.type_, &condition.status))
+        .map(|condition| condition.type_.as_str())
 }
 
 /// Returns the condition message for the first success policy rule that is met.
-pub(super) fn suffices(policy: &SuccessPolicy, done: &Indexes, completions: i32) -> Option<String> {
+pub(super) fn match_success_policy(policy: &SuccessPolicy, done: &Indexes, completions: i32) -> Option<String> {
     let met = policy.rules.iter().position(|rule| match (&rule.succeeded_indexes, rule.succeeded_count) {
         (Some(text), count) => {
-            let asked = Indexes::parse(text, completions);
-            asked.common(done) >= count.unwrap_or(asked.total())
+            let required = Indexes::parse(text, completions);
+            required.intersection_count(done) >= count.unwrap_or(required.total())
         }
         (None, Some(count)) => done.total() >= count,
         (None, None) => false,
@@ -96,13 +100,13 @@ mod tests {
         serde_json::from_value(object).expect("a pod")
     }
 
-    fn judged(rules: Value, pod: &Pod) -> Verdict {
+    fn action_for(rules: Value, pod: &Pod) -> FailureAction {
         let policy = serde_json::from_value(json!({"rules": rules})).expect("a policy");
-        judge(Some(&policy), pod)
+        match_failure_policy(Some(&policy), pod)
     }
 
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_rule_decides() {
         let codes = |action: &str, operator: &str, values: &[i32]| json!({"action": action, "onExitCodes": {"operator": operator, "values": values}});
         let rules = json!([
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
@@ -111,23 +115,23 @@ mod tests {
             codes("Count", "In", &[5]),
             codes("FailJob", "NotIn", &[6, 7]),
         ]);
-        assert_eq!(judged(rules.clone(), &pod(3, Some("DisruptionTarget"))), Verdict::Ignore);
-        assert_eq!(judged(rules.clone(), &pod(3, Some("Other"))), Verdict::FailIndex);
-        assert_eq!(judged(rules.clone(), &pod(5, None)), Verdict::Count);
-        assert_eq!(judged(rules.clone(), &pod(6, None)), Verdict::Count);
-        let why = "Container main for pod a/p failed with exit code 4 matching FailJob rule at index 4";
-        assert_eq!(judged(rules.clone(), &pod(4, None)), Verdict::FailJob(why.to_owned()));
-        assert_eq!(judged(rules, &pod(0, None)), Verdict::Count, "0 is no failure");
+        assert_eq!(action_for(rules.clone(), &pod(3, Some("DisruptionTarget"))), FailureAction::Ignore);
+        assert_eq!(action_for(rules.clone(), &pod(3, Some("Other"))), FailureAction::FailIndex);
+        assert_eq!(action_for(rules.clone(), &pod(5, None)), FailureAction::Count);
+        assert_eq!(action_for(rules.clone(), &pod(6, None)), FailureAction::Count);
+        let message = "Container main for pod a/p failed with exit code 4 matching FailJob rule at index 4";
+        assert_eq!(action_for(rules.clone(), &pod(4, None)), FailureAction::FailJob(message.to_owned()));
+        assert_eq!(action_for(rules, &pod(0, None)), FailureAction::Count, "0 is no failure");
         let rules = json!([{"action": "FailJob", "onPodConditions": [{"type": "ConfigIssue", "status": "True"}]}]);
-        let why = "Pod a/p has condition ConfigIssue matching FailJob rule at index 0";
-        assert_eq!(judged(rules, &pod(1, Some("ConfigIssue"))), Verdict::FailJob(why.to_owned()));
+        let message = "Pod a/p has condition ConfigIssue matching FailJob rule at index 0";
+        assert_eq!(action_for(rules, &pod(1, Some("ConfigIssue"))), FailureAction::FailJob(message.to_owned()));
     }
 
     #[test]
-    fn successes_suffice_by_index_by_count_or_by_both() {
+    fn success_policy_matches_by_index_count_or_both() {
         let met = |rules: Value, done: &str| {
             let policy = serde_json::from_value(json!({"rules": rules})).expect("a policy");
-            suffices(&policy, &Indexes::parse(done, 10), 10)
+            match_success_policy(&policy, &Indexes::parse(done, 10), 10)
         };
         let first = Some("Matched rules at index 0".to_owned());
         assert_eq!(met(json!([{"succeededIndexes": "0,2-3"}]), "0-2"), None);

@@ -12,10 +12,10 @@ use corten_base::Timestamp;
 use super::backoff::Backoff;
 use super::indexes::Indexes;
 use super::members::{Member, finished_at};
-use super::policy::{Verdict, judge};
+use super::policy::{FailureAction, match_failure_policy};
 use super::template::Identity;
 
-pub(super) struct Retries<'a> {
+pub(super) struct IndexRetries<'a> {
     /// Indexes that have failed permanently.
     pub(super) failed: Indexes,
     /// The last failure of each index that will be retried.
@@ -30,35 +30,36 @@ struct Failure<'a> {
     at: Timestamp,
 }
 
-impl<'a> Retries<'a> {
-    pub(super) fn of(spec: &JobSpec, limit: i32, before: Indexes, done: &Indexes, members: &[Member<'a>]) -> Self {
+impl<'a> IndexRetries<'a> {
+    pub(super) fn new(spec: &JobSpec, limit: i32, before: Indexes, done: &Indexes, members: &[Member<'a>]) -> Self {
         let policy = spec.pod_failure_policy.as_ref();
-        let mut given_up = Vec::new();
+        let mut exhausted = Vec::new();
         let mut failures = Vec::new();
-        for member in members.iter().filter(|own| own.failed) {
+        for member in members.iter().filter(|member| member.failed) {
             let Some(index) = member.index.filter(|index| !done.contains(*index)) else { continue };
-            let verdict = judge(policy, member.pod);
+            let action = match_failure_policy(policy, member.pod);
             let (failed, ignored) = member.failures_before();
-            let counts = verdict != Verdict::Ignore;
-            if verdict == Verdict::FailIndex || (counts && failed >= limit) {
-                given_up.push(index);
+            let counts = action != FailureAction::Ignore;
+            if action == FailureAction::FailIndex || (counts && failed >= limit) {
+                exhausted.push(index);
             }
-            if member.held {
+            if member.tracked {
                 let failures_now = failed.saturating_add(counts.into());
                 let ignored = ignored.saturating_add((!counts).into());
                 let failure = Failure { uid: member.uid, failures: failures_now, ignored, at: finished_at(member.pod) };
                 failures.push((index, failure));
             }
         }
-        let failed = before.with(given_up);
-        let active: BTreeSet<i32> = members.iter().filter(|own| own.active).filter_map(|own| own.index).collect();
+        let failed = before.with(exhausted);
+        let active: BTreeSet<i32> =
+            members.iter().filter(|member| member.active).filter_map(|member| member.index).collect();
         failures.retain(|(index, _)| !failed.contains(*index) && !active.contains(index));
-        failures.sort_by_key(|(_, own)| (own.failures.saturating_add(own.ignored), own.at));
+        failures.sort_by_key(|(_, failure)| (failure.failures.saturating_add(failure.ignored), failure.at));
         Self { failed, last: failures.into_iter().collect() }
     }
 
     /// Whether the pod must be kept until a replacement carries its failure count.
-    pub(super) fn keeps(&self, member: &Member<'_>) -> bool {
+    pub(super) fn awaits_replacement(&self, member: &Member<'_>) -> bool {
         member.index.and_then(|index| self.last.get(&index)).is_some_and(|last| last.uid == member.uid)
     }
 
@@ -69,7 +70,7 @@ impl<'a> Retries<'a> {
             let last = self.last.get(&index);
             let wait = last.map_or(Duration::ZERO, |last| {
                 let all = last.failures.saturating_add(last.ignored);
-                Backoff::after(all.unsigned_abs(), last.at).left(now)
+                Backoff::with_failures(all.unsigned_abs(), last.at).remaining(now)
             });
             if wait.is_zero() {
                 let failures = last.map_or((0, 0), |last| (last.failures, last.ignored));

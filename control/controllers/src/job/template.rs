@@ -8,9 +8,9 @@ use kube::ResourceExt;
 use super::members::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use crate::owners;
 
-const VARIABLE: &str = "JOB_COMPLETION_INDEX";
+const INDEX_ENV_VAR: &str = "JOB_COMPLETION_INDEX";
 /// Maximum `generateName` length that leaves room for the random suffix.
-const MOST_PREFIX: usize = 58;
+const MAX_PREFIX_LENGTH: usize = 58;
 
 /// The per-pod parameters of a Job's pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,15 +37,15 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, identity: &Identity) -> Pod {
         meta.labels.get_or_insert_default().insert(INDEX.to_owned(), text.clone());
         pod_spec.hostname = Some(format!("{}-{text}", job.name_any()));
         let all = pod_spec.containers.iter_mut().chain(pod_spec.init_containers.iter_mut().flatten());
-        all.for_each(tell_index);
+        all.for_each(add_index_env_var);
         // Truncate the Job's name, never the index.
-        let rest = format!("-{text}-");
+        let suffix = format!("-{text}-");
         let mut name = job.name_any();
-        name.truncate(MOST_PREFIX - rest.len());
-        prefix = name + &rest;
+        name.truncate(MAX_PREFIX_LENGTH - suffix.len());
+        prefix = name + &suffix;
     }
     let finalizers = meta.finalizers.get_or_insert_default();
-    if !finalizers.iter().any(|own| own == FINALIZER) {
+    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         finalizers.push(FINALIZER.to_owned());
     }
     Pod {
@@ -63,12 +63,12 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, identity: &Identity) -> Pod {
     }
 }
 
-fn tell_index(container: &mut Container) {
+fn add_index_env_var(container: &mut Container) {
     let env = container.env.get_or_insert_default();
-    if env.iter().any(|own| own.name == VARIABLE) {
+    if env.iter().any(|variable| variable.name == INDEX_ENV_VAR) {
         return;
     }
     let field = ObjectFieldSelector { api_version: None, field_path: format!("metadata.labels['{INDEX}']") };
     let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
-    env.push(EnvVar { name: VARIABLE.to_owned(), value: None, value_from: Some(source) });
+    env.push(EnvVar { name: INDEX_ENV_VAR.to_owned(), value: None, value_from: Some(source) });
 }

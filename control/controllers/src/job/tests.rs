@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::backoff::Backoff;
 use super::members::{FINALIZER, INDEX};
 use super::plan::{Plan, plan};
-use super::{finished, template};
+use super::{finished_condition, template};
 
 fn time(seconds: i64) -> Timestamp {
     let start: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
@@ -36,9 +36,9 @@ fn job(spec: Value, status: Value) -> Job {
 }
 
 fn indexed(completions: i32, spec: Value) -> Value {
-    let mut whole = json!({"completionMode": "Indexed", "completions": completions, "parallelism": completions});
-    corten_api::patch::merge_patch(&mut whole, &spec);
-    whole
+    let mut merged = json!({"completionMode": "Indexed", "completions": completions, "parallelism": completions});
+    corten_api::patch::merge_patch(&mut merged, &spec);
+    merged
 }
 
 /// Builds a pod from words such as `a Failed index=2 deleted`: name, phase and options. It has the tracking finalizer
@@ -90,7 +90,7 @@ fn show(plan: &Plan) -> String {
         parts.push(format!("delete {}", names(&plan.delete)));
     }
     if !plan.create.is_empty() {
-        let each = plan.create.iter().map(|own| match (own.index, own.failures) {
+        let each = plan.create.iter().map(|identity| match (identity.index, identity.failures) {
             (None, _) => "any".to_owned(),
             (Some(index), None) => index.to_string(),
             (Some(index), Some((failures, ignored))) => format!("{index}({failures}/{ignored})"),
@@ -119,18 +119,20 @@ fn show(plan: &Plan) -> String {
                 text += &format!(" {sign}{}", uid.as_str().unwrap_or_default());
             }
         }
-        for condition in value["conditions"].as_array().into_iter().flatten().filter(|own| own["status"] == "True") {
+        for condition in
+            value["conditions"].as_array().into_iter().flatten().filter(|condition| condition["status"] == "True")
+        {
             let text_of = |field: &str| condition[field].as_str().unwrap_or_default().to_owned();
             text += &format!(" {}({})", text_of("type"), text_of("reason"));
         }
         parts.push(format!("status{text}"));
     }
-    if !plan.let_go.is_empty() {
-        parts.push(format!("let go {}", names(&plan.let_go)));
+    if !plan.untrack.is_empty() {
+        parts.push(format!("let go {}", names(&plan.untrack)));
     }
     parts.extend(plan.events.iter().map(|event| format!("event {}", event.reason)));
-    if let Some(again) = plan.again {
-        parts.push(format!("again {}s", again.as_secs()));
+    if let Some(delay) = plan.requeue_after {
+        parts.push(format!("again {}s", delay.as_secs()));
     }
     parts.join("; ")
 }
@@ -141,7 +143,7 @@ fn planned(spec: Value, status: Value, pods: &[&str], seconds: i64) -> String {
 }
 
 #[test]
-fn pods_are_made_as_they_are_needed() {
+fn pods_are_created_up_to_parallelism_and_completions() {
     let four = json!({"completions": 4, "parallelism": 2});
     let queue = json!({"completions": null, "parallelism": 3});
     let lines = [
@@ -176,7 +178,7 @@ fn pods_are_made_as_they_are_needed() {
 }
 
 #[test]
-fn every_end_is_written_down_before_it_is_counted() {
+fn finished_pods_are_recorded_before_they_are_counted() {
     let two = json!({"completions": 2, "parallelism": 2});
     let lines = [
         planned(two.clone(), json!({"active": 2}), &["a Succeeded", "b Running"], 60),
@@ -215,7 +217,7 @@ fn every_end_is_written_down_before_it_is_counted() {
 }
 
 #[test]
-fn failures_are_retried_later_each_time_until_they_are_too_many() {
+fn failures_back_off_until_the_limit_or_deadline() {
     let lines = [
         planned(json!({}), json!({"active": 1}), &["a Failed"], 12),
         planned(json!({}), json!({"failed": 1}), &["a Failed free"], 20),
@@ -296,7 +298,7 @@ fn indexes_each_have_one_pod() {
 }
 
 #[test]
-fn an_index_with_a_limit_of_its_own_fails_alone() {
+fn backoff_limit_per_index_fails_only_that_index() {
     let limited = |limit: i32, more: Value| {
         let mut spec = indexed(3, json!({"backoffLimitPerIndex": limit, "backoffLimit": i32::MAX}));
         corten_api::patch::merge_patch(&mut spec, &more);
@@ -369,7 +371,7 @@ fn policies_end_a_job_early() {
 }
 
 #[test]
-fn a_job_can_be_suspended_and_goes_on_with_its_whole_time() {
+fn resuming_a_job_restarts_its_deadline() {
     let suspended = json!([{"type": "Suspended", "status": "True", "reason": "JobSuspended"}]);
     let stopped = job(json!({"suspend": true}), json!({}));
     let now = plan(&stopped, &[pod("a Running")], None, time(60));
@@ -400,9 +402,9 @@ fn a_job_can_be_suspended_and_goes_on_with_its_whole_time() {
 }
 
 #[test]
-fn jobs_that_are_over_or_managed_by_others_are_left_alone() {
-    let over = json!({"conditions": [{"type": "Failed", "status": "True"}]});
-    assert_eq!(planned(json!({}), over, &["a Running"], 20), "");
+fn finished_or_externally_managed_jobs_are_ignored() {
+    let failed = json!({"conditions": [{"type": "Failed", "status": "True"}]});
+    assert_eq!(planned(json!({}), failed, &["a Running"], 20), "");
     assert_eq!(planned(json!({"managedBy": "example.com/other"}), json!({}), &["a Succeeded"], 20), "");
     let mut deleted = job(json!({"completions": 3, "parallelism": 3}), json!({"active": 1, "ready": 1}));
     deleted.metadata.deletion_timestamp = Some(corten_api::meta::Time(time(5)));
@@ -411,7 +413,7 @@ fn jobs_that_are_over_or_managed_by_others_are_left_alone() {
 }
 
 #[test]
-fn pods_of_an_indexed_job_know_their_index() {
+fn pods_of_an_indexed_job_carry_their_index() {
     let job = job(indexed(3, json!({})), json!({}));
     let identity = template::Identity { index: Some(2), failures: Some((1, 0)) };
     let pod = template::pod(&job, job.spec.as_ref().expect("a spec"), &identity);
@@ -429,26 +431,26 @@ fn pods_of_an_indexed_job_know_their_index() {
 }
 
 /// Seeded random number generator, so that failures can be replayed.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.0 >> 33).unwrap_or(0) % sides
+        usize::try_from(self.0 >> 33).unwrap_or(0) % bound
     }
 }
 
 /// Simulates a Job whose controller is interrupted at random points and whose pods finish randomly.
-struct World {
+struct Simulation {
     job: Job,
     pods: BTreeMap<String, Arc<Pod>>,
-    made: u32,
+    created: u32,
     /// UIDs of the pods that succeeded or failed; each may be counted once.
     succeeded: BTreeSet<String>,
     failed: BTreeSet<String>,
 }
 
-impl World {
+impl Simulation {
     fn change(&mut self, name: &str, change: impl FnOnce(&mut Pod)) {
         if let Some(pod) = self.pods.get_mut(name) {
             change(Arc::make_mut(pod));
@@ -459,19 +461,19 @@ impl World {
     }
 
     /// Executes a plan, possibly stopping partway.
-    fn carry_out(&mut self, plan: Plan, dice: &mut Dice) {
-        let stops = dice.roll(3) == 0;
+    fn execute(&mut self, plan: Plan, rng: &mut Rng) {
+        let stops = rng.below(3) == 0;
         for pod in &plan.delete {
             self.change(&pod.name_any(), |pod| pod.metadata.deletion_timestamp = Some(corten_api::meta::Time(time(0))));
         }
         for identity in &plan.create {
-            self.made += 1;
+            self.created += 1;
             let mut pod = template::pod(&self.job, self.job.spec.as_ref().expect("a spec"), identity);
-            let name = format!("p{}", self.made);
+            let name = format!("p{}", self.created);
             (pod.metadata.name, pod.metadata.uid) = (Some(name.clone()), Some(name.clone()));
             self.pods.insert(name, Arc::new(pod));
         }
-        if stops && dice.roll(2) == 0 {
+        if stops && rng.below(2) == 0 {
             return;
         }
         if let Some(status) = plan.status {
@@ -479,8 +481,8 @@ impl World {
             assert!(status.failed >= before.failed && status.succeeded >= before.succeeded, "counts only grow");
             self.job.status = Some(status);
         }
-        for pod in plan.let_go {
-            if stops && dice.roll(2) == 0 {
+        for pod in plan.untrack {
+            if stops && rng.below(2) == 0 {
                 return;
             }
             self.change(&pod.name_any(), |pod| pod.metadata.finalizers = None);
@@ -488,12 +490,12 @@ impl World {
     }
 
     /// Applies a random event to a pod.
-    fn live(&mut self, dice: &mut Dice) {
+    fn random_pod_event(&mut self, rng: &mut Rng) {
         let names: Vec<String> = self.pods.keys().cloned().collect();
-        let Some(name) = names.get(dice.roll(names.len().max(1))).cloned() else { return };
-        let ended = |pod: &Pod| crate::pods::has_ended(pod);
+        let Some(name) = names.get(rng.below(names.len().max(1))).cloned() else { return };
+        let ended = |pod: &Pod| crate::pods::is_terminal(pod);
         let deleted = self.pods[&name].metadata.deletion_timestamp.is_some();
-        match dice.roll(4) {
+        match rng.below(4) {
             0 if !ended(&self.pods[&name]) && !deleted => {
                 self.succeeded.insert(name.clone());
                 self.change(&name, |pod| pod.status.get_or_insert_default().phase = Some("Succeeded".to_owned()));
@@ -502,7 +504,7 @@ impl World {
                 self.failed.insert(name.clone());
                 self.change(&name, |pod| pod.status.get_or_insert_default().phase = Some("Failed".to_owned()));
             }
-            2 if dice.roll(4) == 0 => {
+            2 if rng.below(4) == 0 => {
                 if !self.succeeded.contains(&name) {
                     self.failed.insert(name.clone());
                 }
@@ -514,43 +516,47 @@ impl World {
 }
 
 #[test]
-fn whatever_happens_no_end_is_counted_twice_or_lost() {
+fn finished_pods_are_counted_exactly_once_despite_interruptions() {
     for seed in 0..300 {
-        let mut dice = Dice(seed);
-        let completions = 1 + i32::try_from(dice.roll(5)).expect("few");
-        let base = json!({"completions": completions, "parallelism": 1 + dice.roll(4), "backoffLimit": 1000});
-        let spec = if dice.roll(2) == 0 { base } else { indexed(completions, base) };
-        let mut world = World {
+        let mut rng = Rng(seed);
+        let completions = 1 + i32::try_from(rng.below(5)).expect("few");
+        let base = json!({"completions": completions, "parallelism": 1 + rng.below(4), "backoffLimit": 1000});
+        let spec = if rng.below(2) == 0 { base } else { indexed(completions, base) };
+        let mut simulation = Simulation {
             job: job(spec.clone(), json!({})),
             pods: BTreeMap::new(),
-            made: 0,
+            created: 0,
             succeeded: BTreeSet::new(),
             failed: BTreeSet::new(),
         };
         let mut steps = 0;
-        while finished(&world.job).is_none() {
-            let pods: Vec<Arc<Pod>> = world.pods.values().cloned().collect();
+        while finished_condition(&simulation.job).is_none() {
+            let pods: Vec<Arc<Pod>> = simulation.pods.values().cloned().collect();
             // Long after the last failure, because backoff is not under test.
-            let plan = plan(&world.job, &pods, Some(&Backoff::default()), time(1_000_000));
-            world.carry_out(plan, &mut dice);
-            if dice.roll(3) > 0 {
-                world.live(&mut dice);
+            let plan = plan(&simulation.job, &pods, Some(&Backoff::default()), time(1_000_000));
+            simulation.execute(plan, &mut rng);
+            if rng.below(3) > 0 {
+                simulation.random_pod_event(&mut rng);
             }
             steps += 1;
-            assert!(steps < 5000, "seed {seed}: the job does not finish: {:?}", world.job.status);
+            assert!(steps < 5000, "seed {seed}: the job does not finish: {:?}", simulation.job.status);
         }
-        let status = world.job.status.clone().unwrap_or_default();
+        let status = simulation.job.status.clone().unwrap_or_default();
         assert_eq!(status.succeeded, Some(completions), "seed {seed}");
-        let succeeded = i32::try_from(world.succeeded.len()).expect("few");
+        let succeeded = i32::try_from(simulation.succeeded.len()).expect("few");
         assert!(succeeded >= completions, "seed {seed}: {succeeded} pods succeeded");
         if spec["completionMode"].is_null() {
             assert_eq!(succeeded, completions, "seed {seed}: no more than asked for");
         }
-        let failed = i32::try_from(world.failed.len()).expect("few");
+        let failed = i32::try_from(simulation.failed.len()).expect("few");
         assert!(status.failed.unwrap_or(0) <= failed, "seed {seed}: {:?} of {failed}", status.failed);
-        let last = &world.pods.values().any(|pod| pod.metadata.finalizers.is_some());
+        let last = &simulation.pods.values().any(|pod| pod.metadata.finalizers.is_some());
         assert!(!last, "seed {seed}: a finalizer remains");
-        let pods: Vec<Arc<Pod>> = world.pods.values().cloned().collect();
-        assert_eq!(show(&super::plan::plan(&world.job, &pods, None, time(1_000_000))), "", "seed {seed}: the job is finished");
+        let pods: Vec<Arc<Pod>> = simulation.pods.values().cloned().collect();
+        assert_eq!(
+            show(&super::plan::plan(&simulation.job, &pods, None, time(1_000_000))),
+            "",
+            "seed {seed}: the job is finished"
+        );
     }
 }

@@ -19,16 +19,18 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use self::plan::{Outcome, PodPorts, View, given, is_balanced, is_local, is_wanted, place, plan, pod_ports};
-use crate::context::{Context, Error, or_gone};
-use crate::own_slices::SERVICE_NAME;
+use self::plan::{
+    Outcome, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_target, plan, pod_ports,
+};
+use crate::context::{Context, Error, ignore_not_found};
+use crate::managed_slices::SERVICE_NAME;
 use crate::statuses;
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// Condition that explains why a Service has no address. Events say the same, but they expire.
 const PENDING: &str = "corten.dev/LoadBalancerPending";
 /// The API server's Service.
-const API: (&str, &str) = ("default", "kubernetes");
+const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
 /// Informers and indexes of this controller.
 #[derive(Clone)]
@@ -42,26 +44,26 @@ struct Caches {
 
 pub(crate) async fn run(cx: Context) {
     let informers = &cx.informers;
-    let (services, nodes, slices) = (informers.of(), informers.of(), informers.of());
-    let (caches, pods) = (Caches { services, nodes, slices, pod_ports: Arc::default() }, informers.of::<Pod>());
-    caches.feed(&cx, &pods);
+    let (services, nodes, slices) = (informers.get(), informers.get(), informers.get());
+    let (caches, pods) = (Caches { services, nodes, slices, pod_ports: Arc::default() }, informers.get::<Pod>());
+    caches.add_event_handlers(&cx, &pods);
     tokio::join!(caches.services.synced(), caches.nodes.synced(), caches.slices.synced(), pods.synced());
     // Services compete for ports, so one key covers them all.
-    cx.work(1, move |cx, _| sync(cx, caches.clone())).await;
+    cx.run_workers(1, move |cx, _| sync(cx, caches.clone())).await;
 }
 
 impl Caches {
     /// Enqueues a reconcile whenever something that affects the addresses changes.
-    fn feed(&self, cx: &Context, pods: &Informer<Pod>) {
+    fn add_event_handlers(&self, cx: &Context, pods: &Informer<Pod>) {
         let queue = cx.queue.clone();
         self.services.on_change(move |old, new| {
-            if [old, new].into_iter().flatten().any(is_concerned) {
+            if [old, new].into_iter().flatten().any(is_relevant) {
                 queue.add(Key::default());
             }
         });
         let queue = cx.queue.clone();
         self.nodes.on_change(move |old, new| {
-            if old.and_then(place) != new.and_then(place) {
+            if old.and_then(node_target) != new.and_then(node_target) {
                 queue.add(Key::default());
             }
         });
@@ -69,40 +71,41 @@ impl Caches {
         self.slices.on_change(move |old, new| {
             let matters = |slice: &EndpointSlice| {
                 let service = service_of(slice);
-                service == Key::new(API.0, API.1) || services.by_key(&service).is_some_and(|own| is_local(&own))
+                service == Key::new(API_SERVICE.0, API_SERVICE.1)
+                    || services.by_key(&service).is_some_and(|cached| is_local(&cached))
             };
             if old.map(ready_nodes) != new.map(ready_nodes) && new.or(old).is_some_and(matters) {
                 queue.add(Key::default());
             }
         });
-        let (queue, known) = (cx.queue.clone(), Arc::clone(&self.pod_ports));
+        let (queue, index) = (cx.queue.clone(), Arc::clone(&self.pod_ports));
         pods.on_change(move |old, new| {
             let (before, after) = (old.map(pod_ports).unwrap_or_default(), new.map(pod_ports).unwrap_or_default());
             if before == after {
                 return;
             }
             if let Some(pod) = new.or(old) {
-                let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-                known.insert(Key::of(pod), after);
-                known.retain(|_, ports| !ports.is_empty());
+                let mut index = index.lock().unwrap_or_else(PoisonError::into_inner);
+                index.insert(Key::from_object(pod), after);
+                index.retain(|_, ports| !ports.is_empty());
             }
             queue.add(Key::default());
         });
     }
 
     fn view(&self) -> View {
-        let services = self.services.find(is_concerned);
+        let services = self.services.find(is_relevant);
         let slices = |service: &Key| {
             let label = BTreeMap::from([(SERVICE_NAME.to_owned(), service.name.clone())]);
             self.slices.labelled(&service.namespace, &label)
         };
-        let keeps_traffic = services.iter().filter(|service| is_wanted(service) && is_local(service));
-        let backends = keeps_traffic.map(|service| {
-            let key = Key::of(&**service);
+        let local_services = services.iter().filter(|service| needs_load_balancer(service) && is_local(service));
+        let backends = local_services.map(|service| {
+            let key = Key::from_object(&**service);
             let nodes = slices(&key).iter().flat_map(|slice| ready_nodes(slice)).collect();
             (key, nodes)
         });
-        let api = slices(&Key::new(API.0, API.1));
+        let api = slices(&Key::new(API_SERVICE.0, API_SERVICE.1));
         View {
             backends: backends.collect(),
             nodes: self.nodes.list(),
@@ -114,16 +117,16 @@ impl Caches {
 }
 
 /// Whether a Service affects port assignment or has the finalizer.
-fn is_concerned(service: &Service) -> bool {
+fn is_relevant(service: &Service) -> bool {
     let has_ports = service.spec.as_ref().is_some_and(|spec| {
         let node_ports = spec.ports.iter().flatten().any(|port| port.node_port.is_some());
-        is_balanced(spec) || node_ports || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())
+        is_load_balancer(spec) || node_ports || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())
     });
-    has_ports || is_held(service)
+    has_ports || has_finalizer(service)
 }
 
-fn is_held(service: &Service) -> bool {
-    service.finalizers().iter().any(|own| own == FINALIZER)
+fn has_finalizer(service: &Service) -> bool {
+    service.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
 fn service_of(slice: &EndpointSlice) -> Key {
@@ -142,45 +145,46 @@ fn ready_nodes(slice: &EndpointSlice) -> BTreeSet<String> {
 #[derive(Debug, PartialEq)]
 enum Step {
     /// Add the finalizer, which stays until the addresses are withdrawn.
-    Hold,
+    AddFinalizer,
     /// Update the status.
-    Say(ServiceStatus),
+    SetStatus(ServiceStatus),
     /// Remove the finalizer.
-    Release,
+    RemoveFinalizer,
 }
 
 /// Returns the next step. `outcome` is `None` if the Service does not, or no longer, need this load balancer.
 fn step(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> Option<Step> {
-    let (is_held, is_leaving) = (is_held(service), service.metadata.deletion_timestamp.is_some());
-    if outcome.is_some() && !is_held {
-        return Some(Step::Hold);
+    let (is_protected, is_terminating) = (has_finalizer(service), service.metadata.deletion_timestamp.is_some());
+    if outcome.is_some() && !is_protected {
+        return Some(Step::AddFinalizer);
     }
     // A Service of another class belongs to that controller, which may use the same finalizer.
-    let is_balanced = service.spec.as_ref().is_some_and(is_balanced);
-    if !is_held || (outcome.is_none() && is_balanced && !is_leaving) {
+    let is_balanced = service.spec.as_ref().is_some_and(is_load_balancer);
+    if !is_protected || (outcome.is_none() && is_balanced && !is_terminating) {
         return None;
     }
     let status = status(service, outcome, now);
     if service.status.as_ref() != Some(&status) {
-        return Some(Step::Say(status));
+        return Some(Step::SetStatus(status));
     }
-    outcome.is_none().then_some(Step::Release)
+    outcome.is_none().then_some(Step::RemoveFinalizer)
 }
 
 fn status(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> ServiceStatus {
-    let place = |ip: &String| LoadBalancerIngress {
+    let to_ingress = |ip: &String| LoadBalancerIngress {
         ip: Some(ip.clone()),
         ip_mode: Some("VIP".to_owned()),
         ..LoadBalancerIngress::default()
     };
     let addresses = outcome.and_then(|outcome| outcome.as_ref().ok());
-    let ingress = addresses.map(|addresses| addresses.iter().map(place).collect());
+    let ingress = addresses.map(|addresses| addresses.iter().map(to_ingress).collect());
     let refusal = outcome.and_then(|outcome| outcome.as_ref().err());
     let before = service.status.clone().and_then(|status| status.conditions).unwrap_or_default();
-    let (own, mut conditions): (Vec<_>, Vec<_>) = before.into_iter().partition(|own| own.type_ == PENDING);
+    let (pending, mut conditions): (Vec<_>, Vec<_>) = before.into_iter().partition(|pending| pending.type_ == PENDING);
     conditions.extend(refusal.map(|refusal| {
-        let is_same = |own: &Condition| own.reason == refusal.reason && own.message == refusal.message;
-        own.into_iter().find(is_same).unwrap_or_else(|| Condition {
+        let is_same =
+            |condition: &Condition| condition.reason == refusal.reason && condition.message == refusal.message;
+        pending.into_iter().find(is_same).unwrap_or_else(|| Condition {
             type_: PENDING.to_owned(),
             status: "True".to_owned(),
             reason: refusal.reason.to_owned(),
@@ -200,14 +204,14 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let outcomes = plan(&view);
     let (mut writes, mut failed) = (Writes::default(), None);
     for service in &view.services {
-        let outcome = outcomes.get(&Key::of(&**service));
+        let outcome = outcomes.get(&Key::from_object(&**service));
         // A failed update must not block the other Services.
         if let Err(error) = advance(&cx, service, outcome, &caches.services, &mut writes).await {
             failed = Some(error);
         }
     }
     // Each write triggers another reconcile, which takes the next step.
-    writes.settle().await;
+    writes.wait_for_caches().await;
     failed.map_or(Ok(Next::Wait), Err)
 }
 
@@ -220,29 +224,30 @@ async fn advance(
 ) -> Result<(), Error> {
     let clock = &cx.config.clock;
     let Some(step) = step(service, outcome, clock.now()) else { return Ok(()) };
-    let say = |reason, message: &str| cx.recorder.normal(clock, reference(service), reason, message);
+    let record_event = |reason, message: &str| cx.recorder.normal(clock, reference(service), reason, message);
     match step {
-        Step::Hold => {
-            say("EnsuringLoadBalancer", "Ensuring load balancer");
+        Step::AddFinalizer => {
+            record_event("EnsuringLoadBalancer", "Ensuring load balancer");
             let finalizers = service.finalizers().iter().map(String::as_str).chain([FINALIZER]).collect();
             set_finalizers(cx, service, finalizers, cache, writes).await?;
         }
-        Step::Say(status) => {
+        Step::SetStatus(status) => {
             let before = service.status.clone().unwrap_or_default();
-            statuses::store(cx, service, &before, &status, cache, writes).await?;
+            statuses::update(cx, service, &before, &status, cache, writes).await?;
             match outcome {
-                None => say("DeletingLoadBalancer", "Deleting load balancer"),
+                None => record_event("DeletingLoadBalancer", "Deleting load balancer"),
                 Some(Err(why)) => cx.recorder.warning(clock, reference(service), why.reason, &*why.message),
-                Some(Ok(_)) if given(service).next().is_some() => {
-                    say("UpdatedLoadBalancer", "Updated load balancer with new hosts");
+                Some(Ok(_)) if ingress_ips(service).next().is_some() => {
+                    record_event("UpdatedLoadBalancer", "Updated load balancer with new hosts");
                 }
-                Some(Ok(_)) => say("EnsuredLoadBalancer", "Ensured load balancer"),
+                Some(Ok(_)) => record_event("EnsuredLoadBalancer", "Ensured load balancer"),
             }
         }
-        Step::Release => {
-            let others = service.finalizers().iter().map(String::as_str).filter(|own| *own != FINALIZER).collect();
+        Step::RemoveFinalizer => {
+            let others =
+                service.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
             set_finalizers(cx, service, others, cache, writes).await?;
-            say("DeletedLoadBalancer", "Deleted load balancer");
+            record_event("DeletedLoadBalancer", "Deleted load balancer");
         }
     }
     Ok(())
@@ -256,10 +261,11 @@ async fn set_finalizers(
     writes: &mut Writes,
 ) -> Result<(), Error> {
     let api: Api<Service> = Api::namespaced(cx.client.clone(), &service.namespace().unwrap_or_default());
-    let known = json!({"uid": service.uid(), "resourceVersion": service.resource_version(), "finalizers": finalizers});
-    let patch = Patch::Merge(json!({ "metadata": known }));
-    let written = or_gone(api.patch(&service.name_any(), &PatchParams::default(), &patch).await)?;
-    written.iter().for_each(|service| writes.note(cache, service));
+    let metadata =
+        json!({"uid": service.uid(), "resourceVersion": service.resource_version(), "finalizers": finalizers});
+    let patch = Patch::Merge(json!({ "metadata": metadata }));
+    let written = ignore_not_found(api.patch(&service.name_any(), &PatchParams::default(), &patch).await)?;
+    written.iter().for_each(|service| writes.record(cache, service));
     Ok(())
 }
 
@@ -276,13 +282,13 @@ mod tests {
             let object: Service = serde_json::from_value(service.clone()).expect("a service");
             match step(&object, outcome, Timestamp::UNIX_EPOCH) {
                 None => break,
-                Some(Step::Hold) => {
+                Some(Step::AddFinalizer) => {
                     service["metadata"]["finalizers"] = json!([FINALIZER]);
                     taken.push("hold");
                 }
-                Some(Step::Say(status)) => {
-                    let refused = status.conditions.iter().flatten().any(|own| own.type_ == PENDING);
-                    let given = status.load_balancer.as_ref().is_some_and(|own| own.ingress.is_some());
+                Some(Step::SetStatus(status)) => {
+                    let refused = status.conditions.iter().flatten().any(|condition| condition.type_ == PENDING);
+                    let given = status.load_balancer.as_ref().is_some_and(|balancer| balancer.ingress.is_some());
                     service["status"] = json!(status);
                     taken.push(match (given, refused) {
                         (true, false) => "give",
@@ -291,7 +297,7 @@ mod tests {
                         (true, true) => "both",
                     });
                 }
-                Some(Step::Release) => {
+                Some(Step::RemoveFinalizer) => {
                     service["metadata"]["finalizers"] = json!([]);
                     taken.push("release");
                 }
@@ -301,10 +307,10 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_held_as_long_as_it_has_addresses() {
+    fn service_keeps_its_finalizer_while_it_has_addresses() {
         let given: Outcome = Ok(vec!["10.0.0.1".to_owned()]);
         let other: Outcome = Ok(vec!["10.0.0.2".to_owned()]);
-        let refused: Outcome = Err(plan::Refusal { reason: "No", message: "why".to_owned() });
+        let refused: Outcome = Err(plan::PendingReason { reason: "No", message: "why".to_owned() });
         let service = |spec: Value, meta: Value, address: Option<&str>| {
             let ingress = address.map(|ip| json!([{"ip": ip, "ipMode": "VIP"}]));
             json!({"metadata": meta, "spec": spec, "status": {"loadBalancer": {"ingress": ingress}}})
@@ -312,22 +318,22 @@ mod tests {
         let (balanced, plain) = (json!({"type": "LoadBalancer"}), json!({"type": "ClusterIP"}));
         let foreign = json!({"type": "LoadBalancer", "loadBalancerClass": "a/b"});
         let (free, held) = (json!({}), json!({"finalizers": [FINALIZER]}));
-        let leaving = json!({"finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let terminating = json!({"finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z"});
         let old = Some("10.0.0.1");
-        for (spec, meta, address, outcome, wanted) in [
+        for (spec, meta, address, outcome, expected) in [
             (&balanced, &free, None, Some(&given), &["hold", "give"][..]),
             (&balanced, &free, None, Some(&refused), &["hold", "refuse"]),
             (&balanced, &held, old, Some(&given), &[]),
             (&balanced, &held, old, Some(&other), &["give"]),
             (&balanced, &held, old, Some(&refused), &["refuse"]),
-            (&balanced, &leaving, old, None, &["take back", "release"]),
+            (&balanced, &terminating, old, None, &["take back", "release"]),
             (&plain, &held, old, None, &["take back", "release"]),
             (&plain, &free, None, None, &[]),
             (&foreign, &held, old, None, &[]),
         ] {
             assert_eq!(
                 steps(service(spec.clone(), meta.clone(), address), outcome),
-                wanted,
+                expected,
                 "{spec} {meta} {outcome:?}"
             );
         }

@@ -10,12 +10,12 @@ use corten_client::Key;
 use kube::ResourceExt;
 
 use crate::nodes::is_ready;
-use crate::pods::has_ended;
+use crate::pods::is_terminal;
 
 /// Label that excludes a node from load balancers.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of a node that the cluster autoscaler is about to remove.
-const LEAVES: &str = "ToBeDeletedByClusterAutoscaler";
+const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
 const SSH: Port<'static> = ("TCP", 22);
 
@@ -39,35 +39,35 @@ pub(super) struct View {
 }
 
 /// The addresses of a service, or why it has none.
-pub(super) type Outcome = Result<Vec<String>, Refusal>;
+pub(super) type Outcome = Result<Vec<String>, PendingReason>;
 
 /// Why a Service has no address, as an event reason and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct PendingReason {
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-impl Refusal {
-    fn no_nodes(why: &str) -> Self {
-        let message = format!("There are no available nodes for LoadBalancer: {why}");
+impl PendingReason {
+    fn no_nodes(cause: &str) -> Self {
+        let message = format!("There are no available nodes for LoadBalancer: {cause}");
         Self { reason: "UnAvailableLoadBalancer", message }
     }
 
-    fn failed(why: impl fmt::Display) -> Self {
-        let message = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
+    fn failed(cause: impl fmt::Display) -> Self {
+        let message = format!("Error syncing load balancer: failed to ensure load balancer: {cause}");
         Self { reason: "SyncLoadBalancerFailed", message }
     }
 }
 
 /// Whether this controller should provide the Service's load balancer. A Service with a `loadBalancerClass` uses
 /// another.
-pub(super) fn is_wanted(service: &Service) -> bool {
-    let wants = |spec: &ServiceSpec| is_balanced(spec) && spec.load_balancer_class.is_none();
+pub(super) fn needs_load_balancer(service: &Service) -> bool {
+    let wants = |spec: &ServiceSpec| is_load_balancer(spec) && spec.load_balancer_class.is_none();
     service.metadata.deletion_timestamp.is_none() && service.spec.as_ref().is_some_and(wants)
 }
 
-pub(super) fn is_balanced(spec: &ServiceSpec) -> bool {
+pub(super) fn is_load_balancer(spec: &ServiceSpec) -> bool {
     spec.type_.as_deref() == Some("LoadBalancer")
 }
 
@@ -78,74 +78,82 @@ pub(super) fn is_local(service: &Service) -> bool {
 
 /// Plans the addresses of every Service that needs a load balancer, oldest first.
 pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
-    let places: Vec<Place<'_>> = view.nodes.iter().filter_map(|node| place(node)).collect();
-    let mut taken = Taken::before(view, &places);
-    let mut waiting: Vec<&Service> = view.services.iter().map(|service| &**service).filter(|s| is_wanted(s)).collect();
-    waiting.sort_by_key(|service| (service.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(*service)));
-    let give = |service| (Key::of(service), give(service, view, &places, &mut taken));
-    waiting.into_iter().map(give).collect()
+    let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
+    let mut taken = UsedPorts::initial(view, &targets);
+    let mut waiting: Vec<&Service> =
+        view.services.iter().map(|service| &**service).filter(|s| needs_load_balancer(s)).collect();
+    waiting.sort_by_key(|service| {
+        (service.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::from_object(*service))
+    });
+    let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
+    waiting.into_iter().map(assign_one).collect()
 }
 
 /// Assigns the addresses of the eligible nodes on which all of the Service's ports are free.
-fn give<'a>(service: &'a Service, view: &'a View, places: &[Place<'a>], taken: &mut Taken<'a>) -> Outcome {
-    let (key, able) = (Key::of(service), able(service, view, places)?);
-    let ports: Vec<Port<'a>> = ports(service).map(front).collect();
-    let (mut free, mut clash) = (Vec::new(), String::new());
-    for Place { address, .. } in able {
-        let holder = |port: &Port<'a>| taken.holder(address, *port, &key).map(|holder| (*port, holder));
+fn assign<'a>(service: &'a Service, view: &'a View, targets: &[NodeTarget<'a>], taken: &mut UsedPorts<'a>) -> Outcome {
+    let (key, eligible) = (Key::from_object(service), eligible_targets(service, view, targets)?);
+    let ports: Vec<Port<'a>> = ports(service).map(service_port).collect();
+    let (mut free, mut conflict) = (Vec::new(), String::new());
+    for NodeTarget { address, .. } in eligible {
+        let holder = |port: &Port<'a>| taken.other_owner(address, *port, &key).map(|holder| (*port, holder));
         match ports.iter().find_map(holder) {
             None => free.push(address),
-            Some(((protocol, port), holder)) if clash.is_empty() => {
-                clash = format!("no node has port {port}/{protocol} free: at {address} it is taken by {holder}");
+            Some(((protocol, port), holder)) if conflict.is_empty() => {
+                conflict = format!("no node has port {port}/{protocol} free: at {address} it is taken by {holder}");
             }
             Some(_) => {}
         }
     }
     if free.is_empty() {
-        return Err(Refusal::failed(clash));
+        return Err(PendingReason::failed(conflict));
     }
     for address in &free {
-        ports.iter().for_each(|port| taken.take(Some(address), *port, Holder::Service(key.clone())));
+        ports.iter().for_each(|port| taken.reserve(Some(address), *port, PortOwner::Service(key.clone())));
     }
     Ok(free.into_iter().map(str::to_owned).collect())
 }
 
 /// Returns the nodes that can serve a Service; never an empty list.
-fn able<'a>(service: &Service, view: &View, places: &[Place<'a>]) -> Result<Vec<Place<'a>>, Refusal> {
-    let mut able: Vec<Place<'a>> = places.iter().copied().filter(|place| place.is_ready).collect();
-    if able.is_empty() {
+fn eligible_targets<'a>(
+    service: &Service,
+    view: &View,
+    targets: &[NodeTarget<'a>],
+) -> Result<Vec<NodeTarget<'a>>, PendingReason> {
+    let mut eligible: Vec<NodeTarget<'a>> = targets.iter().copied().filter(|target| target.is_ready).collect();
+    if eligible.is_empty() {
         // No node is ready, for example after a power outage. Keep the current addresses, which will probably work
         // again soon.
-        able = places.iter().copied().filter(|place| given(service).any(|ip| ip == place.address)).collect();
+        eligible =
+            targets.iter().copied().filter(|target| ingress_ips(service).any(|ip| ip == target.address)).collect();
     }
-    if able.is_empty() {
-        return Err(Refusal::no_nodes("no eligible node is Ready"));
+    if eligible.is_empty() {
+        return Err(PendingReason::no_nodes("no eligible node is Ready"));
     }
     if is_local(service) {
-        let nodes = view.backends.get(&Key::of(service));
-        if able.iter().any(|place| nodes.is_some_and(|nodes| nodes.contains(place.name))) {
-            able.retain(|place| nodes.is_some_and(|nodes| nodes.contains(place.name)));
+        let nodes = view.backends.get(&Key::from_object(service));
+        if eligible.iter().any(|target| nodes.is_some_and(|nodes| nodes.contains(target.name))) {
+            eligible.retain(|target| nodes.is_some_and(|nodes| nodes.contains(target.name)));
         } else {
             // Keep the current addresses, for example while the only pod is replaced.
-            able.retain(|place| given(service).any(|ip| ip == place.address));
+            eligible.retain(|target| ingress_ips(service).any(|ip| ip == target.address));
         }
-        if able.is_empty() {
-            return Err(Refusal::no_nodes("externalTrafficPolicy is Local, and none has a ready endpoint"));
-        }
-    }
-    let asked = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref()).filter(|ip| !ip.is_empty());
-    if let Some(asked) = asked {
-        able.retain(|place| place.address == asked);
-        if able.is_empty() {
-            let why = format!("spec.loadBalancerIP {asked} is not the address of a node that can serve it");
-            return Err(Refusal::failed(why));
+        if eligible.is_empty() {
+            return Err(PendingReason::no_nodes("externalTrafficPolicy is Local, and none has a ready endpoint"));
         }
     }
-    Ok(able)
+    let requested = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref()).filter(|ip| !ip.is_empty());
+    if let Some(requested) = requested {
+        eligible.retain(|target| target.address == requested);
+        if eligible.is_empty() {
+            let message = format!("spec.loadBalancerIP {requested} is not the address of a node that can serve it");
+            return Err(PendingReason::failed(message));
+        }
+    }
+    Ok(eligible)
 }
 
 /// Returns a Service's current ingress addresses.
-pub(super) fn given(service: &Service) -> impl Iterator<Item = &str> {
+pub(super) fn ingress_ips(service: &Service) -> impl Iterator<Item = &str> {
     let balancer = service.status.iter().filter_map(|status| status.load_balancer.as_ref());
     balancer.flat_map(|balancer| balancer.ingress.iter().flatten()).filter_map(|ingress| ingress.ip.as_deref())
 }
@@ -158,40 +166,41 @@ fn protocol(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-fn front(port: &ServicePort) -> Port<'_> {
+fn service_port(port: &ServicePort) -> Port<'_> {
     (protocol(port), port.port)
 }
 
 /// A node as a load balancer target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place<'a> {
+pub(super) struct NodeTarget<'a> {
     name: &'a str,
     address: &'a str,
     /// The kubelet's port.
-    kubelet: Option<i32>,
+    kubelet_port: Option<i32>,
     is_ready: bool,
 }
 
 /// Returns a node as a target; `None` if it is excluded. As upstream, a cordoned node stays a target.
-pub(super) fn place(node: &Node) -> Option<Place<'_>> {
-    let is_left_out = node.labels().contains_key(EXCLUDED) || node.metadata.deletion_timestamp.is_some();
-    let leaves = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == LEAVES);
-    let status = node.status.as_ref().filter(|_| !is_left_out && !leaves)?;
+pub(super) fn node_target(node: &Node) -> Option<NodeTarget<'_>> {
+    let is_excluded = node.labels().contains_key(EXCLUDE_LABEL) || node.metadata.deletion_timestamp.is_some();
+    let to_be_deleted =
+        node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TO_BE_DELETED_TAINT);
+    let status = node.status.as_ref().filter(|_| !is_excluded && !to_be_deleted)?;
     let mut addresses = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     // Only the node's internal IPv4 address is usable for Services.
     let address = addresses.find(|address| address.address.parse::<Ipv4Addr>().is_ok())?;
     let kubelet = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
-    Some(Place {
+    Some(NodeTarget {
         name: node.metadata.name.as_deref()?,
         address: &address.address,
-        kubelet: kubelet.map(|endpoint| endpoint.port),
+        kubelet_port: kubelet.map(|endpoint| endpoint.port),
         is_ready: is_ready(node),
     })
 }
 
 /// Returns a pod's host ports, except those bound to loopback, which cannot conflict.
 pub(super) fn pod_ports(pod: &Pod) -> Vec<(String, String, i32)> {
-    let Some(spec) = pod.spec.as_ref().filter(|_| !has_ended(pod)) else { return Vec::new() };
+    let Some(spec) = pod.spec.as_ref().filter(|_| !is_terminal(pod)) else { return Vec::new() };
     let Some(node) = spec.node_name.as_ref().filter(|node| !node.is_empty()) else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let open = containers.flat_map(|container| container.ports.iter().flatten()).filter(|port| {
@@ -207,16 +216,16 @@ pub(super) fn pod_ports(pod: &Pod) -> Vec<(String, String, i32)> {
 
 /// The user of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Holder {
+enum PortOwner {
     Node(&'static str),
     Pod(Key),
     Service(Key),
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for PortOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Node(what) => write!(f, "the node's {what}"),
+            Self::Node(component) => write!(f, "the node's {component}"),
             Self::Pod(key) => write!(f, "pod {key}"),
             Self::Service(key) => write!(f, "service {key}"),
         }
@@ -225,46 +234,46 @@ impl fmt::Display for Holder {
 
 /// Ports in use, at one address or on all nodes.
 #[derive(Default)]
-struct Taken<'a>(HashMap<(Option<&'a str>, Port<'a>), Holder>);
+struct UsedPorts<'a>(HashMap<(Option<&'a str>, Port<'a>), PortOwner>);
 
-impl<'a> Taken<'a> {
+impl<'a> UsedPorts<'a> {
     /// Collects the ports in use before any Service is assigned an address.
-    fn before(view: &'a View, places: &[Place<'a>]) -> Self {
+    fn initial(view: &'a View, targets: &[NodeTarget<'a>]) -> Self {
         let mut taken = Self::default();
-        taken.take(None, SSH, Holder::Node("ssh"));
-        view.api_ports.iter().for_each(|port| taken.take(None, ("TCP", *port), Holder::Node("API server")));
-        for place in places {
-            let kubelet = place.kubelet.into_iter();
-            kubelet.for_each(|port| taken.take(Some(place.address), ("TCP", port), Holder::Node("kubelet")));
+        taken.reserve(None, SSH, PortOwner::Node("ssh"));
+        view.api_ports.iter().for_each(|port| taken.reserve(None, ("TCP", *port), PortOwner::Node("API server")));
+        for target in targets {
+            let kubelet = target.kubelet_port.into_iter();
+            kubelet.for_each(|port| taken.reserve(Some(target.address), ("TCP", port), PortOwner::Node("kubelet")));
         }
-        let addresses: HashMap<&str, &str> = places.iter().map(|place| (place.name, place.address)).collect();
+        let addresses: HashMap<&str, &str> = targets.iter().map(|target| (target.name, target.address)).collect();
         for (pod, ports) in &view.pod_ports {
             for (node, protocol, number) in ports {
                 let Some(address) = addresses.get(&**node) else { continue };
-                taken.take(Some(address), (protocol, *number), Holder::Pod(pod.clone()));
+                taken.reserve(Some(address), (protocol, *number), PortOwner::Pod(pod.clone()));
             }
         }
         for service in &view.services {
-            let holder = || Holder::Service(Key::of(&**service));
+            let holder = || PortOwner::Service(Key::from_object(&**service));
             for port in ports(service) {
                 let node_port = port.node_port.filter(|number| *number > 0).into_iter();
-                node_port.for_each(|number| taken.take(None, (protocol(port), number), holder()));
+                node_port.for_each(|number| taken.reserve(None, (protocol(port), number), holder()));
                 let addresses = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-                addresses.for_each(|address| taken.take(Some(address), front(port), holder()));
+                addresses.for_each(|address| taken.reserve(Some(address), service_port(port), holder()));
             }
         }
         taken
     }
 
     /// Reserves a port; the first owner keeps it.
-    fn take(&mut self, address: Option<&'a str>, port: Port<'a>, holder: Holder) {
-        self.0.entry((address, port)).or_insert(holder);
+    fn reserve(&mut self, address: Option<&'a str>, port: Port<'a>, owner: PortOwner) {
+        self.0.entry((address, port)).or_insert(owner);
     }
 
     /// Returns the owner of a port at an address, unless it is `service` itself.
-    fn holder(&self, address: &'a str, port: Port<'a>, own: &Key) -> Option<&Holder> {
+    fn other_owner(&self, address: &'a str, port: Port<'a>, service: &Key) -> Option<&PortOwner> {
         let holders = [None, Some(address)].into_iter().filter_map(|address| self.0.get(&(address, port)));
-        holders.into_iter().find(|holder| !matches!(holder, Holder::Service(key) if key == own))
+        holders.into_iter().find(|holder| !matches!(holder, PortOwner::Service(key) if key == service))
     }
 }
 

@@ -39,7 +39,7 @@ fn merge(value: &mut Value, change: Value) {
     }
 }
 
-fn check(objects: &[Value], wanted: Expect) {
+fn check(objects: &[Value], expected: Expect) {
     let mut view = View { api_ports: BTreeSet::from([6443]), ..View::default() };
     view.backends.insert(Key::new("a", "local"), BTreeSet::from(["node-2".to_owned()]));
     for object in objects {
@@ -49,28 +49,28 @@ fn check(objects: &[Value], wanted: Expect) {
             Some("Service") => view.services.push(serde_json::from_value(object).expect("a service")),
             _ => {
                 let pod: Pod = serde_json::from_value(object).expect("a pod");
-                view.pod_ports.insert(Key::of(&pod), pod_ports(&pod));
+                view.pod_ports.insert(Key::from_object(&pod), pod_ports(&pod));
             }
         }
     }
     let line = |(key, outcome): (Key, Outcome)| match outcome {
         Ok(addresses) => format!("{key} {}\n", addresses.join(",")),
-        Err(why) => format!("{key} {}: {}\n", why.reason, why.message),
+        Err(pending) => format!("{key} {}: {}\n", pending.reason, pending.message),
     };
-    wanted.assert_eq(&plan(&view).into_iter().map(line).collect::<String>());
+    expected.assert_eq(&plan(&view).into_iter().map(line).collect::<String>());
 }
 
 #[test]
-fn the_nodes_that_serve_give_their_addresses() {
+fn services_get_the_addresses_of_eligible_nodes() {
     let excluded = json!({"metadata": {"labels": {"node.kubernetes.io/exclude-from-external-load-balancers": ""}}});
     let leaving = json!({"spec": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]}});
-    let silent = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    let unreachable = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
     let nodes = [
         node(1, json!({})),
         node(2, json!({"spec": {"unschedulable": true}})),
         node(3, excluded),
         node(4, leaving),
-        node(5, silent.clone()),
+        node(5, unreachable.clone()),
     ];
     let restarts = json!({"spec": {"externalTrafficPolicy": "Local"},
         "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
@@ -99,7 +99,12 @@ fn the_nodes_that_serve_give_their_addresses() {
     // With no ready node, no new addresses are assigned but existing ones are kept.
     let had = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.5"}]}}});
     check(
-        &[node(1, silent.clone()), node(5, silent), service("old", 1, 80, had), service("new", 2, 81, json!({}))],
+        &[
+            node(1, unreachable.clone()),
+            node(5, unreachable),
+            service("old", 1, 80, had),
+            service("new", 2, 81, json!({})),
+        ],
         expect![[r#"
             a/new UnAvailableLoadBalancer: There are no available nodes for LoadBalancer: no eligible node is Ready
             a/old 10.0.0.5
@@ -108,7 +113,7 @@ fn the_nodes_that_serve_give_their_addresses() {
 }
 
 #[test]
-fn a_port_is_given_once() {
+fn port_is_assigned_to_the_oldest_service() {
     let both = json!({"spec": {"ports": [{"port": 80, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]}});
     let services = [
         service("a-late", 9, 80, json!({})),
@@ -138,7 +143,7 @@ fn a_port_is_given_once() {
 }
 
 #[test]
-fn what_nodes_use_themselves_is_theirs() {
+fn ports_in_use_on_nodes_are_not_assigned() {
     let own_node_port = json!({"spec": {"ports": [{"port": 30001, "protocol": "TCP", "nodePort": 30001}]}});
     let others_node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 1, "nodePort": 30002}]}});
     let external = json!({"spec": {"type": "ClusterIP", "externalIPs": ["10.0.0.2"]}});
@@ -170,7 +175,7 @@ fn what_nodes_use_themselves_is_theirs() {
 }
 
 #[test]
-fn ports_of_loopback_and_of_pods_that_ended_are_free() {
+fn loopback_ports_and_ports_of_terminal_pods_are_free() {
     let port = json!({"containerPort": 1, "hostPort": 80});
     let mut ended = pod("node-1", port.clone());
     ended["status"] = json!({"phase": "Succeeded"});

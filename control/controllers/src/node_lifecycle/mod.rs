@@ -4,8 +4,8 @@
 //! Behaviour: pkg/controller/nodelifecycle of Kubernetes v1.36. `taint_eviction` deletes the pods. Invariant: if no
 //! node in any zone is ready, the fault is assumed to be in the network or this process, and nothing is evicted.
 
+mod heartbeats;
 mod plan;
-mod signs;
 mod zones;
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,27 +20,27 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::context::{Context, Error, or_gone};
+use crate::context::{Context, Error, ignore_not_found};
 use crate::pods::is_ready;
-use plan::{Loss, Plan, plan};
-use signs::Signs;
+use heartbeats::Heartbeats;
+use plan::{Plan, UnknownStatus, plan};
 use zones::Zones;
 
 pub(crate) async fn run(cx: Context) {
-    let (nodes, pods) = (cx.informers.of::<Node>(), cx.informers.of::<Pod>());
-    let leases = cx.informers.of::<Lease>();
+    let (nodes, pods) = (cx.informers.get::<Node>(), cx.informers.get::<Pod>());
+    let leases = cx.informers.get::<Lease>();
     let zones = Arc::new(Mutex::new(Zones::default()));
-    let (queue, tally) = (cx.queue.clone(), Arc::clone(&zones));
+    let (queue, zone_state) = (cx.queue.clone(), Arc::clone(&zones));
     nodes.on_change(move |old, new| {
-        let concerned = lock(&tally).note(old, new);
+        let affected = lock(&zone_state).update(old, new);
         // Whether a node's pods may be evicted also depends on the other nodes.
-        concerned.into_iter().for_each(|name| queue.add(Key::new("", name)));
-        new.into_iter().for_each(|node| queue.add(Key::of(node)));
+        affected.into_iter().for_each(|name| queue.add(Key::new("", name)));
+        new.into_iter().for_each(|node| queue.add(Key::from_object(node)));
     });
     tokio::join!(nodes.synced(), pods.synced(), leases.synced());
-    let signs = Signs::listen(&nodes, &leases);
-    let caches = Caches { nodes, pods, zones, signs };
-    cx.work(2, move |cx, key| sync(cx, caches.clone(), key)).await;
+    let heartbeats = Heartbeats::watch(&nodes, &leases);
+    let caches = Caches { nodes, pods, zones, heartbeats };
+    cx.run_workers(2, move |cx, key| sync(cx, caches.clone(), key)).await;
 }
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ struct Caches {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     zones: Arc<Mutex<Zones>>,
-    signs: Signs,
+    heartbeats: Heartbeats,
 }
 
 fn lock(zones: &Mutex<Zones>) -> std::sync::MutexGuard<'_, Zones> {
@@ -60,23 +60,23 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     let Some(node) = caches.nodes.by_key(&key) else { return Ok(Next::Wait) };
     let plan = {
         let mut zones = lock(&caches.zones);
-        plan(&node, caches.signs.silence(&key.name), now, || zones.may_move(&node, Instant::now()))
+        plan(&node, caches.heartbeats.age(&key.name), now, || zones.try_evict(&node, Instant::now()))
     };
     let mut writes = Writes::default();
-    let result = carry_out(&cx, &caches, &node, &plan, &mut writes).await;
-    writes.settle().await;
+    let result = execute(&cx, &caches, &node, &plan, &mut writes).await;
+    writes.wait_for_caches().await;
     result?;
-    Ok(plan.again.map_or(Next::Wait, |again| Next::After(again + Duration::from_millis(100))))
+    Ok(plan.requeue_after.map_or(Next::Wait, |delay| Next::RequeueAfter(delay + Duration::from_millis(100))))
 }
 
-async fn carry_out(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writes: &mut Writes) -> Result<(), Error> {
+async fn execute(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writes: &mut Writes) -> Result<(), Error> {
     let api: Api<Node> = Api::all(cx.client.clone());
     let name = node.name_any();
-    if let Some(Loss { conditions, was_ready }) = &plan.lost {
+    if let Some(UnknownStatus { conditions, was_ready }) = &plan.mark_unknown {
         let patch =
             json!({"metadata": {"resourceVersion": node.resource_version()}, "status": {"conditions": conditions}});
         let patched = api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        or_gone(patched)?.iter().for_each(|node| writes.note(&caches.nodes, node));
+        ignore_not_found(patched)?.iter().for_each(|node| writes.record(&caches.nodes, node));
         if *was_ready {
             let message = format!("Node {name} status is now: NodeNotReady");
             cx.recorder.normal(&cx.config.clock, reference(node), "NodeNotReady", message);
@@ -88,27 +88,27 @@ async fn carry_out(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writ
         // Others set taints too, so require the cached resourceVersion.
         let metadata = json!({"resourceVersion": node.resource_version()});
         let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"taints": taints}}));
-        let patched = or_gone(api.patch(&name, &PatchParams::default(), &patch).await)?;
-        patched.iter().for_each(|node| writes.note(&caches.nodes, node));
+        let patched = ignore_not_found(api.patch(&name, &PatchParams::default(), &patch).await)?;
+        patched.iter().for_each(|node| writes.record(&caches.nodes, node));
     }
-    if !plan.silent {
+    if !plan.heartbeat_expired {
         return Ok(());
     }
     for pod in caches.pods.on_node(&name).iter().filter(|pod| is_ready(pod)) {
-        not_ready(cx, caches, pod, writes).await?;
+        mark_pod_not_ready(cx, caches, pod, writes).await?;
     }
     Ok(())
 }
 
 /// Marks a pod on an unreachable node as not ready, which removes it from Service endpoints.
-async fn not_ready(cx: &Context, caches: &Caches, pod: &Pod, writes: &mut Writes) -> Result<(), Error> {
+async fn mark_pod_not_ready(cx: &Context, caches: &Caches, pod: &Pod, writes: &mut Writes) -> Result<(), Error> {
     let now = cx.config.clock.now();
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": at});
     let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}}));
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
     let patched = api.patch_status(&pod.name_any(), &PatchParams::default(), &patch).await;
-    or_gone(patched)?.iter().for_each(|pod| writes.note(&caches.pods, pod));
+    ignore_not_found(patched)?.iter().for_each(|pod| writes.record(&caches.pods, pod));
     cx.recorder.warning(&cx.config.clock, reference(pod), "NodeNotReady", "Node is not ready");
     Ok(())
 }

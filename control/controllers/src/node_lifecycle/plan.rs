@@ -7,17 +7,17 @@ use corten_api::meta::Time;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use super::zones::Leave;
+use super::zones::EvictionPermit;
 
 /// A node without a heartbeat for this long is unreachable.
-const GRACE: Duration = Duration::from_secs(50);
+const MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 /// Time a new node has to post its first status.
-const STARTUP_GRACE: Duration = Duration::from_secs(60);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Node conditions and their `NoSchedule` taints.
-const PRESSURES: [(&str, &str); 4] = [
+const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
@@ -30,18 +30,18 @@ const SELF_REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PI
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// Set when its conditions must become `Unknown`.
-    pub(super) lost: Option<Loss>,
+    pub(super) mark_unknown: Option<UnknownStatus>,
     /// Whether its last heartbeat is older than the grace period.
-    pub(super) silent: bool,
+    pub(super) heartbeat_expired: bool,
     /// Its taints, if they change.
     pub(super) taints: Option<Vec<Taint>>,
     /// Time until its grace period ends or its pods may be evicted.
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// The status update for a node that stopped sending heartbeats.
 #[derive(Debug, PartialEq)]
-pub(super) struct Loss {
+pub(super) struct UnknownStatus {
     /// Its conditions, set to `Unknown`.
     pub(super) conditions: Vec<Value>,
     /// Whether it was ready before.
@@ -54,7 +54,7 @@ fn conditions(node: &Node) -> &[NodeCondition] {
 
 /// Returns the status of a node condition (`True`, `False` or `Unknown`), if present.
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a str> {
-    conditions(node).iter().find(|own| own.type_ == kind).map(|own| own.status.as_str())
+    conditions(node).iter().find(|condition| condition.type_ == kind).map(|condition| condition.status.as_str())
 }
 
 fn taints(node: &Node) -> &[Taint] {
@@ -62,59 +62,72 @@ fn taints(node: &Node) -> &[Taint] {
 }
 
 /// Plans for a node given the age of its last heartbeat. `may_evict` is called only if its pods should be evicted.
-pub(super) fn plan(node: &Node, silence: Duration, now: Timestamp, may_move: impl FnOnce() -> Leave) -> Plan {
+pub(super) fn plan(
+    node: &Node,
+    heartbeat_age: Duration,
+    now: Timestamp,
+    may_evict: impl FnOnce() -> EvictionPermit,
+) -> Plan {
     let ready = condition(node, "Ready");
-    let grace = if ready.is_none() { STARTUP_GRACE } else { GRACE };
-    let silent = silence >= grace;
-    let mut plan = Plan { silent, again: (!silent).then(|| grace - silence), ..Plan::default() };
-    if silent && ready != Some("Unknown") {
-        plan.lost = Some(Loss { conditions: unknown(node, now), was_ready: ready == Some("True") });
+    let grace = if ready.is_none() { STARTUP_GRACE_PERIOD } else { MONITOR_GRACE_PERIOD };
+    let expired = heartbeat_age >= grace;
+    let mut plan = Plan {
+        heartbeat_expired: expired,
+        requeue_after: (!expired).then(|| grace - heartbeat_age),
+        ..Plan::default()
+    };
+    if expired && ready != Some("Unknown") {
+        plan.mark_unknown =
+            Some(UnknownStatus { conditions: unknown_conditions(node, now), was_ready: ready == Some("True") });
         return plan;
     }
-    let mut wanted: Vec<(&str, &str)> = Vec::new();
+    let mut desired: Vec<(&str, &str)> = Vec::new();
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
-        wanted.push((UNSCHEDULABLE, "NoSchedule"));
+        desired.push((UNSCHEDULABLE, "NoSchedule"));
     }
-    for (kind, key) in PRESSURES {
+    for (kind, key) in CONDITION_TAINTS {
         if condition(node, kind) == Some("True") {
-            wanted.push((key, "NoSchedule"));
+            desired.push((key, "NoSchedule"));
         }
     }
-    let unwell = match ready {
+    let unhealthy_taint = match ready {
         Some("True") => None,
         Some("Unknown") => Some(UNREACHABLE),
         _ => Some(NOT_READY),
     };
-    if let Some(key) = unwell {
-        wanted.push((key, "NoSchedule"));
-        let ours = |taint: &&Taint| taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&&*taint.key);
-        let moving = taints(node).iter().any(|taint| ours(&taint));
+    if let Some(key) = unhealthy_taint {
+        desired.push((key, "NoSchedule"));
+        let is_eviction_taint =
+            |taint: &&Taint| taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&&*taint.key);
+        let evicting = taints(node).iter().any(|taint| is_eviction_taint(&taint));
         // A node that never reported readiness has nothing to evict.
-        let leave = ready.map_or(Leave::Never, |_| may_move());
-        match leave {
-            Leave::Now => wanted.push((key, "NoExecute")),
+        let permit = ready.map_or(EvictionPermit::Never, |_| may_evict());
+        match permit {
+            EvictionPermit::Now => desired.push((key, "NoExecute")),
             // Keep an existing taint; the rate limit applies only to new ones.
-            Leave::Later(_) if moving => wanted.push((key, "NoExecute")),
-            Leave::Later(wait) => plan.again = Some(plan.again.map_or(wait, |again| again.min(wait))),
-            Leave::Never => {}
+            EvictionPermit::Later(_) if evicting => desired.push((key, "NoExecute")),
+            EvictionPermit::Later(wait) => {
+                plan.requeue_after = Some(plan.requeue_after.map_or(wait, |earliest| earliest.min(wait)))
+            }
+            EvictionPermit::Never => {}
         }
     }
-    let after = with_taints(taints(node), &wanted, now);
+    let after = with_taints(taints(node), &desired, now);
     plan.taints = (after != taints(node)).then_some(after);
     plan
 }
 
 /// Returns the taints with this controller's set to `desired` and all others unchanged.
-fn with_taints(before: &[Taint], wanted: &[(&str, &str)], now: Timestamp) -> Vec<Taint> {
-    let pressures = PRESSURES.map(|(_, key)| key);
-    let ours = |key: &str| [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || pressures.contains(&key);
+fn with_taints(before: &[Taint], desired: &[(&str, &str)], now: Timestamp) -> Vec<Taint> {
+    let pressures = CONDITION_TAINTS.map(|(_, key)| key);
+    let is_managed = |key: &str| [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || pressures.contains(&key);
     let mut after: Vec<Taint> = before
         .iter()
-        .filter(|own| !ours(&own.key) || wanted.contains(&(own.key.as_str(), own.effect.as_str())))
+        .filter(|taint| !is_managed(&taint.key) || desired.contains(&(taint.key.as_str(), taint.effect.as_str())))
         .cloned()
         .collect();
-    for (key, effect) in wanted {
-        if !after.iter().any(|own| own.key == *key && own.effect == *effect) {
+    for (key, effect) in desired {
+        if !after.iter().any(|taint| taint.key == *key && taint.effect == *effect) {
             let at = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
             after.push(Taint {
                 key: (*key).to_owned(),
@@ -128,25 +141,26 @@ fn with_taints(before: &[Taint], wanted: &[(&str, &str)], now: Timestamp) -> Vec
 }
 
 /// Returns the `Unknown` conditions for a node that stopped posting, or never posted, its status.
-fn unknown(node: &Node, now: Timestamp) -> Vec<Value> {
+fn unknown_conditions(node: &Node, now: Timestamp) -> Vec<Value> {
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
-    let of = |kind: &&str| {
-        let known = conditions(node).iter().find(|own| own.type_ == **kind);
-        let (reason, message) = match known {
+    let build = |kind: &&str| {
+        let existing = conditions(node).iter().find(|entry| entry.type_ == **kind);
+        let (reason, message) = match existing {
             Some(_) => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
             None => ("NodeStatusNeverUpdated", "Kubelet never posted node status."),
         };
-        let since = known.filter(|own| own.status == "Unknown").and_then(|own| own.last_transition_time.clone());
+        let since =
+            existing.filter(|entry| entry.status == "Unknown").and_then(|entry| entry.last_transition_time.clone());
         let since = since.map_or(at, |time| time.0);
         let mut condition = json!({
             "type": kind, "status": "Unknown", "reason": reason, "message": message, "lastTransitionTime": since,
         });
-        if known.is_none() {
+        if existing.is_none() {
             condition["lastHeartbeatTime"] = json!(node.metadata.creation_timestamp);
         }
         condition
     };
-    SELF_REPORTED.iter().map(of).collect()
+    SELF_REPORTED.iter().map(build).collect()
 }
 
 #[cfg(test)]
@@ -163,19 +177,19 @@ mod tests {
         serde_json::from_value(object).expect("a node")
     }
 
-    fn show(node: &Node, seconds_silent: u64, leave: Leave) -> String {
+    fn show(node: &Node, seconds_silent: u64, permit: EvictionPermit) -> String {
         let now = "2026-01-01T01:00:00Z".parse().expect("a time");
-        let plan = plan(node, Duration::from_secs(seconds_silent), now, || leave);
+        let plan = plan(node, Duration::from_secs(seconds_silent), now, || permit);
         let mut parts = Vec::new();
-        if let Some(loss) = &plan.lost {
+        if let Some(loss) = &plan.mark_unknown {
             let conditions: Vec<_> = loss
                 .conditions
                 .iter()
-                .map(|own| {
+                .map(|condition| {
                     format!(
                         "{}({})",
-                        own["type"].as_str().unwrap_or_default(),
-                        own["reason"].as_str().unwrap_or_default()
+                        condition["type"].as_str().unwrap_or_default(),
+                        condition["reason"].as_str().unwrap_or_default()
                     )
                 })
                 .collect();
@@ -183,38 +197,39 @@ mod tests {
         }
         if let Some(taints) = &plan.taints {
             let short = |key: &str| key.trim_start_matches("node.kubernetes.io/").to_owned();
-            let all: Vec<String> = taints.iter().map(|own| format!("{}:{}", short(&own.key), own.effect)).collect();
+            let all: Vec<String> =
+                taints.iter().map(|taint| format!("{}:{}", short(&taint.key), taint.effect)).collect();
             parts.push(format!("taints {}", all.join(",")));
         }
-        parts.push(format!("again {:?}", plan.again.map(|again| again.as_secs())));
+        parts.push(format!("again {:?}", plan.requeue_after.map(|delay| delay.as_secs())));
         parts.join("; ")
     }
 
     #[test]
-    fn silent_nodes_are_lost_and_those_that_are_not_well_are_tainted() {
+    fn nodes_without_heartbeats_become_unknown_and_unhealthy_nodes_are_tainted() {
         let ready = |status| node(&[("Ready", status)], json!([]));
-        let moving = json!([
+        let evicting = json!([
             {"key": "theirs", "effect": "NoExecute"}, {"key": NOT_READY, "effect": "NoSchedule"},
             {"key": NOT_READY, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"},
         ]);
-        let later = Leave::Later(Duration::from_secs(7));
-        let pressed = node(
+        let later = EvictionPermit::Later(Duration::from_secs(7));
+        let under_pressure = node(
             &[("Ready", "True"), ("MemoryPressure", "True"), ("DiskPressure", "False"), ("PIDPressure", "True")],
             json!([]),
         );
         let lines = [
-            show(&ready("True"), 10, Leave::Now),
-            show(&ready("True"), 60, Leave::Now),
-            show(&ready("Unknown"), 60, Leave::Now),
-            show(&ready("False"), 10, Leave::Now),
+            show(&ready("True"), 10, EvictionPermit::Now),
+            show(&ready("True"), 60, EvictionPermit::Now),
+            show(&ready("Unknown"), 60, EvictionPermit::Now),
+            show(&ready("False"), 10, EvictionPermit::Now),
             show(&ready("False"), 10, later),
-            show(&ready("False"), 10, Leave::Never),
-            show(&node(&[("Ready", "False")], moving.clone()), 10, later),
-            show(&node(&[("Ready", "False")], moving.clone()), 10, Leave::Never),
-            show(&node(&[("Ready", "True")], moving), 10, Leave::Now),
-            show(&pressed, 10, Leave::Now),
-            show(&node(&[], json!([])), 55, Leave::Now),
-            show(&node(&[], json!([])), 65, Leave::Now),
+            show(&ready("False"), 10, EvictionPermit::Never),
+            show(&node(&[("Ready", "False")], evicting.clone()), 10, later),
+            show(&node(&[("Ready", "False")], evicting.clone()), 10, EvictionPermit::Never),
+            show(&node(&[("Ready", "True")], evicting), 10, EvictionPermit::Now),
+            show(&under_pressure, 10, EvictionPermit::Now),
+            show(&node(&[], json!([])), 55, EvictionPermit::Now),
+            show(&node(&[], json!([])), 65, EvictionPermit::Now),
         ];
         expect_test::expect![[r#"
             again Some(40)

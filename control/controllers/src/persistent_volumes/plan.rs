@@ -11,12 +11,12 @@ use corten_api::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
 
-use super::facts::{
+use super::accessors::{
     BETA_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
-    claim_of, class_of_claim, default_class, is_block, is_for, leaves_class_open, phase_of_claim, phase_of_volume,
+    claim_of, class_of_claim, default_class, is_block, is_bound_to, is_class_unset, phase_of_claim, phase_of_volume,
     uid_of, volume_of, waits_for_consumer,
 };
-use super::matching::{Place, best, objection};
+use super::matching::{SelectedNode, binding_mismatch, find_best_match};
 use crate::local_path;
 
 /// Provisioner of classes whose volumes are created manually.
@@ -36,27 +36,27 @@ pub(super) enum Step {
     /// Changes the claim's status.
     ClaimStatus { patch: Value },
     /// Records an event on the claim or volume being reconciled.
-    Tell { warning: bool, reason: &'static str, message: String },
+    Event { warning: bool, reason: &'static str, message: String },
     /// Enqueues the volume's claim.
-    Look,
+    EnqueueClaim,
 }
 
-fn tell(reason: &'static str, message: impl Into<String>) -> Step {
-    Step::Tell { warning: false, reason, message: message.into() }
+fn normal_event(reason: &'static str, message: impl Into<String>) -> Step {
+    Step::Event { warning: false, reason, message: message.into() }
 }
 
-fn warn(reason: &'static str, message: impl Into<String>) -> Step {
-    Step::Tell { warning: true, reason, message: message.into() }
+fn warning_event(reason: &'static str, message: impl Into<String>) -> Step {
+    Step::Event { warning: true, reason, message: message.into() }
 }
 
 /// Observed state for planning a claim.
-pub(super) struct Surroundings<'a> {
+pub(super) struct ClaimView<'a> {
     pub(super) claim: &'a PersistentVolumeClaim,
     /// All volumes; for a claim that names one, that one is enough.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     pub(super) classes: &'a [Arc<StorageClass>],
     /// The node that was selected for the claim.
-    pub(super) place: Option<Place<'a>>,
+    pub(super) selected_node: Option<SelectedNode<'a>>,
     /// Names of the unscheduled pods that use the claim.
     pub(super) waiting: &'a BTreeSet<String>,
     /// The node of a scheduled pod that uses the claim.
@@ -64,28 +64,28 @@ pub(super) struct Surroundings<'a> {
 }
 
 /// Plans the binding of a claim.
-pub(super) fn claim(around: &Surroundings<'_>) -> Vec<Step> {
-    let claim = around.claim;
-    let wanted = volume_of(claim);
+pub(super) fn claim(view: &ClaimView<'_>) -> Vec<Step> {
+    let claim = view.claim;
+    let volume_name = volume_of(claim);
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
-        return bound(around);
+        return plan_bound(view);
     }
-    if wanted.is_empty() {
-        return unbound(around);
+    if volume_name.is_empty() {
+        return plan_unbound(view);
     }
-    let Some(volume) = find(around.volumes, wanted) else { return pending(claim) };
+    let Some(volume) = find(view.volumes, volume_name) else { return pending(claim) };
     match claim_of(volume) {
-        None => match objection(volume, claim) {
-            Some(why) => {
-                let message = format!("Cannot bind to requested volume {wanted:?}: {why}");
-                [vec![warn("VolumeMismatch", message)], pending(claim)].concat()
+        None => match binding_mismatch(volume, claim) {
+            Some(reason) => {
+                let message = format!("Cannot bind to requested volume {volume_name:?}: {reason}");
+                [vec![warning_event("VolumeMismatch", message)], pending(claim)].concat()
             }
             None => bind(volume, claim),
         },
-        Some(_) if is_for(volume, claim) => bind(volume, claim),
+        Some(_) if is_bound_to(volume, claim) => bind(volume, claim),
         Some(_) => {
-            let message = format!("volume {wanted:?} already bound to a different claim.");
-            [vec![warn("FailedBinding", message)], pending(claim)].concat()
+            let message = format!("volume {volume_name:?} already bound to a different claim.");
+            [vec![warning_event("FailedBinding", message)], pending(claim)].concat()
         }
     }
 }
@@ -94,20 +94,20 @@ fn find<'a>(volumes: &'a [Arc<PersistentVolume>], name: &str) -> Option<&'a Arc<
     volumes.iter().find(|volume| volume.metadata.name.as_deref() == Some(name))
 }
 
-/// Plans for a claim that has been bound: it keeps its volume or becomes `Lost`.
-fn bound(around: &Surroundings<'_>) -> Vec<Step> {
-    let claim = around.claim;
+/// Plans for a claim that has been bound: it keeps its volume or becomes `SandboxLost`.
+fn plan_bound(view: &ClaimView<'_>) -> Vec<Step> {
+    let claim = view.claim;
     let lost = |reason, message: &str| {
         if phase_of_claim(claim) == "Lost" {
             return Vec::new();
         }
-        vec![warn(reason, message), Step::ClaimStatus { patch: json!({"status": {"phase": "Lost"}}) }]
+        vec![warning_event(reason, message), Step::ClaimStatus { patch: json!({"status": {"phase": "Lost"}}) }]
     };
     if volume_of(claim).is_empty() {
         let message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
         return lost("ClaimLost", message);
     }
-    let Some(volume) = find(around.volumes, volume_of(claim)) else {
+    let Some(volume) = find(view.volumes, volume_of(claim)) else {
         return lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
     if claim_of(volume).is_none_or(|reference| uid_of(reference) == claim.metadata.uid.as_deref()) {
@@ -117,35 +117,38 @@ fn bound(around: &Surroundings<'_>) -> Vec<Step> {
 }
 
 /// Plans for a claim that accepts any matching volume.
-fn unbound(around: &Surroundings<'_>) -> Vec<Step> {
-    let claim = around.claim;
+fn plan_unbound(view: &ClaimView<'_>) -> Vec<Step> {
+    let claim = view.claim;
     if claim.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
     let class_name = class_of_claim(claim);
-    let class = around.classes.iter().find(|class| class.metadata.name.as_deref() == Some(class_name));
+    let class = view.classes.iter().find(|class| class.metadata.name.as_deref() == Some(class_name));
     let selected = annotation(&claim.metadata, SELECTED_NODE).is_some();
-    let waits = !selected && class.is_some_and(|class| waits_for_consumer(class));
-    if let Some(volume) = best(claim, around.volumes, waits, around.place) {
+    let delay_binding = !selected && class.is_some_and(|class| waits_for_consumer(class));
+    if let Some(volume) = find_best_match(claim, view.volumes, delay_binding, view.selected_node) {
         return bind(volume, claim);
     }
-    if leaves_class_open(claim)
-        && let Some(class) = default_class(around.classes.iter().map(|class| &**class))
+    if is_class_unset(claim)
+        && let Some(class) = default_class(view.classes.iter().map(|class| &**class))
     {
         return vec![Step::Claim { patch: json!({"spec": {"storageClassName": class.metadata.name}}) }];
     }
     let mut steps = match class {
         _ if class_name.is_empty() => {
-            vec![tell("FailedBinding", "no persistent volumes available for this claim and no storage class is set")]
+            vec![normal_event(
+                "FailedBinding",
+                "no persistent volumes available for this claim and no storage class is set",
+            )]
         }
         None => {
-            vec![warn("ProvisioningFailed", format!("storageclass.storage.k8s.io {class_name:?} not found"))]
+            vec![warning_event("ProvisioningFailed", format!("storageclass.storage.k8s.io {class_name:?} not found"))]
         }
         // The pod's node was set directly, so no scheduler will select one.
-        Some(_) if waits && around.used_on.is_some() => {
-            vec![Step::Claim { patch: json!({"metadata": {"annotations": {SELECTED_NODE: around.used_on}}}) }]
+        Some(_) if delay_binding && view.used_on.is_some() => {
+            vec![Step::Claim { patch: json!({"metadata": {"annotations": {SELECTED_NODE: view.used_on}}}) }]
         }
-        Some(_) if waits => vec![await_consumer(around.waiting)],
+        Some(_) if delay_binding => vec![await_consumer(view.waiting)],
         Some(class) => provision(claim, class),
     };
     steps.extend(pending(claim));
@@ -154,9 +157,9 @@ fn unbound(around: &Surroundings<'_>) -> Vec<Step> {
 
 fn await_consumer(pods: &BTreeSet<String>) -> Step {
     match pods.len() {
-        0 => tell("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
-        1 => tell("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", join(pods))),
-        _ => tell("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", join(pods))),
+        0 => normal_event("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
+        1 => normal_event("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", join(pods))),
+        _ => normal_event("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", join(pods))),
     }
 }
 
@@ -169,11 +172,12 @@ fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Vec<Step> {
     let provisioner = class.provisioner.as_str();
     if provisioner == NO_PROVISIONER || (provisioner.starts_with(IN_TREE) && provisioner.matches('/').count() == 1) {
         let message = format!("no volume plugin matched name: {provisioner}");
-        return vec![warn("ProvisioningFailed", message)];
+        return vec![warning_event("ProvisioningFailed", message)];
     }
     let mut steps = Vec::new();
-    let known = [PROVISIONER, BETA_PROVISIONER].iter().all(|key| annotation(&claim.metadata, key) == Some(provisioner));
-    if !known {
+    let annotated =
+        [PROVISIONER, BETA_PROVISIONER].iter().all(|key| annotation(&claim.metadata, key) == Some(provisioner));
+    if !annotated {
         let annotations = json!({PROVISIONER: provisioner, BETA_PROVISIONER: provisioner});
         steps.push(Step::Claim { patch: json!({"metadata": {"annotations": annotations}}) });
     }
@@ -183,7 +187,7 @@ fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Vec<Step> {
              system administrator. If volume creation is delayed, please verify that the provisioner is running and \
              correctly registered."
         );
-        steps.push(tell("ExternalProvisioning", message));
+        steps.push(normal_event("ExternalProvisioning", message));
     }
     steps
 }
@@ -210,7 +214,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
         }
         steps.push(Step::Volume { name: name.clone(), patch });
     }
-    steps.extend(phase(volume, "Bound"));
+    steps.extend(set_phase(volume, "Bound"));
     let mut patch = json!({});
     if annotation(&claim.metadata, BIND_COMPLETED).is_none() {
         patch["metadata"] = json!({"annotations": {BIND_COMPLETED: "yes"}});
@@ -243,7 +247,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
 }
 
 /// Sets a volume's phase if it differs. Otherwise the existing message and reason are kept.
-fn phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
+fn set_phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
     (phase_of_volume(volume) != phase).then(|| Step::VolumeStatus {
         name: volume.name_any(),
         patch: json!({"status": {"phase": phase, "message": null, "reason": null}}),
@@ -253,10 +257,10 @@ fn phase(volume: &PersistentVolume, phase: &str) -> Option<Step> {
 /// Plans the phase of a volume. `claim` is the claim that it refers to; `None` if that does not exist, as confirmed by
 /// the API server.
 pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Vec<Step> {
-    let Some(reference) = claim_of(volume) else { return phase(volume, "Available").into_iter().collect() };
+    let Some(reference) = claim_of(volume) else { return set_phase(volume, "Available").into_iter().collect() };
     let Some(uid) = uid_of(reference) else {
-        let mut steps: Vec<Step> = phase(volume, "Available").into_iter().collect();
-        steps.extend(claim.map(|_| Step::Look));
+        let mut steps: Vec<Step> = set_phase(volume, "Available").into_iter().collect();
+        steps.extend(claim.map(|_| Step::EnqueueClaim));
         return steps;
     };
     let Some(claim) = claim.filter(|claim| claim.metadata.uid.as_deref() == Some(uid)) else {
@@ -265,18 +269,18 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
     match volume_of(claim) {
         "" => {
             let mode = |mode: Option<&String>| is_block(mode);
-            let (has, wants) = (volume.spec.as_ref(), claim.spec.as_ref());
-            let has = mode(has.and_then(|spec| spec.volume_mode.as_ref()));
-            if has != mode(wants.and_then(|spec| spec.volume_mode.as_ref())) {
+            let (volume_spec, claim_spec) = (volume.spec.as_ref(), claim.spec.as_ref());
+            let volume_is_block = mode(volume_spec.and_then(|spec| spec.volume_mode.as_ref()));
+            if volume_is_block != mode(claim_spec.and_then(|spec| spec.volume_mode.as_ref())) {
                 let message = format!(
                     "Cannot bind PersistentVolume to requested PersistentVolumeClaim {:?} due to incompatible volumeMode.",
                     claim.name_any()
                 );
-                return vec![warn("VolumeMismatch", message)];
+                return vec![warning_event("VolumeMismatch", message)];
             }
-            vec![Step::Look]
+            vec![Step::EnqueueClaim]
         }
-        name if name == volume.name_any() => phase(volume, "Bound").into_iter().collect(),
+        name if name == volume.name_any() => set_phase(volume, "Bound").into_iter().collect(),
         // The claim is bound to another volume.
         _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => reclaim(volume),
         _ => unbind(volume),
@@ -295,7 +299,7 @@ fn reclaim(volume: &PersistentVolume) -> Vec<Step> {
             return Vec::new();
         }
         let patch = json!({"status": {"phase": "Failed", "message": message, "reason": null}});
-        vec![Step::VolumeStatus { name: volume.name_any(), patch }, warn(reason, message)]
+        vec![Step::VolumeStatus { name: volume.name_any(), patch }, warning_event(reason, message)]
     };
     match policy(volume) {
         "Recycle" => failed("VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
@@ -316,7 +320,7 @@ fn released(volume: &PersistentVolume) -> Vec<Step> {
     if phase_of_volume(volume) == "Failed" {
         return Vec::new();
     }
-    phase(volume, "Released").into_iter().collect()
+    set_phase(volume, "Released").into_iter().collect()
 }
 
 /// Unbinds a volume. A `claimRef` set by an administrator keeps its name.
@@ -327,6 +331,6 @@ fn unbind(volume: &PersistentVolume) -> Vec<Step> {
         json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}})
     };
     let mut steps = vec![Step::Volume { name: volume.name_any(), patch }];
-    steps.extend(phase(volume, "Available"));
+    steps.extend(set_phase(volume, "Available"));
     steps
 }

@@ -9,10 +9,10 @@ use corten_api::k8s_openapi::serde::de::DeserializeOwned;
 use expect_test::expect;
 use serde_json::{Value, json};
 
-use super::matching::{Place, best};
-use super::plan::{self, Step, Surroundings};
+use super::matching::{SelectedNode, find_best_match};
+use super::plan::{self, ClaimView, Step};
 
-fn of<K: DeserializeOwned>(value: Value) -> K {
+fn from_json<K: DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).expect("an object")
 }
 
@@ -38,7 +38,7 @@ fn claim(change: Value) -> PersistentVolumeClaim {
     let object = json!({"metadata": {"name": "c", "namespace": "a", "uid": "1"}, "status": {"phase": "Pending"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "fast",
             "resources": {"requests": {"storage": "1Gi"}}}});
-    of(changed(object, change))
+    from_json(changed(object, change))
 }
 
 /// Builds an available 1 GiB volume of class `fast`.
@@ -46,17 +46,17 @@ fn volume(name: &str, change: Value) -> Arc<PersistentVolume> {
     let object = json!({"metadata": {"name": name}, "status": {"phase": "Available"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "fast",
         "hostPath": {"path": "/x"}, "persistentVolumeReclaimPolicy": "Retain"}});
-    Arc::new(of(changed(object, change)))
+    Arc::new(from_json(changed(object, change)))
 }
 
 /// Returns a change that sets a volume's `claimRef`.
-fn named(name: &str, uid: &str) -> Value {
+fn claim_ref(name: &str, uid: &str) -> Value {
     let uid = Some(uid).filter(|uid| !uid.is_empty());
     json!({"spec": {"claimRef": {"namespace": "a", "name": name, "uid": uid}}})
 }
 
 fn class(name: &str, change: Value) -> Arc<StorageClass> {
-    Arc::new(of(changed(json!({"metadata": {"name": name}, "provisioner": "example.com/disks"}), change)))
+    Arc::new(from_json(changed(json!({"metadata": {"name": name}, "provisioner": "example.com/disks"}), change)))
 }
 
 fn shown(steps: Vec<Step>) -> String {
@@ -65,8 +65,8 @@ fn shown(steps: Vec<Step>) -> String {
         Step::VolumeStatus { name, patch } => format!("volume {name} {}", patch["status"]),
         Step::Claim { patch } => format!("claim {patch}"),
         Step::ClaimStatus { patch } => format!("claim {}", patch["status"]),
-        Step::Tell { warning, reason, message } => format!("{}{reason}: {message}", if warning { "!" } else { "" }),
-        Step::Look => "look".to_owned(),
+        Step::Event { warning, reason, message } => format!("{}{reason}: {message}", if warning { "!" } else { "" }),
+        Step::EnqueueClaim => "look".to_owned(),
     };
     steps.into_iter().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -84,12 +84,12 @@ fn plan_used(
 ) -> String {
     let classes = [class("fast", json!({})), class("late", json!({"volumeBindingMode": "WaitForFirstConsumer"}))];
     let waiting: BTreeSet<String> = waiting.iter().map(|&pod| pod.to_owned()).collect();
-    let around = Surroundings { claim, volumes, classes: &classes, place: None, waiting: &waiting, used_on };
-    shown(plan::claim(&around))
+    let view = ClaimView { claim, volumes, classes: &classes, selected_node: None, waiting: &waiting, used_on };
+    shown(plan::claim(&view))
 }
 
 fn pick(claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>]) -> String {
-    best(claim, volumes, false, None).and_then(|volume| volume.metadata.name.clone()).unwrap_or_default()
+    find_best_match(claim, volumes, false, None).and_then(|volume| volume.metadata.name.clone()).unwrap_or_default()
 }
 
 #[test]
@@ -101,24 +101,24 @@ fn the_smallest_volume_that_fits_is_taken() {
     let modes = json!({"spec": {"accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}});
     assert_eq!(pick(&claim(json!({})), &[volume("many", modes.clone()), volume("few", size("9Gi"))]), "few");
     assert_eq!(pick(&claim(modes.clone()), &[volume("many", modes), volume("few", json!({}))]), "many");
-    for (why, change) in [
+    for (case, change) in [
         ("class", json!({"spec": {"storageClassName": "slow"}})),
         ("mode", json!({"spec": {"volumeMode": "Block"}})),
         ("phase", json!({"status": {"phase": "Released"}})),
         ("deleted", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})),
-        ("taken", named("other", "2")),
-        ("reserved", named("other", "")),
-        ("same name", named("c", "2")),
+        ("taken", claim_ref("other", "2")),
+        ("reserved", claim_ref("other", "")),
+        ("same name", claim_ref("c", "2")),
     ] {
-        assert_eq!(pick(&claim(json!({})), &[volume("v", change)]), "", "{why}");
+        assert_eq!(pick(&claim(json!({})), &[volume("v", change)]), "", "{case}");
     }
     let selector = json!({"spec": {"selector": {"matchLabels": {"disk": "ssd"}}}});
     let labelled = json!({"metadata": {"labels": {"disk": "ssd"}}});
     assert_eq!(pick(&claim(selector), &[volume("a", json!({})), volume("b", labelled)]), "b");
     // A pre-bound volume wins regardless of its class, but must be big enough.
-    let kept = changed(named("c", ""), json!({"spec": {"storageClassName": "slow"}}));
-    assert_eq!(pick(&claim(json!({})), &[volume("a", json!({})), volume("kept", kept)]), "kept");
-    let tight = changed(named("c", ""), size("1Mi"));
+    let pre_bound = changed(claim_ref("c", ""), json!({"spec": {"storageClassName": "slow"}}));
+    assert_eq!(pick(&claim(json!({})), &[volume("a", json!({})), volume("kept", pre_bound)]), "kept");
+    let tight = changed(claim_ref("c", ""), size("1Mi"));
     assert_eq!(pick(&claim(json!({})), &[volume("a", json!({})), volume("tight", tight)]), "a");
 }
 
@@ -130,7 +130,7 @@ fn a_volume_must_reach_the_node_of_the_first_pod() {
     };
     let volumes = [volume("one", on("n1")), volume("two", on("n2"))];
     let labels = BTreeMap::from([("kubernetes.io/hostname".to_owned(), "n2".to_owned())]);
-    let found = best(&claim(json!({})), &volumes, false, Some(Place { name: "n2", labels: &labels }));
+    let found = find_best_match(&claim(json!({})), &volumes, false, Some(SelectedNode { name: "n2", labels: &labels }));
     assert_eq!(found.and_then(|volume| volume.metadata.name.as_deref()), Some("two"));
 }
 
@@ -143,7 +143,7 @@ fn a_claim_and_a_volume_are_bound_from_both_sides() {
         claim {"metadata":{"annotations":{"pv.kubernetes.io/bind-completed":"yes","pv.kubernetes.io/bound-by-controller":"yes"}},"spec":{"volumeName":"v"}}
         claim {"phase":"Bound","capacity":{"storage":"1Gi"},"accessModes":["ReadWriteOnce"]}"#]].assert_eq(&steps);
     // An interrupted binding resumes.
-    let half = volume("v", changed(named("c", "1"), json!({"status": {"phase": "Bound"}})));
+    let half = volume("v", changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound"}})));
     expect![[r#"
         claim {"metadata":{"annotations":{"pv.kubernetes.io/bind-completed":"yes","pv.kubernetes.io/bound-by-controller":"yes"}},"spec":{"volumeName":"v"}}
         claim {"phase":"Bound","capacity":{"storage":"1Gi"},"accessModes":["ReadWriteOnce"]}"#]]
@@ -156,20 +156,21 @@ fn bound_claim() -> Value {
 }
 
 #[test]
-fn what_is_bound_stays_bound_and_needs_nothing() {
-    let bound = volume("v", changed(named("c", "1"), json!({"status": {"phase": "Bound"}})));
+fn bound_claim_and_volume_need_no_changes() {
+    let bound = volume("v", changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound"}})));
     assert_eq!(plan_claim(&claim(bound_claim()), &[Arc::clone(&bound)]), "");
     assert_eq!(shown(plan::volume(&bound, Some(&claim(bound_claim())))), "");
     // A message and reason set by others are kept.
-    let said = changed(named("c", "1"), json!({"status": {"phase": "Bound", "message": "m", "reason": "r"}}));
-    assert_eq!(shown(plan::volume(&volume("v", said), Some(&claim(bound_claim())))), "");
+    let with_message =
+        changed(claim_ref("c", "1"), json!({"status": {"phase": "Bound", "message": "m", "reason": "r"}}));
+    assert_eq!(shown(plan::volume(&volume("v", with_message), Some(&claim(bound_claim())))), "");
 }
 
 #[test]
 fn a_claim_whose_volume_is_gone_is_lost() {
     let lines = [
         plan_claim(&claim(bound_claim()), &[]),
-        plan_claim(&claim(bound_claim()), &[volume("v", named("c", "other"))]),
+        plan_claim(&claim(bound_claim()), &[volume("v", claim_ref("c", "other"))]),
         plan_claim(&claim(changed(bound_claim(), json!({"spec": {"volumeName": ""}}))), &[]),
         plan_claim(&claim(changed(bound_claim(), json!({"status": {"phase": "Lost"}}))), &[]),
     ];
@@ -186,16 +187,16 @@ fn a_claim_whose_volume_is_gone_is_lost() {
 
 #[test]
 fn a_volume_that_is_asked_for_by_name_must_fit() {
-    let asks = || claim(json!({"spec": {"volumeName": "v"}}));
+    let requesting = || claim(json!({"spec": {"volumeName": "v"}}));
     let size = json!({"spec": {"capacity": {"storage": "1Mi"}}});
     let other_class = json!({"spec": {"storageClassName": "slow"}});
     let lines = [
-        plan_claim(&asks(), &[]),
-        plan_claim(&asks(), &[volume("v", size)]),
-        plan_claim(&asks(), &[volume("v", other_class)]),
-        plan_claim(&asks(), &[volume("v", named("other", "2"))]),
-        plan_claim(&asks(), &[volume("v", named("c", "2"))]),
-        plan_claim(&asks(), &[volume("v", named("c", ""))]),
+        plan_claim(&requesting(), &[]),
+        plan_claim(&requesting(), &[volume("v", size)]),
+        plan_claim(&requesting(), &[volume("v", other_class)]),
+        plan_claim(&requesting(), &[volume("v", claim_ref("other", "2"))]),
+        plan_claim(&requesting(), &[volume("v", claim_ref("c", "2"))]),
+        plan_claim(&requesting(), &[volume("v", claim_ref("c", ""))]),
     ];
     expect![[r#"
 
@@ -211,9 +212,9 @@ fn a_volume_that_is_asked_for_by_name_must_fit() {
 }
 
 #[test]
-fn a_claim_that_finds_nothing_is_told_why() {
+fn unmatched_claim_gets_an_event() {
     let of_class = |class: &str| claim(json!({"spec": {"storageClassName": class}}));
-    let asked = json!({"metadata": {"annotations": {
+    let annotated = json!({"metadata": {"annotations": {
         "volume.kubernetes.io/storage-provisioner": "example.com/disks",
         "volume.beta.kubernetes.io/storage-provisioner": "example.com/disks"}}});
     let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}},
@@ -222,7 +223,7 @@ fn a_claim_that_finds_nothing_is_told_why() {
         plan_claim(&of_class(""), &[]),
         plan_claim(&of_class("none"), &[]),
         plan_claim(&claim(json!({})), &[]),
-        plan_claim(&claim(asked), &[]),
+        plan_claim(&claim(annotated), &[]),
         // An available volume is not bound before the first pod is scheduled.
         plan_claim(&of_class("late"), &[volume("v", json!({"spec": {"storageClassName": "late"}}))]),
         plan_used(&of_class("late"), &[], &["p"], None),
@@ -247,15 +248,20 @@ fn a_claim_that_finds_nothing_is_told_why() {
 
 #[test]
 fn a_claim_without_a_class_gets_the_default_one_later() {
-    let mark = |name: &str, created: &str| {
+    let default_class = |name: &str, created: &str| {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
         class(name, json!({"metadata": {"annotations": annotations, "creationTimestamp": created}}))
     };
-    let classes = [mark("old", "2026-01-01T00:00:00Z"), mark("new", "2026-01-02T00:00:00Z"), class("z", json!({}))];
+    let classes = [
+        default_class("old", "2026-01-01T00:00:00Z"),
+        default_class("new", "2026-01-02T00:00:00Z"),
+        class("z", json!({})),
+    ];
     let plan = |claim: &PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>]| {
         let waiting = BTreeSet::new();
-        let around = Surroundings { claim, volumes, classes: &classes, place: None, waiting: &waiting, used_on: None };
-        shown(plan::claim(&around))
+        let view =
+            ClaimView { claim, volumes, classes: &classes, selected_node: None, waiting: &waiting, used_on: None };
+        shown(plan::claim(&view))
     };
     let open = claim(json!({"spec": {"storageClassName": null}}));
     assert_eq!(plan(&open, &[]), r#"claim {"spec":{"storageClassName":"new"}}"#);
@@ -271,30 +277,30 @@ fn a_volume_follows_its_claim() {
     let policy = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
     let provisioned = json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "example.com/disks"}}});
     let by_controller = json!({"metadata": {"annotations": {"pv.kubernetes.io/bound-by-controller": "yes"}}});
-    let was = |change: Value| changed(changed(named("c", "1"), phase("Bound")), change);
-    let look = |volume: Arc<PersistentVolume>, claim: Option<PersistentVolumeClaim>| {
+    let was = |change: Value| changed(changed(claim_ref("c", "1"), phase("Bound")), change);
+    let show = |volume: Arc<PersistentVolume>, claim: Option<PersistentVolumeClaim>| {
         shown(plan::volume(&volume, claim.as_ref()))
     };
     let elsewhere = || Some(claim(changed(bound_claim(), json!({"spec": {"volumeName": "w"}}))));
     let dynamic = changed(policy("Delete"), provisioned.clone());
     let rows = [
-        ("new", look(volume("v", phase("Pending")), None)),
-        ("free", look(volume("v", json!({})), None)),
-        ("reserved", look(volume("v", named("c", "")), None)),
-        ("reserved, claim is there", look(volume("v", named("c", "")), Some(claim(json!({}))))),
-        ("claim does not know yet", look(volume("v", named("c", "1")), Some(claim(json!({}))))),
-        ("bound", look(volume("v", named("c", "1")), Some(claim(bound_claim())))),
-        ("claim is gone", look(volume("v", was(json!({}))), None)),
-        ("claim is another", look(volume("v", was(json!({}))), Some(claim(json!({"metadata": {"uid": "2"}}))))),
-        ("gone, dynamic", look(volume("v", was(dynamic.clone())), None)),
-        ("gone, by hand", look(volume("v", was(policy("Delete"))), None)),
-        ("gone, recycled", look(volume("v", was(policy("Recycle"))), None)),
-        ("failed before", look(volume("v", changed(was(policy("Recycle")), phase("Failed"))), None)),
-        ("released before", look(volume("v", changed(was(json!({})), phase("Released"))), None)),
-        ("claim found another", look(volume("v", was(by_controller)), elsewhere())),
-        ("claim found another, reserved", look(volume("v", was(json!({}))), elsewhere())),
-        ("claim found another, dynamic", look(volume("v", was(dynamic)), elsewhere())),
-        ("wrong mode", look(volume("v", was(json!({"spec": {"volumeMode": "Block"}}))), Some(claim(json!({}))))),
+        ("new", show(volume("v", phase("Pending")), None)),
+        ("free", show(volume("v", json!({})), None)),
+        ("reserved", show(volume("v", claim_ref("c", "")), None)),
+        ("reserved, claim is there", show(volume("v", claim_ref("c", "")), Some(claim(json!({}))))),
+        ("claim does not know yet", show(volume("v", claim_ref("c", "1")), Some(claim(json!({}))))),
+        ("bound", show(volume("v", claim_ref("c", "1")), Some(claim(bound_claim())))),
+        ("claim is gone", show(volume("v", was(json!({}))), None)),
+        ("claim is another", show(volume("v", was(json!({}))), Some(claim(json!({"metadata": {"uid": "2"}}))))),
+        ("gone, dynamic", show(volume("v", was(dynamic.clone())), None)),
+        ("gone, by hand", show(volume("v", was(policy("Delete"))), None)),
+        ("gone, recycled", show(volume("v", was(policy("Recycle"))), None)),
+        ("failed before", show(volume("v", changed(was(policy("Recycle")), phase("Failed"))), None)),
+        ("released before", show(volume("v", changed(was(json!({})), phase("Released"))), None)),
+        ("claim found another", show(volume("v", was(by_controller)), elsewhere())),
+        ("claim found another, reserved", show(volume("v", was(json!({}))), elsewhere())),
+        ("claim found another, dynamic", show(volume("v", was(dynamic)), elsewhere())),
+        ("wrong mode", show(volume("v", was(json!({"spec": {"volumeMode": "Block"}}))), Some(claim(json!({}))))),
     ];
     let text: Vec<String> = rows.iter().map(|(name, steps)| format!("{name}: {}", steps.replace('\n', "; "))).collect();
     expect![[r#"

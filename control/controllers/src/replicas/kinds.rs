@@ -8,7 +8,7 @@ use kube::Resource;
 use kube::core::NamespaceResourceScope;
 
 /// The desired state of a set.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ReplicaSpec<'a> {
     pub(super) replicas: usize,
     pub(super) selector: Labels,
     pub(super) template: &'a PodTemplateSpec,
@@ -18,10 +18,10 @@ pub(crate) struct Wanted<'a> {
 /// A kind that maintains a number of identical pods.
 pub(crate) trait Replicated: Kind + Resource<Scope = NamespaceResourceScope> {
     /// Whether its status has `terminatingReplicas`.
-    const TELLS_TERMINATING: bool;
+    const REPORTS_TERMINATING: bool;
 
     /// Returns the desired state; `None` if the spec is incomplete or invalid.
-    fn wanted(&self) -> Option<Wanted<'_>>;
+    fn replica_spec(&self) -> Option<ReplicaSpec<'_>>;
 
     /// Returns its status as a `ReplicaSetStatus`.
     fn status(&self) -> ReplicaSetStatus;
@@ -32,11 +32,11 @@ fn count(replicas: Option<i32>) -> usize {
 }
 
 impl Replicated for ReplicaSet {
-    const TELLS_TERMINATING: bool = true;
+    const REPORTS_TERMINATING: bool = true;
 
-    fn wanted(&self) -> Option<Wanted<'_>> {
+    fn replica_spec(&self) -> Option<ReplicaSpec<'_>> {
         let spec = self.spec.as_ref()?;
-        Some(Wanted {
+        Some(ReplicaSpec {
             replicas: count(spec.replicas),
             selector: Labels::from_selector(&spec.selector).ok()?,
             template: spec.template.as_ref()?,
@@ -50,11 +50,11 @@ impl Replicated for ReplicaSet {
 }
 
 impl Replicated for ReplicationController {
-    const TELLS_TERMINATING: bool = false;
+    const REPORTS_TERMINATING: bool = false;
 
-    fn wanted(&self) -> Option<Wanted<'_>> {
+    fn replica_spec(&self) -> Option<ReplicaSpec<'_>> {
         let spec = self.spec.as_ref()?;
-        Some(Wanted {
+        Some(ReplicaSpec {
             replicas: count(spec.replicas),
             selector: Labels::from_map(spec.selector.as_ref().filter(|selector| !selector.is_empty())?),
             template: spec.template.as_ref()?,
@@ -65,12 +65,12 @@ impl Replicated for ReplicationController {
     fn status(&self) -> ReplicaSetStatus {
         let status = self.status.clone().unwrap_or_default();
         let conditions = status.conditions.map(|conditions| {
-            let condition = |own: corten_api::api::core::v1::ReplicationControllerCondition| ReplicaSetCondition {
-                type_: own.type_,
-                status: own.status,
-                reason: own.reason,
-                message: own.message,
-                last_transition_time: own.last_transition_time,
+            let condition = |source: corten_api::api::core::v1::ReplicationControllerCondition| ReplicaSetCondition {
+                type_: source.type_,
+                status: source.status,
+                reason: source.reason,
+                message: source.message,
+                last_transition_time: source.last_transition_time,
             };
             conditions.into_iter().map(condition).collect()
         });

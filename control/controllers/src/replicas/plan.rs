@@ -10,11 +10,11 @@ use corten_base::Timestamp;
 use kube::ResourceExt;
 
 use super::kinds::Replicated;
-use super::{refusals, status};
-use crate::claims::Claims;
-use crate::own_pods;
+use super::{rejection_backoff, status};
+use crate::controller_ref::Claims;
 use crate::owners;
-use crate::pods::{available_in, has_ended, is_active, is_ready, phase, ready_since, restarts};
+use crate::pod_control;
+use crate::pods::{available_in, is_active, is_ready, is_terminal, max_restarts, phase, ready_since};
 
 /// Maximum pods created or deleted per reconcile.
 const BURST: usize = 500;
@@ -30,43 +30,43 @@ pub(super) struct Plan {
     /// The status computed from the current pods, with unchanged conditions.
     pub(super) status: ReplicaSetStatus,
     /// Time until a pod becomes available or may be replaced.
-    pub(super) again: Option<Duration>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
 /// Plans for a set. `pods` holds the pods that it may claim and those of its related sets, whose UIDs are `related`.
 pub(super) fn plan<K: Replicated>(set: &K, pods: &[Arc<Pod>], related: &[String], now: Timestamp) -> Plan {
-    let claims = Claims { own: Vec::new(), adopt: Vec::new(), release: Vec::new() };
-    let mut plan = Plan { claims, create: Vec::new(), delete: Vec::new(), status: set.status(), again: None };
-    let Some(wanted) = set.wanted() else { return plan };
-    plan.claims = Claims::of(set.meta(), &wanted.selector, pods.iter().filter(|pod| is_active(pod)));
-    let active = &plan.claims.own;
+    let claims = Claims { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
+    let mut plan = Plan { claims, create: Vec::new(), delete: Vec::new(), status: set.status(), requeue_after: None };
+    let Some(spec) = set.replica_spec() else { return plan };
+    plan.claims = Claims::new(set.meta(), &spec.selector, pods.iter().filter(|pod| is_active(pod)));
+    let active = &plan.claims.owned;
     let mut replaced_in = None;
     if set.meta().deletion_timestamp.is_none() {
-        let missing = wanted.replicas.saturating_sub(active.len());
+        let missing = spec.replicas.saturating_sub(active.len());
         if missing > 0 {
-            let held = refusals::held(set.meta(), wanted.replicas, pods, now);
-            replaced_in = held.get(held.len().saturating_sub(missing)).copied();
-            let count = missing.saturating_sub(held.len()).min(BURST);
-            plan.create = vec![own_pods::of_template(set, wanted.template); count];
+            let delays = rejection_backoff::remaining_delays(set.meta(), spec.replicas, pods, now);
+            replaced_in = delays.get(delays.len().saturating_sub(missing)).copied();
+            let count = missing.saturating_sub(delays.len()).min(BURST);
+            plan.create = vec![pod_control::from_template(set, spec.template); count];
         }
-        let surplus = active.len().saturating_sub(wanted.replicas).min(BURST);
+        let surplus = active.len().saturating_sub(spec.replicas).min(BURST);
         if surplus > 0 {
             let mut ranked = active.clone();
-            let beside = beside(pods, related);
-            ranked.sort_by_cached_key(|pod| deletion_rank(pod, beside.get(node_of(pod)).copied().unwrap_or(0), now));
+            let colocated = related_pods_per_node(pods, related);
+            ranked.sort_by_cached_key(|pod| deletion_rank(pod, colocated.get(node_of(pod)).copied().unwrap_or(0), now));
             plan.delete = ranked.into_iter().take(surplus).collect();
         }
     }
-    let waits: Vec<i64> = active.iter().filter_map(|pod| available_in(pod, wanted.min_ready_seconds, now)).collect();
+    let waits: Vec<i64> = active.iter().filter_map(|pod| available_in(pod, spec.min_ready_seconds, now)).collect();
     let soonest = waits.iter().copied().filter(|wait| *wait > 0).chain(replaced_in).min();
-    plan.again = soonest.map(|wait| Duration::from_secs(wait.unsigned_abs()));
+    plan.requeue_after = soonest.map(|wait| Duration::from_secs(wait.unsigned_abs()));
     let available = waits.iter().filter(|&&wait| wait == 0).count();
-    let is_ending = |pod: &&Arc<Pod>| {
-        let own = owners::is_controlled_by(&pod.metadata, set.meta());
-        own && pod.metadata.deletion_timestamp.is_some() && !has_ended(pod)
+    let is_terminating = |pod: &&Arc<Pod>| {
+        let owned = owners::is_controlled_by(&pod.metadata, set.meta());
+        owned && pod.metadata.deletion_timestamp.is_some() && !is_terminal(pod)
     };
-    let terminating = K::TELLS_TERMINATING.then(|| pods.iter().filter(is_ending).count());
-    plan.status = status::of(set, &wanted, active, available, terminating);
+    let terminating = K::REPORTS_TERMINATING.then(|| pods.iter().filter(is_terminating).count());
+    plan.status = status::compute(set, &spec, active, available, terminating);
     plan
 }
 
@@ -75,7 +75,7 @@ fn node_of(pod: &Pod) -> &str {
 }
 
 /// Counts the pods of related sets on each node.
-fn beside<'a>(pods: &'a [Arc<Pod>], related: &[String]) -> BTreeMap<&'a str, usize> {
+fn related_pods_per_node<'a>(pods: &'a [Arc<Pod>], related: &[String]) -> BTreeMap<&'a str, usize> {
     let mut on_node = BTreeMap::new();
     for pod in pods.iter().filter(|pod| is_active(pod)) {
         if owners::controller(&pod.metadata).is_some_and(|owner| related.contains(&owner.uid)) {
@@ -87,7 +87,7 @@ fn beside<'a>(pods: &'a [Arc<Pod>], related: &[String]) -> BTreeMap<&'a str, usi
 
 /// Sort key for deletion, lowest first: unscheduled, pending, unready, low cost, colocated with many related pods,
 /// recently ready, most restarts, newest. Ages are compared on a logarithmic scale.
-fn deletion_rank(pod: &Pod, beside: usize, now: Timestamp) -> impl Ord + use<> {
+fn deletion_rank(pod: &Pod, colocated: usize, now: Timestamp) -> impl Ord + use<> {
     let cost = pod.metadata.annotations.as_ref().and_then(|all| all.get(DELETION_COST));
     let cost: i32 = cost.and_then(|text| text.parse().ok()).unwrap_or(0);
     let phase = match phase(pod) {
@@ -103,9 +103,9 @@ fn deletion_rank(pod: &Pod, beside: usize, now: Timestamp) -> impl Ord + use<> {
         phase,
         is_ready(pod),
         cost,
-        std::cmp::Reverse(beside),
+        std::cmp::Reverse(colocated),
         magnitude(ready_since(pod)),
-        std::cmp::Reverse(restarts(pod)),
+        std::cmp::Reverse(max_restarts(pod)),
         magnitude(pod.metadata.creation_timestamp.as_ref().map(|time| time.0)),
         pod.uid(),
     )

@@ -40,7 +40,7 @@ fn pod(name: &str, owner: &str, phase: &str, ready: bool) -> Arc<Pod> {
     Arc::new(serde_json::from_value(object).expect("a pod"))
 }
 
-fn ending(mut pod: Arc<Pod>) -> Arc<Pod> {
+fn terminating(mut pod: Arc<Pod>) -> Arc<Pod> {
     let at = serde_json::from_value(json!("2026-01-01T00:00:30Z")).expect("a time");
     Arc::make_mut(&mut pod).metadata.deletion_timestamp = Some(at);
     pod
@@ -66,7 +66,7 @@ fn show<K: Replicated>(set: &K, pods: &[Arc<Pod>]) -> String {
 }
 
 #[test]
-fn pods_are_made_adopted_and_deleted_by_rank() {
+fn pods_are_created_adopted_and_deleted_by_rank() {
     let running = |name: &str| pod(name, "set", "Running", true);
     let lines = [
         show(&set(2), &[]),
@@ -76,7 +76,7 @@ fn pods_are_made_adopted_and_deleted_by_rank() {
         show(&set(2), &[running("a"), pod("done", "set", "Failed", false)]),
         show(&set(0), &[running("a"), pod("c", "set", "Running", false)]),
         // A terminating pod is not a replica, but is reported in the status.
-        show(&set(2), &[running("a"), ending(running("b"))]),
+        show(&set(2), &[running("a"), terminating(running("b"))]),
     ];
     expect_test::expect![[r#"
         adopt  release  create 2 delete  status 0/0 ending 0
@@ -90,43 +90,46 @@ fn pods_are_made_adopted_and_deleted_by_rank() {
 }
 
 #[test]
-fn pods_that_their_nodes_refuse_are_replaced_less_and_less_often() {
+fn rejected_pods_are_replaced_with_backoff() {
     // Maps pod ages in seconds to the number of pods created and the requeue delay.
-    let look = |replicas, ages: &[i64], status: Value| {
-        let made = |(number, age): (usize, &i64)| {
+    let outcome = |replicas, ages: &[i64], status: Value| {
+        let build = |(number, age): (usize, &i64)| {
             let mut pod = (*pod(&number.to_string(), "set", "Failed", false)).clone();
             let at = Timestamp::from_second(now().as_second() - age).expect("a time");
             pod.metadata.creation_timestamp = Some(Time(at));
-            let own = pod.status.as_mut().expect("a status");
-            own.container_statuses = serde_json::from_value(json!([status])).expect("a status");
+            let pod_status = pod.status.as_mut().expect("a status");
+            pod_status.container_statuses = serde_json::from_value(json!([status])).expect("a status");
             Arc::new(pod)
         };
-        let pods: Vec<Arc<Pod>> = ages.iter().enumerate().map(made).collect();
+        let pods: Vec<Arc<Pod>> = ages.iter().enumerate().map(build).collect();
         let plan = plan(&set(replicas), &pods, &[], now());
-        (plan.create.len(), plan.again.map(|again| again.as_secs()))
+        (plan.create.len(), plan.requeue_after.map(|delay| delay.as_secs()))
     };
     let state = |state: Value| json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0, "state": state});
-    let refused = |replicas, ages: &[i64]| look(replicas, ages, state(json!({"waiting": {}})));
-    assert_eq!(refused(1, &[0]), (1, None), "the first one at once");
-    assert_eq!(refused(1, &[0, 0]), (0, Some(1)));
-    assert_eq!(refused(1, &[1, 1]), (1, None));
-    assert_eq!(refused(1, &[0, 1, 1]), (0, Some(2)));
-    assert_eq!(refused(1, &[3, 4, 6, 7, 7]), (0, Some(5)));
-    assert_eq!(refused(1, &[255; 20]), (0, Some(1)), "the longest wait");
-    assert_eq!(refused(1, &[1800; 20]), (1, None), "long ago");
-    assert_eq!(refused(3, &[0, 0, 0]), (3, None));
-    assert_eq!(refused(3, &[0, 1, 1, 1]), (2, Some(1)), "one replacement is delayed");
-    assert_eq!(look(1, &[0, 0], state(json!({"terminated": {"exitCode": 1}}))), (1, None), "they have run");
+    let rejected = |replicas, ages: &[i64]| outcome(replicas, ages, state(json!({"waiting": {}})));
+    assert_eq!(rejected(1, &[0]), (1, None), "the first one at once");
+    assert_eq!(rejected(1, &[0, 0]), (0, Some(1)));
+    assert_eq!(rejected(1, &[1, 1]), (1, None));
+    assert_eq!(rejected(1, &[0, 1, 1]), (0, Some(2)));
+    assert_eq!(rejected(1, &[3, 4, 6, 7, 7]), (0, Some(5)));
+    assert_eq!(rejected(1, &[255; 20]), (0, Some(1)), "the longest wait");
+    assert_eq!(rejected(1, &[1800; 20]), (1, None), "long ago");
+    assert_eq!(rejected(3, &[0, 0, 0]), (3, None));
+    assert_eq!(rejected(3, &[0, 1, 1, 1]), (2, Some(1)), "one replacement is delayed");
+    assert_eq!(outcome(1, &[0, 0], state(json!({"terminated": {"exitCode": 1}}))), (1, None), "they have run");
 }
 
 #[test]
 fn a_replication_controller_is_the_same_with_plain_labels() {
-    let of = |selector: Value| -> ReplicationController {
+    let controller = |selector: Value| -> ReplicationController {
         serde_json::from_value(object(2, selector)).expect("a replication controller")
     };
     let pods = [pod("a", "set", "Running", true), pod("orphan", "", "Running", true)];
-    let lines =
-        [show(&of(json!({"app": "web"})), &pods), show(&of(json!({"app": "x"})), &pods), show(&of(json!({})), &pods)];
+    let lines = [
+        show(&controller(json!({"app": "web"})), &pods),
+        show(&controller(json!({"app": "x"})), &pods),
+        show(&controller(json!({})), &pods),
+    ];
     expect_test::expect![[r#"
         adopt orphan release  create 0 delete  status 2/2
         adopt  release a create 2 delete  status 0/0
@@ -135,7 +138,7 @@ fn a_replication_controller_is_the_same_with_plain_labels() {
 }
 
 #[test]
-fn cheap_pods_go_first_then_those_that_share_a_node_with_their_like() {
+fn low_cost_pods_are_deleted_first_then_colocated_ones() {
     let on = |name: &str, owner: &str, node: &str, cost: Option<&str>| {
         let mut pod = (*pod(name, owner, "Running", true)).clone();
         pod.spec.as_mut().expect("a spec").node_name = Some(node.to_owned());
@@ -152,12 +155,12 @@ fn cheap_pods_go_first_then_those_that_share_a_node_with_their_like() {
         on("old-2", "older", "n1", None),
         on("theirs", "other", "n2", None),
     ];
-    let wanted = "adopt  release  create 0 delete d,a status 4/4 ending 0";
-    assert_eq!(show(&set(2), &pods), wanted);
+    let expected = "adopt  release  create 0 delete d,a status 4/4 ending 0";
+    assert_eq!(show(&set(2), &pods), expected);
 }
 
 #[test]
-fn the_young_go_before_the_old_by_magnitude() {
+fn recently_ready_pods_are_deleted_first_on_a_log_scale() {
     let since = |name: &str, ready: &str| {
         let mut pod = (*pod(name, "set", "Running", true)).clone();
         let at = serde_json::from_value(json!(ready)).expect("a time");
@@ -172,13 +175,13 @@ fn the_young_go_before_the_old_by_magnitude() {
 }
 
 #[test]
-fn the_pod_with_the_container_that_ends_most_often_goes_first() {
+fn pod_with_the_most_restarted_container_is_deleted_first() {
     let restarted = |name: &str, counts: [i32; 2]| {
         let mut pod = (*pod(name, "set", "Running", true)).clone();
         let statuses =
             counts.map(|count| json!({"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": count}));
-        let own = pod.status.as_mut().expect("a status");
-        own.container_statuses = serde_json::from_value(json!(statuses)).expect("statuses");
+        let pod_status = pod.status.as_mut().expect("a status");
+        pod_status.container_statuses = serde_json::from_value(json!(statuses)).expect("statuses");
         Arc::new(pod)
     };
     let pods = [restarted("a", [2, 2]), restarted("b", [3, 0])];
@@ -186,7 +189,7 @@ fn the_pod_with_the_container_that_ends_most_often_goes_first() {
 }
 
 #[test]
-fn a_failure_is_said_once_and_taken_back() {
+fn failure_condition_is_set_once_and_cleared() {
     let status = set(1).status();
     let failed = with_failure(status.clone(), Some(("FailedCreate", "quota".to_owned())), now());
     let condition = failed.conditions.as_ref().and_then(|all| all.first()).expect("a condition");
@@ -197,7 +200,7 @@ fn a_failure_is_said_once_and_taken_back() {
 }
 
 #[test]
-fn a_set_that_is_as_it_should_be_needs_nothing() {
+fn converged_set_needs_no_changes() {
     let mut set = set(1);
     let pods = [pod("a", "set", "Running", true)];
     set.status = Some(plan(&set, &pods, &[], now()).status);

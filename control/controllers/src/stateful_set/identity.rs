@@ -10,7 +10,7 @@ use corten_api::meta::ObjectMeta;
 use kube::ResourceExt;
 
 use crate::history;
-use crate::own_pods;
+use crate::pod_control;
 
 /// The label that carries a pod's name, by which a service can select one pod.
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
@@ -38,18 +38,18 @@ fn labels(name: &str, ordinal: i32) -> [(String, String); 2] {
 /// Returns the identity labels that a pod lacks.
 pub(super) fn missing_labels(pod: &ObjectMeta, ordinal: i32) -> BTreeMap<String, String> {
     let name = pod.name.as_deref().unwrap_or_default();
-    let own = pod.labels.as_ref();
-    let has = |key: &str, value: &str| own.and_then(|own| own.get(key)).is_some_and(|own| own == value);
+    let actual = pod.labels.as_ref();
+    let has = |key: &str, value: &str| actual.and_then(|actual| actual.get(key)).is_some_and(|actual| actual == value);
     labels(name, ordinal).into_iter().filter(|(key, value)| !has(key, value)).collect()
 }
 
 /// Builds the pod for an ordinal and revision.
 pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32) -> Pod {
-    let mut pod = own_pods::of_template(set, template);
+    let mut pod = pod_control::from_template(set, template);
     let name = format!("{}-{ordinal}", set.name_any());
-    let own = pod.metadata.labels.get_or_insert_default();
-    own.extend(labels(&name, ordinal));
-    own.insert(history::HASH.to_owned(), revision.to_owned());
+    let pod_labels = pod.metadata.labels.get_or_insert_default();
+    pod_labels.extend(labels(&name, ordinal));
+    pod_labels.insert(history::REVISION_HASH_LABEL.to_owned(), revision.to_owned());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name.clone());
     let set_spec = set.spec.as_ref();

@@ -27,14 +27,14 @@ use kube::{Resource, ResourceExt};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::claims::{self, Claims};
-use crate::context::{Context, Error, namespace_ends, or_gone, or_there};
+use crate::context::{Context, Error, ignore_already_exists, ignore_not_found, is_namespace_terminating};
+use crate::controller_ref::{self, Claims};
+use crate::failed_pod_backoff::FailedPodBackoff;
 use crate::history::{self, History};
 use crate::owners;
-use crate::pods::has_ended;
-use crate::retries::Retries;
+use crate::pods::is_terminal;
 use crate::statuses;
-use plan::{Plan, Revision, View, Why, plan};
+use plan::{DeletionReason, Plan, Revision, View, plan};
 
 /// Label that holds a revision's hash.
 const HASH: &str = "controller.kubernetes.io/hash";
@@ -44,20 +44,20 @@ struct Caches {
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
     revisions: Informer<ControllerRevision>,
-    retries: Retries,
+    backoff: FailedPodBackoff,
 }
 
 pub(crate) async fn run(cx: Context) {
     let caches = Arc::new(Caches {
-        sets: cx.informers.of(),
-        pods: cx.informers.of(),
-        claims: cx.informers.of(),
-        revisions: cx.informers.of(),
-        retries: Retries::default(),
+        sets: cx.informers.get(),
+        pods: cx.informers.get(),
+        claims: cx.informers.get(),
+        revisions: cx.informers.get(),
+        backoff: FailedPodBackoff::default(),
     });
     let queue = cx.queue.clone();
-    caches.sets.on_change(move |old, new| new.or(old).into_iter().for_each(|set| queue.add(Key::of(set))));
-    let (queue, known) = (cx.queue.clone(), caches.sets.clone());
+    caches.sets.on_change(move |old, new| new.or(old).into_iter().for_each(|set| queue.add(Key::from_object(set))));
+    let (queue, set_cache) = (cx.queue.clone(), caches.sets.clone());
     caches.pods.on_change(move |old, new| {
         for pod in [old, new].into_iter().flatten() {
             let namespace = pod.namespace().unwrap_or_default();
@@ -67,36 +67,36 @@ pub(crate) async fn run(cx: Context) {
             } else if owner.is_none() || new.is_none() {
                 // An orphan may be adopted, and a deleted pod frees its name for the set.
                 let name = pod.name_any();
-                let set = identity::split(&name).and_then(|(set, _)| known.get(&namespace, set));
-                set.into_iter().for_each(|set| queue.add(Key::of(&*set)));
+                let set = identity::split(&name).and_then(|(set, _)| set_cache.get(&namespace, set));
+                set.into_iter().for_each(|set| queue.add(Key::from_object(&*set)));
             }
         }
     });
-    let (queue, known) = (cx.queue.clone(), caches.sets.clone());
+    let (queue, set_cache) = (cx.queue.clone(), caches.sets.clone());
     caches.claims.on_change(move |old, new| {
         // Pods may have been waiting for this claim to be deleted.
         if let (Some(claim), None) = (old, new) {
             let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
-            let sets = known.list_in(&namespace);
-            let own = sets.iter().filter(|set| identity::is_claim_name(set, &name));
-            own.for_each(|set| queue.add(Key::of(&**set)));
+            let sets = set_cache.list_in(&namespace);
+            let matching = sets.iter().filter(|set| identity::is_claim_name(set, &name));
+            matching.for_each(|set| queue.add(Key::from_object(&**set)));
         }
     });
     let Caches { sets, pods, claims, revisions, .. } = &*caches;
     tokio::join!(sets.synced(), pods.synced(), claims.synced(), revisions.synced());
-    cx.work(8, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
+    cx.run_workers(8, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
 }
 
 async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error> {
     let Some(set) = caches.sets.by_key(&key) else { return Ok(Next::Wait) };
     let mut writes = Writes::default();
-    let result = bring(&cx, &set, &caches, &mut writes).await;
-    writes.settle().await;
-    Ok(result?.map_or(Next::Wait, Next::After))
+    let result = reconcile(&cx, &set, &caches, &mut writes).await;
+    writes.wait_for_caches().await;
+    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
 }
 
 /// Reconciles a StatefulSet and returns the requeue delay.
-async fn bring(
+async fn reconcile(
     cx: &Context,
     set: &StatefulSet,
     caches: &Caches,
@@ -105,14 +105,14 @@ async fn bring(
     let Some(spec) = &set.spec else { return Ok(None) };
     let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
     let namespace = set.namespace().unwrap_or_default();
-    let all = claims::candidates(&set.metadata, &caches.pods);
+    let all = controller_ref::candidates(&set.metadata, &caches.pods);
     let has_name = |pod: &Pod| identity::ordinal(set, &pod.name_any()).is_some();
-    let own = Claims::fitting(&set.metadata, &selector, &all, has_name);
-    claims::settle(cx, set, &own, &[], &caches.pods, writes).await?;
-    let mut known = Claims::of(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
-    known.release.clear();
-    claims::settle(cx, set, &known, &[], &caches.revisions, writes).await?;
-    let revisions = history::sorted(known.own);
+    let pod_claims = Claims::with_filter(&set.metadata, &selector, &all, has_name);
+    controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
+    let mut revision_claims = Claims::new(&set.metadata, &selector, &caches.revisions.list_in(&namespace));
+    revision_claims.release.clear();
+    controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
+    let revisions = history::sorted(revision_claims.owned);
 
     let before = set.status.clone().unwrap_or_default();
     let history = History { cx, owner: set, label: HASH, cache: &caches.revisions };
@@ -125,18 +125,23 @@ async fn bring(
         },
         None => history.record(&revisions, &spec.template, &mut collisions, writes).await?,
     };
-    let current = revisions.iter().find(|own| Some(own.name_any()) == before.current_revision).unwrap_or(&update);
-    let revision = |of: &ControllerRevision| -> Result<Revision, Error> {
-        let template = history::template_of(of);
-        let template = template.ok_or_else(|| Error::from(format!("revision {} has no pod template", of.name_any())))?;
-        Ok(Revision { name: of.name_any(), template })
+    let current =
+        revisions.iter().find(|revision| Some(revision.name_any()) == before.current_revision).unwrap_or(&update);
+    let revision = |stored: &ControllerRevision| -> Result<Revision, Error> {
+        let template = history::template_of(stored);
+        let template =
+            template.ok_or_else(|| Error::from(format!("revision {} has no pod template", stored.name_any())))?;
+        Ok(Revision { name: stored.name_any(), template })
     };
-    let pods: BTreeMap<i32, Arc<Pod>> =
-        own.own.iter().filter_map(|pod| Some((identity::ordinal(set, &pod.name_any())?, Arc::clone(pod)))).collect();
+    let pods: BTreeMap<i32, Arc<Pod>> = pod_claims
+        .owned
+        .iter()
+        .filter_map(|pod| Some((identity::ordinal(set, &pod.name_any())?, Arc::clone(pod))))
+        .collect();
     let view = View {
         set,
         spec,
-        held: held(set, &pods, &caches.retries),
+        backoff: failed_pod_delays(set, &pods, &caches.backoff),
         pods,
         claims: claims_of(set, &caches.claims),
         current: revision(current)?,
@@ -144,29 +149,33 @@ async fn bring(
         collisions: collisions.unwrap_or(0),
     };
     let plan = plan(&view, cx.config.clock.now());
-    let (again, status) = (plan.again, plan.status.clone());
-    let result = carry_out(cx, set, plan, caches, writes).await;
-    let written = statuses::write(cx, set, &before, &status, &caches.sets, writes).await;
+    let (requeue_after, status) = (plan.requeue_after, plan.status.clone());
+    let result = execute(cx, set, plan, caches, writes).await;
+    let written = statuses::update_if_changed(cx, set, &before, &status, &caches.sets, writes).await;
     result.and(written)?;
     if set.metadata.deletion_timestamp.is_none() {
-        let mut live = history::named_by(view.pods.values().map(|pod| &pod.metadata));
+        let mut live = history::referenced_by(view.pods.values().map(|pod| &pod.metadata));
         live.extend([&*view.current.name, &*view.update.name]);
         live.extend(status.current_revision.as_deref());
-        let lives = |revision: &ControllerRevision| live.contains(&*revision.name_any());
-        history.drop(history::surplus(&revisions, spec.revision_history_limit, lives)).await?;
+        let is_live = |revision: &ControllerRevision| live.contains(&*revision.name_any());
+        history.delete(history::revisions_to_prune(&revisions, spec.revision_history_limit, is_live)).await?;
     }
-    Ok(again)
+    Ok(requeue_after)
 }
 
 /// Returns the remaining backoff of each terminal pod, by UID.
-fn held(set: &StatefulSet, pods: &BTreeMap<i32, Arc<Pod>>, retries: &Retries) -> BTreeMap<String, Duration> {
+fn failed_pod_delays(
+    set: &StatefulSet,
+    pods: &BTreeMap<i32, Arc<Pod>>,
+    backoff: &FailedPodBackoff,
+) -> BTreeMap<String, Duration> {
     let set = set.uid().unwrap_or_default();
-    let failed = pods.iter().filter(|(_, pod)| has_ended(pod) && pod.metadata.deletion_timestamp.is_none());
+    let failed = pods.iter().filter(|(_, pod)| is_terminal(pod) && pod.metadata.deletion_timestamp.is_none());
     failed
         .filter_map(|(ordinal, pod)| {
             let uid = pod.uid()?;
-            let left = retries.left(&format!("{set}/{ordinal}"), &uid, Instant::now());
-            Some((uid, left))
+            let remaining = backoff.remaining(&format!("{set}/{ordinal}"), &uid, Instant::now());
+            Some((uid, remaining))
         })
         .collect()
 }
@@ -184,20 +193,20 @@ fn claims_of(
     all.map(|claim| (claim.name_any(), claim)).filter(|(name, _)| identity::is_claim_name(set, name)).collect()
 }
 
-async fn carry_out(
+async fn execute(
     cx: &Context,
     set: &StatefulSet,
     plan: Plan,
     caches: &Caches,
     writes: &mut Writes,
 ) -> Result<(), Error> {
-    patch_all(cx, set, plan.own, &caches.claims, writes).await?;
-    patch_all(cx, set, plan.label, &caches.pods, writes).await?;
-    let (without, failure) = make_claims(cx, set, plan.claims, &caches.claims, writes).await;
-    let pods = plan.create.into_iter().filter(|pod| !without.contains(&pod.name_any())).collect();
-    let made = make_pods(cx, set, pods, &caches.pods, writes).await;
+    patch_all(cx, set, plan.claim_patches, &caches.claims, writes).await?;
+    patch_all(cx, set, plan.label_patches, &caches.pods, writes).await?;
+    let (blocked, failure) = create_claims(cx, set, plan.claims, &caches.claims, writes).await;
+    let pods = plan.create.into_iter().filter(|pod| !blocked.contains(&pod.name_any())).collect();
+    let created = create_pods(cx, set, pods, &caches.pods, writes).await;
     let deleted = delete_pods(cx, set, plan.delete, &caches.pods, writes).await;
-    failure.map_or(Ok(()), Err).and(made).and(deleted)
+    failure.map_or(Ok(()), Err).and(created).and(deleted)
 }
 
 /// Applies strategic merge patches, ignoring `NotFound`.
@@ -214,13 +223,13 @@ where
     let api: Api<K> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
     for (name, patch) in patches {
         let patched = api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        or_gone(patched)?.iter().for_each(|object| writes.note(cache, object));
+        ignore_not_found(patched)?.iter().for_each(|object| writes.record(cache, object));
     }
     Ok(())
 }
 
 /// Creates PVCs. Returns the pods whose PVC could not be created, and the last error.
-async fn make_claims(
+async fn create_claims(
     cx: &Context,
     set: &StatefulSet,
     claims: Vec<(String, PersistentVolumeClaim)>,
@@ -229,53 +238,53 @@ async fn make_claims(
 ) -> (BTreeSet<String>, Option<Error>) {
     let api: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
     let (clock, name) = (&cx.config.clock, set.name_any());
-    let (mut without, mut failure) = (BTreeSet::new(), None);
+    let (mut blocked, mut failure) = (BTreeSet::new(), None);
     for (pod, claim) in claims {
-        match or_there(api.create(&PostParams::default(), &claim).await) {
+        match ignore_already_exists(api.create(&PostParams::default(), &claim).await) {
             Ok(None) => {}
-            Ok(Some(made)) => {
-                writes.note(cache, &made);
-                let message = format!("create Claim {} Pod {pod} in StatefulSet {name} success", made.name_any());
+            Ok(Some(created)) => {
+                writes.record(cache, &created);
+                let message = format!("create Claim {} Pod {pod} in StatefulSet {name} success", created.name_any());
                 cx.recorder.normal(clock, reference(set), "SuccessfulCreate", message);
             }
-            Err(error) if namespace_ends(&error) => drop(without.insert(pod)),
+            Err(error) if is_namespace_terminating(&error) => drop(blocked.insert(pod)),
             Err(error) => {
                 let (error, claim) = (Error::from(error), claim.name_any());
                 let message = format!("create Claim {claim} for Pod {pod} in StatefulSet {name} failed error: {error}");
                 cx.recorder.warning(clock, reference(set), "FailedCreate", message);
-                without.insert(pod);
+                blocked.insert(pod);
                 failure = Some(error);
             }
         }
     }
-    (without, failure)
+    (blocked, failure)
 }
 
 /// Creates pods with slow start, stopping after the first batch with a failure.
-async fn make_pods(
+async fn create_pods(
     cx: &Context,
     set: &StatefulSet,
     pods: Vec<Pod>,
     cache: &Informer<Pod>,
     writes: &mut Writes,
 ) -> Result<(), Error> {
-    if pods.is_empty() || !claims::can_own(cx, set).await? {
+    if pods.is_empty() || !controller_ref::is_owner_live(cx, set).await? {
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
     let (clock, params, name) = (&cx.config.clock, PostParams::default(), set.name_any());
-    let (mut left, mut size) = (&*pods, 1);
-    while !left.is_empty() {
-        let (batch, rest) = left.split_at(size.min(left.len()));
+    let (mut remaining, mut size) = (&*pods, 1);
+    while !remaining.is_empty() {
+        let (batch, rest) = remaining.split_at(size.min(remaining.len()));
         let mut failure = None;
         for (pod, result) in batch.iter().zip(join_all(batch.iter().map(|pod| api.create(&params, pod))).await) {
             match result {
                 Ok(pod) => {
-                    writes.note(cache, &pod);
+                    writes.record(cache, &pod);
                     let message = format!("create Pod {} in StatefulSet {name} successful", pod.name_any());
                     cx.recorder.normal(clock, reference(set), "SuccessfulCreate", message);
                 }
-                Err(error) if namespace_ends(&error) => return Ok(()),
+                Err(error) if is_namespace_terminating(&error) => return Ok(()),
                 Err(error) => {
                     let (error, pod) = (Error::from(error), pod.name_any());
                     let message = format!("create Pod {pod} in StatefulSet {name} failed error: {error}");
@@ -287,7 +296,7 @@ async fn make_pods(
         if let Some(error) = failure {
             return Err(error);
         }
-        (left, size) = (rest, size * 2);
+        (remaining, size) = (rest, size * 2);
     }
     Ok(())
 }
@@ -295,33 +304,33 @@ async fn make_pods(
 async fn delete_pods(
     cx: &Context,
     set: &StatefulSet,
-    pods: Vec<(Arc<Pod>, Why)>,
+    pods: Vec<(Arc<Pod>, DeletionReason)>,
     cache: &Informer<Pod>,
     writes: &mut Writes,
 ) -> Result<(), Error> {
     let namespace = set.namespace().unwrap_or_default();
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &namespace);
     let (clock, set_name) = (&cx.config.clock, set.name_any());
-    for (pod, why) in pods {
+    for (pod, reason) in pods {
         let name = pod.name_any();
         let subject = format!("StatefulSet {namespace}/{set_name} is recreating");
-        match why {
-            Why::Failed => {
+        match reason {
+            DeletionReason::Failed => {
                 let message = format!("{subject} failed Pod {name}");
                 cx.recorder.warning(clock, reference(set), "RecreatingFailedPod", message);
             }
-            Why::Ended => {
+            DeletionReason::Ended => {
                 let message = format!("{subject} terminated Pod {name}");
                 cx.recorder.normal(clock, reference(set), "RecreatingTerminatedPod", message);
             }
-            Why::Scaled | Why::Outdated => {}
+            DeletionReason::Scaled | DeletionReason::Outdated => {}
         }
         let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
         let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        match or_gone(api.delete(&name, &params).await) {
+        match ignore_not_found(api.delete(&name, &params).await) {
             Ok(None) => {}
-            Ok(Some(left)) => {
-                left.iter().for_each(|pod| writes.note(cache, pod));
+            Ok(Some(terminating)) => {
+                terminating.iter().for_each(|pod| writes.record(cache, pod));
                 let message = format!("delete Pod {name} in StatefulSet {set_name} successful");
                 cx.recorder.normal(clock, reference(set), "SuccessfulDelete", message);
             }

@@ -12,36 +12,36 @@ use crate::owners;
 
 /// Whether PVCs are deleted with the set, and with their pod on scale-down.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Policy {
-    with_set: bool,
-    with_pod: bool,
+pub(super) struct RetentionPolicy {
+    delete_with_set: bool,
+    delete_on_scale_down: bool,
 }
 
-impl Policy {
-    pub(super) fn of(set: &StatefulSet) -> Self {
+impl RetentionPolicy {
+    pub(super) fn from_set(set: &StatefulSet) -> Self {
         let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
         let deletes = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
         Self {
-            with_set: deletes(policy.and_then(|policy| policy.when_deleted.as_ref())),
-            with_pod: deletes(policy.and_then(|policy| policy.when_scaled.as_ref())),
+            delete_with_set: deletes(policy.and_then(|policy| policy.when_deleted.as_ref())),
+            delete_on_scale_down: deletes(policy.and_then(|policy| policy.when_scaled.as_ref())),
         }
     }
 
     /// Returns the desired owner of a PVC. `condemned` means that a scale-down removes its pod.
     fn owner(self, set: &StatefulSet, pod: Option<&Pod>, condemned: bool) -> Option<OwnerReference> {
-        if condemned && self.with_pod {
+        if condemned && self.delete_on_scale_down {
             return pod.map(owners::reference);
         }
-        self.with_set.then(|| owners::reference(set))
+        self.delete_with_set.then(|| owners::reference(set))
     }
 
     /// Returns the owner references of a new PVC.
-    pub(super) fn first_owners(self, set: &StatefulSet) -> Option<Vec<OwnerReference>> {
+    pub(super) fn initial_owners(self, set: &StatefulSet) -> Option<Vec<OwnerReference>> {
         self.owner(set, None, false).map(|owner| vec![owner])
     }
 
     /// Returns a strategic merge patch that corrects the PVC's owner references, if needed.
-    pub(super) fn mend(
+    pub(super) fn owner_patch(
         self,
         set: &StatefulSet,
         pod: &Pod,
@@ -50,18 +50,21 @@ impl Policy {
     ) -> Option<Value> {
         let all = claim.metadata.owner_references.as_deref().unwrap_or_default();
         let (set_uid, pod_uid) = (set.metadata.uid.as_deref(), pod.metadata.uid.as_deref());
-        let is_ours = |own: &&OwnerReference| Some(&*own.uid) == set_uid || Some(&*own.uid) == pod_uid;
+        let is_ours =
+            |reference: &&OwnerReference| Some(&*reference.uid) == set_uid || Some(&*reference.uid) == pod_uid;
         // Do not take ownership of a PVC that has another controller.
-        let foreign = all.iter().any(|own| own.controller == Some(true) && !is_ours(&own));
-        let wanted = self.owner(set, Some(pod), condemned).filter(|_| !foreign);
-        let has = |owner: &OwnerReference| all.iter().any(|own| own.uid == owner.uid && own.controller == Some(true));
+        let foreign = all.iter().any(|reference| reference.controller == Some(true) && !is_ours(&reference));
+        let desired = self.owner(set, Some(pod), condemned).filter(|_| !foreign);
+        let has = |owner: &OwnerReference| {
+            all.iter().any(|reference| reference.uid == owner.uid && reference.controller == Some(true))
+        };
         let mut changes: Vec<Value> = all
             .iter()
             .filter(is_ours)
-            .filter(|own| wanted.as_ref().is_none_or(|wanted| wanted.uid != own.uid))
-            .map(|own| json!({"$patch": "delete", "uid": own.uid}))
+            .filter(|reference| desired.as_ref().is_none_or(|desired| desired.uid != reference.uid))
+            .map(|reference| json!({"$patch": "delete", "uid": reference.uid}))
             .collect();
-        changes.extend(wanted.filter(|wanted| !has(wanted)).map(|wanted| json!(wanted)));
+        changes.extend(desired.filter(|desired| !has(desired)).map(|desired| json!(desired)));
         let metadata = json!({"uid": claim.metadata.uid, "ownerReferences": changes});
         (!changes.is_empty()).then(|| json!({"metadata": metadata}))
     }

@@ -23,28 +23,28 @@ pub(super) fn status(view: &View<'_>, now: Timestamp) -> (StatefulSetStatus, Opt
             }
         }
         if pod.metadata.deletion_timestamp.is_none() {
-            let is = |revision: &Revision| revision_of(pod) == Some(&revision.name);
-            current += i32::from(is(&view.current));
-            updated += i32::from(is(&view.update));
+            let has_revision = |revision: &Revision| revision_of(pod) == Some(&revision.name);
+            current += i32::from(has_revision(&view.current));
+            updated += i32::from(has_revision(&view.update));
         }
     }
-    let some = |count: i32| Some(count).filter(|&count| count > 0);
+    let nonzero = |count: i32| Some(count).filter(|&count| count > 0);
     let replicas = i32::try_from(view.pods.len()).unwrap_or(i32::MAX);
     let mut status = StatefulSetStatus {
         observed_generation: view.set.metadata.generation,
         replicas,
-        ready_replicas: some(ready),
+        ready_replicas: nonzero(ready),
         available_replicas: Some(available),
-        current_replicas: some(current),
-        updated_replicas: some(updated),
+        current_replicas: nonzero(current),
+        updated_replicas: nonzero(updated),
         current_revision: Some(view.current.name.clone()),
         update_revision: Some(view.update.name.clone()),
         collision_count: Some(view.collisions),
         conditions: before.conditions,
     };
-    let wanted = view.spec.replicas.unwrap_or(1);
+    let desired = view.spec.replicas.unwrap_or(1);
     // The rolling update is complete: the update revision becomes the current one.
-    if is_rolling(view.spec) && [updated, ready, replicas].iter().all(|&count| count == wanted) {
+    if is_rolling(view.spec) && [updated, ready, replicas].iter().all(|&count| count == desired) {
         status.current_replicas = status.updated_replicas;
         status.current_revision = status.update_revision.clone();
     }

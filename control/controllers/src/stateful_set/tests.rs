@@ -71,15 +71,15 @@ fn pod(word: &str) -> Arc<Pod> {
 fn view<'a>(set: &'a StatefulSet, current: &str, pods: Vec<Arc<Pod>>) -> View<'a> {
     let spec = set.spec.as_ref().expect("a spec");
     let revision = |name: &str| Revision { name: name.to_owned(), template: spec.template.clone() };
-    let own = |pod: Arc<Pod>| (identity::ordinal(set, &pod.name_any()).expect("an ordinal"), pod);
+    let with_ordinal = |pod: Arc<Pod>| (identity::ordinal(set, &pod.name_any()).expect("an ordinal"), pod);
     View {
         set,
         spec,
-        pods: pods.into_iter().map(own).collect(),
+        pods: pods.into_iter().map(with_ordinal).collect(),
         claims: BTreeMap::new(),
         current: revision(current),
         update: revision("new"),
-        held: BTreeMap::new(),
+        backoff: BTreeMap::new(),
         collisions: 0,
     }
 }
@@ -92,7 +92,7 @@ fn show(set: &StatefulSet, current: &str, words: &str) -> String {
     let plan = planned(&view(set, current, pods(words)));
     let revision = |pod: &Pod| pod.labels().get("controller-revision-hash").cloned().unwrap_or_default();
     let created = plan.create.iter().map(|pod| format!("create {} {}", pod.name_any(), revision(pod)));
-    let deleted = plan.delete.iter().map(|(pod, why)| format!("delete {} {why:?}", pod.name_any()));
+    let deleted = plan.delete.iter().map(|(pod, reason)| format!("delete {} {reason:?}", pod.name_any()));
     let mut lines: Vec<String> = created.chain(deleted).collect();
     let status = &plan.status;
     let count = |count: Option<i32>| count.unwrap_or(0);
@@ -105,7 +105,7 @@ fn show(set: &StatefulSet, current: &str, words: &str) -> String {
         status.current_revision.as_deref().unwrap_or_default(),
         count(status.updated_replicas),
     ));
-    lines.extend(plan.again.map(|again| format!("again in {again:?}")));
+    lines.extend(plan.requeue_after.map(|delay| format!("again in {delay:?}")));
     lines.join("; ")
 }
 
@@ -126,21 +126,21 @@ fn an_ordered_set_comes_up_pod_by_pod() {
 }
 
 #[test]
-fn it_waits_until_a_pod_has_been_ready_for_long_enough() {
+fn ordered_set_waits_for_min_ready_seconds() {
     let set = set(json!({"minReadySeconds": 30}));
-    let wanted = "1/1/0 ready/available, 1 new, 1 updated; again in 25s";
-    assert_eq!(show(&set, "new", "0newy"), wanted);
+    let expected = "1/1/0 ready/available, 1 new, 1 updated; again in 25s";
+    assert_eq!(show(&set, "new", "0newy"), expected);
 }
 
 #[test]
-fn a_pod_may_go_before_it_has_been_ready_for_long_enough() {
+fn scale_down_does_not_wait_for_min_ready_seconds() {
     let one = set(json!({"replicas": 1, "minReadySeconds": 30}));
-    let wanted = "delete db-1 Scaled; 2/2/1 ready/available, 2 new, 2 updated; again in 25s";
-    assert_eq!(show(&one, "new", "0new 1newy"), wanted);
+    let expected = "delete db-1 Scaled; 2/2/1 ready/available, 2 new, 2 updated; again in 25s";
+    assert_eq!(show(&one, "new", "0new 1newy"), expected);
 }
 
 #[test]
-fn an_ordered_set_shrinks_from_the_top_and_not_while_others_are_ill() {
+fn ordered_scale_down_descends_and_waits_for_unhealthy_pods() {
     let one = set(json!({"replicas": 1}));
     let none = set(json!({"replicas": 0}));
     let lines = [
@@ -180,7 +180,7 @@ fn a_parallel_set_does_all_at_once() {
 }
 
 #[test]
-fn a_rolling_update_goes_from_the_top_one_by_one() {
+fn rolling_update_descends_one_pod_at_a_time() {
     let set = set(json!({}));
     let words =
         ["0old 1old 2old", "0old 1old 2oldx", "0old 1old", "0old 1old 2new-", "0old 1old 2new", "0new 1new 2new"];
@@ -227,7 +227,7 @@ fn partitions_hold_pods_back_and_on_delete_holds_all() {
 }
 
 #[test]
-fn what_never_came_up_does_not_block_the_way_back() {
+fn stuck_pods_do_not_block_a_rollback() {
     let (ordered, parallel) = (set(json!({})), set(json!({"podManagementPolicy": "Parallel"})));
     let on_delete = set(json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}));
     let lines = [
@@ -253,28 +253,28 @@ fn what_never_came_up_does_not_block_the_way_back() {
 }
 
 #[test]
-fn what_has_ended_is_replaced_but_not_in_a_hot_loop() {
+fn terminal_pods_are_replaced_with_backoff() {
     let set = set(json!({}));
     assert_eq!(show(&set, "new", "0newf"), "delete db-0 Failed; 1/0/0 ready/available, 1 new, 1 updated");
     assert_eq!(show(&set, "new", "0news"), "delete db-0 Ended; 1/0/0 ready/available, 1 new, 1 updated");
-    let mut held = view(&set, "new", pods("0newf"));
-    held.held.insert("uid-0".to_owned(), Duration::from_secs(8));
-    let plan = planned(&held);
+    let mut backing_off = view(&set, "new", pods("0newf"));
+    backing_off.backoff.insert("uid-0".to_owned(), Duration::from_secs(8));
+    let plan = planned(&backing_off);
     assert!(plan.delete.is_empty());
-    assert_eq!(plan.again, Some(Duration::from_secs(8)));
+    assert_eq!(plan.requeue_after, Some(Duration::from_secs(8)));
 }
 
 #[test]
-fn ordinals_begin_where_they_are_told_to() {
+fn ordinals_begin_at_the_configured_start() {
     let set = set(json!({"ordinals": {"start": 5}}));
-    let wanted = "create db-5 new; 1/1/1 ready/available, 1 new, 1 updated";
-    assert_eq!(show(&set, "new", "0new"), wanted);
-    let wanted = "delete db-0 Scaled; 4/4/4 ready/available, 4 new, 4 updated";
-    assert_eq!(show(&set, "new", "0new 5new 6new 7new"), wanted);
+    let expected = "create db-5 new; 1/1/1 ready/available, 1 new, 1 updated";
+    assert_eq!(show(&set, "new", "0new"), expected);
+    let expected = "delete db-0 Scaled; 4/4/4 ready/available, 4 new, 4 updated";
+    assert_eq!(show(&set, "new", "0new 5new 6new 7new"), expected);
 }
 
 #[test]
-fn a_pod_has_its_name_everywhere_and_its_own_volumes() {
+fn pod_has_a_stable_identity_and_its_own_claims() {
     let template =
         json!({"metadata": {"name": "data", "labels": {"tier": "disk"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
     let volumes = json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
@@ -299,7 +299,7 @@ fn a_pod_has_its_name_everywhere_and_its_own_volumes() {
 }
 
 #[test]
-fn claims_go_with_whom_the_policy_says() {
+fn claim_owners_follow_the_retention_policy() {
     let claim = |name: &str, owners: Value| -> (String, Arc<PersistentVolumeClaim>) {
         let claim = json!({"metadata": {"name": name, "uid": name, "ownerReferences": owners}});
         (name.to_owned(), Arc::new(serde_json::from_value(claim).expect("a claim")))
@@ -326,7 +326,7 @@ fn claims_go_with_whom_the_policy_says() {
             };
             let had = owners[0]["uid"].as_str().unwrap_or("nobody").to_owned();
             let plan = planned(&view);
-            let changes: Vec<String> = plan.own.iter().map(change).collect();
+            let changes: Vec<String> = plan.claim_patches.iter().map(change).collect();
             lines.push(format!("{deleted}/{scaled}, db-1's of {had}: {}", changes.join(", ")));
         }
     }
@@ -351,7 +351,7 @@ fn claims_go_with_whom_the_policy_says() {
 }
 
 #[test]
-fn a_pod_waits_for_claims_that_are_about_to_go() {
+fn pod_waits_for_stale_claims_to_be_deleted() {
     let set = set(json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}, "spec": {}}]}));
     let with = |meta: Value| {
         let mut view = view(&set, "new", vec![]);

@@ -50,12 +50,12 @@ impl Kind for ValidatingBindings {
         errs: &mut FieldErrors,
     ) {
         let spec = &binding.spec;
-        policy_name(&spec.policy_name, errs);
-        param_ref(spec.param_ref.as_ref(), errs);
+        validate_policy_name(&spec.policy_name, errs);
+        validate_param_ref(spec.param_ref.as_ref(), errs);
         if let Some(resources) = &spec.match_resources {
-            rules::resources(resources, "spec.matchResources", errs);
+            rules::validate_match_resources(resources, "spec.matchResources", errs);
         }
-        actions(&spec.validation_actions, errs);
+        validate_actions(&spec.validation_actions, errs);
     }
 }
 
@@ -91,10 +91,10 @@ impl Kind for MutatingBindings {
         errs: &mut FieldErrors,
     ) {
         let spec = binding.spec.clone().unwrap_or_default();
-        policy_name(spec.policy_name.as_deref().unwrap_or_default(), errs);
-        param_ref(spec.param_ref.as_ref(), errs);
+        validate_policy_name(spec.policy_name.as_deref().unwrap_or_default(), errs);
+        validate_param_ref(spec.param_ref.as_ref(), errs);
         if let Some(resources) = &spec.match_resources {
-            rules::resources(resources, "spec.matchResources", errs);
+            rules::validate_match_resources(resources, "spec.matchResources", errs);
         }
     }
 }
@@ -104,8 +104,8 @@ fn cells(metadata: &ObjectMeta, policy: &str, params: Option<&ParamRef>, now: Ti
         || "<unset>".to_owned(),
         |params| {
             let name = params.name.clone().unwrap_or_default();
-            let own = params.namespace.as_deref().filter(|namespace| !namespace.is_empty());
-            match own {
+            let param_namespace = params.namespace.as_deref().filter(|namespace| !namespace.is_empty());
+            match param_namespace {
                 Some(namespace) => format!("{namespace}/{name}"),
                 None => name,
             }
@@ -114,14 +114,14 @@ fn cells(metadata: &ObjectMeta, policy: &str, params: Option<&ParamRef>, now: Ti
     vec![json!(metadata.name), policy.into(), params.into(), age(metadata.creation_timestamp.as_ref(), now).into()]
 }
 
-fn policy_name(name: &str, errs: &mut FieldErrors) {
+fn validate_policy_name(name: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         return errs.required("spec.policyName", "");
     }
     label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid("spec.policyName", name, why));
 }
 
-fn param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
+fn validate_param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
     const PATH: &str = "spec.paramRef";
     let Some(params) = params else { return };
     let name = params.name.as_deref().unwrap_or_default();
@@ -134,7 +134,7 @@ fn param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
     }
     match &params.selector {
         Some(selector) => {
-            selectors::labels(selector, &format!("{PATH}.selector"), errs);
+            selectors::validate_label_selector(selector, &format!("{PATH}.selector"), errs);
             if !name.is_empty() {
                 errs.forbidden(format!("{PATH}.selector"), "name and selector are mutually exclusive");
             }
@@ -148,7 +148,7 @@ fn param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
     }
 }
 
-fn actions(actions: &[String], errs: &mut FieldErrors) {
+fn validate_actions(actions: &[String], errs: &mut FieldErrors) {
     const PATH: &str = "spec.validationActions";
     if actions.is_empty() {
         errs.required(PATH, "");
@@ -160,7 +160,7 @@ fn actions(actions: &[String], errs: &mut FieldErrors) {
             errs.duplicate(path, action);
         }
     }
-    let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+    let has = |name: &str| actions.iter().any(|action| action == name);
     if has("Deny") && has("Warn") {
         let why = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
         invalid_json(errs, PATH, &actions, why);

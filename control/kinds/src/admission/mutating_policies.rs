@@ -48,16 +48,20 @@ impl Kind for MutatingPolicies {
             None => errs.required("spec.failurePolicy", ""),
             Some(given) => one_of(given, &["Fail", "Ignore"], "spec.failurePolicy", errs),
         }
-        policies::param_kind(spec.param_kind.as_ref(), errs);
-        policies::constraints(spec.match_constraints.as_ref(), errs);
-        rules::conditions(spec.match_conditions.as_deref().unwrap_or_default(), "spec.matchConditions", errs);
-        policies::variables(spec.variables.as_deref().unwrap_or_default(), errs);
+        policies::validate_param_kind(spec.param_kind.as_ref(), errs);
+        policies::validate_constraints(spec.match_constraints.as_ref(), errs);
+        rules::validate_match_conditions(
+            spec.match_conditions.as_deref().unwrap_or_default(),
+            "spec.matchConditions",
+            errs,
+        );
+        policies::validate_variables(spec.variables.as_deref().unwrap_or_default(), errs);
         let mutations = spec.mutations.as_deref().unwrap_or_default();
         if mutations.is_empty() {
             errs.required("spec.mutations", "mutations must contain at least one item");
         }
         for (index, mutation) in mutations.iter().enumerate() {
-            self::mutation(mutation, &format!("spec.mutations[{index}]"), errs);
+            self::validate_mutation(mutation, &format!("spec.mutations[{index}]"), errs);
         }
         match spec.reinvocation_policy.as_deref() {
             None | Some("") => errs.required("spec.reinvocationPolicy", ""),
@@ -66,15 +70,20 @@ impl Kind for MutatingPolicies {
     }
 }
 
-fn mutation(mutation: &Mutation, path: &str, errs: &mut FieldErrors) {
+fn validate_mutation(mutation: &Mutation, path: &str, errs: &mut FieldErrors) {
     let patch = mutation.json_patch.as_ref().map(|patch| patch.expression.clone().unwrap_or_default());
     let apply = mutation.apply_configuration.as_ref().map(|apply| apply.expression.clone().unwrap_or_default());
-    let mut one = |wanted: (&str, Option<String>), other: (&str, Option<String>)| {
-        let (kind, field) = (mutation.patch_type.as_str(), format!("{path}.{}", wanted.0));
-        match wanted.1 {
+    let mut require_only = |required: (&str, Option<String>), other: (&str, Option<String>)| {
+        let (kind, field) = (mutation.patch_type.as_str(), format!("{path}.{}", required.0));
+        match required.1 {
             None => errs.required(field, format!("must be specified when patchType is {kind}")),
             Some(text) => {
-                rules::expression(Some(&text), &format!("{field}.expression"), "expression is not specified", errs);
+                rules::require_expression(
+                    Some(&text),
+                    &format!("{field}.expression"),
+                    "expression is not specified",
+                    errs,
+                );
             }
         }
         if other.1.is_some() {
@@ -84,8 +93,8 @@ fn mutation(mutation: &Mutation, path: &str, errs: &mut FieldErrors) {
     };
     match mutation.patch_type.as_str() {
         "" => errs.required(format!("{path}.patchType"), ""),
-        "ApplyConfiguration" => one(("applyConfiguration", apply), ("jsonPatch", patch)),
-        "JSONPatch" => one(("jsonPatch", patch), ("applyConfiguration", apply)),
+        "ApplyConfiguration" => require_only(("applyConfiguration", apply), ("jsonPatch", patch)),
+        "JSONPatch" => require_only(("jsonPatch", patch), ("applyConfiguration", apply)),
         other => errs.not_supported(format!("{path}.patchType"), other, &["ApplyConfiguration", "JSONPatch"]),
     }
 }

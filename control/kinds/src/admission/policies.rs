@@ -24,7 +24,7 @@ pub(super) fn param_cell(kind: Option<&ParamKind>) -> String {
     )
 }
 
-pub(super) fn param_kind(kind: Option<&ParamKind>, errs: &mut FieldErrors) {
+pub(super) fn validate_param_kind(kind: Option<&ParamKind>, errs: &mut FieldErrors) {
     const PATH: &str = "spec.paramKind";
     let Some(kind) = kind else { return };
     match kind.api_version.as_deref().unwrap_or_default() {
@@ -53,16 +53,16 @@ pub(super) fn param_kind(kind: Option<&ParamKind>, errs: &mut FieldErrors) {
 }
 
 /// Validates `spec.matchConstraints`.
-pub(super) fn constraints(constraints: Option<&MatchResources>, errs: &mut FieldErrors) {
+pub(super) fn validate_constraints(constraints: Option<&MatchResources>, errs: &mut FieldErrors) {
     const PATH: &str = "spec.matchConstraints";
     let Some(constraints) = constraints else { return errs.required(PATH, "") };
-    rules::resources(constraints, PATH, errs);
+    rules::validate_match_resources(constraints, PATH, errs);
     if constraints.resource_rules.as_ref().is_none_or(Vec::is_empty) {
         errs.required(format!("{PATH}.resourceRules"), "");
     }
 }
 
-pub(super) fn variables(variables: &[Variable], errs: &mut FieldErrors) {
+pub(super) fn validate_variables(variables: &[Variable], errs: &mut FieldErrors) {
     let mut names = HashSet::new();
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("spec.variables[{index}]");
@@ -76,6 +76,6 @@ pub(super) fn variables(variables: &[Variable], errs: &mut FieldErrors) {
             errs.duplicate(format!("{path}.name"), name);
         }
         let path = format!("{path}.expression");
-        rules::expression(Some(&variable.expression), &path, "expression is not specified", errs);
+        rules::require_expression(Some(&variable.expression), &path, "expression is not specified", errs);
     }
 }

@@ -13,7 +13,7 @@ use corten_api::label;
 use crate::net;
 use crate::selectors::{self, invalid_json};
 
-const CONDITIONS: usize = 64;
+const MAX_MATCH_CONDITIONS: usize = 64;
 
 /// Defaults a rule's scope to `*`.
 pub(super) fn default_scope(scope: &mut Option<String>) {
@@ -30,7 +30,7 @@ pub(super) fn default_resources(resources: &mut MatchResources) {
 }
 
 /// Validates the `MatchResources` of a policy or binding.
-pub(super) fn resources(resources: &MatchResources, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_match_resources(resources: &MatchResources, path: &str, errs: &mut FieldErrors) {
     match resources.match_policy.as_deref() {
         None => errs.required(format!("{path}.matchPolicy"), ""),
         Some(policy) => one_of(policy, &["Equivalent", "Exact"], &format!("{path}.matchPolicy"), errs),
@@ -41,19 +41,19 @@ pub(super) fn resources(resources: &MatchResources, path: &str, errs: &mut Field
         let path = format!("{path}.{field}");
         match selector {
             None => errs.required(path, ""),
-            Some(selector) => selectors::labels(selector, &path, errs),
+            Some(selector) => selectors::validate_label_selector(selector, &path, errs),
         }
     }
     for (field, rules) in
         [("resourceRules", &resources.resource_rules), ("excludeResourceRules", &resources.exclude_resource_rules)]
     {
         for (index, named) in rules.iter().flatten().enumerate() {
-            named_rule(named, &format!("{path}.{field}[{index}]"), errs);
+            validate_named_rule(named, &format!("{path}.{field}[{index}]"), errs);
         }
     }
 }
 
-fn named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut FieldErrors) {
+fn validate_named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut FieldErrors) {
     let plain = RuleWithOperations {
         api_groups: named.api_groups.clone(),
         api_versions: named.api_versions.clone(),
@@ -61,7 +61,7 @@ fn named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut FieldError
         resources: named.resources.clone(),
         scope: named.scope.clone(),
     };
-    rule(&plain, path, errs);
+    validate_rule(&plain, path, errs);
     let mut names = HashSet::new();
     for (index, name) in named.resource_names.iter().flatten().enumerate() {
         let path = format!("{path}.resourceNames[{index}]");
@@ -75,10 +75,10 @@ fn named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut FieldError
 }
 
 /// Validates one rule.
-pub(super) fn rule(rule: &RuleWithOperations, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_rule(rule: &RuleWithOperations, path: &str, errs: &mut FieldErrors) {
     let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
     let operations = list(&rule.operations);
-    not_empty_nor_mixed(&operations, &format!("{path}.operations"), "operations", errs);
+    validate_wildcard_list(&operations, &format!("{path}.operations"), "operations", errs);
     for (index, operation) in operations.iter().enumerate() {
         one_of(
             operation,
@@ -87,19 +87,19 @@ pub(super) fn rule(rule: &RuleWithOperations, path: &str, errs: &mut FieldErrors
             errs,
         );
     }
-    not_empty_nor_mixed(&list(&rule.api_groups), &format!("{path}.apiGroups"), "API groups", errs);
+    validate_wildcard_list(&list(&rule.api_groups), &format!("{path}.apiGroups"), "API groups", errs);
     let versions = list(&rule.api_versions);
-    not_empty_nor_mixed(&versions, &format!("{path}.apiVersions"), "API versions", errs);
+    validate_wildcard_list(&versions, &format!("{path}.apiVersions"), "API versions", errs);
     for (index, _) in versions.iter().enumerate().filter(|(_, version)| version.is_empty()) {
         errs.required(format!("{path}.apiVersions[{index}]"), "");
     }
-    rule_resources(&list(&rule.resources), &format!("{path}.resources"), errs);
+    validate_rule_resources(&list(&rule.resources), &format!("{path}.resources"), errs);
     if let Some(scope) = &rule.scope {
         one_of(scope, &["*", "Cluster", "Namespaced"], &format!("{path}.scope"), errs);
     }
 }
 
-fn not_empty_nor_mixed(list: &[String], path: &str, what: &str, errs: &mut FieldErrors) {
+fn validate_wildcard_list(list: &[String], path: &str, what: &str, errs: &mut FieldErrors) {
     if list.is_empty() {
         errs.required(path, "");
     }
@@ -109,29 +109,29 @@ fn not_empty_nor_mixed(list: &[String], path: &str, what: &str, errs: &mut Field
 }
 
 /// Validates resources and subresources: `pods`, `pods/status`, `*/scale`, `pods/*`, `*`, `*/*`.
-fn rule_resources(resources: &[String], path: &str, errs: &mut FieldErrors) {
+fn validate_rule_resources(resources: &[String], path: &str, errs: &mut FieldErrors) {
     if resources.is_empty() {
         errs.required(path, "");
     }
     // Entries covered by an earlier `a/*` or `*/b` are rejected.
-    let (mut whole, mut parts) = (HashSet::new(), HashSet::new());
+    let (mut wildcard_resources, mut wildcard_subresources) = (HashSet::new(), HashSet::new());
     for (index, text) in resources.iter().enumerate() {
         let path = format!("{path}[{index}]");
         match text.split_once('/') {
             None if text.is_empty() => errs.required(path, ""),
             None => {}
-            Some((resource, part)) => {
-                if whole.contains(resource) {
+            Some((resource, subresource)) => {
+                if wildcard_resources.contains(resource) {
                     errs.invalid(&path, text, format!("if '{resource}/*' is present, must not specify {text}"));
                 }
-                if parts.contains(part) {
-                    errs.invalid(&path, text, format!("if '*/{part}' is present, must not specify {text}"));
+                if wildcard_subresources.contains(subresource) {
+                    errs.invalid(&path, text, format!("if '*/{subresource}' is present, must not specify {text}"));
                 }
-                if part == "*" {
-                    whole.insert(resource);
+                if subresource == "*" {
+                    wildcard_resources.insert(resource);
                 }
                 if resource == "*" {
-                    parts.insert(part);
+                    wildcard_subresources.insert(subresource);
                 }
             }
         }
@@ -147,14 +147,14 @@ fn rule_resources(resources: &[String], path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates match conditions. Their CEL expressions are not compiled yet.
-pub(super) fn conditions(conditions: &[MatchCondition], path: &str, errs: &mut FieldErrors) {
-    if conditions.len() > CONDITIONS {
-        errs.push(path, Problem::TooMany(conditions.len(), CONDITIONS));
+pub(super) fn validate_match_conditions(conditions: &[MatchCondition], path: &str, errs: &mut FieldErrors) {
+    if conditions.len() > MAX_MATCH_CONDITIONS {
+        errs.push(path, Problem::TooMany(conditions.len(), MAX_MATCH_CONDITIONS));
     }
     let mut names = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        expression(Some(&condition.expression), &format!("{path}.expression"), "", errs);
+        require_expression(Some(&condition.expression), &format!("{path}.expression"), "", errs);
         if condition.name.is_empty() {
             errs.required(format!("{path}.name"), "");
         } else {
@@ -168,29 +168,29 @@ pub(super) fn conditions(conditions: &[MatchCondition], path: &str, errs: &mut F
 }
 
 /// Validates that an expression is not blank.
-pub(super) fn expression(text: Option<&str>, path: &str, why: &str, errs: &mut FieldErrors) {
+pub(super) fn require_expression(text: Option<&str>, path: &str, why: &str, errs: &mut FieldErrors) {
     if text.is_none_or(|text| text.trim().is_empty()) {
         errs.required(path, why);
     }
 }
 
 /// Validates an enum value.
-pub(super) fn one_of(word: &str, known: &[&str], path: &str, errs: &mut FieldErrors) {
-    if !known.contains(&word) {
-        errs.not_supported(path, word, known);
+pub(super) fn one_of(value: &str, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+    if !supported.contains(&value) {
+        errs.not_supported(path, value, supported);
     }
 }
 
 /// Validates a webhook's client configuration.
-pub(super) fn client(config: &WebhookClientConfig, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_client_config(config: &WebhookClientConfig, path: &str, errs: &mut FieldErrors) {
     match (&config.url, &config.service) {
-        (Some(url), None) => self::url(url, &format!("{path}.url"), errs),
-        (None, Some(service)) => self::service(service, &format!("{path}.service"), errs),
+        (Some(url), None) => self::validate_url(url, &format!("{path}.url"), errs),
+        (None, Some(service)) => self::validate_service(service, &format!("{path}.service"), errs),
         _ => errs.required(path, "exactly one of url or service is required"),
     }
 }
 
-fn url(url: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_url(url: &str, path: &str, errs: &mut FieldErrors) {
     const FORM: &str = "; desired format: https://host[:port]/path";
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if scheme != "https" {
@@ -214,7 +214,7 @@ fn url(url: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn service(service: &ServiceReference, path: &str, errs: &mut FieldErrors) {
+fn validate_service(service: &ServiceReference, path: &str, errs: &mut FieldErrors) {
     if service.name.is_empty() {
         errs.required(format!("{path}.name"), "service name is required");
     }

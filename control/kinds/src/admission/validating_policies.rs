@@ -64,7 +64,7 @@ impl Kind for ValidatingPolicies {
         old: &ValidatingAdmissionPolicy,
         _cx: &WriteContext<'_>,
     ) -> Result<(), Status> {
-        crate::meta::keep_for_status(&mut new.metadata, &old.metadata);
+        crate::meta::reset_for_status(&mut new.metadata, &old.metadata);
         Ok(())
     }
 
@@ -75,10 +75,14 @@ impl Kind for ValidatingPolicies {
             None => errs.required("spec.failurePolicy", ""),
             Some(given) => one_of(given, &["Fail", "Ignore"], "spec.failurePolicy", errs),
         }
-        policies::param_kind(spec.param_kind.as_ref(), errs);
-        policies::constraints(spec.match_constraints.as_ref(), errs);
-        rules::conditions(spec.match_conditions.as_deref().unwrap_or_default(), "spec.matchConditions", errs);
-        policies::variables(spec.variables.as_deref().unwrap_or_default(), errs);
+        policies::validate_param_kind(spec.param_kind.as_ref(), errs);
+        policies::validate_constraints(spec.match_constraints.as_ref(), errs);
+        rules::validate_match_conditions(
+            spec.match_conditions.as_deref().unwrap_or_default(),
+            "spec.matchConditions",
+            errs,
+        );
+        policies::validate_variables(spec.variables.as_deref().unwrap_or_default(), errs);
         let (validations, annotations) =
             (spec.validations.as_deref().unwrap_or_default(), spec.audit_annotations.as_deref().unwrap_or_default());
         if validations.is_empty() && annotations.is_empty() {
@@ -87,16 +91,16 @@ impl Kind for ValidatingPolicies {
             errs.required("spec.auditAnnotations", why);
         }
         for (index, validation) in validations.iter().enumerate() {
-            self::validation(validation, &format!("spec.validations[{index}]"), errs);
+            self::validate_validation(validation, &format!("spec.validations[{index}]"), errs);
         }
         let name = policy.metadata.name.as_deref().unwrap_or_default();
-        self::annotations(annotations, name, errs);
+        self::validate_audit_annotations(annotations, name, errs);
     }
 }
 
-fn validation(validation: &Validation, path: &str, errs: &mut FieldErrors) {
+fn validate_validation(validation: &Validation, path: &str, errs: &mut FieldErrors) {
     let expression = format!("{path}.expression");
-    rules::expression(Some(&validation.expression), &expression, "expression is not specified", errs);
+    rules::require_expression(Some(&validation.expression), &expression, "expression is not specified", errs);
     if let Some(text) = validation.message_expression.as_deref().filter(|text| !text.is_empty())
         && text.trim().is_empty()
     {
@@ -120,10 +124,10 @@ fn validation(validation: &Validation, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn annotations(annotations: &[AuditAnnotation], policy: &str, errs: &mut FieldErrors) {
-    const MOST: usize = 20;
-    if annotations.len() > MOST {
-        let why = format!("must not have more than {MOST} auditAnnotations");
+fn validate_audit_annotations(annotations: &[AuditAnnotation], policy: &str, errs: &mut FieldErrors) {
+    const MAX_AUDIT_ANNOTATIONS: usize = 20;
+    if annotations.len() > MAX_AUDIT_ANNOTATIONS {
+        let why = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
         errs.invalid("spec.auditAnnotations", annotations.len(), why);
     }
     let mut keys = HashSet::new();
@@ -140,6 +144,6 @@ fn annotations(annotations: &[AuditAnnotation], policy: &str, errs: &mut FieldEr
             }
         }
         let path = format!("{path}.valueExpression");
-        rules::expression(Some(&annotation.value_expression), &path, "valueExpression is not specified", errs);
+        rules::require_expression(Some(&annotation.value_expression), &path, "valueExpression is not specified", errs);
     }
 }

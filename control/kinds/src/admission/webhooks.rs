@@ -48,7 +48,7 @@ impl Kind for ValidatingWebhooks {
     }
 
     fn default(config: &mut ValidatingWebhookConfiguration) {
-        config.webhooks.iter_mut().flatten().for_each(|webhook| common_mut(webhook).default());
+        config.webhooks.iter_mut().flatten().for_each(|webhook| validating_mut(webhook).default());
     }
 
     fn validate(
@@ -58,8 +58,8 @@ impl Kind for ValidatingWebhooks {
     ) {
         let mut names = HashSet::new();
         for (index, webhook) in config.webhooks.iter().flatten().enumerate() {
-            let mut own = webhook.clone();
-            common_mut(&mut own).validate(&format!("webhooks[{index}]"), &mut names, errs);
+            let mut copy = webhook.clone();
+            validating_mut(&mut copy).validate(&format!("webhooks[{index}]"), &mut names, errs);
         }
     }
 }
@@ -97,8 +97,8 @@ impl Kind for MutatingWebhooks {
         let mut names = HashSet::new();
         for (index, webhook) in config.webhooks.iter().flatten().enumerate() {
             let path = format!("webhooks[{index}]");
-            let mut own = webhook.clone();
-            mutating_mut(&mut own).validate(&path, &mut names, errs);
+            let mut copy = webhook.clone();
+            mutating_mut(&mut copy).validate(&path, &mut names, errs);
             if let Some(policy) = &webhook.reinvocation_policy {
                 one_of(policy, &["IfNeeded", "Never"], &format!("{path}.reinvocationPolicy"), errs);
             }
@@ -114,14 +114,14 @@ struct Webhook<'a> {
     conditions: &'a mut Option<Vec<MatchCondition>>,
     match_policy: &'a mut Option<String>,
     name: &'a mut String,
-    namespaces: &'a mut Option<LabelSelector>,
-    objects: &'a mut Option<LabelSelector>,
+    namespace_selector: &'a mut Option<LabelSelector>,
+    object_selector: &'a mut Option<LabelSelector>,
     rules: &'a mut Option<Vec<RuleWithOperations>>,
     side_effects: &'a mut String,
     timeout: &'a mut Option<i32>,
 }
 
-fn common_mut(webhook: &mut ValidatingWebhook) -> Webhook<'_> {
+fn validating_mut(webhook: &mut ValidatingWebhook) -> Webhook<'_> {
     Webhook {
         versions: &mut webhook.admission_review_versions,
         client: &mut webhook.client_config,
@@ -129,8 +129,8 @@ fn common_mut(webhook: &mut ValidatingWebhook) -> Webhook<'_> {
         conditions: &mut webhook.match_conditions,
         match_policy: &mut webhook.match_policy,
         name: &mut webhook.name,
-        namespaces: &mut webhook.namespace_selector,
-        objects: &mut webhook.object_selector,
+        namespace_selector: &mut webhook.namespace_selector,
+        object_selector: &mut webhook.object_selector,
         rules: &mut webhook.rules,
         side_effects: &mut webhook.side_effects,
         timeout: &mut webhook.timeout_seconds,
@@ -145,8 +145,8 @@ fn mutating_mut(webhook: &mut MutatingWebhook) -> Webhook<'_> {
         conditions: &mut webhook.match_conditions,
         match_policy: &mut webhook.match_policy,
         name: &mut webhook.name,
-        namespaces: &mut webhook.namespace_selector,
-        objects: &mut webhook.object_selector,
+        namespace_selector: &mut webhook.namespace_selector,
+        object_selector: &mut webhook.object_selector,
         rules: &mut webhook.rules,
         side_effects: &mut webhook.side_effects,
         timeout: &mut webhook.timeout_seconds,
@@ -157,8 +157,8 @@ impl Webhook<'_> {
     fn default(self) {
         self.failure_policy.get_or_insert_with(|| "Fail".to_owned());
         self.match_policy.get_or_insert_with(|| "Equivalent".to_owned());
-        self.namespaces.get_or_insert_default();
-        self.objects.get_or_insert_default();
+        self.namespace_selector.get_or_insert_default();
+        self.object_selector.get_or_insert_default();
         self.timeout.get_or_insert(10);
         if let Some(service) = &mut self.client.service {
             service.port.get_or_insert(443);
@@ -167,12 +167,12 @@ impl Webhook<'_> {
     }
 
     fn validate(self, path: &str, names: &mut HashSet<String>, errs: &mut FieldErrors) {
-        qualified(self.name, &format!("{path}.name"), errs);
+        validate_fully_qualified_name(self.name, &format!("{path}.name"), errs);
         if !names.insert(self.name.clone()) {
             errs.duplicate(format!("{path}.name"), &*self.name);
         }
         for (index, rule) in self.rules.iter().flatten().enumerate() {
-            rules::rule(rule, &format!("{path}.rules[{index}]"), errs);
+            rules::validate_rule(rule, &format!("{path}.rules[{index}]"), errs);
         }
         if let Some(policy) = &self.failure_policy {
             one_of(policy, &["Fail", "Ignore"], &format!("{path}.failurePolicy"), errs);
@@ -188,16 +188,20 @@ impl Webhook<'_> {
             let why = "the timeout value must be between 1 and 30 seconds";
             errs.invalid(format!("{path}.timeoutSeconds"), seconds, why);
         }
-        selectors::optional(self.namespaces.as_ref(), &format!("{path}.namespaceSelector"), errs);
-        selectors::optional(self.objects.as_ref(), &format!("{path}.objectSelector"), errs);
-        rules::client(self.client, &format!("{path}.clientConfig"), errs);
-        versions(self.versions, &format!("{path}.admissionReviewVersions"), errs);
-        rules::conditions(self.conditions.as_deref().unwrap_or_default(), &format!("{path}.matchConditions"), errs);
+        selectors::validate_optional(self.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
+        selectors::validate_optional(self.object_selector.as_ref(), &format!("{path}.objectSelector"), errs);
+        rules::validate_client_config(self.client, &format!("{path}.clientConfig"), errs);
+        validate_review_versions(self.versions, &format!("{path}.admissionReviewVersions"), errs);
+        rules::validate_match_conditions(
+            self.conditions.as_deref().unwrap_or_default(),
+            &format!("{path}.matchConditions"),
+            errs,
+        );
     }
 }
 
 /// Validates a fully qualified name: at least three dot-separated segments.
-fn qualified(name: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_fully_qualified_name(name: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         return errs.required(path, "");
     }
@@ -207,7 +211,7 @@ fn qualified(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn versions(versions: &[String], path: &str, errs: &mut FieldErrors) {
+fn validate_review_versions(versions: &[String], path: &str, errs: &mut FieldErrors) {
     let known = VERSIONS.join(", ");
     if versions.is_empty() {
         return errs.required(path, format!("must specify one of {known}"));

@@ -17,7 +17,7 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
-use crate::table::{NAME, age, column, human};
+use crate::table::{NAME, age, column, human_duration};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 const APPROVED: &str = "Approved";
@@ -52,7 +52,7 @@ impl Kind for SigningRequests {
 
     fn cells(csr: &CertificateSigningRequest, now: Timestamp) -> Vec<Value> {
         let spec = &csr.spec;
-        let seconds = spec.expiration_seconds.map_or_else(|| "<none>".to_owned(), |s| human(i64::from(s)));
+        let seconds = spec.expiration_seconds.map_or_else(|| "<none>".to_owned(), |s| human_duration(i64::from(s)));
         let has = |kind: &str| conditions(csr).iter().any(|condition| condition.type_ == kind);
         let mut state = if has(DENIED) {
             DENIED.to_owned()
@@ -91,9 +91,9 @@ impl Kind for SigningRequests {
         let spec = &mut new.spec;
         (spec.username, spec.uid, spec.groups, spec.extra) = (None, None, None, None);
         if let Some(user) = cx.user {
-            let filled = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-            spec.username = filled(user.name);
-            spec.uid = filled(user.uid);
+            let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+            spec.username = non_empty(user.name);
+            spec.uid = non_empty(user.uid);
             spec.groups = (!user.groups.is_empty()).then(|| user.groups.to_vec());
             spec.extra = (!user.extra.is_empty()).then(|| user.extra.clone());
         }
@@ -112,18 +112,18 @@ impl Kind for SigningRequests {
         old: &CertificateSigningRequest,
         cx: &WriteContext<'_>,
     ) -> Result<(), Status> {
-        stamp(new, old, cx.now);
+        populate_condition_timestamps(new, old, cx.now);
         Ok(())
     }
 
     fn validate_status(new: &CertificateSigningRequest, old: &CertificateSigningRequest, errs: &mut FieldErrors) {
         validate::conditions(new, errs);
         validate::certificate(new, old, errs);
-        validate::decisions(new, old, errs);
+        validate::decisions_unchanged(new, old, errs);
     }
 
-    fn part(
-        _part: Subresource,
+    fn prepare_subresource(
+        _subresource: Subresource,
         new: &CertificateSigningRequest,
         old: &CertificateSigningRequest,
         cx: &WriteContext<'_>,
@@ -137,12 +137,12 @@ impl Kind for SigningRequests {
         };
         let status = approved.status.get_or_insert_default();
         status.conditions = new.status.as_ref().and_then(|status| status.conditions.clone());
-        stamp(&mut approved, old, cx.now);
+        populate_condition_timestamps(&mut approved, old, cx.now);
         Ok(Some(approved))
     }
 
-    fn validate_part(
-        _part: Subresource,
+    fn validate_subresource(
+        _subresource: Subresource,
         new: &CertificateSigningRequest,
         old: &CertificateSigningRequest,
         errs: &mut FieldErrors,
@@ -165,16 +165,16 @@ fn certificate(csr: &CertificateSigningRequest) -> &[u8] {
 }
 
 /// Fills in missing `lastUpdateTime` and `lastTransitionTime` on conditions.
-fn stamp(new: &mut CertificateSigningRequest, old: &CertificateSigningRequest, now: Timestamp) {
+fn populate_condition_timestamps(new: &mut CertificateSigningRequest, old: &CertificateSigningRequest, now: Timestamp) {
     let now = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
     let before = conditions(old).to_vec();
     for condition in new.status.iter_mut().flat_map(|status| status.conditions.iter_mut().flatten()) {
-        let known = before.iter().find(|old| old.type_ == condition.type_);
+        let previous = before.iter().find(|old| old.type_ == condition.type_);
         if condition.last_update_time.is_none() {
             condition.last_update_time = Some(now.clone());
         }
         if condition.last_transition_time.is_none() {
-            let same = known.filter(|old| old.status == condition.status);
+            let same = previous.filter(|old| old.status == condition.status);
             let since = same.and_then(|old| old.last_transition_time.clone());
             condition.last_transition_time = Some(since.unwrap_or_else(|| now.clone()));
         }

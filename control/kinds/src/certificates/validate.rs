@@ -36,8 +36,8 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 /// Maximum length of a signer name: enough for a domain and a path that names a namespaced service account.
-const SIGNER_BYTES: usize = 571;
-const LEAST_SECONDS: i32 = 600;
+const MAX_SIGNER_NAME_LENGTH: usize = 571;
+const MIN_EXPIRATION_SECONDS: i32 = 600;
 
 pub(super) fn spec(spec: &CertificateSigningRequestSpec, errs: &mut FieldErrors) {
     let usages = spec.usages.as_deref().unwrap_or_default();
@@ -61,7 +61,7 @@ pub(super) fn spec(spec: &CertificateSigningRequestSpec, errs: &mut FieldErrors)
     } else {
         signer_name(&spec.signer_name, errs);
     }
-    if let Some(seconds) = spec.expiration_seconds.filter(|seconds| *seconds < LEAST_SECONDS) {
+    if let Some(seconds) = spec.expiration_seconds.filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS) {
         let why = "may not specify a duration less than 600 seconds (10 minutes)";
         errs.invalid("spec.expirationSeconds", seconds, why);
     }
@@ -96,8 +96,8 @@ fn signer_name(name: &str, errs: &mut FieldErrors) {
         let problems = label::subdomain_problems(part);
         problems.into_iter().for_each(|why| errs.invalid(PATH, path, format!("validating label {part:?}: {why}")));
     }
-    if name.len() > SIGNER_BYTES {
-        errs.push(PATH, Problem::TooLong(SIGNER_BYTES));
+    if name.len() > MAX_SIGNER_NAME_LENGTH {
+        errs.push(PATH, Problem::TooLong(MAX_SIGNER_NAME_LENGTH));
     }
 }
 
@@ -145,20 +145,24 @@ pub(super) fn certificate(new: &CertificateSigningRequest, old: &CertificateSign
 }
 
 /// Validates that a status update does not change the Approved or Denied condition, or remove the Failed condition.
-pub(super) fn decisions(new: &CertificateSigningRequest, old: &CertificateSigningRequest, errs: &mut FieldErrors) {
-    let of = |csr: &CertificateSigningRequest, kind: &str| -> Option<CertificateSigningRequestCondition> {
+pub(super) fn decisions_unchanged(
+    new: &CertificateSigningRequest,
+    old: &CertificateSigningRequest,
+    errs: &mut FieldErrors,
+) {
+    let find = |csr: &CertificateSigningRequest, kind: &str| -> Option<CertificateSigningRequestCondition> {
         super::conditions(csr).iter().find(|condition| condition.type_ == kind).cloned()
     };
     for kind in [APPROVED, DENIED] {
-        let what = match (of(new, kind), of(old, kind)) {
+        let action = match (find(new, kind), find(old, kind)) {
             (Some(_), None) => "add",
             (None, Some(_)) => "remove",
             (Some(new), Some(old)) if new != old => "modify",
             _ => continue,
         };
-        errs.forbidden("status.conditions", format!("updates may not {what} a condition of type {kind:?}"));
+        errs.forbidden("status.conditions", format!("updates may not {action} a condition of type {kind:?}"));
     }
-    if of(old, FAILED).is_some() && of(new, FAILED).is_none() {
+    if find(old, FAILED).is_some() && find(new, FAILED).is_none() {
         errs.forbidden("status.conditions", format!("updates may not remove a condition of type {FAILED:?}"));
     }
 }

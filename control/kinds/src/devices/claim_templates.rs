@@ -25,7 +25,7 @@ impl Kind for ResourceClaimTemplates {
         short: &[],
         categories: &[],
     };
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
 
     fn cells(template: &ResourceClaimTemplate, now: Timestamp) -> Vec<Value> {
@@ -41,8 +41,8 @@ impl Kind for ResourceClaimTemplates {
             text::unchanged(&template.spec, &old.spec, "spec", errs);
         }
         if let Some(metadata) = &template.spec.metadata {
-            meta::labels(metadata.labels.iter().flatten(), "spec.metadata.labels", errs);
-            meta::annotations(metadata.annotations.iter().flatten(), "spec.metadata.annotations", errs);
+            meta::validate_labels(metadata.labels.iter().flatten(), "spec.metadata.labels", errs);
+            meta::validate_annotations(metadata.annotations.iter().flatten(), "spec.metadata.annotations", errs);
         }
         if let Some(devices) = &template.spec.spec.devices {
             requests::validate(devices, "spec.spec.devices", errs);

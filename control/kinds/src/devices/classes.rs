@@ -6,10 +6,10 @@ use corten_api::names::{Names, Scope};
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use super::{MOST, at_most, requests};
+use super::{MAX_ITEMS, max_items, requests};
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
-use crate::{ColumnHead, amounts, text};
+use crate::{ColumnHead, quantities, text};
 
 pub(crate) struct DeviceClasses;
 
@@ -27,7 +27,7 @@ impl Kind for DeviceClasses {
     };
     const SCOPE: Scope = Scope::Cluster;
     const GENERATION: bool = true;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Age")];
 
     fn cells(class: &DeviceClass, now: Timestamp) -> Vec<Value> {
@@ -35,16 +35,16 @@ impl Kind for DeviceClasses {
     }
 
     fn validate(class: &DeviceClass, _old: Option<&DeviceClass>, errs: &mut FieldErrors) {
-        requests::selectors(class.spec.selectors.as_ref(), "spec.selectors", errs);
+        requests::validate_selectors(class.spec.selectors.as_ref(), "spec.selectors", errs);
         let config = class.spec.config.as_deref().unwrap_or_default();
         for (index, config) in config.iter().enumerate() {
-            requests::configuration(config.opaque.as_ref(), &format!("spec.config[{index}]"), errs);
+            requests::validate_configuration(config.opaque.as_ref(), &format!("spec.config[{index}]"), errs);
         }
-        at_most(config.len(), MOST, "spec.config", errs);
+        max_items(config.len(), MAX_ITEMS, "spec.config", errs);
         if let Some(name) = &class.spec.extended_resource_name {
             let path = "spec.extendedResourceName";
-            text::key(name, path, errs);
-            if !amounts::is_extended(name) {
+            text::qualified_name(name, path, errs);
+            if !quantities::is_extended(name) {
                 errs.invalid(path, name, "must be a valid extended resource name");
             }
         }

@@ -22,14 +22,14 @@ pub(crate) use classes::DeviceClasses;
 pub(crate) use slices::ResourceSlices;
 
 /// Maximum number of requests, constraints, configurations, selectors or results.
-const MOST: usize = 32;
+const MAX_ITEMS: usize = 32;
 /// Maximum size of a CEL expression or of opaque driver parameters, in bytes.
-const LONGEST: usize = 10 << 10;
+const MAX_BYTES: usize = 10 << 10;
 
 /// Validates a list's length.
-fn at_most(length: usize, most: usize, path: &str, errs: &mut FieldErrors) {
-    if length > most {
-        errs.push(path, Problem::TooMany(length, most));
+fn max_items(length: usize, max: usize, path: &str, errs: &mut FieldErrors) {
+    if length > max {
+        errs.push(path, Problem::TooMany(length, max));
     }
 }
 

@@ -9,18 +9,18 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use super::requests::EFFECTS;
-use super::status::binding;
-use super::{MOST, at_most, names, no_duplicates};
+use super::status::validate_binding_conditions;
+use super::{MAX_ITEMS, max_items, names, no_duplicates};
 use crate::kind::Kind;
 use crate::table::{NAME, age, column};
 use crate::{ColumnHead, WriteContext, selectors, text};
 
 /// Maximum devices per slice: in general, and if any device has taints or consumes counters.
-const DEVICES: (usize, usize) = (128, 64);
+const MAX_DEVICES: (usize, usize) = (128, 64);
 /// Limits on counter sets per slice, taints per device, and bytes per attribute value.
-const COUNTER_SETS: usize = 8;
-const TAINTS: usize = 16;
-const VALUE: usize = 64;
+const MAX_COUNTER_SETS: usize = 8;
+const MAX_TAINTS: usize = 16;
+const MAX_ATTRIBUTE_VALUE_LENGTH: usize = 64;
 
 pub(crate) struct ResourceSlices;
 
@@ -38,7 +38,7 @@ impl Kind for ResourceSlices {
     };
     const SCOPE: Scope = Scope::Cluster;
     const GENERATION: bool = true;
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Node"), column("Driver"), column("Pool"), column("Age")];
     const FIELDS: &'static [&'static str] = &["spec.nodeName", "spec.driver"];
 
@@ -65,7 +65,7 @@ impl Kind for ResourceSlices {
 
     fn validate(slice: &ResourceSlice, old: Option<&ResourceSlice>, errs: &mut FieldErrors) {
         let spec = &slice.spec;
-        text::driver(&spec.driver, "spec.driver", errs);
+        text::driver_name(&spec.driver, "spec.driver", errs);
         names::pool(&spec.pool.name, "spec.pool.name", errs);
         if spec.pool.resource_slice_count <= 0 {
             errs.invalid("spec.pool.resourceSliceCount", spec.pool.resource_slice_count, "must be greater than zero");
@@ -78,21 +78,21 @@ impl Kind for ResourceSlices {
             text::unchanged(&spec.driver, &old.driver, "spec.driver", errs);
             text::unchanged(&spec.node_name, &old.node_name, "spec.nodeName", errs);
         }
-        whose(spec, errs);
-        counters(spec, errs);
+        validate_node_selection(spec, errs);
+        validate_shared_counters(spec, errs);
         let devices = spec.devices.as_deref().unwrap_or_default();
         for (index, device) in devices.iter().enumerate() {
-            self::device(device, spec, &format!("spec.devices[{index}]"), errs);
+            self::validate_device(device, spec, &format!("spec.devices[{index}]"), errs);
         }
-        let special = |device: &Device| device.taints.is_some() || device.consumes_counters.is_some();
-        let most = if devices.iter().any(special) { DEVICES.1 } else { DEVICES.0 };
-        at_most(devices.len(), most, "spec.devices", errs);
+        let has_advanced_features = |device: &Device| device.taints.is_some() || device.consumes_counters.is_some();
+        let max = if devices.iter().any(has_advanced_features) { MAX_DEVICES.1 } else { MAX_DEVICES.0 };
+        max_items(devices.len(), max, "spec.devices", errs);
         no_duplicates(devices.iter().map(|device| &device.name), |index| format!("spec.devices[{index}].name"), errs);
     }
 }
 
 /// Validates that exactly one of `nodeName`, `nodeSelector`, `allNodes` and `perDeviceNodeSelection` is set.
-fn whose(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
+fn validate_node_selection(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     let mut set = Vec::new();
     if let Some(name) = spec.node_name.as_deref() {
@@ -101,7 +101,7 @@ fn whose(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     }
     if let Some(selector) = &spec.node_selector {
         set.push("`nodeSelector`");
-        one_term(selector, "spec.nodeSelector", errs);
+        validate_single_term_selector(selector, "spec.nodeSelector", errs);
     }
     for (is, name, field) in [
         (spec.all_nodes, "`allNodes`", "allNodes"),
@@ -123,8 +123,12 @@ fn whose(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     }
 }
 
-fn one_term(selector: &corten_api::api::core::v1::NodeSelector, path: &str, errs: &mut FieldErrors) {
-    selectors::nodes(selector, path, errs);
+fn validate_single_term_selector(
+    selector: &corten_api::api::core::v1::NodeSelector,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
+    selectors::validate_node_selector(selector, path, errs);
     if selector.node_selector_terms.len() != 1 {
         let path = format!("{path}.nodeSelectorTerms");
         text::invalid_value(&selector.node_selector_terms, "must have exactly one node selector term", &path, errs);
@@ -132,7 +136,7 @@ fn one_term(selector: &corten_api::api::core::v1::NodeSelector, path: &str, errs
 }
 
 /// Validates `spec.sharedCounters`.
-fn counters(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
+fn validate_shared_counters(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     let sets = spec.shared_counters.as_deref().unwrap_or_default();
     for (index, set) in sets.iter().enumerate() {
         let path = format!("spec.sharedCounters[{index}]");
@@ -143,13 +147,13 @@ fn counters(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
         for name in set.counters.keys() {
             text::dns_label(name, &format!("{path}.counters"), errs);
         }
-        at_most(set.counters.len(), MOST, &format!("{path}.counters"), errs);
+        max_items(set.counters.len(), MAX_ITEMS, &format!("{path}.counters"), errs);
     }
-    at_most(sets.len(), COUNTER_SETS, "spec.sharedCounters", errs);
+    max_items(sets.len(), MAX_COUNTER_SETS, "spec.sharedCounters", errs);
     no_duplicates(sets.iter().map(|set| &set.name), |index| format!("spec.sharedCounters[{index}].name"), errs);
 }
 
-fn device(device: &Device, spec: &ResourceSliceSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_device(device: &Device, spec: &ResourceSliceSpec, path: &str, errs: &mut FieldErrors) {
     text::dns_label(&device.name, &format!("{path}.name"), errs);
     let (none, no_capacity) = Default::default();
     let (attributes, capacity) =
@@ -157,20 +161,20 @@ fn device(device: &Device, spec: &ResourceSliceSpec, path: &str, errs: &mut Fiel
     for (name, value) in attributes {
         let path = format!("{path}.attributes[{name}]");
         names::qualified(name, &path, errs);
-        attribute(value, &path, errs);
+        validate_attribute(value, &path, errs);
     }
     for name in capacity.keys() {
         names::qualified(name, &format!("{path}.capacity[{name}]"), errs);
     }
     let count = attributes.len() + capacity.len();
-    if count > MOST {
-        errs.invalid(path, count, format!("the total number of attributes and capacities must not exceed {MOST}"));
+    if count > MAX_ITEMS {
+        errs.invalid(path, count, format!("the total number of attributes and capacities must not exceed {MAX_ITEMS}"));
     }
     let taints = device.taints.as_deref().unwrap_or_default();
     for (index, taint) in taints.iter().enumerate() {
-        self::taint(taint, &format!("{path}.taints[{index}]"), errs);
+        self::validate_taint(taint, &format!("{path}.taints[{index}]"), errs);
     }
-    at_most(taints.len(), TAINTS, &format!("{path}.taints"), errs);
+    max_items(taints.len(), MAX_TAINTS, &format!("{path}.taints"), errs);
     let consumed = device.consumes_counters.as_deref().unwrap_or_default();
     for (index, consumption) in consumed.iter().enumerate() {
         let path = format!("{path}.consumesCounters[{index}]");
@@ -181,19 +185,19 @@ fn device(device: &Device, spec: &ResourceSliceSpec, path: &str, errs: &mut Fiel
     }
     let set = |index| format!("{path}.consumesCounters[{index}].counterSet");
     no_duplicates(consumed.iter().map(|consumption| &consumption.counter_set), set, errs);
-    own_nodes(device, spec.per_device_node_selection == Some(true), path, errs);
+    validate_device_node_selection(device, spec.per_device_node_selection == Some(true), path, errs);
     let ready = device.binding_conditions.as_deref().unwrap_or_default();
-    binding(ready, device.binding_failure_conditions.as_deref().unwrap_or_default(), path, errs);
+    validate_binding_conditions(ready, device.binding_failure_conditions.as_deref().unwrap_or_default(), path, errs);
 }
 
 /// Validates that a device selects nodes if, and only if, `perDeviceNodeSelection` is true.
-fn own_nodes(device: &Device, wanted: bool, path: &str, errs: &mut FieldErrors) {
+fn validate_device_node_selection(device: &Device, per_device: bool, path: &str, errs: &mut FieldErrors) {
     let set = [
         ("nodeName", device.node_name.is_some()),
         ("nodeSelector", device.node_selector.is_some()),
         ("allNodes", device.all_nodes.is_some()),
     ];
-    if !wanted {
+    if !per_device {
         for (field, _) in set.iter().filter(|(_, is)| *is) {
             let why = "`{}` field in the device may only be set if `spec.perDeviceNodeSelection` is true in the slice";
             errs.forbidden(format!("{path}.{field}"), why.replace("{}", field));
@@ -210,11 +214,11 @@ fn own_nodes(device: &Device, wanted: bool, path: &str, errs: &mut FieldErrors) 
         text::required_subdomain(name, &format!("{path}.nodeName"), errs);
     }
     if let Some(selector) = &device.node_selector {
-        one_term(selector, &format!("{path}.nodeSelector"), errs);
+        validate_single_term_selector(selector, &format!("{path}.nodeSelector"), errs);
     }
 }
 
-fn attribute(attribute: &DeviceAttribute, path: &str, errs: &mut FieldErrors) {
+fn validate_attribute(attribute: &DeviceAttribute, path: &str, errs: &mut FieldErrors) {
     let set = [
         attribute.bool.is_some() || attribute.bools.is_some(),
         attribute.int.is_some() || attribute.ints.is_some(),
@@ -232,16 +236,16 @@ fn attribute(attribute: &DeviceAttribute, path: &str, errs: &mut FieldErrors) {
         if field == "version" && !is_semantic_version(value) {
             errs.invalid(&path, value, "must be a string compatible with semver.org spec 2.0.0");
         }
-        if value.len() > VALUE {
-            errs.push(path, Problem::TooLong(VALUE));
+        if value.len() > MAX_ATTRIBUTE_VALUE_LENGTH {
+            errs.push(path, Problem::TooLong(MAX_ATTRIBUTE_VALUE_LENGTH));
         }
     }
 }
 
-fn taint(taint: &DeviceTaint, path: &str, errs: &mut FieldErrors) {
-    text::key(&taint.key, &format!("{path}.key"), errs);
+fn validate_taint(taint: &DeviceTaint, path: &str, errs: &mut FieldErrors) {
+    text::qualified_name(&taint.key, &format!("{path}.key"), errs);
     if let Some(value) = taint.value.as_deref().filter(|value| !value.is_empty()) {
-        text::value(value, &format!("{path}.value"), errs);
+        text::label_value(value, &format!("{path}.value"), errs);
     }
     match taint.effect.as_str() {
         "" => errs.required(format!("{path}.effect"), ""),
@@ -266,8 +270,8 @@ fn is_semantic_version(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn versions_are_told_apart() {
-        for (text, is) in [
+    fn semantic_versions_are_recognized() {
+        for (text, valid) in [
             ("1.2.3", true),
             ("0.0.0-alpha.1+build.007", true),
             ("1.2", false),
@@ -276,7 +280,7 @@ mod tests {
             ("1.2.3-", false),
             ("v1.2.3", false),
         ] {
-            assert_eq!(super::is_semantic_version(text), is, "{text}");
+            assert_eq!(super::is_semantic_version(text), valid, "{text}");
         }
     }
 }

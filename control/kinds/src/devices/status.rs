@@ -5,76 +5,76 @@ use std::collections::BTreeSet;
 use corten_api::api::resource::v1::{AllocatedDeviceStatus, AllocationResult, ResourceClaim};
 use corten_api::field::{FieldErrors, Problem};
 
-use super::requests::{Requests, configuration, raw};
-use super::{MOST, at_most, names, no_duplicates};
+use super::requests::{RequestNames, validate_configuration, validate_raw_extension};
+use super::{MAX_ITEMS, max_items, names, no_duplicates};
 use crate::{selectors, text};
 
 /// Maximum consumers per claim, and binding conditions per device.
-const USERS: usize = 256;
-const BINDING: usize = 4;
+const MAX_CONSUMERS: usize = 256;
+const MAX_BINDING_CONDITIONS: usize = 4;
 /// Maximum conditions and IP addresses in one device status.
-const CONDITIONS: usize = 8;
-const ADDRESSES: usize = 16;
+const MAX_CONDITIONS: usize = 8;
+const MAX_ADDRESSES: usize = 16;
 
 pub(super) fn validate(claim: &ResourceClaim, old: &ResourceClaim, errs: &mut FieldErrors) {
     let (status, before) = (claim.status.clone().unwrap_or_default(), old.status.clone().unwrap_or_default());
-    let requests = Requests::of(claim.spec.devices.as_ref());
-    let users = status.reserved_for.as_deref().unwrap_or_default();
-    for (index, user) in users.iter().enumerate() {
+    let requests = RequestNames::new(claim.spec.devices.as_ref());
+    let consumers = status.reserved_for.as_deref().unwrap_or_default();
+    for (index, consumer) in consumers.iter().enumerate() {
         let path = format!("status.reservedFor[{index}]");
-        for (field, value) in [("resource", &user.resource), ("name", &user.name), ("uid", &user.uid)] {
+        for (field, value) in [("resource", &consumer.resource), ("name", &consumer.name), ("uid", &consumer.uid)] {
             text::required(value, &format!("{path}.{field}"), errs);
         }
     }
-    at_most(users.len(), USERS, "status.reservedFor", errs);
-    no_duplicates(users.iter().map(|user| &user.uid), |index| format!("status.reservedFor[{index}].uid"), errs);
+    max_items(consumers.len(), MAX_CONSUMERS, "status.reservedFor", errs);
+    no_duplicates(consumers.iter().map(|user| &user.uid), |index| format!("status.reservedFor[{index}].uid"), errs);
     let results = status.allocation.iter().flat_map(|allocation| &allocation.devices);
     let results = results.flat_map(|devices| devices.results.iter().flatten());
-    let given: BTreeSet<Device<'_>> =
+    let allocated: BTreeSet<DeviceId<'_>> =
         results.map(|result| (&*result.driver, &*result.pool, &*result.device, result.share_id.as_deref())).collect();
     let reported = status.devices.as_deref().unwrap_or_default();
     for (index, device) in reported.iter().enumerate() {
-        self::reported(device, &given, &format!("status.devices[{index}]"), errs);
+        self::validate_device_status(device, &allocated, &format!("status.devices[{index}]"), errs);
     }
-    no_duplicates(reported.iter().map(identity), |index| format!("status.devices[{index}].deviceID"), errs);
-    if !users.is_empty() && status.allocation.is_none() {
+    no_duplicates(reported.iter().map(device_id), |index| format!("status.devices[{index}].deviceID"), errs);
+    if !consumers.is_empty() && status.allocation.is_none() {
         errs.forbidden("status.reservedFor", "may not be specified when `allocated` is not set");
     } else if claim.metadata.deletion_timestamp.is_some() {
-        let had = before.reserved_for.as_deref().unwrap_or_default();
-        if users.iter().any(|user| !had.contains(user)) {
+        let old_consumers = before.reserved_for.as_deref().unwrap_or_default();
+        if consumers.iter().any(|user| !old_consumers.contains(user)) {
             let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
             errs.forbidden("status.reservedFor", why);
         }
     }
     match (&before.allocation, &status.allocation) {
-        (Some(had), Some(has)) => text::unchanged(has, had, "status.allocation", errs),
-        (None, Some(has)) => allocation(has, &requests, errs),
+        (Some(previous), Some(current)) => text::unchanged(current, previous, "status.allocation", errs),
+        (None, Some(current)) => validate_allocation(current, &requests, errs),
         _ => {}
     }
 }
 
 /// A device ID: driver, pool, device name and share ID.
-type Device<'a> = (&'a str, &'a str, &'a str, Option<&'a str>);
+type DeviceId<'a> = (&'a str, &'a str, &'a str, Option<&'a str>);
 
-fn identity(device: &AllocatedDeviceStatus) -> Device<'_> {
+fn device_id(device: &AllocatedDeviceStatus) -> DeviceId<'_> {
     (&device.driver, &device.pool, &device.device, device.share_id.as_deref())
 }
 
-fn allocation(allocation: &AllocationResult, requests: &Requests<'_>, errs: &mut FieldErrors) {
+fn validate_allocation(allocation: &AllocationResult, requests: &RequestNames<'_>, errs: &mut FieldErrors) {
     let path = "status.allocation.devices";
     let devices = allocation.devices.clone().unwrap_or_default();
     let results = devices.results.unwrap_or_default();
     for (index, result) in results.iter().enumerate() {
         let path = format!("{path}.results[{index}]");
-        requests.reference(&result.request, &format!("{path}.request"), errs);
-        text::driver(&result.driver, &format!("{path}.driver"), errs);
+        requests.validate_reference(&result.request, &format!("{path}.request"), errs);
+        text::driver_name(&result.driver, &format!("{path}.driver"), errs);
         names::pool(&result.pool, &format!("{path}.pool"), errs);
         text::dns_label(&result.device, &format!("{path}.device"), errs);
         let ready = result.binding_conditions.as_deref().unwrap_or_default();
         let failed = result.binding_failure_conditions.as_deref().unwrap_or_default();
-        binding(ready, failed, &path, errs);
+        validate_binding_conditions(ready, failed, &path, errs);
     }
-    at_most(results.len(), MOST, &format!("{path}.results"), errs);
+    max_items(results.len(), MAX_ITEMS, &format!("{path}.results"), errs);
     let config = devices.config.unwrap_or_default();
     for (index, config) in config.iter().enumerate() {
         let path = format!("{path}.config[{index}]");
@@ -82,23 +82,23 @@ fn allocation(allocation: &AllocationResult, requests: &Requests<'_>, errs: &mut
             "" => errs.required(format!("{path}.source"), ""),
             source => text::one_of(Some(source), &["FromClaim", "FromClass"], &format!("{path}.source"), errs),
         }
-        requests.references(config.requests.as_ref(), &format!("{path}.requests"), errs);
-        configuration(config.opaque.as_ref(), &path, errs);
+        requests.validate_references(config.requests.as_ref(), &format!("{path}.requests"), errs);
+        validate_configuration(config.opaque.as_ref(), &path, errs);
     }
-    at_most(config.len(), 2 * MOST, &format!("{path}.config"), errs);
+    max_items(config.len(), 2 * MAX_ITEMS, &format!("{path}.config"), errs);
     if let Some(selector) = &allocation.node_selector {
-        selectors::nodes(selector, "status.allocation.nodeSelector", errs);
+        selectors::validate_node_selector(selector, "status.allocation.nodeSelector", errs);
     }
 }
 
 /// Validates `bindingConditions` and `bindingFailureConditions`.
-pub(super) fn binding(ready: &[String], failed: &[String], path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_binding_conditions(ready: &[String], failed: &[String], path: &str, errs: &mut FieldErrors) {
     for (field, conditions) in [("bindingConditions", ready), ("bindingFailureConditions", failed)] {
         let path = format!("{path}.{field}");
         for (index, condition) in conditions.iter().enumerate() {
-            text::key(condition, &format!("{path}[{index}]"), errs);
+            text::qualified_name(condition, &format!("{path}[{index}]"), errs);
         }
-        at_most(conditions.len(), BINDING, &path, errs);
+        max_items(conditions.len(), MAX_BINDING_CONDITIONS, &path, errs);
         no_duplicates(conditions.iter(), |index| format!("{path}[{index}]"), errs);
     }
     let at = format!("{path}.bindingConditions");
@@ -113,27 +113,32 @@ pub(super) fn binding(ready: &[String], failed: &[String], path: &str, errs: &mu
     }
 }
 
-fn reported(device: &AllocatedDeviceStatus, given: &BTreeSet<Device<'_>>, path: &str, errs: &mut FieldErrors) {
-    text::driver(&device.driver, &format!("{path}.driver"), errs);
+fn validate_device_status(
+    device: &AllocatedDeviceStatus,
+    allocated: &BTreeSet<DeviceId<'_>>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
+    text::driver_name(&device.driver, &format!("{path}.driver"), errs);
     names::pool(&device.pool, &format!("{path}.pool"), errs);
     text::dns_label(&device.device, &format!("{path}.device"), errs);
-    if !given.contains(&identity(device)) {
+    if !allocated.contains(&device_id(device)) {
         let name = format!("{}/{}/{}", device.driver, device.pool, device.device);
         errs.invalid(path, name, "must be an allocated device in the claim");
     }
     let conditions = device.conditions.as_deref().unwrap_or_default();
-    at_most(conditions.len(), CONDITIONS, &format!("{path}.conditions"), errs);
+    max_items(conditions.len(), MAX_CONDITIONS, &format!("{path}.conditions"), errs);
     no_duplicates(conditions.iter().map(|c| &c.type_), |index| format!("{path}.conditions[{index}].type"), errs);
     if let Some(data) = &device.data {
-        raw(&data.0, &format!("{path}.data"), errs);
+        validate_raw_extension(&data.0, &format!("{path}.data"), errs);
     }
     let Some(network) = &device.network_data else { return };
     let path = format!("{path}.networkData");
-    for (field, value, most) in
+    for (field, value, max) in
         [("interfaceName", &network.interface_name, 256), ("hardwareAddress", &network.hardware_address, 128)]
     {
-        if value.as_ref().is_some_and(|value| value.len() > most) {
-            errs.push(format!("{path}.{field}"), Problem::TooLong(most));
+        if value.as_ref().is_some_and(|value| value.len() > max) {
+            errs.push(format!("{path}.{field}"), Problem::TooLong(max));
         }
     }
     let addresses = network.ips.as_deref().unwrap_or_default();
@@ -141,7 +146,7 @@ fn reported(device: &AllocatedDeviceStatus, given: &BTreeSet<Device<'_>>, path: 
         let why = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         errs.invalid(format!("{path}.ips[{index}]"), address, why);
     }
-    at_most(addresses.len(), ADDRESSES, &format!("{path}.ips"), errs);
+    max_items(addresses.len(), MAX_ADDRESSES, &format!("{path}.ips"), errs);
     no_duplicates(addresses.iter(), |index| format!("{path}.ips[{index}]"), errs);
 }
 

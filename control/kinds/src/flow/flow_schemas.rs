@@ -14,15 +14,15 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
-use crate::meta::{keep_for_status, label_problems};
+use crate::meta::{label_problems, reset_for_status};
 use crate::selectors::invalid_json;
 use crate::table::{NAME, age, column};
 use crate::{ColumnHead, Subresource, WriteContext};
 
-const MOST_PRECEDENCE: i32 = 10_000;
+const MAX_PRECEDENCE: i32 = 10_000;
 const VERBS: [&str; 11] =
     ["*", "create", "delete", "deletecollection", "get", "list", "patch", "post", "proxy", "update", "watch"];
-const PATH_VERBS: [&str; 8] = ["*", "delete", "get", "head", "options", "patch", "post", "put"];
+const NON_RESOURCE_VERBS: [&str; 8] = ["*", "delete", "get", "head", "options", "patch", "post", "put"];
 
 pub(crate) struct FlowSchemas;
 
@@ -80,7 +80,7 @@ impl Kind for FlowSchemas {
     }
 
     fn prepare_status(new: &mut FlowSchema, old: &FlowSchema, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        keep_for_status(&mut new.metadata, &old.metadata);
+        reset_for_status(&mut new.metadata, &old.metadata);
         Ok(())
     }
 
@@ -93,8 +93,8 @@ impl Kind for FlowSchemas {
         if precedence <= 0 {
             errs.invalid(PATH, precedence, "must be a positive value");
         }
-        if precedence > MOST_PRECEDENCE {
-            errs.invalid(PATH, precedence, format!("must not be greater than {MOST_PRECEDENCE}"));
+        if precedence > MAX_PRECEDENCE {
+            errs.invalid(PATH, precedence, format!("must not be greater than {MAX_PRECEDENCE}"));
         }
         if precedence == 1 && name != "exempt" {
             errs.invalid(PATH, precedence, "only the schema named 'exempt' may have matchingPrecedence 1");
@@ -110,7 +110,7 @@ impl Kind for FlowSchemas {
             problems.into_iter().for_each(|why| errs.invalid("spec.priorityLevelConfiguration.name", level, why));
         }
         for (index, rule) in spec.rules.iter().flatten().enumerate() {
-            self::rule(rule, &format!("spec.rules[{index}]"), errs);
+            self::validate_rule(rule, &format!("spec.rules[{index}]"), errs);
         }
     }
 
@@ -130,18 +130,18 @@ impl Kind for FlowSchemas {
     }
 }
 
-fn one_of(word: &str, known: &[&str], path: &str, errs: &mut FieldErrors) {
-    if !known.contains(&word) {
-        errs.not_supported(path, word, known);
+fn one_of(value: &str, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+    if !supported.contains(&value) {
+        errs.not_supported(path, value, supported);
     }
 }
 
-fn rule(rule: &PolicyRulesWithSubjects, path: &str, errs: &mut FieldErrors) {
+fn validate_rule(rule: &PolicyRulesWithSubjects, path: &str, errs: &mut FieldErrors) {
     if rule.subjects.is_empty() {
         errs.required(format!("{path}.subjects"), "subjects must contain at least one value");
     }
     for (index, subject) in rule.subjects.iter().enumerate() {
-        self::subject(subject, &format!("{path}.subjects[{index}]"), errs);
+        self::validate_subject(subject, &format!("{path}.subjects[{index}]"), errs);
     }
     let (resources, paths) =
         (rule.resource_rules.as_deref().unwrap_or_default(), rule.non_resource_rules.as_deref().unwrap_or_default());
@@ -149,14 +149,14 @@ fn rule(rule: &PolicyRulesWithSubjects, path: &str, errs: &mut FieldErrors) {
         errs.required(path, "at least one of resourceRules and nonResourceRules has to be non-empty");
     }
     for (index, rule) in resources.iter().enumerate() {
-        resource_rule(rule, &format!("{path}.resourceRules[{index}]"), errs);
+        validate_resource_rule(rule, &format!("{path}.resourceRules[{index}]"), errs);
     }
     for (index, rule) in paths.iter().enumerate() {
-        path_rule(rule, &format!("{path}.nonResourceRules[{index}]"), errs);
+        validate_non_resource_rule(rule, &format!("{path}.nonResourceRules[{index}]"), errs);
     }
 }
 
-fn subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
+fn validate_subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
     let given = [
         ("ServiceAccount", "serviceAccount", subject.service_account.is_some()),
         ("User", "user", subject.user.is_some()),
@@ -205,7 +205,7 @@ fn subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates that a list is not empty, and that `*` is its only entry if present.
-fn list(list: &[String], path: &str, (missing, others): (&str, &str), errs: &mut FieldErrors) {
+fn validate_wildcard_list(list: &[String], path: &str, (missing, others): (&str, &str), errs: &mut FieldErrors) {
     if list.is_empty() {
         errs.required(path, missing);
     } else if list.len() > 1 && list.iter().any(|entry| entry == "*") {
@@ -213,8 +213,8 @@ fn list(list: &[String], path: &str, (missing, others): (&str, &str), errs: &mut
     }
 }
 
-fn verbs(verbs: &[String], known: &[&str], path: &str, errs: &mut FieldErrors) {
-    list(verbs, path, ("verbs must contain at least one value", "verbs"), errs);
+fn validate_verbs(verbs: &[String], known: &[&str], path: &str, errs: &mut FieldErrors) {
+    validate_wildcard_list(verbs, path, ("verbs must contain at least one value", "verbs"), errs);
     if verbs.iter().any(|verb| !known.contains(&verb.as_str())) {
         let shown = serde_json::to_string(verbs).unwrap_or_default();
         let known = known.iter().map(|&verb| verb.to_owned()).collect();
@@ -222,29 +222,29 @@ fn verbs(verbs: &[String], known: &[&str], path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn resource_rule(rule: &ResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
-    verbs(&rule.verbs, &VERBS, &format!("{path}.verbs"), errs);
-    let words = ("resource rules must supply at least one api group", "api groups");
-    list(&rule.api_groups, &format!("{path}.apiGroups"), words, errs);
-    let words = ("resource rules must supply at least one resource", "resources");
-    list(&rule.resources, &format!("{path}.resources"), words, errs);
+fn validate_resource_rule(rule: &ResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
+    validate_verbs(&rule.verbs, &VERBS, &format!("{path}.verbs"), errs);
+    let messages = ("resource rules must supply at least one api group", "api groups");
+    validate_wildcard_list(&rule.api_groups, &format!("{path}.apiGroups"), messages, errs);
+    let messages = ("resource rules must supply at least one resource", "resources");
+    validate_wildcard_list(&rule.resources, &format!("{path}.resources"), messages, errs);
     let namespaces = rule.namespaces.as_deref().unwrap_or_default();
     let path = format!("{path}.namespaces");
     if namespaces.is_empty() && rule.cluster_scope != Some(true) {
         errs.required(path, "resource rules that are not cluster scoped must supply at least one namespace");
     } else if !namespaces.is_empty() {
-        list(namespaces, &path, ("", "namespaces"), errs);
+        validate_wildcard_list(namespaces, &path, ("", "namespaces"), errs);
         for (index, name) in namespaces.iter().enumerate().filter(|(_, name)| *name != "*") {
             label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}[{index}]"), name, why));
         }
     }
 }
 
-fn path_rule(rule: &NonResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
-    verbs(&rule.verbs, &PATH_VERBS, &format!("{path}.verbs"), errs);
+fn validate_non_resource_rule(rule: &NonResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
+    validate_verbs(&rule.verbs, &NON_RESOURCE_VERBS, &format!("{path}.verbs"), errs);
     let path = format!("{path}.nonResourceURLs");
-    let words = ("nonResourceURLs must contain at least one value", "non-resource URLs");
-    list(&rule.non_resource_urls, &path, words, errs);
+    let messages = ("nonResourceURLs must contain at least one value", "non-resource URLs");
+    validate_wildcard_list(&rule.non_resource_urls, &path, messages, errs);
     for (index, url) in rule.non_resource_urls.iter().enumerate().filter(|(_, url)| *url != "*") {
         let path = format!("{path}[{index}]");
         if !url.starts_with('/') {

@@ -3,7 +3,7 @@
 //! The objects are only stored: requests are not queued by them yet.
 
 mod flow_schemas;
-mod levels;
+mod priority_levels;
 
 pub(crate) use flow_schemas::FlowSchemas;
-pub(crate) use levels::PriorityLevels;
+pub(crate) use priority_levels::PriorityLevels;

@@ -11,7 +11,7 @@ use crate::table::{NAME, age, column};
 
 const UNKNOWN: &str = "<unknown>";
 /// Maximum number of metrics listed in the Targets column.
-const MOST: usize = 2;
+const MAX_LISTED_METRICS: usize = 2;
 
 pub(super) const COLUMNS: &[ColumnHead] = &[
     NAME,
@@ -42,59 +42,67 @@ fn targets(metrics: &[MetricSpec], statuses: &[MetricStatus]) -> String {
     if metrics.is_empty() {
         return "<none>".to_owned();
     }
-    let shown: Vec<String> =
-        metrics.iter().take(MOST).enumerate().map(|(index, metric)| one(metric, statuses.get(index))).collect();
+    let shown: Vec<String> = metrics
+        .iter()
+        .take(MAX_LISTED_METRICS)
+        .enumerate()
+        .map(|(index, metric)| format_metric(metric, statuses.get(index)))
+        .collect();
     let shown = shown.join(", ");
-    if metrics.len() > MOST { format!("{shown} + {} more...", metrics.len() - MOST) } else { shown }
+    if metrics.len() > MAX_LISTED_METRICS {
+        format!("{shown} + {} more...", metrics.len() - MAX_LISTED_METRICS)
+    } else {
+        shown
+    }
 }
 
 /// Formats a metric as current/target: `cpu: 10%/80%`.
-fn one(metric: &MetricSpec, status: Option<&MetricStatus>) -> String {
+fn format_metric(metric: &MetricSpec, status: Option<&MetricStatus>) -> String {
     let status = status.cloned().unwrap_or_default();
     match metric.type_.as_str() {
         "External" => {
             let Some(source) = &metric.external else { return UNKNOWN.to_owned() };
-            value(&source.target, status.external.map(|status| status.current).as_ref())
+            format_value(&source.target, status.external.map(|status| status.current).as_ref())
         }
         "Object" => {
             let Some(source) = &metric.object else { return UNKNOWN.to_owned() };
-            value(&source.target, status.object.map(|status| status.current).as_ref())
+            format_value(&source.target, status.object.map(|status| status.current).as_ref())
         }
         "Pods" => {
             let Some(source) = &metric.pods else { return UNKNOWN.to_owned() };
-            average(&source.target, status.pods.map(|status| status.current).as_ref())
+            format_average(&source.target, status.pods.map(|status| status.current).as_ref())
         }
         "Resource" => {
             let Some(source) = &metric.resource else { return UNKNOWN.to_owned() };
             let current = status.resource.map(|status| status.current);
-            format!("{}: {}", source.name, resource(&source.target, current.as_ref()))
+            format!("{}: {}", source.name, format_resource(&source.target, current.as_ref()))
         }
         "ContainerResource" => {
             let Some(source) = &metric.container_resource else { return UNKNOWN.to_owned() };
             let current = status.container_resource.map(|status| status.current);
-            format!("{}: {}", source.name, resource(&source.target, current.as_ref()))
+            format!("{}: {}", source.name, format_resource(&source.target, current.as_ref()))
         }
         _ => "<unknown type>".to_owned(),
     }
 }
 
-fn average(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
+fn format_average(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
     let current = current.and_then(|current| current.average_value.as_ref());
     let target = target.average_value.as_ref().map_or(UNKNOWN, |value| &value.0);
     format!("{}/{target}", current.map_or(UNKNOWN, |value| &value.0))
 }
 
-fn value(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
+fn format_value(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
     if target.average_value.is_some() {
-        return format!("{} (avg)", average(target, current));
+        return format!("{} (avg)", format_average(target, current));
     }
     let current = current.and_then(|current| current.value.as_ref()).map_or(UNKNOWN, |value| &value.0);
     format!("{current}/{}", target.value.as_ref().map_or(UNKNOWN, |value| &value.0))
 }
 
-fn resource(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
+fn format_resource(target: &MetricTarget, current: Option<&MetricValueStatus>) -> String {
     if target.average_value.is_some() {
-        return average(target, current);
+        return format_average(target, current);
     }
     let percent = |percent: Option<i32>, none: &str| percent.map_or_else(|| none.to_owned(), |it| format!("{it}%"));
     let current = percent(current.and_then(|current| current.average_utilization), UNKNOWN);

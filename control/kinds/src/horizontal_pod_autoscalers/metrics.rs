@@ -5,15 +5,15 @@ use corten_api::field::FieldErrors;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use corten_api::quantity::Quantity;
 
-use super::validate::{reference, segment};
+use super::validate::{validate_reference, validate_segment};
 use crate::meta::label_problems;
 
 const TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
 const BOTH: &str = "may not set both a target raw value and a target utilization";
 const NEITHER: &str = "must set either a target raw value or a target utilization";
 
-pub(super) fn parsed(text: &Text) -> Quantity {
-    Quantity::of(text).unwrap_or(Quantity::ZERO)
+pub(super) fn parse_or_zero(text: &Text) -> Quantity {
+    Quantity::from_api(text).unwrap_or(Quantity::ZERO)
 }
 
 pub(super) fn validate(metric: &MetricSpec, path: &str, errs: &mut FieldErrors) {
@@ -33,26 +33,26 @@ pub(super) fn validate(metric: &MetricSpec, path: &str, errs: &mut FieldErrors) 
         ("ContainerResource", "containerResource", metric.container_resource.is_some()),
     ];
     if let Some((_, first, _)) = sources.iter().find(|(.., present)| *present) {
-        source(metric, first, &format!("{path}.{first}"), errs);
+        validate_source(metric, first, &format!("{path}.{first}"), errs);
     }
-    let expected = sources.iter().find(|(of, ..)| *of == kind);
+    let expected = sources.iter().find(|(source_type, ..)| *source_type == kind);
     if let Some((_, field, false)) = expected {
         errs.required(format!("{path}.{field}"), "must populate information for the given metric source");
     }
-    for (of, field, present) in sources {
-        if present && of != kind && sources.iter().filter(|(.., present)| *present).count() != 1 {
+    for (source_type, field, present) in sources {
+        if present && source_type != kind && sources.iter().filter(|(.., present)| *present).count() != 1 {
             errs.forbidden(format!("{path}.{field}"), "must populate the given metric source only");
         }
     }
 }
 
-fn source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) {
     match field {
         "object" => {
             let Some(source) = &metric.object else { return };
-            reference(&source.described_object, &format!("{path}.describedObject"), errs);
-            identifier(&source.metric, &format!("{path}.metric"), errs);
-            target(&source.target, &format!("{path}.target"), errs);
+            validate_reference(&source.described_object, &format!("{path}.describedObject"), errs);
+            validate_identifier(&source.metric, &format!("{path}.metric"), errs);
+            validate_target(&source.target, &format!("{path}.target"), errs);
             if source.target.value.is_none() && source.target.average_value.is_none() {
                 let why = "must set either a target value or averageValue";
                 errs.required(format!("{path}.target.averageValue"), why);
@@ -60,8 +60,8 @@ fn source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) 
         }
         "external" => {
             let Some(source) = &metric.external else { return };
-            identifier(&source.metric, &format!("{path}.metric"), errs);
-            target(&source.target, &format!("{path}.target"), errs);
+            validate_identifier(&source.metric, &format!("{path}.metric"), errs);
+            validate_target(&source.target, &format!("{path}.target"), errs);
             match (&source.target.value, &source.target.average_value) {
                 (None, None) => {
                     let why = "must set either a target value for metric or a per-pod target";
@@ -76,8 +76,8 @@ fn source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) 
         }
         "pods" => {
             let Some(source) = &metric.pods else { return };
-            identifier(&source.metric, &format!("{path}.metric"), errs);
-            target(&source.target, &format!("{path}.target"), errs);
+            validate_identifier(&source.metric, &format!("{path}.metric"), errs);
+            validate_target(&source.target, &format!("{path}.target"), errs);
             if source.target.average_value.is_none() {
                 let why = "must specify a positive target averageValue";
                 errs.required(format!("{path}.target.averageValue"), why);
@@ -88,7 +88,7 @@ fn source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) 
             if source.name.is_empty() {
                 errs.required(format!("{path}.name"), "must specify a resource name");
             }
-            resource_target(&source.target, &format!("{path}.target"), errs);
+            validate_resource_target(&source.target, &format!("{path}.target"), errs);
         }
         _ => {
             let Some(source) = &metric.container_resource else { return };
@@ -102,25 +102,25 @@ fn source(metric: &MetricSpec, field: &str, path: &str, errs: &mut FieldErrors) 
                     errs.invalid(format!("{path}.container"), &source.container, why);
                 }
             }
-            resource_target(&source.target, &format!("{path}.target"), errs);
+            validate_resource_target(&source.target, &format!("{path}.target"), errs);
         }
     }
 }
 
-fn resource_target(of: &MetricTarget, path: &str, errs: &mut FieldErrors) {
-    target(of, path, errs);
-    match (of.average_utilization, &of.average_value) {
+fn validate_resource_target(target: &MetricTarget, path: &str, errs: &mut FieldErrors) {
+    validate_target(target, path, errs);
+    match (target.average_utilization, &target.average_value) {
         (None, None) => errs.required(format!("{path}.averageUtilization"), NEITHER),
         (Some(_), Some(_)) => errs.forbidden(format!("{path}.averageValue"), BOTH),
         _ => {}
     }
 }
 
-fn identifier(id: &MetricIdentifier, path: &str, errs: &mut FieldErrors) {
-    segment(&id.name, &format!("{path}.name"), "must specify a metric name", errs);
+fn validate_identifier(id: &MetricIdentifier, path: &str, errs: &mut FieldErrors) {
+    validate_segment(&id.name, &format!("{path}.name"), "must specify a metric name", errs);
 }
 
-fn target(target: &MetricTarget, path: &str, errs: &mut FieldErrors) {
+fn validate_target(target: &MetricTarget, path: &str, errs: &mut FieldErrors) {
     let kind = target.type_.as_str();
     if kind.is_empty() {
         errs.required(format!("{path}.type"), "must specify a metric target type");
@@ -130,7 +130,7 @@ fn target(target: &MetricTarget, path: &str, errs: &mut FieldErrors) {
     }
     for (field, value) in [("value", &target.value), ("averageValue", &target.average_value)] {
         if let Some(value) = value
-            && (parsed(value).is_negative() || parsed(value).is_zero())
+            && (parse_or_zero(value).is_negative() || parse_or_zero(value).is_zero())
         {
             errs.invalid(format!("{path}.{field}"), &value.0, "must be positive");
         }

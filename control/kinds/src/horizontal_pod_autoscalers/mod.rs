@@ -19,10 +19,10 @@ use crate::{ColumnHead, Subresource, WriteContext};
 pub(crate) use v1::HorizontalPodAutoscalersV1;
 
 /// Round-trip annotations for the v2 fields that v1 lacks. They never appear on v2 objects.
-const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
-const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
-const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
-const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+const METRICS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/metrics";
+const CURRENT_METRICS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+const CONDITIONS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/conditions";
+const BEHAVIOR_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
 const fn names(version: &'static str) -> Names {
     Names {
@@ -62,7 +62,10 @@ impl Kind for HorizontalPodAutoscalers {
             new.status = Some(HorizontalPodAutoscalerStatus::default());
         }
         if let Some(annotations) = &mut new.metadata.annotations {
-            annotations.retain(|key, _| ![METRICS, CURRENT_METRICS, CONDITIONS, BEHAVIOR].contains(&key.as_str()));
+            annotations.retain(|key, _| {
+                ![METRICS_ANNOTATION, CURRENT_METRICS_ANNOTATION, CONDITIONS_ANNOTATION, BEHAVIOR_ANNOTATION]
+                    .contains(&key.as_str())
+            });
             if annotations.is_empty() {
                 new.metadata.annotations = None;
             }

@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::{BEHAVIOR, CONDITIONS, CURRENT_METRICS, HorizontalPodAutoscalers, METRICS, defaults, names};
+use super::{
+    BEHAVIOR_ANNOTATION, CONDITIONS_ANNOTATION, CURRENT_METRICS_ANNOTATION, HorizontalPodAutoscalers,
+    METRICS_ANNOTATION, defaults, names,
+};
 use crate::kind::Erased;
 use crate::view::View;
 
@@ -28,15 +31,15 @@ impl View for HorizontalPodAutoscalersV1 {
         let v1::HorizontalPodAutoscaler { mut metadata, spec, status } = view;
         let annotations = metadata.annotations.get_or_insert_default();
         // Malformed annotations are dropped, as in upstream.
-        let old: Vec<Value> = take(annotations, METRICS).unwrap_or_default();
-        let mut metrics: Vec<v2::MetricSpec> = old.iter().filter_map(spec_of_old).collect();
-        metrics.extend(spec.target_cpu_utilization_percentage.map(defaults::cpu));
-        let behavior = take(annotations, BEHAVIOR);
-        let conditions = take(annotations, CONDITIONS);
-        let current: Option<Vec<Value>> = take(annotations, CURRENT_METRICS);
+        let old: Vec<Value> = take(annotations, METRICS_ANNOTATION).unwrap_or_default();
+        let mut metrics: Vec<v2::MetricSpec> = old.iter().filter_map(spec_from_v1).collect();
+        metrics.extend(spec.target_cpu_utilization_percentage.map(defaults::cpu_metric));
+        let behavior = take(annotations, BEHAVIOR_ANNOTATION);
+        let conditions = take(annotations, CONDITIONS_ANNOTATION);
+        let current: Option<Vec<Value>> = take(annotations, CURRENT_METRICS_ANNOTATION);
         let status = status.unwrap_or_default();
         let current_metrics = match current {
-            Some(current) => Some(current.iter().filter_map(status_of_old).collect()),
+            Some(current) => Some(current.iter().filter_map(status_from_v1).collect()),
             None => status.current_cpu_utilization_percentage.map(|percent| vec![current_cpu(percent)]),
         };
         if annotations.is_empty() {
@@ -66,27 +69,31 @@ impl View for HorizontalPodAutoscalersV1 {
         })
     }
 
-    fn of_hub(hub: v2::HorizontalPodAutoscaler) -> Result<v1::HorizontalPodAutoscaler, Status> {
+    fn from_hub(hub: v2::HorizontalPodAutoscaler) -> Result<v1::HorizontalPodAutoscaler, Status> {
         let v2::HorizontalPodAutoscaler { mut metadata, spec, status } = hub;
         let status = status.unwrap_or_default();
         let annotations = metadata.annotations.get_or_insert_default();
         let metrics = spec.metrics.unwrap_or_default();
         let percent = metrics.iter().find_map(cpu_percent);
         let others: Vec<Value> =
-            metrics.iter().filter(|metric| cpu_percent(metric).is_none()).map(old_of_spec).collect();
-        put(annotations, METRICS, &others)?;
+            metrics.iter().filter(|metric| cpu_percent(metric).is_none()).map(spec_to_v1).collect();
+        put(annotations, METRICS_ANNOTATION, &others)?;
         let current = status.current_metrics.unwrap_or_default();
-        put(annotations, CURRENT_METRICS, &current.iter().map(old_of_status).collect::<Vec<_>>())?;
-        put(annotations, CONDITIONS, &status.conditions.unwrap_or_default())?;
+        put(annotations, CURRENT_METRICS_ANNOTATION, &current.iter().map(status_to_v1).collect::<Vec<_>>())?;
+        put(annotations, CONDITIONS_ANNOTATION, &status.conditions.unwrap_or_default())?;
         if let Some(behavior) = spec.behavior {
             let text = serde_json::to_string(&behavior).map_err(Status::internal)?;
-            annotations.insert(BEHAVIOR.to_owned(), text);
+            annotations.insert(BEHAVIOR_ANNOTATION.to_owned(), text);
         }
         if annotations.is_empty() {
             metadata.annotations = None;
         }
         let current_percent = current.iter().rev().find_map(|metric| {
-            metric.resource.as_ref().filter(|of| of.name == "cpu").and_then(|of| of.current.average_utilization)
+            metric
+                .resource
+                .as_ref()
+                .filter(|resource| resource.name == "cpu")
+                .and_then(|resource| resource.current.average_utilization)
         });
         Ok(v1::HorizontalPodAutoscaler {
             metadata,
@@ -125,7 +132,7 @@ fn put<T: Serialize>(annotations: &mut BTreeMap<String, String>, key: &str, item
 
 /// Returns the target percentage of a CPU utilization metric.
 fn cpu_percent(metric: &v2::MetricSpec) -> Option<i32> {
-    let resource = metric.resource.as_ref().filter(|of| metric.type_ == "Resource" && of.name == "cpu")?;
+    let resource = metric.resource.as_ref().filter(|source| metric.type_ == "Resource" && source.name == "cpu")?;
     resource.target.average_utilization
 }
 
@@ -195,12 +202,12 @@ enum Side {
 
 impl Side {
     /// Returns the v2 name of a path segment.
-    fn new_name(self, name: &'static str) -> &'static str {
+    fn v2_name(self, name: &'static str) -> &'static str {
         if self == Self::Status && name == "target" { "current" } else { name }
     }
 
     /// Returns the v1 name of a field.
-    fn old_name(self, name: &'static str) -> String {
+    fn v1_name(self, name: &'static str) -> String {
         match name.strip_prefix("target").filter(|rest| self == Self::Status && !rest.is_empty()) {
             Some(rest) => format!("current{rest}"),
             None => name.to_owned(),
@@ -208,31 +215,31 @@ impl Side {
     }
 }
 
-fn old_of_spec(metric: &v2::MetricSpec) -> Value {
-    serde_json::to_value(metric).map_or(Value::Null, |metric| to_old(&metric, Side::Spec))
+fn spec_to_v1(metric: &v2::MetricSpec) -> Value {
+    serde_json::to_value(metric).map_or(Value::Null, |metric| to_v1(&metric, Side::Spec))
 }
 
-fn old_of_status(metric: &v2::MetricStatus) -> Value {
-    serde_json::to_value(metric).map_or(Value::Null, |metric| to_old(&metric, Side::Status))
+fn status_to_v1(metric: &v2::MetricStatus) -> Value {
+    serde_json::to_value(metric).map_or(Value::Null, |metric| to_v1(&metric, Side::Status))
 }
 
-fn spec_of_old(metric: &Value) -> Option<v2::MetricSpec> {
-    serde_json::from_value(of_old(metric, Side::Spec)).ok()
+fn spec_from_v1(metric: &Value) -> Option<v2::MetricSpec> {
+    serde_json::from_value(from_v1(metric, Side::Spec)).ok()
 }
 
-fn status_of_old(metric: &Value) -> Option<v2::MetricStatus> {
-    serde_json::from_value(of_old(metric, Side::Status)).ok()
+fn status_from_v1(metric: &Value) -> Option<v2::MetricStatus> {
+    serde_json::from_value(from_v1(metric, Side::Status)).ok()
 }
 
-fn to_old(metric: &Value, side: Side) -> Value {
+fn to_v1(metric: &Value, side: Side) -> Value {
     let mut old = Map::new();
     old.insert("type".to_owned(), metric["type"].clone());
     for (source, fields) in SOURCES.iter().filter(|(source, _)| metric[*source].is_object()) {
         let mut inner = Map::new();
         for (path, name) in *fields {
-            let value = path.iter().fold(&metric[*source], |value, part| &value[side.new_name(part)]);
+            let value = path.iter().fold(&metric[*source], |value, part| &value[side.v2_name(part)]);
             if !value.is_null() {
-                inner.insert(side.old_name(name), value.clone());
+                inner.insert(side.v1_name(name), value.clone());
             }
         }
         old.insert((*source).to_owned(), inner.into());
@@ -240,17 +247,17 @@ fn to_old(metric: &Value, side: Side) -> Value {
     old.into()
 }
 
-fn of_old(metric: &Value, side: Side) -> Value {
+fn from_v1(metric: &Value, side: Side) -> Value {
     let mut new = json!({"type": metric["type"]});
     for (source, fields) in SOURCES.iter().filter(|(source, _)| metric[*source].is_object()) {
         let (old, mut inner) = (&metric[*source], json!({}));
         for (path, name) in *fields {
-            let value = &old[&side.old_name(name)];
+            let value = &old[&side.v1_name(name)];
             // Upstream's v1 types have required quantities, which are zero when unset.
-            let is_nothing = value == "0" && side == Side::Spec;
-            if !value.is_null() && !is_nothing {
-                let place = path.iter().fold(&mut inner, |place, part| &mut place[side.new_name(part)]);
-                *place = value.clone();
+            let is_unset = value == "0" && side == Side::Spec;
+            if !value.is_null() && !is_unset {
+                let slot = path.iter().fold(&mut inner, |slot, part| &mut slot[side.v2_name(part)]);
+                *slot = value.clone();
             }
         }
         if side == Side::Spec {

@@ -10,16 +10,16 @@ use corten_api::field::FieldErrors;
 use super::metrics;
 use crate::counts;
 
-const MOST_PERIOD: i32 = 1800;
-const MOST_WINDOW: i32 = 3600;
+const MAX_PERIOD_SECONDS: i32 = 1800;
+const MAX_STABILIZATION_WINDOW_SECONDS: i32 = 3600;
 
 pub(super) fn autoscaler(new: &HorizontalPodAutoscaler, old: Option<&HorizontalPodAutoscaler>, errs: &mut FieldErrors) {
     let spec = &new.spec;
     let before = old.and_then(|old| old.spec.min_replicas);
-    let least = if before == Some(0) { 0 } else { 1 };
+    let lower_bound = if before == Some(0) { 0 } else { 1 };
     let (min, max) = (spec.min_replicas, spec.max_replicas);
-    if let Some(min) = min.filter(|min| *min < least) {
-        errs.invalid("spec.minReplicas", min, format!("must be greater than or equal to {least}"));
+    if let Some(min) = min.filter(|min| *min < lower_bound) {
+        errs.invalid("spec.minReplicas", min, format!("must be greater than or equal to {lower_bound}"));
     }
     if max < 1 {
         errs.invalid("spec.maxReplicas", max, "must be greater than 0");
@@ -27,7 +27,7 @@ pub(super) fn autoscaler(new: &HorizontalPodAutoscaler, old: Option<&HorizontalP
     if min.is_some_and(|min| max < min) {
         errs.invalid("spec.maxReplicas", max, "must be greater than or equal to `minReplicas`");
     }
-    reference(&spec.scale_target_ref, "spec.scaleTargetRef", errs);
+    validate_reference(&spec.scale_target_ref, "spec.scaleTargetRef", errs);
     let all = spec.metrics.as_deref().unwrap_or_default();
     for (index, metric) in all.iter().enumerate() {
         metrics::validate(metric, &format!("spec.metrics[{index}]"), errs);
@@ -37,9 +37,9 @@ pub(super) fn autoscaler(new: &HorizontalPodAutoscaler, old: Option<&HorizontalP
         errs.forbidden("spec.metrics", why);
     }
     if let Some(behavior) = &spec.behavior {
-        for (field, of) in [("scaleUp", &behavior.scale_up), ("scaleDown", &behavior.scale_down)] {
-            if let Some(of) = of {
-                rules(of, &format!("spec.behavior.{field}"), errs);
+        for (field, rules) in [("scaleUp", &behavior.scale_up), ("scaleDown", &behavior.scale_down)] {
+            if let Some(rules) = rules {
+                validate_rules(rules, &format!("spec.behavior.{field}"), errs);
             }
         }
     }
@@ -51,16 +51,16 @@ pub(super) fn status(new: &HorizontalPodAutoscaler, errs: &mut FieldErrors) {
     counts::not_negative(Some(status.desired_replicas), "status.desiredReplicas", errs);
 }
 
-pub(super) fn reference(to: &CrossVersionObjectReference, path: &str, errs: &mut FieldErrors) {
-    segment(&to.kind, &format!("{path}.kind"), "", errs);
-    segment(&to.name, &format!("{path}.name"), "", errs);
+pub(super) fn validate_reference(to: &CrossVersionObjectReference, path: &str, errs: &mut FieldErrors) {
+    validate_segment(&to.kind, &format!("{path}.kind"), "", errs);
+    validate_segment(&to.name, &format!("{path}.name"), "", errs);
     if let Some(version) = to.api_version.as_deref().filter(|version| version.matches('/').count() > 1) {
         errs.invalid(format!("{path}.apiVersion"), version, format!("unexpected GroupVersion string: {version}"));
     }
 }
 
 /// Validates a required path segment name.
-pub(super) fn segment(text: &str, path: &str, missing: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_segment(text: &str, path: &str, missing: &str, errs: &mut FieldErrors) {
     match text {
         "" => errs.required(path, missing),
         "." | ".." => errs.invalid(path, text, format!("may not be '{text}'")),
@@ -72,12 +72,16 @@ pub(super) fn segment(text: &str, path: &str, missing: &str, errs: &mut FieldErr
     }
 }
 
-fn rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
+fn validate_rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
     let window_path = format!("{path}.stabilizationWindowSeconds");
     match rules.stabilization_window_seconds {
         Some(window) if window < 0 => errs.invalid(window_path, window, "must be greater than or equal to zero"),
-        Some(window) if window > MOST_WINDOW => {
-            errs.invalid(window_path, window, format!("must be less than or equal to {MOST_WINDOW}"));
+        Some(window) if window > MAX_STABILIZATION_WINDOW_SECONDS => {
+            errs.invalid(
+                window_path,
+                window,
+                format!("must be less than or equal to {MAX_STABILIZATION_WINDOW_SECONDS}"),
+            );
         }
         _ => {}
     }
@@ -89,17 +93,17 @@ fn rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
     if all.is_empty() {
         errs.required(format!("{path}.policies"), "must specify at least one Policy");
     }
-    for (index, one) in all.iter().enumerate() {
-        policy(one, &format!("{path}.policies[{index}]"), errs);
+    for (index, policy) in all.iter().enumerate() {
+        validate_policy(policy, &format!("{path}.policies[{index}]"), errs);
     }
     if let Some(tolerance) = &rules.tolerance
-        && metrics::parsed(tolerance).is_negative()
+        && metrics::parse_or_zero(tolerance).is_negative()
     {
         errs.invalid(format!("{path}.tolerance"), &tolerance.0, "must be greater than or equal to 0");
     }
 }
 
-fn policy(policy: &HPAScalingPolicy, path: &str, errs: &mut FieldErrors) {
+fn validate_policy(policy: &HPAScalingPolicy, path: &str, errs: &mut FieldErrors) {
     let kinds = ["Percent", "Pods"];
     if !kinds.contains(&policy.type_.as_str()) {
         errs.not_supported(format!("{path}.type"), &policy.type_, &kinds);
@@ -110,7 +114,7 @@ fn policy(policy: &HPAScalingPolicy, path: &str, errs: &mut FieldErrors) {
     let path = format!("{path}.periodSeconds");
     if policy.period_seconds <= 0 {
         errs.invalid(path, policy.period_seconds, "must be greater than zero");
-    } else if policy.period_seconds > MOST_PERIOD {
-        errs.invalid(path, policy.period_seconds, format!("must be less than or equal to {MOST_PERIOD}"));
+    } else if policy.period_seconds > MAX_PERIOD_SECONDS {
+        errs.invalid(path, policy.period_seconds, format!("must be less than or equal to {MAX_PERIOD_SECONDS}"));
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn count(text: &str, completions: i32) -> Result<i64, String> {
 }
 
 /// Returns the first index that is in both lists, skipping malformed intervals.
-pub(super) fn common(left: &str, right: &str, completions: i32) -> Option<i32> {
+pub(super) fn first_common(left: &str, right: &str, completions: i32) -> Option<i32> {
     let intervals = |text: &str| -> Vec<Interval> {
         text.split(',').filter_map(|interval| parse(interval, completions).ok()).collect()
     };
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_are_read_strictly() {
+    fn intervals_are_parsed_strictly() {
         assert_eq!(count("", 5), Ok(0));
         assert_eq!(count("0,2-4", 5), Ok(4));
         assert_eq!(count("0-2147483646", i32::MAX), Ok(2_147_483_647));
@@ -80,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn lists_have_the_first_common_index_in_common() {
-        assert_eq!(common("0,2-4", "1,4", 5), Some(4));
-        assert_eq!(common("0-1", "2,3", 5), None);
-        assert_eq!(common("x,2", "2", 5), Some(2));
-        assert_eq!(common("", "1", 5), None);
+    fn first_common_index_is_found() {
+        assert_eq!(first_common("0,2-4", "1,4", 5), Some(4));
+        assert_eq!(first_common("0-1", "2,3", 5), None);
+        assert_eq!(first_common("x,2", "2", 5), Some(2));
+        assert_eq!(first_common("", "1", 5), None);
     }
 }

@@ -15,17 +15,17 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::{Kind, at, plain};
+use crate::kind::{Kind, selector_value, value_at};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, human, selector, wide};
+use crate::table::{NAME, age, column, containers, human_duration, selector, wide};
 use crate::{ColumnHead, Subresource, WriteContext};
 
-pub(crate) use spec::{default_conditions, validate_any as validate_spec};
+pub(crate) use spec::{default_conditions, validate_common as validate_spec};
 
 const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
-const OLD_JOB_NAME: &str = "job-name";
-const OLD_CONTROLLER_UID: &str = "controller-uid";
+const LEGACY_JOB_NAME: &str = "job-name";
+const LEGACY_CONTROLLER_UID: &str = "controller-uid";
 const INDEXED: &str = "Indexed";
 
 pub(crate) struct Jobs;
@@ -67,7 +67,7 @@ impl Kind for Jobs {
         let (names, images) = containers(spec.template.spec.as_ref());
         let duration = status.start_time.as_ref().map_or_else(String::new, |start| {
             let end = status.completion_time.as_ref().map_or(now, |end| end.0);
-            human(end.as_second() - start.0.as_second())
+            human_duration(end.as_second() - start.0.as_second())
         });
         vec![
             json!(job.metadata.name),
@@ -138,8 +138,8 @@ impl Kind for Jobs {
 
     fn field(object: &Value, name: &str) -> String {
         match name {
-            "status.successful" => at(object, "status.succeeded").as_i64().unwrap_or(0).to_string(),
-            other => plain(at(object, other)),
+            "status.successful" => value_at(object, "status.succeeded").as_i64().unwrap_or(0).to_string(),
+            other => selector_value(value_at(object, other)),
         }
     }
 }
@@ -150,13 +150,14 @@ fn generate_selector(job: &mut Job) {
     let uid = job.metadata.uid.clone().unwrap_or_default();
     let Some(spec) = job.spec.as_mut().filter(|spec| spec.manual_selector != Some(true)) else { return };
     let labels = spec.template.metadata.get_or_insert_default().labels.get_or_insert_default();
-    let own = [(OLD_JOB_NAME, &name), (JOB_NAME, &name), (OLD_CONTROLLER_UID, &uid), (CONTROLLER_UID, &uid)];
+    let generated =
+        [(LEGACY_JOB_NAME, &name), (JOB_NAME, &name), (LEGACY_CONTROLLER_UID, &uid), (CONTROLLER_UID, &uid)];
     // Values set by the client are kept; validation rejects wrong ones.
-    for (key, value) in own {
+    for (key, value) in generated {
         labels.entry(key.to_owned()).or_insert_with(|| value.clone());
     }
-    let demanded = spec.selector.get_or_insert_default().match_labels.get_or_insert_default();
-    demanded.entry(CONTROLLER_UID.to_owned()).or_insert(uid);
+    let match_labels = spec.selector.get_or_insert_default().match_labels.get_or_insert_default();
+    match_labels.entry(CONTROLLER_UID.to_owned()).or_insert(uid);
 }
 
 fn is_indexed(spec: &JobSpec) -> bool {
@@ -164,13 +165,13 @@ fn is_indexed(spec: &JobSpec) -> bool {
 }
 
 /// Whether the condition is present with status `True`.
-fn holds(conditions: Option<&[JobCondition]>, kind: &str) -> bool {
+fn is_condition_true(conditions: Option<&[JobCondition]>, kind: &str) -> bool {
     conditions.into_iter().flatten().any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
 fn phase(job: &Job) -> &'static str {
     let conditions = job.status.as_ref().and_then(|status| status.conditions.as_deref());
-    let is = |kind| holds(conditions, kind);
+    let is = |kind| is_condition_true(conditions, kind);
     if is("Complete") {
         "Complete"
     } else if is("Failed") {
@@ -191,7 +192,7 @@ fn phase(job: &Job) -> &'static str {
 fn completions(spec: &JobSpec, status: &JobStatus) -> String {
     let succeeded = status.succeeded.unwrap_or(0);
     match (spec.completions, spec.parallelism.unwrap_or(0)) {
-        (Some(wanted), _) => format!("{succeeded}/{wanted}"),
+        (Some(desired), _) => format!("{succeeded}/{desired}"),
         (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         (None, _) => format!("{succeeded}/1"),
     }

@@ -12,10 +12,10 @@ use corten_api::label;
 use super::{indexes, is_indexed};
 use crate::counts;
 
-const MOST_RULES: usize = 20;
-const MOST_CONDITIONS: usize = 20;
-const MOST_EXIT_CODES: usize = 255;
-const MOST_INDEXES: usize = 64 << 10;
+const MAX_RULES: usize = 20;
+const MAX_CONDITIONS: usize = 20;
+const MAX_EXIT_CODES: usize = 255;
+const MAX_SUCCEEDED_INDEXES_LENGTH: usize = 64 << 10;
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
@@ -23,9 +23,9 @@ const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 pub(super) fn validate(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     if let Some(policy) = &spec.pod_failure_policy {
         let path = format!("{path}.podFailurePolicy.rules");
-        too_many(policy.rules.len(), MOST_RULES, &path, errs);
+        max_items(policy.rules.len(), MAX_RULES, &path, errs);
         for (index, rule) in policy.rules.iter().enumerate() {
-            failure_rule(spec, rule, &format!("{path}[{index}]"), errs);
+            validate_failure_rule(spec, rule, &format!("{path}[{index}]"), errs);
         }
     }
     if let Some(policy) = &spec.success_policy {
@@ -36,9 +36,9 @@ pub(super) fn validate(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
                 let why = "at least one rules must be specified when the successPolicy is specified";
                 errs.required(&path, why);
             }
-            too_many(policy.rules.len(), MOST_RULES, &path, errs);
+            max_items(policy.rules.len(), MAX_RULES, &path, errs);
             for (index, rule) in policy.rules.iter().enumerate() {
-                success_rule(spec, rule, &format!("{path}[{index}]"), errs);
+                validate_success_rule(spec, rule, &format!("{path}[{index}]"), errs);
             }
         } else {
             counts::invalid(path, policy, "requires indexed completion mode", errs);
@@ -53,9 +53,9 @@ pub(super) fn validate(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn too_many(have: usize, most: usize, path: &str, errs: &mut FieldErrors) {
-    if have > most {
-        errs.push(path, Problem::TooMany(have, most));
+fn max_items(count: usize, max: usize, path: &str, errs: &mut FieldErrors) {
+    if count > max {
+        errs.push(path, Problem::TooMany(count, max));
     }
 }
 
@@ -65,7 +65,7 @@ fn valid_values(values: &[&str]) -> String {
     format!("valid values: [{}]", quoted.join(" "))
 }
 
-fn failure_rule(spec: &JobSpec, rule: &PodFailurePolicyRule, path: &str, errs: &mut FieldErrors) {
+fn validate_failure_rule(spec: &JobSpec, rule: &PodFailurePolicyRule, path: &str, errs: &mut FieldErrors) {
     let action = rule.action.as_str();
     let action_path = format!("{path}.action");
     match action {
@@ -77,25 +77,25 @@ fn failure_rule(spec: &JobSpec, rule: &PodFailurePolicyRule, path: &str, errs: &
         _ => {}
     }
     if let Some(codes) = &rule.on_exit_codes {
-        exit_codes(spec, codes, &format!("{path}.onExitCodes"), errs);
+        validate_exit_codes(spec, codes, &format!("{path}.onExitCodes"), errs);
     }
     let conditions = rule.on_pod_conditions.as_deref().unwrap_or_default();
     if !conditions.is_empty() {
-        pod_conditions(conditions, &format!("{path}.onPodConditions"), errs);
+        validate_pod_conditions(conditions, &format!("{path}.onPodConditions"), errs);
     }
     match (rule.on_exit_codes.is_some(), !conditions.is_empty()) {
         (true, true) => {
-            errs.unacceptable(path, "specifying both OnExitCodes and OnPodConditions is not supported");
+            errs.invalid_omit_value(path, "specifying both OnExitCodes and OnPodConditions is not supported");
         }
         (false, false) => {
-            errs.unacceptable(path, "specifying one of OnExitCodes and OnPodConditions is required");
+            errs.invalid_omit_value(path, "specifying one of OnExitCodes and OnPodConditions is required");
         }
         _ => {}
     }
 }
 
-fn pod_conditions(patterns: &[PodFailurePolicyOnPodConditionsPattern], path: &str, errs: &mut FieldErrors) {
-    too_many(patterns.len(), MOST_CONDITIONS, path, errs);
+fn validate_pod_conditions(patterns: &[PodFailurePolicyOnPodConditionsPattern], path: &str, errs: &mut FieldErrors) {
+    max_items(patterns.len(), MAX_CONDITIONS, path, errs);
     for (index, pattern) in patterns.iter().enumerate() {
         let path = format!("{path}[{index}]");
         for why in label::key_problems(&pattern.type_) {
@@ -111,7 +111,12 @@ fn pod_conditions(patterns: &[PodFailurePolicyOnPodConditionsPattern], path: &st
     }
 }
 
-fn exit_codes(spec: &JobSpec, codes: &PodFailurePolicyOnExitCodesRequirement, path: &str, errs: &mut FieldErrors) {
+fn validate_exit_codes(
+    spec: &JobSpec,
+    codes: &PodFailurePolicyOnExitCodesRequirement,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let operator = codes.operator.as_str();
     if operator.is_empty() {
         errs.required(format!("{path}.operator"), valid_values(&OPERATORS));
@@ -131,7 +136,7 @@ fn exit_codes(spec: &JobSpec, codes: &PodFailurePolicyOnExitCodesRequirement, pa
     if codes.values.is_empty() {
         errs.invalid(&path, &codes.values, "at least one value is required");
     }
-    too_many(codes.values.len(), MOST_EXIT_CODES, &path, errs);
+    max_items(codes.values.len(), MAX_EXIT_CODES, &path, errs);
     let mut seen = BTreeSet::new();
     for (index, code) in codes.values.iter().enumerate() {
         if operator == "In" && *code == 0 {
@@ -146,7 +151,7 @@ fn exit_codes(spec: &JobSpec, codes: &PodFailurePolicyOnExitCodesRequirement, pa
     }
 }
 
-fn success_rule(spec: &JobSpec, rule: &SuccessPolicyRule, path: &str, errs: &mut FieldErrors) {
+fn validate_success_rule(spec: &JobSpec, rule: &SuccessPolicyRule, path: &str, errs: &mut FieldErrors) {
     if rule.succeeded_count.is_none() && rule.succeeded_indexes.is_none() {
         errs.required(path, "at least one of succeededCount or succeededIndexes must be specified");
     }
@@ -155,8 +160,8 @@ fn success_rule(spec: &JobSpec, rule: &SuccessPolicyRule, path: &str, errs: &mut
     let mut total = None;
     if let Some(text) = &rule.succeeded_indexes {
         let path = format!("{path}.succeededIndexes");
-        if text.len() > MOST_INDEXES {
-            errs.push(&path, Problem::TooLong(MOST_INDEXES));
+        if text.len() > MAX_SUCCEEDED_INDEXES_LENGTH {
+            errs.push(&path, Problem::TooLong(MAX_SUCCEEDED_INDEXES_LENGTH));
         }
         match indexes::count(text, completions) {
             Ok(count) => total = Some(count),

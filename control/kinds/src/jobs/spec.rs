@@ -7,16 +7,16 @@ use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 use corten_api::selector::Labels;
 
-use super::{CONTROLLER_UID, INDEXED, JOB_NAME, OLD_CONTROLLER_UID, OLD_JOB_NAME, is_indexed, policies};
+use super::{CONTROLLER_UID, INDEXED, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, is_indexed, policies};
 use crate::meta::label_problems;
 use crate::pods::template;
 use crate::{counts, selectors};
 
-const MOST_MANAGED_BY: usize = 63;
+const MAX_MANAGED_BY_LENGTH: usize = 63;
 /// Maximum `parallelism` and `maxFailedIndexes` of an Indexed Job.
-const MOST_INDEXES: i32 = 100_000;
+const MAX_INDEXES: i32 = 100_000;
 /// The same limit for Jobs with more than `MAX_INDEXES` completions and `backoffLimitPerIndex`.
-const MOST_OF_MANY: i32 = 10_000;
+const MAX_FOR_HIGH_COMPLETIONS: i32 = 10_000;
 
 /// Defaults the status of `onPodConditions` patterns to `True`.
 pub(crate) fn default_conditions(spec: &mut JobSpec) {
@@ -30,19 +30,19 @@ pub(crate) fn default_conditions(spec: &mut JobSpec) {
 
 /// Returns a warning for an Indexed Job so large that `completedIndexes` may overflow.
 pub(super) fn warning(spec: &JobSpec) -> Option<String> {
-    let many = spec.completions.is_some_and(|count| count > MOST_INDEXES)
-        && spec.parallelism.is_some_and(|count| count > MOST_OF_MANY);
-    let what = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail";
-    (is_indexed(spec) && many).then(|| what.to_owned())
+    let many = spec.completions.is_some_and(|count| count > MAX_INDEXES)
+        && spec.parallelism.is_some_and(|count| count > MAX_FOR_HIGH_COMPLETIONS);
+    let message = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail";
+    (is_indexed(spec) && many).then(|| message.to_owned())
 }
 
 pub(super) fn validate(job: &Job, old: Option<&Job>, errs: &mut FieldErrors) {
     let Some(spec) = &job.spec else { return };
     validate_generated(job, spec, old, errs);
-    validate_any(spec, "spec", errs);
+    validate_common(spec, "spec", errs);
     match &spec.selector {
         None => errs.required("spec.selector", ""),
-        Some(selector) => selectors::labels(selector, "spec.selector", errs),
+        Some(selector) => selectors::validate_label_selector(selector, "spec.selector", errs),
     }
     if let Some(Ok(parsed)) = spec.selector.as_ref().map(Labels::from_selector) {
         let labels = template::labels(&spec.template);
@@ -72,7 +72,7 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
     }
     let before = old.and_then(|old| old.spec.as_ref()).map(|spec| template::labels(&spec.template));
     let prefixed = before.is_none_or(|labels| labels.contains_key(JOB_NAME) && labels.contains_key(CONTROLLER_UID));
-    let mut expected = vec![(OLD_CONTROLLER_UID, &uid), (OLD_JOB_NAME, &name)];
+    let mut expected = vec![(LEGACY_CONTROLLER_UID, &uid), (LEGACY_JOB_NAME, &name)];
     if prefixed {
         expected.extend([(CONTROLLER_UID, &uid), (JOB_NAME, &name)]);
     }
@@ -81,7 +81,7 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
         let path = format!("spec.template.metadata.labels[{key}]");
         match labels.get(*key) {
             None => errs.required(path, format!("must be '{value}'")),
-            Some(own) if own != *value => counts::invalid(path, &labels, &format!("must be '{value}'"), errs),
+            Some(actual) if actual != *value => counts::invalid(path, &labels, &format!("must be '{value}'"), errs),
             Some(_) => {}
         }
     }
@@ -92,16 +92,16 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
 }
 
 /// Validates the parts of a Job spec that also apply to a CronJob's template.
-pub(crate) fn validate_any(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
-    let whole = |count: Option<i32>| count.map(i64::from);
+pub(crate) fn validate_common(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
+    let widen = |count: Option<i32>| count.map(i64::from);
     let numbers = [
-        ("parallelism", whole(spec.parallelism)),
-        ("completions", whole(spec.completions)),
+        ("parallelism", widen(spec.parallelism)),
+        ("completions", widen(spec.completions)),
         ("activeDeadlineSeconds", spec.active_deadline_seconds),
-        ("backoffLimit", whole(spec.backoff_limit)),
-        ("ttlSecondsAfterFinished", whole(spec.ttl_seconds_after_finished)),
-        ("backoffLimitPerIndex", whole(spec.backoff_limit_per_index)),
-        ("maxFailedIndexes", whole(spec.max_failed_indexes)),
+        ("backoffLimit", widen(spec.backoff_limit)),
+        ("ttlSecondsAfterFinished", widen(spec.ttl_seconds_after_finished)),
+        ("backoffLimitPerIndex", widen(spec.backoff_limit_per_index)),
+        ("maxFailedIndexes", widen(spec.max_failed_indexes)),
     ];
     counts::none_negative(path, &numbers, errs);
     if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
@@ -147,8 +147,8 @@ fn validate_indexed(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     if spec.completions.is_none() {
         errs.required(at("completions"), format!("when completion mode is {INDEXED}"));
     }
-    if let Some(parallelism) = spec.parallelism.filter(|count| *count > MOST_INDEXES) {
-        let why = format!("must be less than or equal to {MOST_INDEXES} when completion mode is {INDEXED}");
+    if let Some(parallelism) = spec.parallelism.filter(|count| *count > MAX_INDEXES) {
+        let why = format!("must be less than or equal to {MAX_INDEXES} when completion mode is {INDEXED}");
         errs.invalid(at("parallelism"), parallelism, why);
     }
     if let (Some(completions), Some(failed)) = (spec.completions, spec.max_failed_indexes)
@@ -156,18 +156,18 @@ fn validate_indexed(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
     {
         errs.invalid(at("maxFailedIndexes"), failed, "must be less than or equal to completions");
     }
-    if let Some(failed) = spec.max_failed_indexes.filter(|count| *count > MOST_INDEXES) {
-        errs.invalid(at("maxFailedIndexes"), failed, format!("must be less than or equal to {MOST_INDEXES}"));
+    if let Some(failed) = spec.max_failed_indexes.filter(|count| *count > MAX_INDEXES) {
+        errs.invalid(at("maxFailedIndexes"), failed, format!("must be less than or equal to {MAX_INDEXES}"));
     }
-    if spec.completions.is_some_and(|count| count > MOST_INDEXES) && spec.backoff_limit_per_index.is_some() {
+    if spec.completions.is_some_and(|count| count > MAX_INDEXES) && spec.backoff_limit_per_index.is_some() {
         if spec.max_failed_indexes.is_none() {
-            let why = format!("must be specified when completions is above {MOST_INDEXES}");
+            let why = format!("must be specified when completions is above {MAX_INDEXES}");
             errs.required(at("maxFailedIndexes"), why);
         }
         for (field, value) in [("parallelism", spec.parallelism), ("maxFailedIndexes", spec.max_failed_indexes)] {
-            if let Some(value) = value.filter(|count| *count > MOST_OF_MANY) {
+            if let Some(value) = value.filter(|count| *count > MAX_FOR_HIGH_COMPLETIONS) {
                 let why = format!(
-                    "must be less than or equal to {MOST_OF_MANY} when completions are above {MOST_INDEXES} and used with backoff limit per index"
+                    "must be less than or equal to {MAX_FOR_HIGH_COMPLETIONS} when completions are above {MAX_INDEXES} and used with backoff limit per index"
                 );
                 errs.invalid(at(field), value, why);
             }
@@ -186,14 +186,14 @@ fn validate_managed_by(manager: &str, path: &str, errs: &mut FieldErrors) {
             for why in label::subdomain_problems(host) {
                 errs.invalid(path, host, why);
             }
-            let of_paths = |c: char| c.is_ascii_alphanumeric() || r"/-._~%!$&'()*+,;=:".contains(c);
-            if !rest.chars().all(of_paths) {
+            let is_path_char = |c: char| c.is_ascii_alphanumeric() || r"/-._~%!$&'()*+,;=:".contains(c);
+            if !rest.chars().all(is_path_char) {
                 let why = r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
                 errs.invalid(path, rest, why);
             }
         }
     }
-    if manager.len() > MOST_MANAGED_BY {
-        errs.push(path, Problem::TooLong(MOST_MANAGED_BY));
+    if manager.len() > MAX_MANAGED_BY_LENGTH {
+        errs.push(path, Problem::TooLong(MAX_MANAGED_BY_LENGTH));
     }
 }

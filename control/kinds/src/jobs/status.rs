@@ -7,28 +7,28 @@ use std::collections::BTreeSet;
 use corten_api::api::batch::v1::{Job, JobStatus};
 use corten_api::field::FieldErrors;
 
-use super::{holds, indexes, is_indexed};
+use super::{indexes, is_condition_true, is_indexed};
 use crate::counts;
 
 pub(super) fn validate(new: &Job, old: &Job, errs: &mut FieldErrors) {
     let (status, before) = (new.status.clone().unwrap_or_default(), old.status.clone().unwrap_or_default());
-    numbers(&status, errs);
-    uncounted(&status, errs);
-    finished(new, &status, &before, errs);
-    listed_indexes(new, &status, &before, errs);
-    success(new, &status, errs);
-    transitions(new, &status, &before, errs);
+    validate_counts(&status, errs);
+    validate_uncounted_pods(&status, errs);
+    validate_finished(new, &status, &before, errs);
+    validate_indexes(new, &status, &before, errs);
+    validate_success_criteria(new, &status, errs);
+    validate_transitions(new, &status, &before, errs);
 }
 
-fn is(status: &JobStatus, condition: &str) -> bool {
-    holds(status.conditions.as_deref(), condition)
+fn has_condition(status: &JobStatus, condition: &str) -> bool {
+    is_condition_true(status.conditions.as_deref(), condition)
 }
 
 fn is_finished(status: &JobStatus) -> bool {
-    is(status, "Complete") || is(status, "Failed")
+    has_condition(status, "Complete") || has_condition(status, "Failed")
 }
 
-fn numbers(status: &JobStatus, errs: &mut FieldErrors) {
+fn validate_counts(status: &JobStatus, errs: &mut FieldErrors) {
     let numbers = [
         ("active", status.active),
         ("succeeded", status.succeeded),
@@ -41,7 +41,7 @@ fn numbers(status: &JobStatus, errs: &mut FieldErrors) {
 
 /// Validates `uncountedTerminatedPods`. The Job's finalizer holds each pod until it is counted, so a UID may appear
 /// only once.
-fn uncounted(status: &JobStatus, errs: &mut FieldErrors) {
+fn validate_uncounted_pods(status: &JobStatus, errs: &mut FieldErrors) {
     let Some(pods) = &status.uncounted_terminated_pods else { return };
     let mut seen = BTreeSet::new();
     for (field, uids) in [("succeeded", &pods.succeeded), ("failed", &pods.failed)] {
@@ -56,20 +56,21 @@ fn uncounted(status: &JobStatus, errs: &mut FieldErrors) {
     }
 }
 
-fn finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
-    let changed = |condition: &str| is(status, condition) != is(before, condition);
-    let (complete, failed, done) = (is(status, "Complete"), is(status, "Failed"), is_finished(status));
-    let finishes = is_finished(before) != done;
-    let start = status.start_time != before.start_time;
-    let completion = status.completion_time != before.completion_time;
+fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
+    let changed = |condition: &str| has_condition(status, condition) != has_condition(before, condition);
+    let (complete, failed, done) =
+        (has_condition(status, "Complete"), has_condition(status, "Failed"), is_finished(status));
+    let finished_changed = is_finished(before) != done;
+    let start_changed = status.start_time != before.start_time;
+    let completion_changed = status.completion_time != before.completion_time;
     if complete && failed && (changed("Complete") || changed("Failed")) {
-        errs.unacceptable("status.conditions", "cannot set Complete=True and Failed=true conditions");
+        errs.invalid_omit_value("status.conditions", "cannot set Complete=True and Failed=true conditions");
     }
-    if complete && is(status, "FailureTarget") && (changed("Complete") || changed("FailureTarget")) {
-        errs.unacceptable("status.conditions", "cannot set Complete=True and FailureTarget=true conditions");
+    if complete && has_condition(status, "FailureTarget") && (changed("Complete") || changed("FailureTarget")) {
+        errs.invalid_omit_value("status.conditions", "cannot set Complete=True and FailureTarget=true conditions");
     }
     let path = "status.completionTime";
-    if changed("Complete") || completion {
+    if changed("Complete") || completion_changed {
         if status.completion_time.is_some() && !complete {
             let why = "cannot set completionTime when there is no Complete=True condition";
             counts::invalid(path, &status.completion_time, why, errs);
@@ -78,36 +79,39 @@ fn finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldE
             errs.required(path, "completionTime is required for Complete jobs");
         }
     }
-    if (start || completion)
+    if (start_changed || completion_changed)
         && let (Some(start), Some(end)) = (&status.start_time, &status.completion_time)
         && end < start
     {
         counts::invalid(path, end, "completionTime cannot be set before startTime", errs);
     }
-    if failed && !is(status, "FailureTarget") && (changed("Failed") || changed("FailureTarget")) {
+    if failed && !has_condition(status, "FailureTarget") && (changed("Failed") || changed("FailureTarget")) {
         let why = "cannot set Failed=True condition without the FailureTarget=true condition";
-        errs.unacceptable("status.conditions", why);
+        errs.invalid_omit_value("status.conditions", why);
     }
-    if complete && !is(status, "SuccessCriteriaMet") && (changed("Complete") || changed("SuccessCriteriaMet")) {
+    if complete
+        && !has_condition(status, "SuccessCriteriaMet")
+        && (changed("Complete") || changed("SuccessCriteriaMet"))
+    {
         let why = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition";
-        errs.unacceptable("status.conditions", why);
+        errs.invalid_omit_value("status.conditions", why);
     }
     let active = status.active.unwrap_or(0);
-    if done && active > 0 && (finishes || status.active != before.active) {
+    if done && active > 0 && (finished_changed || status.active != before.active) {
         errs.invalid("status.active", active, "active>0 is invalid for finished job");
     }
-    if done && status.start_time.is_none() && (finishes || start) {
+    if done && status.start_time.is_none() && (finished_changed || start_changed) {
         errs.required("status.startTime", "startTime is required for finished job");
     }
     let pods = &status.uncounted_terminated_pods;
-    let waiting =
+    let has_uncounted =
         pods.as_ref().is_some_and(|pods| pods.failed.iter().chain(&pods.succeeded).any(|uids| !uids.is_empty()));
-    if done && waiting && (finishes || *pods != before.uncounted_terminated_pods) {
+    if done && has_uncounted && (finished_changed || *pods != before.uncounted_terminated_pods) {
         let why = "uncountedTerminatedPods needs to be empty for finished job";
         counts::invalid("status.uncountedTerminatedPods", pods, why, errs);
     }
     if let Some(count) = status.terminating.filter(|count| done && *count > 0)
-        && (finishes || status.terminating != before.terminating)
+        && (finished_changed || status.terminating != before.terminating)
     {
         errs.invalid("status.terminating", count, "terminating>0 is invalid for finished job");
     }
@@ -117,12 +121,12 @@ fn finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldE
         errs.invalid("status.ready", ready, "cannot set more ready pods than active");
     }
     let suspended = job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true));
-    if before.start_time.is_some() && start && !suspended {
+    if before.start_time.is_some() && start_changed && !suspended {
         errs.required("status.startTime", "startTime cannot be removed for unsuspended job");
     }
 }
 
-fn listed_indexes(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
+fn validate_indexes(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
     let spec = job.spec.clone().unwrap_or_default();
     let completed = status.completed_indexes.as_deref().unwrap_or_default();
     let completed_change = status.completed_indexes != before.completed_indexes;
@@ -152,34 +156,37 @@ fn listed_indexes(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut 
             (None, Some(_)) => {}
         }
     }
-    let common = spec.completions.and_then(|count| indexes::common(completed, failed, count));
+    let common = spec.completions.and_then(|count| indexes::first_common(completed, failed, count));
     if let Some(index) = common.filter(|_| completed_change || failed_change) {
         let why = format!("failedIndexes and completedIndexes overlap at index: {index}");
         errs.invalid(failed_path, failed, why);
     }
 }
 
-fn success(job: &Job, status: &JobStatus, errs: &mut FieldErrors) {
+fn validate_success_criteria(job: &Job, status: &JobStatus, errs: &mut FieldErrors) {
     let path = "status.conditions";
-    let met = is(status, "SuccessCriteriaMet");
-    if met && is(status, "Failed") {
-        errs.unacceptable(path, "cannot set SuccessCriteriaMet=True and Failed=true conditions");
+    let met = has_condition(status, "SuccessCriteriaMet");
+    if met && has_condition(status, "Failed") {
+        errs.invalid_omit_value(path, "cannot set SuccessCriteriaMet=True and Failed=true conditions");
     }
-    if met && is(status, "FailureTarget") {
-        errs.unacceptable(path, "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions");
+    if met && has_condition(status, "FailureTarget") {
+        errs.invalid_omit_value(path, "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions");
     }
     let has_policy = job.spec.as_ref().is_some_and(|spec| spec.success_policy.is_some());
-    if has_policy && !met && is(status, "Complete") {
-        errs.unacceptable(path, "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True");
+    if has_policy && !met && has_condition(status, "Complete") {
+        errs.invalid_omit_value(
+            path,
+            "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True",
+        );
     }
 }
 
 /// Validates that terminal conditions are not removed and counters do not decrease.
-fn transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
+fn validate_transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut FieldErrors) {
     let path = "status.conditions";
     for condition in ["Failed", "Complete", "FailureTarget"] {
-        if is(before, condition) && !is(status, condition) {
-            errs.unacceptable(path, format!("cannot disable the terminal {condition}=True condition"));
+        if has_condition(before, condition) && !has_condition(status, condition) {
+            errs.invalid_omit_value(path, format!("cannot disable the terminal {condition}=True condition"));
         }
     }
     if status.failed.unwrap_or(0) < before.failed.unwrap_or(0) {
@@ -195,11 +202,14 @@ fn transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs: &mut Fie
     if new.is_some() && old.is_some() && new != old {
         counts::invalid("status.completionTime", new, "completionTime cannot be mutated", errs);
     }
-    if is(before, "SuccessCriteriaMet") && !is(status, "SuccessCriteriaMet") {
-        errs.unacceptable(path, "cannot disable the SuccessCriteriaMet=True condition");
+    if has_condition(before, "SuccessCriteriaMet") && !has_condition(status, "SuccessCriteriaMet") {
+        errs.invalid_omit_value(path, "cannot disable the SuccessCriteriaMet=True condition");
     }
-    if is(before, "Complete") && !is(before, "SuccessCriteriaMet") && is(status, "SuccessCriteriaMet") {
+    if has_condition(before, "Complete")
+        && !has_condition(before, "SuccessCriteriaMet")
+        && has_condition(status, "SuccessCriteriaMet")
+    {
         let why = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
-        errs.unacceptable(path, why);
+        errs.invalid_omit_value(path, why);
     }
 }

@@ -4,7 +4,7 @@ use corten_api::api::batch::v1::{Job, JobSpec};
 use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
 
-use super::{holds, is_indexed};
+use super::{is_condition_true, is_indexed};
 use crate::counts;
 
 pub(super) fn validate(job: &Job, old: &Job, errs: &mut FieldErrors) {
@@ -12,8 +12,8 @@ pub(super) fn validate(job: &Job, old: &Job, errs: &mut FieldErrors) {
     validate_completions(new, before, errs);
     counts::immutable(&new.selector, &before.selector, "spec.selector", errs);
     let mut allowed = before.template.clone();
-    if waits(old, before) {
-        allow(&mut allowed, &new.template);
+    if has_mutable_template(old, before) {
+        copy_mutable_fields(&mut allowed, &new.template);
     }
     counts::immutable(&new.template, &allowed, "spec.template", errs);
     counts::immutable(&new.completion_mode, &before.completion_mode, "spec.completionMode", errs);
@@ -40,38 +40,39 @@ fn validate_completions(new: &JobSpec, old: &JobSpec, errs: &mut FieldErrors) {
 
 /// Whether the Job is suspended and either never started or has no active pods. Its scheduling directives are then
 /// mutable.
-fn waits(job: &Job, spec: &JobSpec) -> bool {
+fn has_mutable_template(job: &Job, spec: &JobSpec) -> bool {
     let status = job.status.clone().unwrap_or_default();
-    let suspended = holds(status.conditions.as_deref(), "Suspended") && status.active.unwrap_or(0) == 0;
+    let suspended = is_condition_true(status.conditions.as_deref(), "Suspended") && status.active.unwrap_or(0) == 0;
     spec.suspend == Some(true) && (status.start_time.is_none() || suspended)
 }
 
 /// Copies the mutable fields from the new template: metadata, scheduling directives and container resources.
-fn allow(allowed: &mut PodTemplateSpec, new: &PodTemplateSpec) {
+fn copy_mutable_fields(allowed: &mut PodTemplateSpec, new: &PodTemplateSpec) {
     let metadata = new.metadata.clone().unwrap_or_default();
-    if let Some(own) = &mut allowed.metadata {
-        own.labels = metadata.labels;
-        own.annotations = metadata.annotations;
+    if let Some(allowed_metadata) = &mut allowed.metadata {
+        allowed_metadata.labels = metadata.labels;
+        allowed_metadata.annotations = metadata.annotations;
     } else {
         allowed.metadata = new.metadata.clone();
     }
-    let (Some(own), Some(new)) = (&mut allowed.spec, &new.spec) else { return };
-    own.node_selector = new.node_selector.clone();
-    own.tolerations = new.tolerations.clone();
-    own.scheduling_gates = new.scheduling_gates.clone();
-    match (&mut own.affinity, &new.affinity) {
-        (own @ Some(_), None) => {
-            let only_nodes =
-                own.as_ref().is_some_and(|own| own.pod_affinity.is_none() && own.pod_anti_affinity.is_none());
+    let (Some(spec), Some(new)) = (&mut allowed.spec, &new.spec) else { return };
+    spec.node_selector = new.node_selector.clone();
+    spec.tolerations = new.tolerations.clone();
+    spec.scheduling_gates = new.scheduling_gates.clone();
+    match (&mut spec.affinity, &new.affinity) {
+        (affinity @ Some(_), None) => {
+            let only_nodes = affinity
+                .as_ref()
+                .is_some_and(|affinity| affinity.pod_affinity.is_none() && affinity.pod_anti_affinity.is_none());
             if only_nodes {
-                *own = None;
+                *affinity = None;
             }
         }
-        (own, Some(new)) => own.get_or_insert_default().node_affinity = new.node_affinity.clone(),
+        (affinity, Some(new)) => affinity.get_or_insert_default().node_affinity = new.node_affinity.clone(),
         (None, None) => {}
     }
-    let inits = own.init_containers.iter_mut().flatten().zip(new.init_containers.iter().flatten());
-    for (own, new) in own.containers.iter_mut().zip(&new.containers).chain(inits) {
-        own.resources = new.resources.clone();
+    let inits = spec.init_containers.iter_mut().flatten().zip(new.init_containers.iter().flatten());
+    for (container, new) in spec.containers.iter_mut().zip(&new.containers).chain(inits) {
+        container.resources = new.resources.clone();
     }
 }

@@ -13,8 +13,8 @@ use crate::meta::segment_problems;
 use crate::net;
 use crate::table::{NAME, age, column};
 
-const CONTROLLER_BYTES: usize = 250;
-const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+const MAX_CONTROLLER_LENGTH: usize = 250;
+const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 pub(crate) struct IngressClasses;
 
@@ -44,7 +44,9 @@ impl Kind for IngressClasses {
             },
         );
         let annotations = class.metadata.annotations.as_ref();
-        let is_default = annotations.and_then(|annotations| annotations.get(DEFAULT)).is_some_and(|is| is == "true");
+        let is_default = annotations
+            .and_then(|annotations| annotations.get(DEFAULT_CLASS_ANNOTATION))
+            .is_some_and(|is| is == "true");
         let name = class.metadata.name.as_deref().unwrap_or_default();
         vec![
             if is_default { format!("{name} (default)") } else { name.to_owned() }.into(),
@@ -63,12 +65,12 @@ impl Kind for IngressClasses {
     fn validate(class: &IngressClass, old: Option<&IngressClass>, errs: &mut FieldErrors) {
         let controller_of = |class: &IngressClass| class.spec.as_ref().and_then(|spec| spec.controller.clone());
         let controller = controller_of(class).unwrap_or_default();
-        if controller.len() > CONTROLLER_BYTES {
-            errs.push("spec.controller", Problem::TooLong(CONTROLLER_BYTES));
+        if controller.len() > MAX_CONTROLLER_LENGTH {
+            errs.push("spec.controller", Problem::TooLong(MAX_CONTROLLER_LENGTH));
         }
-        net::domain_path(&controller, "spec.controller", errs);
+        net::validate_domain_prefixed_path(&controller, "spec.controller", errs);
         if let Some(parameters) = class.spec.as_ref().and_then(|spec| spec.parameters.as_ref()) {
-            self::parameters(parameters, errs);
+            self::validate_parameters(parameters, errs);
         }
         if old.is_some_and(|old| controller_of(old).unwrap_or_default() != controller) {
             errs.invalid("spec.controller", &controller, "field is immutable");
@@ -76,7 +78,7 @@ impl Kind for IngressClasses {
     }
 }
 
-fn parameters(parameters: &IngressClassParametersReference, errs: &mut FieldErrors) {
+fn validate_parameters(parameters: &IngressClassParametersReference, errs: &mut FieldErrors) {
     const PATH: &str = "spec.parameters";
     if let Some(group) = &parameters.api_group {
         label::subdomain_problems(group)

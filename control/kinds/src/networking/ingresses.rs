@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::kind::Kind;
 use crate::meta::label_problems;
 use crate::selectors::invalid_json;
-use crate::table::{NAME, age, column, first};
+use crate::table::{NAME, age, column, join_truncated};
 use crate::{ColumnHead, Subresource, WriteContext, net};
 
 /// Legacy annotation that predates `ingressClassName`.
@@ -47,14 +47,14 @@ impl Kind for Ingresses {
         let spec = ingress.spec.clone().unwrap_or_default();
         let hosts: Vec<String> =
             spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()).filter(|host| !host.is_empty()).collect();
-        let hosts = if hosts.is_empty() { "*".to_owned() } else { first(&hosts, 3) };
+        let hosts = if hosts.is_empty() { "*".to_owned() } else { join_truncated(&hosts, 3) };
         let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-        let places = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
-        let mut addresses: Vec<String> = places
+        let entries = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+        let mut addresses: Vec<String> = entries
             .iter()
-            .filter_map(|place| {
-                let filled = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-                filled(&place.ip).or_else(|| filled(&place.hostname))
+            .filter_map(|entry| {
+                let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+                non_empty(&entry.ip).or_else(|| non_empty(&entry.hostname))
             })
             .collect();
         addresses.sort_unstable();
@@ -81,7 +81,7 @@ impl Kind for Ingresses {
         let empty = IngressSpec::default();
         let spec = ingress.spec.as_ref().unwrap_or(&empty);
         let annotation = ingress.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION));
-        self::spec(spec, errs);
+        self::validate_spec(spec, errs);
         if old.is_none()
             && spec.ingress_class_name.is_some()
             && let Some(value) = annotation
@@ -93,8 +93,8 @@ impl Kind for Ingresses {
 
     fn validate_status(new: &Ingress, _old: &Ingress, errs: &mut FieldErrors) {
         let balancer = new.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-        for (index, place) in balancer.iter().flat_map(|balancer| balancer.ingress.iter().flatten()).enumerate() {
-            self::place(place, &format!("status.loadBalancer.ingress[{index}]"), errs);
+        for (index, entry) in balancer.iter().flat_map(|balancer| balancer.ingress.iter().flatten()).enumerate() {
+            self::validate_load_balancer_ingress(entry, &format!("status.loadBalancer.ingress[{index}]"), errs);
         }
     }
 
@@ -109,10 +109,10 @@ impl Kind for Ingresses {
     }
 }
 
-fn spec(spec: &IngressSpec, errs: &mut FieldErrors) {
+fn validate_spec(spec: &IngressSpec, errs: &mut FieldErrors) {
     let rules = spec.rules.as_deref().unwrap_or_default();
     match &spec.default_backend {
-        Some(backend) => self::backend(backend, "spec.defaultBackend", errs),
+        Some(backend) => self::validate_backend(backend, "spec.defaultBackend", errs),
         None if rules.is_empty() => {
             invalid_json(errs, "spec", &rules, "either `defaultBackend` or `rules` must be specified");
         }
@@ -121,14 +121,14 @@ fn spec(spec: &IngressSpec, errs: &mut FieldErrors) {
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("spec.rules[{index}]");
         if let Some(host) = rule.host.as_deref().filter(|host| !host.is_empty()) {
-            self::host(host, &format!("{path}.host"), errs);
+            self::validate_host(host, &format!("{path}.host"), errs);
         }
         let Some(http) = &rule.http else { continue };
         if http.paths.is_empty() {
             errs.required(format!("{path}.http.paths"), "");
         }
-        for (at, part) in http.paths.iter().enumerate() {
-            self::path(part, &format!("{path}.http.paths[{at}]"), errs);
+        for (at, http_path) in http.paths.iter().enumerate() {
+            self::validate_http_path(http_path, &format!("{path}.http.paths[{at}]"), errs);
         }
     }
     for (index, tls) in spec.tls.iter().flatten().enumerate() {
@@ -148,7 +148,7 @@ fn spec(spec: &IngressSpec, errs: &mut FieldErrors) {
     }
 }
 
-fn host(host: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_host(host: &str, path: &str, errs: &mut FieldErrors) {
     if host.parse::<IpAddr>().is_ok() {
         errs.invalid(path, host, "must be a DNS name, not an IP address");
     }
@@ -156,10 +156,10 @@ fn host(host: &str, path: &str, errs: &mut FieldErrors) {
     problems.into_iter().for_each(|why| errs.invalid(path, host, why));
 }
 
-fn path(part: &HTTPIngressPath, path: &str, errs: &mut FieldErrors) {
-    let value = part.path.as_deref().unwrap_or_default();
+fn validate_http_path(http_path: &HTTPIngressPath, path: &str, errs: &mut FieldErrors) {
+    let value = http_path.path.as_deref().unwrap_or_default();
     let field = format!("{path}.path");
-    match part.path_type.as_str() {
+    match http_path.path_type.as_str() {
         "" => errs.required(format!("{path}.pathType"), "pathType must be specified"),
         "Exact" | "Prefix" => {
             if !value.starts_with('/') {
@@ -182,10 +182,10 @@ fn path(part: &HTTPIngressPath, path: &str, errs: &mut FieldErrors) {
             errs.not_supported(format!("{path}.pathType"), other, &known);
         }
     }
-    backend(&part.backend, &format!("{path}.backend"), errs);
+    validate_backend(&http_path.backend, &format!("{path}.backend"), errs);
 }
 
-fn backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors) {
+fn validate_backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors) {
     match (&backend.resource, &backend.service) {
         (Some(_), Some(_)) => errs.invalid(path, "", "cannot set both resource and service backends"),
         (None, None) => errs.invalid(path, "", "resource or service backend is required"),
@@ -213,7 +213,7 @@ fn backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors) {
             let (name, number) = (port.name.unwrap_or_default(), port.number.unwrap_or(0));
             match (name.is_empty(), number) {
                 (true, 0) => errs.required(path, "port name or number is required"),
-                (true, number) => net::port(number, &format!("{path}.service.port.number"), errs),
+                (true, number) => net::validate_port_number(number, &format!("{path}.service.port.number"), errs),
                 (false, 0) => {
                     let path = format!("{path}.service.port.name");
                     net::port_name_problems(&name).into_iter().for_each(|why| errs.invalid(&path, &name, why));
@@ -224,19 +224,19 @@ fn backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn place(place: &IngressLoadBalancerIngress, path: &str, errs: &mut FieldErrors) {
-    if let Some(ip) = place.ip.as_deref().filter(|ip| !ip.is_empty()) {
-        net::address(ip, &format!("{path}.ip"), errs);
+fn validate_load_balancer_ingress(ingress: &IngressLoadBalancerIngress, path: &str, errs: &mut FieldErrors) {
+    if let Some(ip) = ingress.ip.as_deref().filter(|ip| !ip.is_empty()) {
+        net::validate_ip(ip, &format!("{path}.ip"), errs);
     }
-    if let Some(name) = place.hostname.as_deref().filter(|name| !name.is_empty()) {
+    if let Some(name) = ingress.hostname.as_deref().filter(|name| !name.is_empty()) {
         let path = format!("{path}.hostname");
         label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
         if name.parse::<IpAddr>().is_ok() {
             errs.invalid(&path, name, "must be a DNS name, not an IP address");
         }
     }
-    for (index, port) in place.ports.iter().flatten().enumerate() {
-        net::port(port.port, &format!("{path}.ports[{index}].port"), errs);
-        net::protocol(&port.protocol, &format!("{path}.ports[{index}].protocol"), errs);
+    for (index, port) in ingress.ports.iter().flatten().enumerate() {
+        net::validate_port_number(port.port, &format!("{path}.ports[{index}].port"), errs);
+        net::validate_protocol(&port.protocol, &format!("{path}.ports[{index}].protocol"), errs);
     }
 }

@@ -43,9 +43,9 @@ impl Kind for NetworkPolicies {
     fn default(policy: &mut NetworkPolicy) {
         let spec = policy.spec.get_or_insert_default();
         spec.pod_selector.get_or_insert_with(LabelSelector::default);
-        let inward = spec.ingress.iter_mut().flatten().flat_map(|rule| rule.ports.iter_mut().flatten());
-        let outward = spec.egress.iter_mut().flatten().flat_map(|rule| rule.ports.iter_mut().flatten());
-        for port in inward.chain(outward) {
+        let ingress_ports = spec.ingress.iter_mut().flatten().flat_map(|rule| rule.ports.iter_mut().flatten());
+        let egress_ports = spec.egress.iter_mut().flatten().flat_map(|rule| rule.ports.iter_mut().flatten());
+        for port in ingress_ports.chain(egress_ports) {
             port.protocol.get_or_insert_with(|| "TCP".to_owned());
         }
         if spec.policy_types.as_ref().is_none_or(Vec::is_empty) {
@@ -59,14 +59,14 @@ impl Kind for NetworkPolicies {
 
     fn validate(policy: &NetworkPolicy, _old: Option<&NetworkPolicy>, errs: &mut FieldErrors) {
         let Some(spec) = &policy.spec else { return };
-        selectors::optional(spec.pod_selector.as_ref(), "spec.podSelector", errs);
+        selectors::validate_optional(spec.pod_selector.as_ref(), "spec.podSelector", errs);
         for (index, rule) in spec.ingress.iter().flatten().enumerate() {
-            ports(rule.ports.as_deref(), &format!("spec.ingress[{index}].ports"), errs);
-            peers(rule.from.as_deref(), &format!("spec.ingress[{index}].from"), errs);
+            validate_ports(rule.ports.as_deref(), &format!("spec.ingress[{index}].ports"), errs);
+            validate_peers(rule.from.as_deref(), &format!("spec.ingress[{index}].from"), errs);
         }
         for (index, rule) in spec.egress.iter().flatten().enumerate() {
-            ports(rule.ports.as_deref(), &format!("spec.egress[{index}].ports"), errs);
-            peers(rule.to.as_deref(), &format!("spec.egress[{index}].to"), errs);
+            validate_ports(rule.ports.as_deref(), &format!("spec.egress[{index}].ports"), errs);
+            validate_peers(rule.to.as_deref(), &format!("spec.egress[{index}].to"), errs);
         }
         let types = spec.policy_types.as_deref().unwrap_or_default();
         if types.len() > 2 {
@@ -80,14 +80,14 @@ impl Kind for NetworkPolicies {
     }
 }
 
-fn ports(ports: Option<&[NetworkPolicyPort]>, path: &str, errs: &mut FieldErrors) {
+fn validate_ports(ports: Option<&[NetworkPolicyPort]>, path: &str, errs: &mut FieldErrors) {
     for (index, port) in ports.unwrap_or_default().iter().enumerate() {
         let path = format!("{path}[{index}]");
         if let Some(protocol) = &port.protocol {
-            net::protocol(protocol, &format!("{path}.protocol"), errs);
+            net::validate_protocol(protocol, &format!("{path}.protocol"), errs);
         }
         if let Some(port) = &port.port {
-            net::port_or_name(port, &format!("{path}.port"), errs);
+            net::validate_port_or_name(port, &format!("{path}.port"), errs);
         }
         let Some(end) = port.end_port else { continue };
         let path = format!("{path}.endPort");
@@ -98,19 +98,19 @@ fn ports(ports: Option<&[NetworkPolicyPort]>, path: &str, errs: &mut FieldErrors
                 if end < *first {
                     errs.invalid(&path, end, "must be greater than or equal to `port`");
                 }
-                net::port(end, &path, errs);
+                net::validate_port_number(end, &path, errs);
             }
         }
     }
 }
 
-fn peers(peers: Option<&[NetworkPolicyPeer]>, path: &str, errs: &mut FieldErrors) {
+fn validate_peers(peers: Option<&[NetworkPolicyPeer]>, path: &str, errs: &mut FieldErrors) {
     for (index, peer) in peers.unwrap_or_default().iter().enumerate() {
         let path = format!("{path}[{index}]");
-        selectors::optional(peer.pod_selector.as_ref(), &format!("{path}.podSelector"), errs);
-        selectors::optional(peer.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
+        selectors::validate_optional(peer.pod_selector.as_ref(), &format!("{path}.podSelector"), errs);
+        selectors::validate_optional(peer.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
         if let Some(block) = &peer.ip_block {
-            self::block(block, &format!("{path}.ipBlock"), errs);
+            self::validate_ip_block(block, &format!("{path}.ipBlock"), errs);
         }
         match (&peer.ip_block, peer.pod_selector.is_some() || peer.namespace_selector.is_some()) {
             (None, false) => errs.required(path, "must specify a peer"),
@@ -120,15 +120,15 @@ fn peers(peers: Option<&[NetworkPolicyPeer]>, path: &str, errs: &mut FieldErrors
     }
 }
 
-fn block(block: &IPBlock, path: &str, errs: &mut FieldErrors) {
+fn validate_ip_block(block: &IPBlock, path: &str, errs: &mut FieldErrors) {
     if block.cidr.is_empty() {
         return errs.required(format!("{path}.cidr"), "");
     }
-    let Some(outer) = net::range(&block.cidr, &format!("{path}.cidr"), errs) else { return };
+    let Some(outer) = net::validate_cidr(&block.cidr, &format!("{path}.cidr"), errs) else { return };
     for (index, text) in block.except.iter().flatten().enumerate() {
         let path = format!("{path}.except[{index}]");
-        if let Some(inner) = net::range(text, &path, errs)
-            && !net::is_strictly_within(outer, inner)
+        if let Some(inner) = net::validate_cidr(text, &path, errs)
+            && !net::strictly_contains(outer, inner)
         {
             errs.invalid(path, text, "must be a strict subset of `cidr`");
         }

@@ -68,8 +68,8 @@ impl Kind for ServiceCidrs {
             .enumerate()
             .filter_map(|(index, text)| {
                 let path = format!("spec.cidrs[{index}]");
-                let Some((address, length)) = net::parse_range(text) else {
-                    errs.invalid(path, text, net::RANGE);
+                let Some((address, length)) = net::parse_cidr(text) else {
+                    errs.invalid(path, text, net::INVALID_CIDR);
                     return None;
                 };
                 if format!("{}/{length}", net::network(address, length)) != *text {

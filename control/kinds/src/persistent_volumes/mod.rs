@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::access_modes::CLASS_ANNOTATION;
 use crate::kind::Kind;
 use crate::table::{NAME, age, column, wide};
-use crate::{ColumnHead, Subresource, WriteContext, access_modes, amounts, hints, selectors, text};
+use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, selectors, text};
 
 pub(crate) use sources::default as default_source;
 
@@ -36,7 +36,7 @@ impl Kind for PersistentVolumes {
     };
     const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const SHOW_DELETED: bool = true;
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = &[
         NAME,
         column("Capacity"),
@@ -62,8 +62,8 @@ impl Kind for PersistentVolumes {
         let unset = || "<unset>".to_owned();
         vec![
             json!(volume.metadata.name),
-            capacity.map_or_else(|| "0".to_owned(), amounts::shown).into(),
-            access_modes::shown(spec.access_modes.as_ref()).into(),
+            capacity.map_or_else(|| "0".to_owned(), quantities::canonical).into(),
+            access_modes::abbreviate(spec.access_modes.as_ref()).into(),
             spec.persistent_volume_reclaim_policy.unwrap_or_default().into(),
             if deleted { "Terminating".to_owned() } else { status.phase.unwrap_or_default() }.into(),
             claim.unwrap_or_default().into(),
@@ -112,7 +112,7 @@ impl Kind for PersistentVolumes {
         let Some(spec) = &volume.spec else { return };
         validate_spec(spec, "spec", errs);
         if let Some(before) = old.and_then(|old| old.spec.as_ref()) {
-            validate_change(spec, before, errs);
+            validate_update(spec, before, errs);
         }
     }
 
@@ -121,8 +121,9 @@ impl Kind for PersistentVolumes {
             "volume.beta.kubernetes.io/mount-options",
             "deprecated since v1.31; use \"mountOptions\" attribute instead",
         );
-        let annotations = [hints::storage_class(&volume.metadata), hints::annotation(&volume.metadata, key, why)];
-        annotations.into_iter().flatten().chain(volume.spec.iter().flat_map(outdated)).collect()
+        let annotations =
+            [common_warnings::storage_class(&volume.metadata), common_warnings::annotation(&volume.metadata, key, why)];
+        annotations.into_iter().flatten().chain(volume.spec.iter().flat_map(deprecation_warnings)).collect()
     }
 
     fn field(object: &Value, _name: &str) -> String {
@@ -132,16 +133,19 @@ impl Kind for PersistentVolumes {
 }
 
 /// Returns warnings for deprecated fields and values.
-fn outdated(spec: &PersistentVolumeSpec) -> Vec<String> {
-    let mut texts = Vec::new();
+fn deprecation_warnings(spec: &PersistentVolumeSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
     if spec.persistent_volume_reclaim_policy.as_deref() == Some("Recycle") {
         let why = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic \
                    provisioning.";
-        texts.push(format!("spec.persistentVolumeReclaimPolicy: {why}"));
+        warnings.push(format!("spec.persistentVolumeReclaimPolicy: {why}"));
     }
     let required = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
     for (index, term) in required.into_iter().flat_map(|selector| &selector.node_selector_terms).enumerate() {
-        texts.extend(hints::node_term(term, &format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]")));
+        warnings.extend(common_warnings::node_term(
+            term,
+            &format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]"),
+        ));
     }
     for (field, used, why) in [
         ("cephfs", spec.cephfs.is_some(), "deprecated in v1.28, non-functional in v1.31+"),
@@ -156,10 +160,10 @@ fn outdated(spec: &PersistentVolumeSpec) -> Vec<String> {
         ("rbd", spec.rbd.is_some(), "deprecated in v1.28, non-functional in v1.31+"),
     ] {
         if used {
-            texts.push(format!("spec.{field}: {why}"));
+            warnings.push(format!("spec.{field}: {why}"));
         }
     }
-    texts
+    warnings
 }
 
 /// Validates a volume spec, including the inline spec of a VolumeAttachment.
@@ -184,19 +188,19 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut 
     }
     for (name, amount) in &capacity {
         let path = at(&format!("capacity[{name}]"));
-        amounts::amount(name, amount, &path, errs);
-        amounts::positive(amount, &path, errs);
+        quantities::validate_quantity(name, amount, &path, errs);
+        quantities::validate_positive(amount, &path, errs);
     }
     let policy = spec.persistent_volume_reclaim_policy.as_deref();
     text::one_of(policy, &POLICIES, &at("persistentVolumeReclaimPolicy"), errs);
     if let Some(affinity) = &spec.node_affinity {
         match &affinity.required {
-            Some(selector) => selectors::nodes(selector, &at("nodeAffinity.required"), errs),
+            Some(selector) => selectors::validate_node_selector(selector, &at("nodeAffinity.required"), errs),
             None => errs.required(at("nodeAffinity.required"), "must specify required node constraints"),
         }
     }
     sources::validate(spec, path, errs);
-    let root = spec.host_path.as_ref().is_some_and(|source| normal(&source.path) == "/");
+    let root = spec.host_path.as_ref().is_some_and(|source| clean_path(&source.path) == "/");
     if root && policy == Some("Recycle") {
         errs.forbidden(at("persistentVolumeReclaimPolicy"), "may not be 'recycle' for a hostPath of '/'");
     }
@@ -217,32 +221,32 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut 
 }
 
 /// Removes empty and `.` segments from a path.
-fn normal(path: &str) -> String {
+fn clean_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     format!("/{}", parts.join("/"))
 }
 
-fn validate_change(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, errs: &mut FieldErrors) {
-    let mut source = sources::only(spec);
-    let was = sources::only(before);
+fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, errs: &mut FieldErrors) {
+    let mut source = sources::source_only(spec);
+    let old_source = sources::source_only(before);
     // `controllerExpandSecretRef` may be set after creation.
-    if let (Some(csi), Some(old)) = (&mut source.csi, &was.csi)
+    if let (Some(csi), Some(old)) = (&mut source.csi, &old_source.csi)
         && old.controller_expand_secret_ref.is_none()
     {
         csi.controller_expand_secret_ref = None;
     }
-    if source != was {
+    if source != old_source {
         errs.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation");
     }
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
     if before.node_affinity.is_some() {
         text::unchanged(&spec.node_affinity, &before.node_affinity, "nodeAffinity", errs);
     }
-    if let Some(was) = &before.volume_attributes_class_name {
+    if let Some(old_class) = &before.volume_attributes_class_name {
         let path = "spec.volumeAttributesClassName";
         match &spec.volume_attributes_class_name {
             None => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
-            Some(new) if new.is_empty() && !was.is_empty() => {
+            Some(new) if new.is_empty() && !old_class.is_empty() => {
                 errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
             }
             Some(_) => {}

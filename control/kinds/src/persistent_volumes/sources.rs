@@ -5,11 +5,11 @@
 use corten_api::api::core::v1::{PersistentVolumeSpec, SecretReference};
 use corten_api::field::FieldErrors;
 
-use crate::text::{dns_label, driver, no_climbing, one_of, required};
+use crate::text::{dns_label, driver_name, no_backsteps, one_of, required};
 
 /// Applies the source's defaults.
 pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
-    fn word(field: &mut Option<String>, default: &str) {
+    fn default_if_empty(field: &mut Option<String>, default: &str) {
         if field.as_deref().is_none_or(str::is_empty) {
             *field = Some(default.to_owned());
         }
@@ -18,12 +18,12 @@ pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
         source.type_.get_or_insert_default();
     }
     if let Some(source) = &mut spec.iscsi {
-        word(&mut source.iscsi_interface, "default");
+        default_if_empty(&mut source.iscsi_interface, "default");
     }
     if let Some(source) = &mut spec.rbd {
-        word(&mut source.pool, "rbd");
-        word(&mut source.user, "admin");
-        word(&mut source.keyring, "/etc/ceph/keyring");
+        default_if_empty(&mut source.pool, "rbd");
+        default_if_empty(&mut source.user, "admin");
+        default_if_empty(&mut source.keyring, "/etc/ceph/keyring");
     }
     if let Some(source) = &mut spec.azure_disk {
         source.caching_mode.get_or_insert_with(|| "ReadWrite".to_owned());
@@ -32,13 +32,13 @@ pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
         source.read_only.get_or_insert(false);
     }
     if let Some(source) = &mut spec.scale_io {
-        word(&mut source.storage_mode, "ThinProvisioned");
-        word(&mut source.fs_type, "xfs");
+        default_if_empty(&mut source.storage_mode, "ThinProvisioned");
+        default_if_empty(&mut source.fs_type, "xfs");
     }
 }
 
 /// Returns the spec with everything but the volume source cleared.
-pub(super) fn only(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
+pub(super) fn source_only(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
     PersistentVolumeSpec {
         access_modes: None,
         capacity: None,
@@ -55,14 +55,14 @@ pub(super) fn only(spec: &PersistentVolumeSpec) -> PersistentVolumeSpec {
 
 /// Validates the volume source, of which exactly one must be set.
 pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
-    let mut rules = Rules { path, found: 0, errs };
+    let mut rules = SourceValidator { path, found: 0, errs };
     if let Some(source) = &spec.host_path
         && rules.begin("hostPath")
     {
         let types =
             ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
         rules.required(&source.path, "hostPath.path");
-        no_climbing(&source.path, &rules.at("hostPath.path"), rules.errs);
+        no_backsteps(&source.path, &rules.at("hostPath.path"), rules.errs);
         one_of(source.type_.as_deref(), &types, &rules.at("hostPath.type"), rules.errs);
     }
     if let Some(source) = &spec.gce_persistent_disk
@@ -115,24 +115,24 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     if let Some(source) = &spec.rbd
         && rules.begin("rbd")
     {
-        rules.list(&source.monitors, "rbd.monitors");
+        rules.required_list(&source.monitors, "rbd.monitors");
         rules.required(&source.image, "rbd.image");
     }
     if let Some(source) = &spec.quobyte
         && rules.begin("quobyte")
     {
-        quobyte(&source.registry, &source.volume, source.tenant.as_deref(), &mut rules);
+        validate_quobyte(&source.registry, &source.volume, source.tenant.as_deref(), &mut rules);
     }
     if let Some(source) = &spec.cephfs
         && rules.begin("cephfs")
     {
-        rules.list(&source.monitors, "cephfs.monitors");
+        rules.required_list(&source.monitors, "cephfs.monitors");
     }
     if let Some(source) = &spec.iscsi
         && rules.begin("iscsi")
     {
         rules.required(&source.target_portal, "iscsi.targetPortal");
-        iqn(&source.iqn, &mut rules);
+        validate_iqn(&source.iqn, &mut rules);
         if !(0..=255).contains(&source.lun) {
             rules.errs.invalid(rules.at("iscsi.lun"), source.lun, "must be between 0 and 255, inclusive");
         }
@@ -187,7 +187,9 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
         for key in source.options.iter().flatten().map(|(key, _)| key) {
             let domain = key.split('/').next().unwrap_or_default();
             let reserved = ["kubernetes.io", "k8s.io"];
-            if key.contains('/') && reserved.iter().any(|own| domain == *own || domain.ends_with(&format!(".{own}"))) {
+            if key.contains('/')
+                && reserved.iter().any(|suffix| domain == *suffix || domain.ends_with(&format!(".{suffix}")))
+            {
                 let why = "kubernetes.io and k8s.io namespaces are reserved for Kubernetes internal usage";
                 rules.errs.invalid(rules.at(&format!("flexVolume.options.{key}")), key, why);
             }
@@ -220,7 +222,7 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     if let Some(source) = &spec.azure_disk
         && rules.begin("azureDisk")
     {
-        azure_disk(source, &mut rules);
+        validate_azure_disk(source, &mut rules);
     }
     if let Some(source) = &spec.scale_io
         && rules.begin("scaleIO")
@@ -233,7 +235,7 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
         && rules.begin("local")
     {
         rules.required(&source.path, "local.path");
-        no_climbing(&source.path, &rules.at("local.path"), rules.errs);
+        no_backsteps(&source.path, &rules.at("local.path"), rules.errs);
         if spec.node_affinity.is_none() {
             rules.errs.required(rules.at("nodeAffinity"), "Local volume requires node affinity");
         }
@@ -258,7 +260,7 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     if let Some(source) = &spec.csi
         && rules.begin("csi")
     {
-        driver(&source.driver, &rules.at("csi.driver"), rules.errs);
+        driver_name(&source.driver, &rules.at("csi.driver"), rules.errs);
         rules.required(&source.volume_handle, "csi.volumeHandle");
         for (field, secret) in [
             ("controllerPublishSecretRef", &source.controller_publish_secret_ref),
@@ -277,13 +279,13 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
 }
 
 /// Validation state and helpers shared by all sources.
-struct Rules<'a, 'b> {
+struct SourceValidator<'a, 'b> {
     path: &'a str,
     found: u32,
     errs: &'b mut FieldErrors,
 }
 
-impl Rules<'_, '_> {
+impl SourceValidator<'_, '_> {
     fn at(&self, field: &str) -> String {
         format!("{}.{field}", self.path)
     }
@@ -301,7 +303,7 @@ impl Rules<'_, '_> {
         required(value, &self.at(field), self.errs);
     }
 
-    fn list(&mut self, values: &[String], field: &str) {
+    fn required_list(&mut self, values: &[String], field: &str) {
         if values.is_empty() {
             self.errs.required(self.at(field), "");
         }
@@ -324,7 +326,7 @@ impl Rules<'_, '_> {
     }
 }
 
-fn quobyte(registry: &str, volume: &str, tenant: Option<&str>, rules: &mut Rules<'_, '_>) {
+fn validate_quobyte(registry: &str, volume: &str, tenant: Option<&str>, rules: &mut SourceValidator<'_, '_>) {
     if registry.is_empty() {
         let why = "must be a host:port pair or multiple pairs separated by commas";
         rules.errs.required(rules.at("quobyte.registry"), why);
@@ -337,7 +339,7 @@ fn quobyte(registry: &str, volume: &str, tenant: Option<&str>, rules: &mut Rules
     rules.required(volume, "quobyte.volume");
 }
 
-fn iqn(name: &str, rules: &mut Rules<'_, '_>) {
+fn validate_iqn(name: &str, rules: &mut SourceValidator<'_, '_>) {
     if name.is_empty() {
         return rules.errs.required(rules.at("iscsi.iqn"), "");
     }
@@ -346,7 +348,7 @@ fn iqn(name: &str, rules: &mut Rules<'_, '_>) {
     }
 }
 
-fn azure_disk(source: &corten_api::api::core::v1::AzureDiskVolumeSource, rules: &mut Rules<'_, '_>) {
+fn validate_azure_disk(source: &corten_api::api::core::v1::AzureDiskVolumeSource, rules: &mut SourceValidator<'_, '_>) {
     rules.required(&source.disk_name, "azureDisk.diskName");
     rules.required(&source.disk_uri, "azureDisk.diskURI");
     let modes = ["None", "ReadOnly", "ReadWrite"];

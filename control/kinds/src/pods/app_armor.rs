@@ -6,43 +6,43 @@ use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec};
 use corten_api::meta::ObjectMeta;
 
 /// Copies the profiles from a new pod's annotations to its containers. Returns deprecation warnings.
-pub(super) fn take(pod: &mut Pod) -> Vec<String> {
+pub(super) fn apply_annotations(pod: &mut Pod) -> Vec<String> {
     let Some(spec) = &mut pod.spec else { return Vec::new() };
-    let of_pod = of_pod(spec).cloned();
-    let mut texts = Vec::new();
+    let pod_profile = pod_profile(spec).cloned();
+    let mut warnings = Vec::new();
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
-        let Some((profile, text)) = outdated(container, of_pod.as_ref(), &pod.metadata) else { continue };
+        let Some((profile, text)) = annotated_profile(container, pod_profile.as_ref(), &pod.metadata) else { continue };
         if profile.is_some() {
             container.security_context.get_or_insert_default().app_armor_profile = profile;
         }
-        texts.push(text);
+        warnings.push(text);
     }
-    texts
+    warnings
 }
 
 /// Returns the pod-level profile, which containers without their own inherit.
-pub(super) fn of_pod(spec: &PodSpec) -> Option<&AppArmorProfile> {
+pub(super) fn pod_profile(spec: &PodSpec) -> Option<&AppArmorProfile> {
     spec.security_context.as_ref()?.app_armor_profile.as_ref()
 }
 
 /// If only an annotation sets the container's profile, returns that profile (`None` if invalid) and a deprecation
 /// warning.
-pub(super) fn outdated(
+pub(super) fn annotated_profile(
     container: &Container,
-    of_pod: Option<&AppArmorProfile>,
+    inherited: Option<&AppArmorProfile>,
     metadata: &ObjectMeta,
 ) -> Option<(Option<AppArmorProfile>, String)> {
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
-    let named = profile(metadata.annotations.as_ref()?.get(&key)?);
-    let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
-    if own.is_some() || (named.is_some() && named.as_ref() == of_pod) {
+    let named = parse_profile(metadata.annotations.as_ref()?.get(&key)?);
+    let container_profile = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    if container_profile.is_some() || (named.is_some() && named.as_ref() == inherited) {
         return None;
     }
     let hint = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
     Some((named, format!("metadata.annotations[{key}]: {hint}")))
 }
 
-fn profile(annotation: &str) -> Option<AppArmorProfile> {
+fn parse_profile(annotation: &str) -> Option<AppArmorProfile> {
     let (kind, name) = match annotation {
         "unconfined" => ("Unconfined", None),
         "runtime/default" => ("RuntimeDefault", None),

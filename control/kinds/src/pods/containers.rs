@@ -15,13 +15,13 @@ const EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 const NO_SIDECAR: &str = "may not be set for init containers without restartPolicy=Always";
 
 /// The parts of a pod that its containers may reference.
-pub(super) struct Pod<'a> {
+pub(super) struct PodContext<'a> {
     pub(super) spec: &'a PodSpec,
     pub(super) volumes: &'a BTreeMap<&'a str, &'a Volume>,
     pub(super) claims: &'a HashSet<&'a str>,
 }
 
-pub(super) fn validate(pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate(pod: &PodContext<'_>, path: &str, errs: &mut FieldErrors) {
     let mut names = HashSet::new();
     if pod.spec.containers.is_empty() {
         errs.required(format!("{path}.containers"), "");
@@ -29,27 +29,27 @@ pub(super) fn validate(pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
     let mut host_ports = HashSet::new();
     for (index, container) in pod.spec.containers.iter().enumerate() {
         let path = format!("{path}.containers[{index}]");
-        common(container, pod, &path, errs);
-        name_once(&container.name, &mut names, &path, errs);
-        restart(container, &["Always", "Never", "OnFailure"], &path, errs);
+        validate_common(container, pod, &path, errs);
+        validate_unique_name(&container.name, &mut names, &path, errs);
+        validate_restart_policy(container, &["Always", "Never", "OnFailure"], &path, errs);
         if let Some(lifecycle) = &container.lifecycle {
-            hooks(lifecycle, pod, &path, errs);
+            validate_hooks(lifecycle, pod, &path, errs);
         }
-        probes::container(container, &path, errs);
-        unique_host_ports(container, &mut host_ports, &path, errs);
+        probes::validate_probes(container, &path, errs);
+        validate_unique_host_ports(container, &mut host_ports, &path, errs);
     }
     let mut init_ports = host_ports.clone();
     for (index, container) in pod.spec.init_containers.iter().flatten().enumerate() {
         let path = format!("{path}.initContainers[{index}]");
-        common(container, pod, &path, errs);
-        name_once(&container.name, &mut names, &path, errs);
-        restart(container, &["Always", "Never", "OnFailure"], &path, errs);
+        validate_common(container, pod, &path, errs);
+        validate_unique_name(&container.name, &mut names, &path, errs);
+        validate_restart_policy(container, &["Always", "Never", "OnFailure"], &path, errs);
         if container.restart_policy.as_deref() == Some("Always") {
             if let Some(lifecycle) = &container.lifecycle {
-                hooks(lifecycle, pod, &path, errs);
+                validate_hooks(lifecycle, pod, &path, errs);
             }
-            probes::container(container, &path, errs);
-            unique_host_ports(container, &mut init_ports, &path, errs);
+            probes::validate_probes(container, &path, errs);
+            validate_unique_host_ports(container, &mut init_ports, &path, errs);
             continue;
         }
         for (field, present) in [
@@ -63,30 +63,46 @@ pub(super) fn validate(pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
             }
         }
     }
-    ephemeral(pod, &mut names, path, errs);
+    validate_ephemeral_containers(pod, &mut names, path, errs);
 }
 
-fn hooks(lifecycle: &corten_api::api::core::v1::Lifecycle, pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
+fn validate_hooks(
+    lifecycle: &corten_api::api::core::v1::Lifecycle,
+    pod: &PodContext<'_>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let os = pod.spec.os.as_ref().map(|os| os.name.as_str());
-    probes::lifecycle(lifecycle, pod.spec.termination_grace_period_seconds, os, &format!("{path}.lifecycle"), errs);
+    probes::validate_lifecycle(
+        lifecycle,
+        pod.spec.termination_grace_period_seconds,
+        os,
+        &format!("{path}.lifecycle"),
+        errs,
+    );
 }
 
-fn name_once<'a>(name: &'a str, names: &mut HashSet<&'a str>, path: &str, errs: &mut FieldErrors) {
+fn validate_unique_name<'a>(name: &'a str, names: &mut HashSet<&'a str>, path: &str, errs: &mut FieldErrors) {
     if !name.is_empty() && !names.insert(name) {
         errs.duplicate(format!("{path}.name"), name);
     }
 }
 
 /// Validates the ephemeral containers.
-fn ephemeral<'a>(pod: &Pod<'a>, names: &mut HashSet<&'a str>, path: &str, errs: &mut FieldErrors) {
+fn validate_ephemeral_containers<'a>(
+    pod: &PodContext<'a>,
+    names: &mut HashSet<&'a str>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let targets: HashSet<&str> = {
         let inits = pod.spec.init_containers.iter().flatten();
         pod.spec.containers.iter().chain(inits).map(|container| container.name.as_str()).collect()
     };
     for (index, ephemeral) in pod.spec.ephemeral_containers.iter().flatten().enumerate() {
         let path = format!("{path}.ephemeralContainers[{index}]");
-        common(&defaults::as_container(ephemeral), pod, &path, errs);
-        name_once(&ephemeral.name, names, &path, errs);
+        validate_common(&defaults::as_container(ephemeral), pod, &path, errs);
+        validate_unique_name(&ephemeral.name, names, &path, errs);
         if let Some(target) = ephemeral.target_container_name.as_deref().filter(|target| !target.is_empty())
             && !targets.contains(target)
         {
@@ -117,7 +133,7 @@ fn ephemeral<'a>(pod: &Pod<'a>, names: &mut HashSet<&'a str>, path: &str, errs: 
     }
 }
 
-fn common(container: &Container, pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
+fn validate_common(container: &Container, pod: &PodContext<'_>, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     if container.name.is_empty() {
         errs.required(at("name"), "");
@@ -137,23 +153,23 @@ fn common(container: &Container, pod: &Pod<'_>, path: &str, errs: &mut FieldErro
         &at("terminationMessagePolicy"),
         errs,
     );
-    ports(container.ports.as_deref().unwrap_or_default(), &at("ports"), errs);
+    validate_ports(container.ports.as_deref().unwrap_or_default(), &at("ports"), errs);
     let file_volume = |name: &str| pod.volumes.contains_key(name);
-    env::variables(container.env.as_deref().unwrap_or_default(), &file_volume, &at("env"), errs);
-    env::sources(container.env_from.as_deref().unwrap_or_default(), &at("envFrom"), errs);
+    env::validate_env(container.env.as_deref().unwrap_or_default(), &file_volume, &at("env"), errs);
+    env::validate_env_from(container.env_from.as_deref().unwrap_or_default(), &at("envFrom"), errs);
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();
     let devices = container.volume_devices.as_deref().unwrap_or_default();
     let privileged = container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
-    self::mounts(mounts, devices, privileged, pod, path, errs);
-    self::devices(devices, mounts, pod, path, errs);
+    self::validate_mounts(mounts, devices, privileged, pod, path, errs);
+    self::validate_devices(devices, mounts, pod, path, errs);
     one_of(container.image_pull_policy.as_deref(), &["Always", "IfNotPresent", "Never"], &at("imagePullPolicy"), errs);
     if let Some(resources) = &container.resources {
-        resources::container(resources, pod.claims, &at("resources"), errs);
+        resources::validate_container(resources, pod.claims, &at("resources"), errs);
     }
     let policies = container.resize_policy.as_deref().unwrap_or_default();
-    resources::resize_policies(policies, pod.spec.restart_policy.as_deref(), &at("resizePolicy"), errs);
+    resources::validate_resize_policies(policies, pod.spec.restart_policy.as_deref(), &at("resizePolicy"), errs);
     if let Some(context) = &container.security_context {
-        security::container(context, pod.spec.host_users, &at("securityContext"), errs);
+        security::validate_container(context, pod.spec.host_users, &at("securityContext"), errs);
     }
 }
 
@@ -166,20 +182,20 @@ pub(super) fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: 
     }
 }
 
-fn restart(container: &Container, known: &[&str], path: &str, errs: &mut FieldErrors) {
-    if let Some(policy) = container.restart_policy.as_deref().filter(|policy| !known.contains(policy)) {
-        errs.not_supported(format!("{path}.restartPolicy"), policy, known);
+fn validate_restart_policy(container: &Container, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+    if let Some(policy) = container.restart_policy.as_deref().filter(|policy| !supported.contains(policy)) {
+        errs.not_supported(format!("{path}.restartPolicy"), policy, supported);
     }
     let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
-    let path_of_rules = format!("{path}.restartPolicyRules");
+    let rules_path = format!("{path}.restartPolicyRules");
     if !rules.is_empty() && container.restart_policy.is_none() {
         errs.required(format!("{path}.restartPolicy"), "must specify restartPolicy when restart rules are used");
     }
     if rules.len() > 20 {
-        errs.push(&path_of_rules, Problem::TooMany(rules.len(), 20));
+        errs.push(&rules_path, Problem::TooMany(rules.len(), 20));
     }
     for (index, rule) in rules.iter().enumerate() {
-        let path = format!("{path_of_rules}[{index}]");
+        let path = format!("{rules_path}[{index}]");
         one_of(Some(&rule.action), &["Restart", "RestartAllContainers"], &format!("{path}.action"), errs);
         let Some(codes) = &rule.exit_codes else {
             errs.required(format!("{path}.exitCodes"), "must be specified");
@@ -194,7 +210,7 @@ fn restart(container: &Container, known: &[&str], path: &str, errs: &mut FieldEr
     }
 }
 
-fn ports(ports: &[ContainerPort], path: &str, errs: &mut FieldErrors) {
+fn validate_ports(ports: &[ContainerPort], path: &str, errs: &mut FieldErrors) {
     let mut names = HashSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -207,19 +223,19 @@ fn ports(ports: &[ContainerPort], path: &str, errs: &mut FieldErrors) {
         }
         match port.container_port {
             0 => errs.required(format!("{path}.containerPort"), ""),
-            number => net::port(number, &format!("{path}.containerPort"), errs),
+            number => net::validate_port_number(number, &format!("{path}.containerPort"), errs),
         }
         if let Some(number) = port.host_port.filter(|number| *number != 0) {
-            net::port(number, &format!("{path}.hostPort"), errs);
+            net::validate_port_number(number, &format!("{path}.hostPort"), errs);
         }
         one_of(port.protocol.as_deref(), net::PROTOCOLS, &format!("{path}.protocol"), errs);
         if let Some(ip) = port.host_ip.as_deref().filter(|ip| !ip.is_empty()) {
-            net::address(ip, &format!("{path}.hostIP"), errs);
+            net::validate_ip(ip, &format!("{path}.hostIP"), errs);
         }
     }
 }
 
-fn unique_host_ports(container: &Container, seen: &mut HashSet<String>, path: &str, errs: &mut FieldErrors) {
+fn validate_unique_host_ports(container: &Container, seen: &mut HashSet<String>, path: &str, errs: &mut FieldErrors) {
     for (index, port) in container.ports.iter().flatten().enumerate() {
         let Some(number) = port.host_port.filter(|number| *number != 0) else { continue };
         let (protocol, ip) =
@@ -232,11 +248,11 @@ fn unique_host_ports(container: &Container, seen: &mut HashSet<String>, path: &s
     }
 }
 
-fn mounts(
+fn validate_mounts(
     mounts: &[VolumeMount],
     devices: &[VolumeDevice],
     privileged: bool,
-    pod: &Pod<'_>,
+    pod: &PodContext<'_>,
     path: &str,
     errs: &mut FieldErrors,
 ) {
@@ -261,7 +277,7 @@ fn mounts(
             let why = "must not already exist as a path in volumeDevices";
             errs.invalid(format!("{path}.mountPath"), &mount.mount_path, why);
         }
-        paths::mount(mount, &path, errs);
+        paths::validate_sub_path(mount, &path, errs);
         let propagation = mount.mount_propagation.as_deref();
         if let Some(mode) = propagation {
             let known = ["Bidirectional", "HostToContainer", "None"];
@@ -288,7 +304,13 @@ fn mounts(
     }
 }
 
-fn devices(devices: &[VolumeDevice], mounts: &[VolumeMount], pod: &Pod<'_>, path: &str, errs: &mut FieldErrors) {
+fn validate_devices(
+    devices: &[VolumeDevice],
+    mounts: &[VolumeMount],
+    pod: &PodContext<'_>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     for (index, device) in devices.iter().enumerate() {
         let path = format!("{path}.volumeDevices[{index}]");
         let (name, target) = (device.name.as_str(), device.device_path.as_str());

@@ -10,9 +10,9 @@ use corten_api::api::core::v1::{
 
 /// Applies the defaults common to pods and pod templates.
 pub(super) fn pod_spec(spec: &mut PodSpec) {
-    text(&mut spec.restart_policy, "Always");
-    text(&mut spec.dns_policy, "ClusterFirst");
-    text(&mut spec.scheduler_name, "default-scheduler");
+    default_if_empty(&mut spec.restart_policy, "Always");
+    default_if_empty(&mut spec.dns_policy, "ClusterFirst");
+    default_if_empty(&mut spec.scheduler_name, "default-scheduler");
     spec.termination_grace_period_seconds.get_or_insert(30);
     spec.security_context.get_or_insert_default();
     if spec.service_account.is_none() {
@@ -24,7 +24,7 @@ pub(super) fn pod_spec(spec: &mut PodSpec) {
     for ephemeral in spec.ephemeral_containers.iter_mut().flatten() {
         let mut plain = as_container(ephemeral);
         container(&mut plain);
-        take_over(ephemeral, plain);
+        copy_defaults(ephemeral, plain);
     }
     spec.volumes.iter_mut().flatten().for_each(volume);
 }
@@ -45,7 +45,7 @@ pub(super) fn pod(spec: &mut PodSpec) {
     pod_resources(spec);
 }
 
-fn text(field: &mut Option<String>, default: &str) {
+fn default_if_empty(field: &mut Option<String>, default: &str) {
     if field.as_deref().is_none_or(str::is_empty) {
         *field = Some(default.to_owned());
     }
@@ -53,11 +53,11 @@ fn text(field: &mut Option<String>, default: &str) {
 
 fn container(container: &mut Container) {
     let policy = image_pull_policy(container.image.as_deref().unwrap_or_default());
-    text(&mut container.image_pull_policy, policy);
-    text(&mut container.termination_message_path, "/dev/termination-log");
-    text(&mut container.termination_message_policy, "File");
+    default_if_empty(&mut container.image_pull_policy, policy);
+    default_if_empty(&mut container.termination_message_path, "/dev/termination-log");
+    default_if_empty(&mut container.termination_message_policy, "File");
     for port in container.ports.iter_mut().flatten() {
-        text(&mut port.protocol, "TCP");
+        default_if_empty(&mut port.protocol, "TCP");
     }
     for from in container.env.iter_mut().flatten().filter_map(|variable| variable.value_from.as_mut()) {
         from.field_ref.iter_mut().for_each(field_ref);
@@ -103,7 +103,7 @@ pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Container {
 }
 
 /// Copies defaulted fields back to the ephemeral container.
-fn take_over(ephemeral: &mut EphemeralContainer, plain: Container) {
+fn copy_defaults(ephemeral: &mut EphemeralContainer, plain: Container) {
     ephemeral.image_pull_policy = plain.image_pull_policy;
     ephemeral.termination_message_path = plain.termination_message_path;
     ephemeral.termination_message_policy = plain.termination_message_policy;
@@ -124,20 +124,20 @@ fn resources(resources: &mut ResourceRequirements) {
 
 /// Defaults pod-level requests to the containers' aggregate requests, or else to the pod-level limits.
 fn pod_resources(spec: &mut PodSpec) {
-    let Some(mut own) = spec.resources.take() else { return };
-    let named = own.requests.iter().chain(&own.limits).any(|map| !map.is_empty());
-    if named {
-        let requests = own.requests.get_or_insert_default();
+    let Some(mut pod_level) = spec.resources.take() else { return };
+    let is_set = pod_level.requests.iter().chain(&pod_level.limits).any(|map| !map.is_empty());
+    if is_set {
+        let requests = pod_level.requests.get_or_insert_default();
         for (name, amount) in super::resources::aggregate(spec, |resources| resources.requests.as_ref()) {
-            if super::resources::is_for_pods(&name) {
+            if super::resources::is_pod_level(&name) {
                 requests.entry(name).or_insert_with(|| amount.into());
             }
         }
-        for (name, amount) in own.limits.iter().flatten() {
+        for (name, amount) in pod_level.limits.iter().flatten() {
             requests.entry(name.clone()).or_insert_with(|| amount.clone());
         }
     }
-    spec.resources = Some(own);
+    spec.resources = Some(pod_level);
 }
 
 /// `Always` for `latest` and for images without tag, else `IfNotPresent`.
@@ -169,12 +169,12 @@ fn probe(probe: &mut Probe) {
 }
 
 fn http_get(action: &mut HTTPGetAction) {
-    text(&mut action.path, "/");
-    text(&mut action.scheme, "HTTP");
+    default_if_empty(&mut action.path, "/");
+    default_if_empty(&mut action.scheme, "HTTP");
 }
 
 fn field_ref(field: &mut ObjectFieldSelector) {
-    text(&mut field.api_version, "v1");
+    default_if_empty(&mut field.api_version, "v1");
 }
 
 fn volume(volume: &mut Volume) {
@@ -194,25 +194,25 @@ fn volume(volume: &mut Volume) {
     }
     if let Some(source) = &mut volume.projected {
         source.default_mode.get_or_insert(MODE);
-        for part in source.sources.iter_mut().flatten() {
-            if let Some(token) = &mut part.service_account_token {
+        for projection in source.sources.iter_mut().flatten() {
+            if let Some(token) = &mut projection.service_account_token {
                 token.expiration_seconds.get_or_insert(3600);
             }
-            if let Some(certificate) = &mut part.pod_certificate {
+            if let Some(certificate) = &mut projection.pod_certificate {
                 certificate.max_expiration_seconds.get_or_insert(86_400);
             }
-            if let Some(downward) = &mut part.downward_api {
+            if let Some(downward) = &mut projection.downward_api {
                 downward.items.iter_mut().flatten().filter_map(|item| item.field_ref.as_mut()).for_each(field_ref);
             }
         }
     }
     if let Some(source) = &mut volume.iscsi {
-        text(&mut source.iscsi_interface, "default");
+        default_if_empty(&mut source.iscsi_interface, "default");
     }
     if let Some(source) = &mut volume.rbd {
-        text(&mut source.pool, "rbd");
-        text(&mut source.user, "admin");
-        text(&mut source.keyring, "/etc/ceph/keyring");
+        default_if_empty(&mut source.pool, "rbd");
+        default_if_empty(&mut source.user, "admin");
+        default_if_empty(&mut source.keyring, "/etc/ceph/keyring");
     }
     if let Some(source) = &mut volume.azure_disk {
         source.caching_mode.get_or_insert_with(|| "ReadWrite".to_owned());
@@ -221,8 +221,8 @@ fn volume(volume: &mut Volume) {
         source.read_only.get_or_insert(false);
     }
     if let Some(source) = &mut volume.scale_io {
-        text(&mut source.storage_mode, "ThinProvisioned");
-        text(&mut source.fs_type, "xfs");
+        default_if_empty(&mut source.storage_mode, "ThinProvisioned");
+        default_if_empty(&mut source.fs_type, "xfs");
     }
     if let Some(template) = volume.ephemeral.as_mut().and_then(|source| source.volume_claim_template.as_mut()) {
         template.spec.volume_mode.get_or_insert_with(|| "Filesystem".to_owned());
@@ -231,7 +231,7 @@ fn volume(volume: &mut Volume) {
         && let Some(reference) = &source.reference
     {
         let policy = image_pull_policy(reference);
-        text(&mut source.pull_policy, policy);
+        default_if_empty(&mut source.pull_policy, policy);
     }
     let has_source = volume.to_value().is_ok_and(|value| value.as_object().is_some_and(|map| map.len() > 1));
     if !has_source {
@@ -242,7 +242,7 @@ fn volume(volume: &mut Volume) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_pull_policy_follows_the_tag() {
+    fn pull_policy_defaults_by_tag() {
         for (image, policy) in [
             ("web", "Always"),
             ("web:latest", "Always"),

@@ -8,7 +8,7 @@ use corten_api::api::core::v1::{
 use corten_api::field::FieldErrors;
 use corten_api::{label, quantity::Quantity};
 
-use crate::config_maps::check_key;
+use crate::config_maps::validate_key;
 
 /// Pod fields that the downward API exposes as environment variables.
 const VARIABLE_FIELDS: [&str; 9] = [
@@ -41,7 +41,7 @@ fn name_problem(name: &str) -> Option<&'static str> {
         .then_some("a valid environment variable name must consist only of printable ASCII characters other than '='")
 }
 
-pub(super) fn variables(variables: &[EnvVar], volumes: &dyn Fn(&str) -> bool, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_env(variables: &[EnvVar], volumes: &dyn Fn(&str) -> bool, path: &str, errs: &mut FieldErrors) {
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if variable.name.is_empty() {
@@ -50,40 +50,46 @@ pub(super) fn variables(variables: &[EnvVar], volumes: &dyn Fn(&str) -> bool, pa
             errs.invalid(format!("{path}.name"), &variable.name, why);
         }
         if let Some(from) = &variable.value_from {
-            let filled = variable.value.as_ref().is_some_and(|value| !value.is_empty());
-            value_from(from, filled, volumes, &format!("{path}.valueFrom"), errs);
+            let has_value = variable.value.as_ref().is_some_and(|value| !value.is_empty());
+            validate_value_from(from, has_value, volumes, &format!("{path}.valueFrom"), errs);
         }
     }
 }
 
-fn value_from(from: &EnvVarSource, filled: bool, volumes: &dyn Fn(&str) -> bool, path: &str, errs: &mut FieldErrors) {
+fn validate_value_from(
+    from: &EnvVarSource,
+    has_value: bool,
+    volumes: &dyn Fn(&str) -> bool,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let mut count = 0;
     if let Some(field) = &from.field_ref {
         count += 1;
-        field_ref(field, &VARIABLE_FIELDS, &format!("{path}.fieldRef"), errs);
+        validate_field_ref(field, &VARIABLE_FIELDS, &format!("{path}.fieldRef"), errs);
     }
     if let Some(resource) = &from.resource_field_ref {
         count += 1;
-        resource_ref(resource, false, &format!("{path}.resourceFieldRef"), errs);
+        validate_resource_ref(resource, false, &format!("{path}.resourceFieldRef"), errs);
     }
     if let Some(reference) = &from.config_map_key_ref {
         count += 1;
-        key_ref(&reference.name, &reference.key, &format!("{path}.configMapKeyRef"), errs);
+        validate_key_ref(&reference.name, &reference.key, &format!("{path}.configMapKeyRef"), errs);
     }
     if let Some(reference) = &from.secret_key_ref {
         count += 1;
-        key_ref(&reference.name, &reference.key, &format!("{path}.secretKeyRef"), errs);
+        validate_key_ref(&reference.name, &reference.key, &format!("{path}.secretKeyRef"), errs);
     }
     if let Some(reference) = &from.file_key_ref {
         count += 1;
-        file_ref(reference, volumes, &format!("{path}.fileKeyRef"), errs);
+        validate_file_key_ref(reference, volumes, &format!("{path}.fileKeyRef"), errs);
     }
     if count == 0 {
         let why =
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`";
         errs.invalid(path, "", why);
     }
-    if filled && count > 0 {
+    if has_value && count > 0 {
         errs.invalid(path, "", "may not be specified when `value` is not empty");
     } else if count > 1 {
         errs.invalid(path, "", "may not have more than one field specified at a time");
@@ -91,7 +97,7 @@ fn value_from(from: &EnvVarSource, filled: bool, volumes: &dyn Fn(&str) -> bool,
 }
 
 /// Validates a `fieldRef`. Labels and annotations can be selected by key: `metadata.labels['a']`.
-pub(super) fn field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &str, errs: &mut FieldErrors) {
     let text = field.field_path.as_str();
     let path = |part: &str| format!("{path}.{part}");
     if field.api_version.as_deref().is_none_or(str::is_empty) {
@@ -100,8 +106,8 @@ pub(super) fn field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &
     if text.is_empty() {
         return errs.required(path("fieldPath"), "");
     }
-    if let Some((whole, key)) = text.strip_suffix("']").and_then(|text| text.split_once("['")) {
-        let problems = match whole {
+    if let Some((map_path, key)) = text.strip_suffix("']").and_then(|text| text.split_once("['")) {
+        let problems = match map_path {
             "metadata.labels" => label::key_problems(key),
             "metadata.annotations" => label::key_problems(&key.to_lowercase()),
             _ => vec![format!("{text:?} does not support subscript")],
@@ -118,12 +124,17 @@ pub(super) fn field_ref(field: &ObjectFieldSelector, supported: &[&str], path: &
 }
 
 /// Validates a `fieldRef` in a downward API volume.
-pub(super) fn file_field_ref(field: &ObjectFieldSelector, path: &str, errs: &mut FieldErrors) {
-    field_ref(field, &FILE_FIELDS, path, errs);
+pub(super) fn validate_volume_field_ref(field: &ObjectFieldSelector, path: &str, errs: &mut FieldErrors) {
+    validate_field_ref(field, &FILE_FIELDS, path, errs);
 }
 
 /// Validates a `resourceFieldRef`.
-pub(super) fn resource_ref(field: &ResourceFieldSelector, in_volume: bool, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_resource_ref(
+    field: &ResourceFieldSelector,
+    in_volume: bool,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     if in_volume && field.container_name.as_deref().is_none_or(str::is_empty) {
         return errs.required(format!("{path}.containerName"), "");
     }
@@ -135,7 +146,8 @@ pub(super) fn resource_ref(field: &ResourceFieldSelector, in_volume: bool, path:
     if !huge && !RESOURCES.contains(&resource) {
         return errs.not_supported(format!("{path}.resource"), resource, &RESOURCES);
     }
-    let Some(divisor) = field.divisor.as_ref().filter(|text| Quantity::of(text).is_ok_and(|q| !q.is_zero())) else {
+    let Some(divisor) = field.divisor.as_ref().filter(|text| Quantity::from_api(text).is_ok_and(|q| !q.is_zero()))
+    else {
         return;
     };
     let (allowed, what): (&[&str], &str) = if resource.ends_with(".cpu") {
@@ -168,18 +180,23 @@ pub(super) fn resource_ref(field: &ResourceFieldSelector, in_volume: bool, path:
     }
 }
 
-fn key_ref(name: &str, key: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_key_ref(name: &str, key: &str, path: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         errs.required(format!("{path}.name"), "");
     }
     if key.is_empty() {
         errs.required(format!("{path}.key"), "");
     } else {
-        check_key(key, &format!("{path}.key"), errs);
+        validate_key(key, &format!("{path}.key"), errs);
     }
 }
 
-fn file_ref(reference: &FileKeySelector, volumes: &dyn Fn(&str) -> bool, path: &str, errs: &mut FieldErrors) {
+fn validate_file_key_ref(
+    reference: &FileKeySelector,
+    volumes: &dyn Fn(&str) -> bool,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     if reference.key.is_empty() {
         errs.required(format!("{path}.key"), "");
     } else if let Some(why) = name_problem(&reference.key) {
@@ -193,12 +210,12 @@ fn file_ref(reference: &FileKeySelector, volumes: &dyn Fn(&str) -> bool, path: &
     if reference.path.is_empty() {
         errs.required(format!("{path}.path"), "");
     } else {
-        super::paths::descending(&reference.path, &format!("{path}.path"), errs);
+        super::paths::validate_descending(&reference.path, &format!("{path}.path"), errs);
     }
 }
 
 /// Validates `envFrom`.
-pub(super) fn sources(sources: &[EnvFromSource], path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_env_from(sources: &[EnvFromSource], path: &str, errs: &mut FieldErrors) {
     for (index, source) in sources.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if let Some(prefix) = source.prefix.as_deref().filter(|prefix| !prefix.is_empty())

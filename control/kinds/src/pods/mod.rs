@@ -26,10 +26,10 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::kind::{Kind, at, plain};
-use crate::{ColumnHead, Deletion, Proxied, Subresource, WriteContext};
+use crate::kind::{Kind, selector_value, value_at};
+use crate::{ColumnHead, Deletion, ProxyTarget, Subresource, WriteContext};
 
-pub(crate) use scheduling::toleration;
+pub(crate) use scheduling::validate_toleration;
 
 pub(crate) struct Pods;
 
@@ -57,8 +57,8 @@ impl Kind for Pods {
         Subresource::Resize,
         Subresource::Proxy,
     ];
-    const PROXIED: Option<Proxied> = Some(Proxied::Pod);
-    const SHOW_DELETED: bool = true;
+    const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Pod);
+    const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead] = columns::COLUMNS;
     const GENERATION: bool = true;
     const FIELDS: &'static [&'static str] = &[
@@ -92,10 +92,10 @@ impl Kind for Pods {
 
     fn prepare(new: &mut Pod, old: Option<&Pod>, cx: &WriteContext<'_>) -> Result<(), Status> {
         if old.is_none() {
-            cx.warnings.extend(app_armor::take(new));
+            cx.warnings.extend(app_armor::apply_annotations(new));
             let spec = new.spec.get_or_insert_default();
             let qos = qos_class(spec).to_owned();
-            let conditions = gated(spec).map(|condition| vec![condition]);
+            let conditions = scheduling_gated_condition(spec).map(|condition| vec![condition]);
             new.status = Some(PodStatus {
                 phase: Some("Pending".to_owned()),
                 qos_class: Some(qos),
@@ -108,7 +108,7 @@ impl Kind for Pods {
 
     fn prepare_status(new: &mut Pod, old: &Pod, _cx: &WriteContext<'_>) -> Result<(), Status> {
         if let Some(before) = &old.status {
-            status::complete(new.status.get_or_insert_default(), before);
+            status::prepare(new.status.get_or_insert_default(), before);
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Kind for Pods {
             }
             Some(before) => update::validate(spec, before, errs),
         }
-        mirror(pod, old, errs);
+        validate_mirror_annotation(pod, old, errs);
     }
 
     fn warnings(pod: &Pod, old: Option<&Pod>) -> Vec<String> {
@@ -130,10 +130,15 @@ impl Kind for Pods {
         if old.is_none() { warnings::pod(pod) } else { Vec::new() }
     }
 
-    fn part(part: Subresource, new: &Pod, old: &Pod, _cx: &WriteContext<'_>) -> Result<Option<Pod>, Status> {
+    fn prepare_subresource(
+        subresource: Subresource,
+        new: &Pod,
+        old: &Pod,
+        _cx: &WriteContext<'_>,
+    ) -> Result<Option<Pod>, Status> {
         // A subresource update changes nothing else, not even labels.
         let mut pod = old.clone();
-        match part {
+        match subresource {
             Subresource::EphemeralContainers => {
                 let spec = pod.spec.get_or_insert_default();
                 spec.ephemeral_containers = new.spec.as_ref().and_then(|spec| spec.ephemeral_containers.clone());
@@ -145,10 +150,11 @@ impl Kind for Pods {
         Ok(Some(pod))
     }
 
-    fn validate_part(part: Subresource, new: &Pod, old: &Pod, errs: &mut FieldErrors) {
+    fn validate_subresource(subresource: Subresource, new: &Pod, old: &Pod, errs: &mut FieldErrors) {
         let (Some(spec), Some(before)) = (&new.spec, &old.spec) else { return };
-        let is_static = |pod: &Pod| pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(MIRROR));
-        match part {
+        let is_static =
+            |pod: &Pod| pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(MIRROR_ANNOTATION));
+        match subresource {
             Subresource::EphemeralContainers if is_static(old) => {
                 errs.forbidden("", "static pods do not support ephemeral containers");
             }
@@ -169,17 +175,17 @@ impl Kind for Pods {
         if let (Some(status), Some(before), Some(spec)) = (&new.status, &old.status, &old.spec) {
             status::validate(status, before, spec, errs);
         }
-        mirror(new, Some(old), errs);
+        validate_mirror_annotation(new, Some(old), errs);
     }
 
     fn deletion(object: &Value, grace: Option<i64>) -> Deletion {
-        let phase = at(object, "status.phase").as_str().unwrap_or_default();
-        let unscheduled = at(object, "spec.nodeName").as_str().is_none_or(str::is_empty);
+        let phase = value_at(object, "status.phase").as_str().unwrap_or_default();
+        let unscheduled = value_at(object, "spec.nodeName").as_str().is_none_or(str::is_empty);
         if unscheduled || phase == "Succeeded" || phase == "Failed" {
             return Deletion::Immediate;
         }
-        let own = at(object, "spec.terminationGracePeriodSeconds").as_i64().unwrap_or(30);
-        match grace.unwrap_or(own) {
+        let default_grace = value_at(object, "spec.terminationGracePeriodSeconds").as_i64().unwrap_or(30);
+        match grace.unwrap_or(default_grace) {
             0 => Deletion::Immediate,
             // As upstream: a negative period means one second.
             seconds => Deletion::Graceful { seconds: seconds.max(1) },
@@ -187,10 +193,10 @@ impl Kind for Pods {
     }
 
     fn field(object: &Value, name: &str) -> String {
-        match (name, plain(at(object, name))) {
+        match (name, selector_value(value_at(object, name))) {
             ("spec.hostNetwork", text) if text.is_empty() => "false".to_owned(),
             // The pre-v1 name of `spec.nodeName`.
-            ("spec.host", _) => plain(at(object, "spec.nodeName")),
+            ("spec.host", _) => selector_value(value_at(object, "spec.nodeName")),
             // As in upstream, this selector is accepted but its value is always empty.
             ("status.podIPs", _) => String::new(),
             (_, text) => text,
@@ -199,7 +205,7 @@ impl Kind for Pods {
 }
 
 /// Returns the initial `PodScheduled` condition of a pod with scheduling gates.
-fn gated(spec: &PodSpec) -> Option<PodCondition> {
+fn scheduling_gated_condition(spec: &PodSpec) -> Option<PodCondition> {
     spec.scheduling_gates.as_ref().filter(|gates| !gates.is_empty())?;
     Some(PodCondition {
         type_: "PodScheduled".to_owned(),
@@ -211,14 +217,14 @@ fn gated(spec: &PodSpec) -> Option<PodCondition> {
 }
 
 /// Marks a mirror pod: the API representation of a static pod.
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
-fn mirror(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
-    let mark = |pod: &Pod| pod.metadata.annotations.as_ref().and_then(|all| all.get(MIRROR).cloned());
-    let path = format!("metadata.annotations[{MIRROR}]");
-    let placed = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|name| !name.is_empty());
-    match (mark(pod), old.map(mark)) {
-        (Some(value), None) if !placed => {
+fn validate_mirror_annotation(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
+    let annotation = |pod: &Pod| pod.metadata.annotations.as_ref().and_then(|all| all.get(MIRROR_ANNOTATION).cloned());
+    let path = format!("metadata.annotations[{MIRROR_ANNOTATION}]");
+    let has_node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some_and(|name| !name.is_empty());
+    match (annotation(pod), old.map(annotation)) {
+        (Some(value), None) if !has_node => {
             errs.invalid(path, value, "must set spec.nodeName if mirror pod annotation is set");
         }
         (Some(_), Some(None)) => errs.forbidden(path, "may not add mirror pod annotation"),
@@ -233,22 +239,29 @@ fn mirror(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
 fn qos_class(spec: &PodSpec) -> &'static str {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     // Pod-level resources, if set, take precedence over container resources.
-    let own = spec.resources.as_ref().filter(|own| own.requests.iter().chain(&own.limits).any(|all| !all.is_empty()));
-    let parts: Vec<_> =
-        if own.is_some() { vec![own] } else { containers.map(|container| container.resources.as_ref()).collect() };
+    let pod_level = spec
+        .resources
+        .as_ref()
+        .filter(|pod_level| pod_level.requests.iter().chain(&pod_level.limits).any(|all| !all.is_empty()));
+    let requirements: Vec<_> = if pod_level.is_some() {
+        vec![pod_level]
+    } else {
+        containers.map(|container| container.resources.as_ref()).collect()
+    };
     let mut guaranteed = true;
-    let mut anything = false;
-    for resources in parts {
+    let mut has_resources = false;
+    for resources in requirements {
         let resources = resources.cloned().unwrap_or_default();
         let (requests, limits) = (resources.requests.unwrap_or_default(), resources.limits.unwrap_or_default());
         for name in ["cpu", "memory"] {
-            let amount = |text: Option<&_>| text.and_then(|text| Quantity::of(text).ok()).filter(|q| !q.is_zero());
+            let amount =
+                |text: Option<&_>| text.and_then(|text| Quantity::from_api(text).ok()).filter(|q| !q.is_zero());
             let (request, limit) = (amount(requests.get(name)), amount(limits.get(name)));
-            anything |= request.is_some() || limit.is_some();
+            has_resources |= request.is_some() || limit.is_some();
             guaranteed &= limit.is_some() && (request.is_none() || request == limit);
         }
     }
-    match (anything, guaranteed) {
+    match (has_resources, guaranteed) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",

@@ -7,14 +7,14 @@ use corten_api::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Volume, Volume
 use crate::Warnings;
 
 /// Maximum number of files per volume to compare pairwise.
-const MOST: usize = 256;
+const MAX_COMPARED_FILES: usize = 256;
 
 /// A source's description and its file paths.
-type Part<'a> = (String, Vec<&'a str>);
+type SourcePaths<'a> = (String, Vec<&'a str>);
 
 /// Appends the warnings for a volume, stopping at `Warnings::MAX`.
 pub(super) fn warnings(volume: &Volume, texts: &mut Vec<String>) {
-    let (what, parts) = if let Some(map) = &volume.config_map {
+    let (description, sources) = if let Some(map) = &volume.config_map {
         (format!("ConfigMap {:?}", map.name), vec![(String::new(), keys(&map.items))])
     } else if let Some(secret) = &volume.secret {
         let name = secret.secret_name.as_deref().unwrap_or_default();
@@ -26,18 +26,19 @@ pub(super) fn warnings(volume: &Volume, texts: &mut Vec<String>) {
     } else {
         return;
     };
-    let files = parts.iter().flat_map(|(from, paths)| paths.iter().map(move |path| (path.trim_end_matches('/'), from)));
-    let files: Vec<(&str, &String)> = files.filter(|(path, _)| !path.is_empty()).take(MOST).collect();
+    let files =
+        sources.iter().flat_map(|(from, paths)| paths.iter().map(move |path| (path.trim_end_matches('/'), from)));
+    let files: Vec<(&str, &String)> = files.filter(|(path, _)| !path.is_empty()).take(MAX_COMPARED_FILES).collect();
     let shown = |(path, from): &(&str, &String)| {
         if from.is_empty() { format!("{path:?}") } else { format!("{path:?} ({from})") }
     };
     for (index, file) in files.iter().enumerate() {
         for other in files[..index].iter().filter(|other| is_within(file.0, other.0) || is_within(other.0, file.0)) {
-            if texts.len() >= Warnings::MOST {
+            if texts.len() >= Warnings::MAX {
                 return;
             }
             let (name, file, other) = (&volume.name, shown(file), shown(other));
-            texts.push(format!("volume {name:?} ({what}): overlapping paths: {file} with {other}"));
+            texts.push(format!("volume {name:?} ({description}): overlapping paths: {file} with {other}"));
         }
     }
 }
@@ -54,23 +55,23 @@ fn fields(items: &Option<Vec<DownwardAPIVolumeFile>>) -> Vec<&str> {
     items.iter().flatten().map(|item| &*item.path).collect()
 }
 
-fn projection(source: &VolumeProjection) -> Vec<Part<'_>> {
-    let mut parts = Vec::new();
+fn projection(source: &VolumeProjection) -> Vec<SourcePaths<'_>> {
+    let mut sources = Vec::new();
     if let Some(map) = &source.config_map {
-        parts.push((format!("ConfigMap {:?}", map.name), keys(&map.items)));
+        sources.push((format!("ConfigMap {:?}", map.name), keys(&map.items)));
     }
     if let Some(secret) = &source.secret {
-        parts.push((format!("Secret {:?}", secret.name), keys(&secret.items)));
+        sources.push((format!("Secret {:?}", secret.name), keys(&secret.items)));
     }
     if let Some(downward) = &source.downward_api {
-        parts.push(("DownwardAPI".to_owned(), fields(&downward.items)));
+        sources.push(("DownwardAPI".to_owned(), fields(&downward.items)));
     }
     if let Some(token) = &source.service_account_token {
-        parts.push(("ServiceAccountToken".to_owned(), vec![&*token.path]));
+        sources.push(("ServiceAccountToken".to_owned(), vec![&*token.path]));
     }
     if let Some(bundle) = &source.cluster_trust_bundle {
         let name = bundle.name.as_ref().or(bundle.signer_name.as_ref()).map(String::as_str).unwrap_or_default();
-        parts.push((format!("ClusterTrustBundle {name:?}"), vec![&*bundle.path]));
+        sources.push((format!("ClusterTrustBundle {name:?}"), vec![&*bundle.path]));
     }
     if let Some(certificate) = &source.pod_certificate {
         let files = [
@@ -79,10 +80,10 @@ fn projection(source: &VolumeProjection) -> Vec<Part<'_>> {
             ("credential bundle", &certificate.credential_bundle_path),
         ];
         for (what, path) in files {
-            parts.push((format!("PodCertificate {what}"), path.iter().map(String::as_str).collect()));
+            sources.push((format!("PodCertificate {what}"), path.iter().map(String::as_str).collect()));
         }
     }
-    parts
+    sources
 }
 
 #[cfg(test)]
@@ -92,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_no_warning_for_each_pair_of_many() {
+    fn overlap_warnings_are_capped() {
         let items = vec![json!({"key": "k", "path": "x"}); 100];
         let volume = json!({"name": "v", "secret": {"secretName": "s", "items": items}});
         let volume: Volume = serde_json::from_value(volume).expect("a volume");
         let mut texts = Vec::new();
         (0..3).for_each(|_| warnings(&volume, &mut texts));
-        assert_eq!(texts.len(), Warnings::MOST);
+        assert_eq!(texts.len(), Warnings::MAX);
     }
 }

@@ -10,7 +10,7 @@ use corten_api::field::FieldErrors;
 use crate::net;
 
 /// Validates a container's probes.
-pub(super) fn container(container: &Container, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_probes(container: &Container, path: &str, errs: &mut FieldErrors) {
     for (field, probe) in [
         ("livenessProbe", &container.liveness_probe),
         ("readinessProbe", &container.readiness_probe),
@@ -18,7 +18,7 @@ pub(super) fn container(container: &Container, path: &str, errs: &mut FieldError
     ] {
         let (path, readiness) = (format!("{path}.{field}"), field == "readinessProbe");
         let Some(probe) = probe else { continue };
-        self::probe(probe, &path, errs);
+        self::validate_probe(probe, &path, errs);
         let threshold = probe.success_threshold.unwrap_or(0);
         if !readiness && threshold != 1 {
             errs.invalid(format!("{path}.successThreshold"), threshold, "must be 1");
@@ -34,7 +34,7 @@ pub(super) fn container(container: &Container, path: &str, errs: &mut FieldError
     }
 }
 
-fn probe(probe: &Probe, path: &str, errs: &mut FieldErrors) {
+fn validate_probe(probe: &Probe, path: &str, errs: &mut FieldErrors) {
     let handler = Handler {
         exec: probe.exec.as_ref(),
         http_get: probe.http_get.as_ref(),
@@ -57,7 +57,7 @@ fn probe(probe: &Probe, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates a container's lifecycle hooks. `grace` is the pod's termination grace period, in seconds.
-pub(super) fn lifecycle(
+pub(super) fn validate_lifecycle(
     lifecycle: &Lifecycle,
     grace: Option<i64>,
     os: Option<&str>,
@@ -82,7 +82,9 @@ pub(super) fn lifecycle(
         Some("windows") if !["SIGKILL", "SIGTERM"].contains(&signal) => {
             errs.not_supported(path, signal, &["SIGKILL", "SIGTERM"]);
         }
-        Some("linux") if !is_signal(signal) => errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM"),
+        Some("linux") if !is_signal(signal) => {
+            errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM")
+        }
         Some(_) => {}
     }
 }
@@ -94,8 +96,9 @@ fn is_signal(name: &str) -> bool {
         "USR2", "WINCH",
     ];
     let Some(rest) = name.strip_prefix("SIG") else { return false };
-    let counted = |prefix: &str| rest.strip_prefix(prefix).and_then(|n| n.parse::<u8>().ok()).is_some_and(|n| n < 16);
-    let real_time = ["RTMIN", "RTMAX"].contains(&rest) || counted("RTMIN+") || counted("RTMAX-");
+    let has_offset =
+        |prefix: &str| rest.strip_prefix(prefix).and_then(|n| n.parse::<u8>().ok()).is_some_and(|n| n < 16);
+    let real_time = ["RTMIN", "RTMAX"].contains(&rest) || has_offset("RTMIN+") || has_offset("RTMAX-");
     NAMES.contains(&rest) || ["VTALRM", "XCPU", "XFSZ"].contains(&rest) || real_time
 }
 
@@ -127,11 +130,16 @@ impl Handler<'_> {
             "exec" if self.exec.is_some_and(|exec| exec.command.as_ref().is_none_or(Vec::is_empty)) => {
                 errs.required(format!("{path}.command"), "");
             }
-            "httpGet" => self.http_get.into_iter().for_each(|action| http_get(action, &path, errs)),
+            "httpGet" => self.http_get.into_iter().for_each(|action| validate_http_get(action, &path, errs)),
             "tcpSocket" => {
-                self.tcp_socket.into_iter().for_each(|tcp| net::port_or_name(&tcp.port, &format!("{path}.port"), errs));
+                self.tcp_socket
+                    .into_iter()
+                    .for_each(|tcp| net::validate_port_or_name(&tcp.port, &format!("{path}.port"), errs));
             }
-            "grpc" => self.grpc.into_iter().for_each(|grpc| net::port(grpc.port, &format!("{path}.port"), errs)),
+            "grpc" => self
+                .grpc
+                .into_iter()
+                .for_each(|grpc| net::validate_port_number(grpc.port, &format!("{path}.port"), errs)),
             "sleep" => {
                 let (seconds, grace) = (self.sleep.unwrap_or(0), grace.unwrap_or(30));
                 if seconds < 0 || seconds > grace {
@@ -144,18 +152,18 @@ impl Handler<'_> {
     }
 }
 
-fn http_get(action: &HTTPGetAction, path: &str, errs: &mut FieldErrors) {
+fn validate_http_get(action: &HTTPGetAction, path: &str, errs: &mut FieldErrors) {
     if action.path.as_deref().is_none_or(str::is_empty) {
         errs.required(format!("{path}.path"), "");
     }
-    net::port_or_name(&action.port, &format!("{path}.port"), errs);
+    net::validate_port_or_name(&action.port, &format!("{path}.port"), errs);
     let scheme = action.scheme.as_deref().unwrap_or_default();
     if !["HTTP", "HTTPS"].contains(&scheme) {
         errs.not_supported(format!("{path}.scheme"), scheme, &["HTTP", "HTTPS"]);
     }
     for (index, header) in action.http_headers.iter().flatten().enumerate() {
-        let fits = |c: char| c.is_ascii_alphanumeric() || c == '-';
-        if header.name.is_empty() || !header.name.chars().all(fits) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        if header.name.is_empty() || !header.name.chars().all(is_allowed) {
             let why = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
             errs.invalid(format!("{path}.httpHeaders[{index}].name"), &header.name, why);
         }

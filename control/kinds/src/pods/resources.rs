@@ -10,18 +10,18 @@ use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use corten_api::label;
 use corten_api::quantity::Quantity;
 
-const HUGE: &str = "hugepages-";
+const HUGE_PAGES_PREFIX: &str = "hugepages-";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
-type Amounts = BTreeMap<String, Text>;
+type ResourceList = BTreeMap<String, Text>;
 
 /// Whether the resource is supported at pod level.
-pub(super) fn is_for_pods(name: &str) -> bool {
-    ["cpu", "memory"].contains(&name) || name.starts_with(HUGE)
+pub(super) fn is_pod_level(name: &str) -> bool {
+    ["cpu", "memory"].contains(&name) || name.starts_with(HUGE_PAGES_PREFIX)
 }
 
 fn is_standard(name: &str) -> bool {
-    is_for_pods(name) || name == "ephemeral-storage"
+    is_pod_level(name) || name == "ephemeral-storage"
 }
 
 /// Whether the name is an extended resource, such as `example.com/device`.
@@ -32,17 +32,20 @@ fn is_extended(name: &str) -> bool {
 
 /// Whether the limit may exceed the request.
 fn can_overcommit(name: &str) -> bool {
-    !is_extended(name) && !name.starts_with(HUGE)
+    !is_extended(name) && !name.starts_with(HUGE_PAGES_PREFIX)
 }
 
 /// Returns the aggregate requests or limits of a pod's containers, as the scheduler computes them.
 pub(super) fn aggregate(
     spec: &PodSpec,
-    which: impl Fn(&ResourceRequirements) -> Option<&Amounts>,
+    select: impl Fn(&ResourceRequirements) -> Option<&ResourceList>,
 ) -> BTreeMap<String, Quantity> {
     let amounts = |container: &Container| -> Vec<(String, Quantity)> {
-        let map = container.resources.as_ref().and_then(&which);
-        map.into_iter().flatten().filter_map(|(name, text)| Some((name.clone(), Quantity::of(text).ok()?))).collect()
+        let map = container.resources.as_ref().and_then(&select);
+        map.into_iter()
+            .flatten()
+            .filter_map(|(name, text)| Some((name.clone(), Quantity::from_api(text).ok()?)))
+            .collect()
     };
     let mut sum: BTreeMap<String, Quantity> = BTreeMap::new();
     let mut sidecars: BTreeMap<String, Quantity> = BTreeMap::new();
@@ -71,18 +74,24 @@ pub(super) fn aggregate(
 }
 
 /// Validates a container's resources.
-pub(super) fn container(resources: &ResourceRequirements, claims: &HashSet<&str>, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_container(
+    resources: &ResourceRequirements,
+    claims: &HashSet<&str>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let (limits, requests) = (resources.limits.as_ref(), resources.requests.as_ref());
     for (field, map) in [("limits", limits), ("requests", requests)] {
         for (name, amount) in map.into_iter().flatten() {
             let path = format!("{path}.{field}[{name}]");
-            resource_name(name, &path, errs);
-            self::amount(name, amount, &path, errs);
+            validate_resource_name(name, &path, errs);
+            self::validate_quantity(name, amount, &path, errs);
         }
     }
-    requests_within_limits(limits, requests, path, errs);
+    validate_requests_within_limits(limits, requests, path, errs);
     let names = || limits.into_iter().chain(requests).flatten().map(|(name, _)| name.as_str());
-    if names().any(|name| name.starts_with(HUGE)) && !names().any(|name| ["cpu", "memory"].contains(&name)) {
+    if names().any(|name| name.starts_with(HUGE_PAGES_PREFIX)) && !names().any(|name| ["cpu", "memory"].contains(&name))
+    {
         errs.forbidden(path, "HugePages require cpu or memory");
     }
     let mut seen = HashSet::new();
@@ -101,7 +110,12 @@ pub(super) fn container(resources: &ResourceRequirements, claims: &HashSet<&str>
     }
 }
 
-fn requests_within_limits(limits: Option<&Amounts>, requests: Option<&Amounts>, path: &str, errs: &mut FieldErrors) {
+fn validate_requests_within_limits(
+    limits: Option<&ResourceList>,
+    requests: Option<&ResourceList>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     for (name, request) in requests.into_iter().flatten() {
         let Some(limit) = limits.and_then(|limits| limits.get(name)) else {
             if !can_overcommit(name) {
@@ -109,17 +123,17 @@ fn requests_within_limits(limits: Option<&Amounts>, requests: Option<&Amounts>, 
             }
             continue;
         };
-        let (Ok(wanted), Ok(most)) = (Quantity::of(request), Quantity::of(limit)) else { continue };
+        let (Ok(requested), Ok(max)) = (Quantity::from_api(request), Quantity::from_api(limit)) else { continue };
         let relation = match can_overcommit(name) {
-            false if wanted != most => "must be equal to",
-            true if wanted > most => "must be less than or equal to",
+            false if requested != max => "must be equal to",
+            true if requested > max => "must be less than or equal to",
             _ => continue,
         };
         errs.invalid(format!("{path}.requests"), &request.0, format!("{relation} {name} limit of {}", limit.0));
     }
 }
 
-fn resource_name(name: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_resource_name(name: &str, path: &str, errs: &mut FieldErrors) {
     let problems = label::key_problems(name);
     if !problems.is_empty() {
         problems.into_iter().for_each(|why| errs.invalid(path, name, why));
@@ -132,8 +146,8 @@ fn resource_name(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn amount(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
-    match Quantity::of(amount) {
+fn validate_quantity(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
+    match Quantity::from_api(amount) {
         Ok(quantity) if quantity.is_negative() => errs.invalid(path, &amount.0, NOT_NEGATIVE),
         Ok(quantity) if is_extended(name) && Quantity::from_units(quantity.units()) != quantity => {
             errs.invalid(path, &amount.0, "must be an integer");
@@ -144,57 +158,57 @@ fn amount(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
 }
 
 /// Validates pod-level resources.
-pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_pod_level(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let Some(resources) = &spec.resources else { return };
-    let own = format!("{path}.resources");
+    let resources_path = format!("{path}.resources");
     if resources.claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-        errs.forbidden(format!("{own}.claims"), "claims may not be set for Resources at pod-level");
+        errs.forbidden(format!("{resources_path}.claims"), "claims may not be set for Resources at pod-level");
     }
     let (limits, requests) = (resources.limits.as_ref(), resources.requests.as_ref());
     for (field, map) in [("limits", limits), ("requests", requests)] {
         for (name, amount) in map.into_iter().flatten() {
-            let path = format!("{own}.{field}[{name}]");
-            if !is_for_pods(name) {
+            let path = format!("{resources_path}.{field}[{name}]");
+            if !is_pod_level(name) {
                 errs.not_supported(&path, name, &["cpu", "hugepages-", "memory"]);
             }
-            self::amount(name, amount, &path, errs);
+            self::validate_quantity(name, amount, &path, errs);
         }
     }
-    requests_within_limits(limits, requests, &own, errs);
-    let together = aggregate(spec, |resources| resources.requests.as_ref());
+    validate_requests_within_limits(limits, requests, &resources_path, errs);
+    let aggregated = aggregate(spec, |resources| resources.requests.as_ref());
     for (name, text) in requests.into_iter().flatten() {
-        if let (Ok(own_amount), Some(sum)) = (Quantity::of(text), together.get(name))
-            && own_amount < *sum
+        if let (Ok(pod_request), Some(sum)) = (Quantity::from_api(text), aggregated.get(name))
+            && pod_request < *sum
         {
             let why = format!("must be greater than or equal to aggregate container requests of {sum}");
-            errs.invalid(format!("{own}.requests[{name}]"), &text.0, why);
+            errs.invalid(format!("{resources_path}.requests[{name}]"), &text.0, why);
         }
     }
     for (index, container) in spec.containers.iter().enumerate() {
-        let own_limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-        for (name, text) in own_limits.into_iter().flatten() {
-            let Some(most) = limits.and_then(|limits| limits.get(name)) else { continue };
-            if let (Ok(wanted), Ok(bound)) = (Quantity::of(text), Quantity::of(most))
-                && wanted > bound
+        let container_limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+        for (name, text) in container_limits.into_iter().flatten() {
+            let Some(pod_limit) = limits.and_then(|limits| limits.get(name)) else { continue };
+            if let (Ok(container_limit), Ok(bound)) = (Quantity::from_api(text), Quantity::from_api(pod_limit))
+                && container_limit > bound
             {
                 let path = format!("{path}.containers[{index}].resources.limits[{name}]");
-                errs.invalid(path, &text.0, format!("must be less than or equal to pod limits of {}", most.0));
+                errs.invalid(path, &text.0, format!("must be less than or equal to pod limits of {}", pod_limit.0));
             }
         }
     }
 }
 
 /// Validates the pod overhead.
-pub(super) fn overhead(overhead: Option<&Amounts>, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_overhead(overhead: Option<&ResourceList>, path: &str, errs: &mut FieldErrors) {
     for (name, amount) in overhead.into_iter().flatten() {
         let path = format!("{path}[{name}]");
-        resource_name(name, &path, errs);
-        self::amount(name, amount, &path, errs);
+        validate_resource_name(name, &path, errs);
+        self::validate_quantity(name, amount, &path, errs);
     }
 }
 
 /// Validates a container's `resizePolicy`.
-pub(super) fn resize_policies(
+pub(super) fn validate_resize_policies(
     policies: &[ContainerResizePolicy],
     restart_policy: Option<&str>,
     path: &str,

@@ -16,57 +16,65 @@ const NO_SELECTOR: &str = "must not be specified when labelSelector is not set";
 
 pub(super) fn validate(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if let Some(affinity) = &spec.affinity {
-        self::affinity(affinity, &format!("{path}.affinity"), errs);
+        self::validate_affinity(affinity, &format!("{path}.affinity"), errs);
     }
     let constraints = spec.topology_spread_constraints.as_deref().unwrap_or_default();
-    spread(constraints, &format!("{path}.topologySpreadConstraints"), errs);
+    validate_topology_spread(constraints, &format!("{path}.topologySpreadConstraints"), errs);
     for (index, toleration) in spec.tolerations.iter().flatten().enumerate() {
-        self::toleration(toleration, &format!("{path}.tolerations[{index}]"), errs);
+        self::validate_toleration(toleration, &format!("{path}.tolerations[{index}]"), errs);
     }
 }
 
-fn affinity(affinity: &Affinity, path: &str, errs: &mut FieldErrors) {
+fn validate_affinity(affinity: &Affinity, path: &str, errs: &mut FieldErrors) {
     const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
     const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
     if let Some(nodes) = &affinity.node_affinity {
         if let Some(selector) = &nodes.required_during_scheduling_ignored_during_execution {
-            selectors::nodes(selector, &format!("{path}.nodeAffinity.{REQUIRED}"), errs);
+            selectors::validate_node_selector(selector, &format!("{path}.nodeAffinity.{REQUIRED}"), errs);
         }
         let preferred = nodes.preferred_during_scheduling_ignored_during_execution.iter().flatten();
         for (index, term) in preferred.enumerate() {
             let path = format!("{path}.nodeAffinity.{PREFERRED}[{index}]");
-            weight(term.weight, &path, errs);
-            selectors::node_term(&term.preference, &format!("{path}.preference"), errs);
+            validate_weight(term.weight, &path, errs);
+            selectors::validate_node_selector_term(&term.preference, &format!("{path}.preference"), errs);
         }
     }
-    let mut pods =
+    let mut validate_pod_terms =
         |field: &str, required: Option<&Vec<PodAffinityTerm>>, preferred: Option<&Vec<WeightedPodAffinityTerm>>| {
             for (index, term) in required.into_iter().flatten().enumerate() {
-                pod_term(term, &format!("{path}.{field}.{REQUIRED}[{index}]"), errs);
+                validate_pod_affinity_term(term, &format!("{path}.{field}.{REQUIRED}[{index}]"), errs);
             }
             for (index, term) in preferred.into_iter().flatten().enumerate() {
                 let path = format!("{path}.{field}.{PREFERRED}[{index}]");
-                weight(term.weight, &path, errs);
-                pod_term(&term.pod_affinity_term, &format!("{path}.podAffinityTerm"), errs);
+                validate_weight(term.weight, &path, errs);
+                validate_pod_affinity_term(&term.pod_affinity_term, &format!("{path}.podAffinityTerm"), errs);
             }
         };
-    if let Some(near) = &affinity.pod_affinity {
-        let required = near.required_during_scheduling_ignored_during_execution.as_ref();
-        pods("podAffinity", required, near.preferred_during_scheduling_ignored_during_execution.as_ref());
+    if let Some(pod_affinity) = &affinity.pod_affinity {
+        let required = pod_affinity.required_during_scheduling_ignored_during_execution.as_ref();
+        validate_pod_terms(
+            "podAffinity",
+            required,
+            pod_affinity.preferred_during_scheduling_ignored_during_execution.as_ref(),
+        );
     }
-    if let Some(far) = &affinity.pod_anti_affinity {
-        let required = far.required_during_scheduling_ignored_during_execution.as_ref();
-        pods("podAntiAffinity", required, far.preferred_during_scheduling_ignored_during_execution.as_ref());
+    if let Some(anti_affinity) = &affinity.pod_anti_affinity {
+        let required = anti_affinity.required_during_scheduling_ignored_during_execution.as_ref();
+        validate_pod_terms(
+            "podAntiAffinity",
+            required,
+            anti_affinity.preferred_during_scheduling_ignored_during_execution.as_ref(),
+        );
     }
 }
 
-fn weight(weight: i32, path: &str, errs: &mut FieldErrors) {
+fn validate_weight(weight: i32, path: &str, errs: &mut FieldErrors) {
     if !(1..=100).contains(&weight) {
         errs.invalid(format!("{path}.weight"), weight, "must be in the range 1-100");
     }
 }
 
-fn topology_key(key: &str, path: &str, errs: &mut FieldErrors) {
+fn validate_topology_key(key: &str, path: &str, errs: &mut FieldErrors) {
     let path = format!("{path}.topologyKey");
     if key.is_empty() {
         return errs.required(path, "can not be empty");
@@ -74,15 +82,15 @@ fn topology_key(key: &str, path: &str, errs: &mut FieldErrors) {
     label::key_problems(key).into_iter().for_each(|why| errs.invalid(&path, key, why));
 }
 
-fn pod_term(term: &PodAffinityTerm, path: &str, errs: &mut FieldErrors) {
-    selectors::optional(term.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
-    selectors::optional(term.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
+fn validate_pod_affinity_term(term: &PodAffinityTerm, path: &str, errs: &mut FieldErrors) {
+    selectors::validate_optional(term.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
+    selectors::validate_optional(term.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
     for name in term.namespaces.iter().flatten() {
         label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.namespace"), name, why));
     }
-    let same = term.match_label_keys.as_deref().unwrap_or_default();
-    let other = term.mismatch_label_keys.as_deref().unwrap_or_default();
-    for (field, keys) in [("matchLabelKeys", same), ("mismatchLabelKeys", other)] {
+    let match_keys = term.match_label_keys.as_deref().unwrap_or_default();
+    let mismatch_keys = term.mismatch_label_keys.as_deref().unwrap_or_default();
+    for (field, keys) in [("matchLabelKeys", match_keys), ("mismatchLabelKeys", mismatch_keys)] {
         let path = format!("{path}.{field}");
         if !keys.is_empty() && term.label_selector.is_none() {
             errs.forbidden(&path, NO_SELECTOR);
@@ -91,20 +99,20 @@ fn pod_term(term: &PodAffinityTerm, path: &str, errs: &mut FieldErrors) {
             label::key_problems(key).into_iter().for_each(|why| errs.invalid(format!("{path}[{index}]"), key, why));
         }
     }
-    for (index, key) in same.iter().enumerate().filter(|(_, key)| other.contains(key)) {
+    for (index, key) in match_keys.iter().enumerate().filter(|(_, key)| mismatch_keys.contains(key)) {
         let why = "exists in both matchLabelKeys and mismatchLabelKeys";
         errs.invalid(format!("{path}.matchLabelKeys[{index}]"), key, why);
     }
-    topology_key(&term.topology_key, path, errs);
+    validate_topology_key(&term.topology_key, path, errs);
 }
 
-fn spread(constraints: &[TopologySpreadConstraint], path: &str, errs: &mut FieldErrors) {
+fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str, errs: &mut FieldErrors) {
     for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if constraint.max_skew <= 0 {
             errs.invalid(format!("{path}.maxSkew"), constraint.max_skew, POSITIVE);
         }
-        topology_key(&constraint.topology_key, &path, errs);
+        validate_topology_key(&constraint.topology_key, &path, errs);
         let unsatisfiable = constraint.when_unsatisfiable.as_str();
         let known = ["DoNotSchedule", "ScheduleAnyway"];
         if !known.contains(&unsatisfiable) {
@@ -134,7 +142,7 @@ fn spread(constraints: &[TopologySpreadConstraint], path: &str, errs: &mut Field
                 errs.not_supported(format!("{path}.{field}"), policy, &["Honor", "Ignore"]);
             }
         }
-        selectors::optional(constraint.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
+        selectors::validate_optional(constraint.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
         let keys = constraint.match_label_keys.as_deref().unwrap_or_default();
         let path = format!("{path}.matchLabelKeys");
         let Some(selector) = &constraint.label_selector else {
@@ -154,17 +162,17 @@ fn spread(constraints: &[TopologySpreadConstraint], path: &str, errs: &mut Field
     }
 }
 
-pub(crate) fn toleration(toleration: &Toleration, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_toleration(toleration: &Toleration, path: &str, errs: &mut FieldErrors) {
     let key = toleration.key.as_deref().unwrap_or_default();
     let operator = toleration.operator.as_deref().unwrap_or_default();
     let value = toleration.value.as_deref().unwrap_or_default();
     for why in Some(key).filter(|key| !key.is_empty()).map_or_else(Vec::new, label::key_problems) {
         errs.invalid(format!("{path}.key"), key, why);
     }
-    let path_of_operator = format!("{path}.operator");
+    let operator_path = format!("{path}.operator");
     if key.is_empty() && operator != "Exists" {
         let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-        errs.invalid(&path_of_operator, operator, why);
+        errs.invalid(&operator_path, operator, why);
     }
     let effect = toleration.effect.as_deref().unwrap_or_default();
     if toleration.toleration_seconds.is_some() && effect != "NoExecute" {
@@ -173,13 +181,13 @@ pub(crate) fn toleration(toleration: &Toleration, path: &str, errs: &mut FieldEr
     match operator {
         "Equal" | "" => {
             let problems = label::value_problems(value);
-            problems.into_iter().for_each(|why| errs.invalid(&path_of_operator, value, why));
+            problems.into_iter().for_each(|why| errs.invalid(&operator_path, value, why));
         }
         "Exists" if !value.is_empty() => {
-            errs.invalid(path_of_operator, value, "value must be empty when `operator` is 'Exists'");
+            errs.invalid(operator_path, value, "value must be empty when `operator` is 'Exists'");
         }
         "Exists" => {}
-        other => errs.not_supported(path_of_operator, other, &["Equal", "Exists"]),
+        other => errs.not_supported(operator_path, other, &["Equal", "Exists"]),
     }
     let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
     if !effect.is_empty() && !effects.contains(&effect) {

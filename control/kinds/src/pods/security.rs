@@ -10,29 +10,34 @@ use corten_api::api::core::v1::{
 use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 
-use super::paths::descending;
+use super::paths::validate_descending;
 use crate::selectors::invalid_json;
 
 const USER_RANGE: &str = "must be between 0 and 2147483647, inclusive";
 const NOT_ON_WINDOWS: &str = "cannot be set for a windows pod";
 
-fn user(id: Option<i64>, path: &str, errs: &mut FieldErrors) {
+fn validate_id(id: Option<i64>, path: &str, errs: &mut FieldErrors) {
     if let Some(id) = id.filter(|id| !(0..=i64::from(i32::MAX)).contains(id)) {
         errs.invalid(path, id, USER_RANGE);
     }
 }
 
-fn one_of(word: Option<&str>, known: &[&str], path: &str, errs: &mut FieldErrors) {
-    if let Some(word) = word.filter(|word| !known.contains(word)) {
-        errs.not_supported(path, word, known);
+fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: &mut FieldErrors) {
+    if let Some(value) = value.filter(|value| !supported.contains(value)) {
+        errs.not_supported(path, value, supported);
     }
 }
 
 /// Validates a container's security context.
-pub(super) fn container(context: &SecurityContext, host_users: Option<bool>, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_container(
+    context: &SecurityContext,
+    host_users: Option<bool>,
+    path: &str,
+    errs: &mut FieldErrors,
+) {
     let at = |field: &str| format!("{path}.{field}");
-    user(context.run_as_user, &at("runAsUser"), errs);
-    user(context.run_as_group, &at("runAsGroup"), errs);
+    validate_id(context.run_as_user, &at("runAsUser"), errs);
+    validate_id(context.run_as_group, &at("runAsGroup"), errs);
     if let Some(mount) = &context.proc_mount {
         one_of(Some(mount), &["Default", "Unmasked"], &at("procMount"), errs);
         if mount == "Unmasked" && host_users != Some(false) {
@@ -40,7 +45,7 @@ pub(super) fn container(context: &SecurityContext, host_users: Option<bool>, pat
         }
     }
     if let Some(profile) = &context.seccomp_profile {
-        seccomp(profile, &at("seccompProfile"), errs);
+        validate_seccomp(profile, &at("seccompProfile"), errs);
     }
     if context.allow_privilege_escalation == Some(false) {
         if context.privileged == Some(true) {
@@ -54,18 +59,18 @@ pub(super) fn container(context: &SecurityContext, host_users: Option<bool>, pat
         }
     }
     if let Some(options) = &context.windows_options {
-        windows(options, &at("windowsOptions"), errs);
+        validate_windows_options(options, &at("windowsOptions"), errs);
     }
     if let Some(profile) = &context.app_armor_profile {
-        app_armor(profile, &at("appArmorProfile"), errs);
+        validate_app_armor(profile, &at("appArmorProfile"), errs);
     }
 }
 
-fn seccomp(profile: &SeccompProfile, path: &str, errs: &mut FieldErrors) {
+fn validate_seccomp(profile: &SeccompProfile, path: &str, errs: &mut FieldErrors) {
     let (path, kind) = (format!("{path}.localhostProfile"), format!("{path}.type"));
     match (profile.type_.as_str(), profile.localhost_profile.as_deref()) {
         ("Localhost", None) => errs.required(path, "must be set when seccomp type is Localhost"),
-        ("Localhost", Some(file)) => descending(file, &path, errs),
+        ("Localhost", Some(file)) => validate_descending(file, &path, errs),
         (_, Some(file)) => errs.invalid(path, file, "can only be set when seccomp type is Localhost"),
         _ => {}
     }
@@ -75,8 +80,8 @@ fn seccomp(profile: &SeccompProfile, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn app_armor(profile: &AppArmorProfile, path: &str, errs: &mut FieldErrors) {
-    const MOST: usize = 4095;
+fn validate_app_armor(profile: &AppArmorProfile, path: &str, errs: &mut FieldErrors) {
+    const MAX_PROFILE_LENGTH: usize = 4095;
     let (path, kind) = (format!("{path}.localhostProfile"), format!("{path}.type"));
     match (profile.type_.as_str(), profile.localhost_profile.as_deref()) {
         ("Localhost", None) => errs.required(path, "must be set when AppArmor type is Localhost"),
@@ -86,8 +91,8 @@ fn app_armor(profile: &AppArmorProfile, path: &str, errs: &mut FieldErrors) {
             } else if name.is_empty() {
                 errs.required(&path, "must be set when AppArmor type is Localhost");
             }
-            if name.len() > MOST {
-                errs.push(path, Problem::TooLong(MOST));
+            if name.len() > MAX_PROFILE_LENGTH {
+                errs.push(path, Problem::TooLong(MAX_PROFILE_LENGTH));
             }
         }
         (_, Some(name)) => errs.invalid(path, name, "can only be set when AppArmor type is Localhost"),
@@ -99,8 +104,8 @@ fn app_armor(profile: &AppArmorProfile, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn windows(options: &WindowsSecurityContextOptions, path: &str, errs: &mut FieldErrors) {
-    const SPEC: usize = 64 << 10;
+fn validate_windows_options(options: &WindowsSecurityContextOptions, path: &str, errs: &mut FieldErrors) {
+    const MAX_GMSA_SPEC_BYTES: usize = 64 << 10;
     if let Some(name) = &options.gmsa_credential_spec_name {
         let path = format!("{path}.gmsaCredentialSpecName");
         label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
@@ -109,8 +114,12 @@ fn windows(options: &WindowsSecurityContextOptions, path: &str, errs: &mut Field
         let path = format!("{path}.gmsaCredentialSpec");
         if spec.is_empty() {
             errs.invalid(path, spec, "gmsaCredentialSpec cannot be an empty string");
-        } else if spec.len() > SPEC {
-            errs.invalid(path, spec, format!("gmsaCredentialSpec size must be under {} KiB", SPEC >> 10));
+        } else if spec.len() > MAX_GMSA_SPEC_BYTES {
+            errs.invalid(
+                path,
+                spec,
+                format!("gmsaCredentialSpec size must be under {} KiB", MAX_GMSA_SPEC_BYTES >> 10),
+            );
         }
     }
     let Some(name) = &options.run_as_user_name else { return };
@@ -147,7 +156,7 @@ fn windows(options: &WindowsSecurityContextOptions, path: &str, errs: &mut Field
 }
 
 /// Validates a pod's security context and host namespace settings.
-pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.share_process_namespace == Some(true) && spec.host_pid == Some(true) {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
         errs.invalid(format!("{path}.shareProcessNamespace"), true, why);
@@ -164,13 +173,13 @@ pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let Some(context) = &spec.security_context else { return };
     let path = format!("{path}.securityContext");
     let at = |field: &str| format!("{path}.{field}");
-    user(context.fs_group, &at("fsGroup"), errs);
-    user(context.run_as_user, &at("runAsUser"), errs);
-    user(context.run_as_group, &at("runAsGroup"), errs);
+    validate_id(context.fs_group, &at("fsGroup"), errs);
+    validate_id(context.run_as_user, &at("runAsUser"), errs);
+    validate_id(context.run_as_group, &at("runAsGroup"), errs);
     for (index, group) in context.supplemental_groups.iter().flatten().enumerate() {
-        user(Some(*group), &at(&format!("supplementalGroups[{index}]")), errs);
+        validate_id(Some(*group), &at(&format!("supplementalGroups[{index}]")), errs);
     }
-    sysctls(context, spec, &at("sysctls"), errs);
+    validate_sysctls(context, spec, &at("sysctls"), errs);
     let change = context.fs_group_change_policy.as_deref();
     one_of(change, &["Always", "OnRootMismatch"], &at("fsGroupChangePolicy"), errs);
     let groups = context.supplemental_groups_policy.as_deref();
@@ -178,18 +187,18 @@ pub(super) fn pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let linux = context.se_linux_change_policy.as_deref();
     one_of(linux, &["MountOption", "Recursive"], &at("seLinuxChangePolicy"), errs);
     if let Some(profile) = &context.seccomp_profile {
-        seccomp(profile, &at("seccompProfile"), errs);
+        validate_seccomp(profile, &at("seccompProfile"), errs);
     }
     if let Some(options) = &context.windows_options {
-        windows(options, &at("windowsOptions"), errs);
+        validate_windows_options(options, &at("windowsOptions"), errs);
     }
     if let Some(profile) = &context.app_armor_profile {
-        app_armor(profile, &at("appArmorProfile"), errs);
+        validate_app_armor(profile, &at("appArmorProfile"), errs);
     }
 }
 
 /// With `hostNetwork`, validates that `hostPort` equals `containerPort`. Applies to pods only, not templates.
-pub(super) fn host_ports(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_host_ports(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.host_network != Some(true) {
         return;
     }
@@ -203,7 +212,7 @@ pub(super) fn host_ports(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn sysctls(context: &PodSecurityContext, spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_sysctls(context: &PodSecurityContext, spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let mut names = HashSet::new();
     for (index, sysctl) in context.sysctls.iter().flatten().enumerate() {
         let field = format!("{path}[{index}].name");
@@ -241,12 +250,12 @@ fn is_sysctl(name: &str) -> bool {
 }
 
 /// Validates `spec.os` and rejects fields that the OS does not support.
-pub(super) fn system(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+pub(super) fn validate_os(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let Some(os) = &spec.os else { return };
     match os.name.as_str() {
         "" => errs.required(format!("{path}.os.name"), ""),
-        "linux" => linux(spec, path, errs),
-        "windows" => windows_pod(spec, path, errs),
+        "linux" => validate_linux_pod(spec, path, errs),
+        "windows" => validate_windows_pod(spec, path, errs),
         other => errs.not_supported(format!("{path}.os.name"), other, &["linux", "windows"]),
     }
 }
@@ -262,7 +271,7 @@ fn contexts<'a>(spec: &'a PodSpec, path: &'a str) -> impl Iterator<Item = (Strin
     })
 }
 
-fn linux(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_linux_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let why = "windows options cannot be set for a linux pod";
     if spec.security_context.as_ref().is_some_and(|context| context.windows_options.is_some()) {
         errs.forbidden(format!("{path}.securityContext.windowsOptions"), why);
@@ -274,7 +283,7 @@ fn linux(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn windows_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_windows_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let mut forbid = |path: String, set: bool| {
         if set {
             errs.forbidden(path, NOT_ON_WINDOWS);

@@ -36,12 +36,12 @@ pub(crate) fn validate(template: &PodTemplateSpec, path: &str, errs: &mut FieldE
 /// Validates a template's labels and annotations.
 pub(crate) fn validate_metadata(template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
     let Some(metadata) = &template.metadata else { return };
-    meta::labels(metadata.labels.iter().flatten(), &format!("{path}.labels"), errs);
-    meta::annotations(metadata.annotations.iter().flatten(), &format!("{path}.annotations"), errs);
+    meta::validate_labels(metadata.labels.iter().flatten(), &format!("{path}.labels"), errs);
+    meta::validate_annotations(metadata.annotations.iter().flatten(), &format!("{path}.annotations"), errs);
 }
 
 /// Validates the template of a long-running workload: `restartPolicy: Always` and no `activeDeadlineSeconds`.
-pub(crate) fn validate_endless(template: &PodTemplateSpec, kind: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_long_running(template: &PodTemplateSpec, kind: &str, path: &str, errs: &mut FieldErrors) {
     let Some(spec) = &template.spec else { return };
     let policy = spec.restart_policy.as_deref().unwrap_or_default();
     if policy != "Always" {
@@ -60,7 +60,7 @@ pub(crate) fn validate_selector(selector: &LabelSelector, errs: &mut FieldErrors
     if selectors::is_empty(selector) {
         errs.required("spec.selector", "");
     }
-    selectors::labels(selector, "spec.selector", errs);
+    selectors::validate_label_selector(selector, "spec.selector", errs);
 }
 
 /// Validates that the selector matches the template's labels. A missing selector matches nothing.
@@ -73,7 +73,7 @@ pub(crate) fn validate_match(selector: &LabelSelector, template: &PodTemplateSpe
 }
 
 /// Validates that a label-map selector matches the template's labels.
-pub(crate) fn validate_plain_match(
+pub(crate) fn validate_map_match(
     selector: &BTreeMap<String, String>,
     template: &PodTemplateSpec,
     path: &str,
@@ -112,11 +112,11 @@ pub(crate) fn validate_replicas(selector: &LabelSelector, template: &PodTemplate
     validate_match(selector, template, path, errs);
     validate(template, path, errs);
     // Upstream's message says "ReplicaSet" for both kinds.
-    validate_endless(template, "ReplicaSet", path, errs);
+    validate_long_running(template, "ReplicaSet", path, errs);
 }
 
 /// Validates that the selector is unchanged.
-pub(crate) fn validate_selector_change(new: &LabelSelector, old: Option<&LabelSelector>, errs: &mut FieldErrors) {
+pub(crate) fn validate_selector_update(new: &LabelSelector, old: Option<&LabelSelector>, errs: &mut FieldErrors) {
     if let Some(old) = old {
         counts::immutable(new, old, "spec.selector", errs);
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::scheduling;
 
-const WHY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const FORBIDDEN_UPDATE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     let (inits, inits_before) = (list(new.init_containers.as_ref()), list(old.init_containers.as_ref()));
@@ -33,7 +33,7 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
             }
         }
     }
-    if !deadline(new, old, errs) {
+    if !validate_deadline(new, old, errs) {
         return;
     }
     let mut allowed = old.clone();
@@ -44,21 +44,21 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
         container.image = changed.image.clone();
     }
     allowed.active_deadline_seconds = new.active_deadline_seconds;
-    tolerations(new, old, errs);
+    validate_tolerations(new, old, errs);
     allowed.tolerations = new.tolerations.clone();
     if old.termination_grace_period_seconds.is_some_and(|seconds| seconds < 0)
         && new.termination_grace_period_seconds == Some(1)
     {
         allowed.termination_grace_period_seconds = Some(1);
     }
-    if gates(new, old, errs) {
+    if validate_scheduling_gates(new, old, errs) {
         // While the pod is gated, its node selector and node affinity may be tightened.
-        allowed.node_selector = narrowed_labels(new, old).or(allowed.node_selector);
-        allowed.affinity = new.affinity.clone().filter(|_| narrowed_affinity(new, old)).or(allowed.affinity);
+        allowed.node_selector = narrowed_node_selector(new, old).or(allowed.node_selector);
+        allowed.affinity = new.affinity.clone().filter(|_| is_affinity_narrowed(new, old)).or(allowed.affinity);
     }
     allowed.scheduling_gates = new.scheduling_gates.clone();
     if allowed != *new {
-        errs.forbidden("spec", format!("{WHY}\n{}", difference(&allowed, new)));
+        errs.forbidden("spec", format!("{FORBIDDEN_UPDATE}\n{}", difference(&allowed, new)));
     }
 }
 
@@ -67,7 +67,7 @@ fn list(list: Option<&Vec<Container>>) -> &[Container] {
 }
 
 /// Validates that `activeDeadlineSeconds` is only set or decreased. Returns whether validation should continue.
-fn deadline(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
+fn validate_deadline(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     const PATH: &str = "spec.activeDeadlineSeconds";
     match (new.active_deadline_seconds, old.active_deadline_seconds) {
         (Some(seconds), _) if !(0..=i64::from(i32::MAX)).contains(&seconds) => {
@@ -87,26 +87,26 @@ fn deadline(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
 }
 
 /// Validates that tolerations are only added; in existing ones only `tolerationSeconds` may change.
-fn tolerations(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
+fn validate_tolerations(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     let all = new.tolerations.as_deref().unwrap_or_default();
     for before in old.tolerations.iter().flatten() {
-        let kept = all.iter().any(|after| {
+        let preserved = all.iter().any(|after| {
             let mut same = after.clone();
             same.toleration_seconds = before.toleration_seconds;
             same == *before
         });
-        if !kept {
+        if !preserved {
             let why = "existing toleration can not be modified except its tolerationSeconds";
             return errs.forbidden("spec.tolerations", why);
         }
     }
     for (index, toleration) in all.iter().enumerate() {
-        scheduling::toleration(toleration, &format!("spec.tolerations[{index}]"), errs);
+        scheduling::validate_toleration(toleration, &format!("spec.tolerations[{index}]"), errs);
     }
 }
 
 /// Validates that scheduling gates are only removed. Returns whether the old pod was gated.
-fn gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
+fn validate_scheduling_gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
     let before = old.scheduling_gates.as_deref().unwrap_or_default();
     for (index, gate) in new.scheduling_gates.iter().flatten().enumerate() {
         if !before.contains(gate) {
@@ -118,24 +118,24 @@ fn gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) -> bool {
 }
 
 /// Returns the new node selector if it only adds to the old one.
-fn narrowed_labels(new: &PodSpec, old: &PodSpec) -> Option<BTreeMap<String, String>> {
+fn narrowed_node_selector(new: &PodSpec, old: &PodSpec) -> Option<BTreeMap<String, String>> {
     let labels = new.node_selector.clone().unwrap_or_default();
-    let kept = old.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
-    kept.then_some(labels).filter(|_| new.node_selector.is_some())
+    let preserved = old.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
+    preserved.then_some(labels).filter(|_| new.node_selector.is_some())
 }
 
 /// Whether only node affinity changed, and its required terms were only tightened.
-fn narrowed_affinity(new: &PodSpec, old: &PodSpec) -> bool {
+fn is_affinity_narrowed(new: &PodSpec, old: &PodSpec) -> bool {
     let (mut after, mut before) = (new.affinity.clone().unwrap_or_default(), old.affinity.clone().unwrap_or_default());
     let take = |affinity: &mut corten_api::api::core::v1::Affinity| {
         affinity.node_affinity.take().and_then(|nodes| nodes.required_during_scheduling_ignored_during_execution)
     };
-    let (wanted, had) = (take(&mut after), take(&mut before));
-    let Some(had) = had else { return after == before };
-    let Some(wanted) = wanted else { return false };
-    let terms = wanted.node_selector_terms.iter().zip(&had.node_selector_terms);
+    let (new_required, old_required) = (take(&mut after), take(&mut before));
+    let Some(old_required) = old_required else { return after == before };
+    let Some(new_required) = new_required else { return false };
+    let terms = new_required.node_selector_terms.iter().zip(&old_required.node_selector_terms);
     after == before
-        && wanted.node_selector_terms.len() == had.node_selector_terms.len()
+        && new_required.node_selector_terms.len() == old_required.node_selector_terms.len()
         && terms.into_iter().all(|(term, old)| {
             let has = |all: &Option<Vec<_>>, one| all.iter().flatten().any(|other| other == one);
             old.match_expressions.iter().flatten().all(|one| has(&term.match_expressions, one))
@@ -152,8 +152,8 @@ fn difference(before: &PodSpec, after: &PodSpec) -> String {
 }
 
 fn compare(before: &Value, after: &Value, path: &str, lines: &mut Vec<String>) {
-    const MOST: usize = 20;
-    if before == after || lines.len() >= MOST {
+    const MAX_DIFF_LINES: usize = 20;
+    if before == after || lines.len() >= MAX_DIFF_LINES {
         return;
     }
     match (before, after) {
@@ -189,17 +189,17 @@ pub(super) fn validate_resize(new: &PodSpec, old: &PodSpec, qos: (&str, &str), e
         errs.invalid("spec", qos.0, "Pod QOS Class may not change as a result of resizing");
     }
     let mut allowed = old.clone();
-    let mut each = |container: &mut Container, changed: &Container, path: String| {
-        removals(changed.resources.as_ref(), container.resources.as_ref(), &path, errs);
+    let mut resize = |container: &mut Container, changed: &Container, path: String| {
+        forbid_removals(changed.resources.as_ref(), container.resources.as_ref(), &path, errs);
         container.resize_policy = changed.resize_policy.clone();
-        resized(container.resources.get_or_insert_default(), changed.resources.as_ref());
+        apply_resize(container.resources.get_or_insert_default(), changed.resources.as_ref());
     };
     for (index, (container, changed)) in allowed.containers.iter_mut().zip(&new.containers).enumerate() {
-        each(container, changed, format!("spec.containers[{index}].resources"));
+        resize(container, changed, format!("spec.containers[{index}].resources"));
     }
     for (index, (container, changed)) in allowed.init_containers.iter_mut().flatten().zip(inits).enumerate() {
         if container.restart_policy.as_deref() == Some("Always") {
-            each(container, changed, format!("spec.initContainers[{index}].resources"));
+            resize(container, changed, format!("spec.initContainers[{index}].resources"));
         }
     }
     if allowed != *new {
@@ -209,21 +209,21 @@ pub(super) fn validate_resize(new: &PodSpec, old: &PodSpec, qos: (&str, &str), e
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-fn resized(resources: &mut ResourceRequirements, changed: Option<&ResourceRequirements>) {
-    let part = |own: &mut Option<BTreeMap<String, Text>>, new: Option<&BTreeMap<String, Text>>| {
+fn apply_resize(resources: &mut ResourceRequirements, changed: Option<&ResourceRequirements>) {
+    let copy = |target: &mut Option<BTreeMap<String, Text>>, new: Option<&BTreeMap<String, Text>>| {
         let Some(new) = new else { return };
-        let own = own.get_or_insert_default();
+        let target = target.get_or_insert_default();
         for name in RESIZABLE {
             if let Some(amount) = new.get(name) {
-                own.insert(name.to_owned(), amount.clone());
+                target.insert(name.to_owned(), amount.clone());
             }
         }
     };
-    part(&mut resources.limits, changed.and_then(|changed| changed.limits.as_ref()));
-    part(&mut resources.requests, changed.and_then(|changed| changed.requests.as_ref()));
+    copy(&mut resources.limits, changed.and_then(|changed| changed.limits.as_ref()));
+    copy(&mut resources.requests, changed.and_then(|changed| changed.requests.as_ref()));
 }
 
-fn removals(
+fn forbid_removals(
     new: Option<&ResourceRequirements>,
     old: Option<&ResourceRequirements>,
     path: &str,

@@ -17,29 +17,30 @@ use crate::selectors::invalid_json;
 pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     let volumes = volumes::validate(spec.volumes.as_deref().unwrap_or_default(), &at("volumes"), errs);
-    let claims = claims(spec.resource_claims.as_deref().unwrap_or_default(), &at("resourceClaims"), errs);
-    let pod = containers::Pod { spec, volumes: &volumes, claims: &claims };
+    let claims =
+        validate_resource_claims(spec.resource_claims.as_deref().unwrap_or_default(), &at("resourceClaims"), errs);
+    let pod = containers::PodContext { spec, volumes: &volumes, claims: &claims };
     containers::validate(&pod, path, errs);
-    resources::pod(spec, path, errs);
-    words(spec, path, errs);
-    names(spec, path, errs);
-    crate::meta::labels(spec.node_selector.iter().flatten(), &at("nodeSelector"), errs);
-    security::pod(spec, path, errs);
+    resources::validate_pod_level(spec, path, errs);
+    validate_policies(spec, path, errs);
+    validate_names(spec, path, errs);
+    crate::meta::validate_labels(spec.node_selector.iter().flatten(), &at("nodeSelector"), errs);
+    security::validate_pod(spec, path, errs);
     scheduling::validate(spec, path, errs);
-    dns(spec.dns_config.as_ref(), spec.dns_policy.as_deref(), &at("dnsConfig"), errs);
-    gates(spec, path, errs);
+    validate_dns_config(spec.dns_config.as_ref(), spec.dns_policy.as_deref(), &at("dnsConfig"), errs);
+    validate_gates(spec, path, errs);
     for (index, alias) in spec.host_aliases.iter().flatten().enumerate() {
-        net::address(&alias.ip, &at(&format!("hostAliases[{index}].ip")), errs);
-        for (place, host) in alias.hostnames.iter().flatten().enumerate() {
-            let path = at(&format!("hostAliases[{index}].hostnames[{place}]"));
+        net::validate_ip(&alias.ip, &at(&format!("hostAliases[{index}].ip")), errs);
+        for (host_index, host) in alias.hostnames.iter().flatten().enumerate() {
+            let path = at(&format!("hostAliases[{index}].hostnames[{host_index}]"));
             label::subdomain_problems(host).into_iter().for_each(|why| errs.invalid(&path, host, why));
         }
     }
     if let Some(seconds) = spec.active_deadline_seconds.filter(|seconds| !(1..=i64::from(i32::MAX)).contains(seconds)) {
         errs.invalid(at("activeDeadlineSeconds"), seconds, "must be between 1 and 2147483647, inclusive");
     }
-    resources::overhead(spec.overhead.as_ref(), &at("overhead"), errs);
-    security::system(spec, path, errs);
+    resources::validate_overhead(spec.overhead.as_ref(), &at("overhead"), errs);
+    security::validate_os(spec, path, errs);
 }
 
 /// Validates rules that apply to new pods but not to templates.
@@ -47,14 +48,14 @@ pub(super) fn new_pod(spec: &PodSpec, errs: &mut FieldErrors) {
     if spec.ephemeral_containers.as_ref().is_some_and(|list| !list.is_empty()) {
         errs.forbidden("spec.ephemeralContainers", "cannot be set on create");
     }
-    security::host_ports(spec, "spec", errs);
+    security::validate_host_ports(spec, "spec", errs);
     let gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
     if gated && spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
         errs.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");
     }
 }
 
-fn words(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_policies(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let one_of = containers::one_of;
     one_of(spec.restart_policy.as_deref(), &["Always", "OnFailure", "Never"], &format!("{path}.restartPolicy"), errs);
     let dns = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
@@ -65,7 +66,7 @@ fn words(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     for (field, value) in [
         ("serviceAccountName", &spec.service_account_name),
         ("nodeName", &spec.node_name),
@@ -97,7 +98,11 @@ fn names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn claims<'a>(claims: &'a [PodResourceClaim], path: &str, errs: &mut FieldErrors) -> HashSet<&'a str> {
+fn validate_resource_claims<'a>(
+    claims: &'a [PodResourceClaim],
+    path: &str,
+    errs: &mut FieldErrors,
+) -> HashSet<&'a str> {
     let mut names = HashSet::new();
     for (index, claim) in claims.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -134,7 +139,7 @@ fn claims<'a>(claims: &'a [PodResourceClaim], path: &str, errs: &mut FieldErrors
     names
 }
 
-fn gates(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+fn validate_gates(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     for (index, gate) in spec.readiness_gates.iter().flatten().enumerate() {
         let path = format!("{path}.readinessGates[{index}].conditionType");
         let problems = label::key_problems(&gate.condition_type);
@@ -150,10 +155,10 @@ fn gates(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn dns(config: Option<&PodDNSConfig>, policy: Option<&str>, path: &str, errs: &mut FieldErrors) {
-    const SERVERS: usize = 3;
-    const SEARCHES: usize = 32;
-    const LETTERS: usize = 2048;
+fn validate_dns_config(config: Option<&PodDNSConfig>, policy: Option<&str>, path: &str, errs: &mut FieldErrors) {
+    const MAX_NAMESERVERS: usize = 3;
+    const MAX_SEARCH_PATHS: usize = 32;
+    const MAX_SEARCH_LIST_CHARS: usize = 2048;
     let none = policy == Some("None");
     let Some(config) = config else {
         if none {
@@ -168,20 +173,21 @@ fn dns(config: Option<&PodDNSConfig>, policy: Option<&str>, path: &str, errs: &m
             "must provide at least one DNS nameserver when `dnsPolicy` is None",
         );
     }
-    if servers.len() > SERVERS {
-        let why = format!("must not have more than {SERVERS} nameservers");
+    if servers.len() > MAX_NAMESERVERS {
+        let why = format!("must not have more than {MAX_NAMESERVERS} nameservers");
         invalid_json(errs, format!("{path}.nameservers"), &servers, &why);
     }
     for (index, server) in servers.iter().enumerate() {
-        net::address(server, &format!("{path}.nameservers[{index}]"), errs);
+        net::validate_ip(server, &format!("{path}.nameservers[{index}]"), errs);
     }
     let searches = config.searches.as_deref().unwrap_or_default();
-    if searches.len() > SEARCHES {
-        let why = format!("must not have more than {SEARCHES} search paths");
+    if searches.len() > MAX_SEARCH_PATHS {
+        let why = format!("must not have more than {MAX_SEARCH_PATHS} search paths");
         invalid_json(errs, format!("{path}.searches"), &searches, &why);
     }
-    if searches.join(" ").len() > LETTERS {
-        let why = format!("must not have more than {LETTERS} characters (including spaces) in the search list");
+    if searches.join(" ").len() > MAX_SEARCH_LIST_CHARS {
+        let why =
+            format!("must not have more than {MAX_SEARCH_LIST_CHARS} characters (including spaces) in the search list");
         invalid_json(errs, format!("{path}.searches"), &searches, &why);
     }
     for (index, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {

@@ -15,7 +15,7 @@ use super::paths;
 use crate::meta::label_problems;
 use crate::{net, selectors};
 
-const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
+const INVALID_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
 /// Validates the volumes and returns them by name.
 pub(super) fn validate<'a>(volumes: &'a [Volume], path: &str, errs: &mut FieldErrors) -> BTreeMap<&'a str, &'a Volume> {
@@ -31,12 +31,12 @@ pub(super) fn validate<'a>(volumes: &'a [Volume], path: &str, errs: &mut FieldEr
         if names.insert(volume.name.as_str(), volume).is_some() {
             errs.duplicate(format!("{path}.name"), &volume.name);
         }
-        source(volume, &path, errs);
+        validate_source(volume, &path, errs);
     }
     names
 }
 
-fn source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
+fn validate_source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     let value = volume.to_value().unwrap_or_default();
     let mut sources = value.as_object().into_iter().flatten().filter(|(field, _)| *field != "name");
     let Some((kind, source)) = sources.next() else { return errs.required(path, "must specify a volume type") };
@@ -45,7 +45,7 @@ fn source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     }
     let path = format!("{path}.{kind}");
     // Required fields by volume type; `validate_type_specific` has the other rules.
-    let needed: &[&str] = match kind.as_str() {
+    let required: &[&str] = match kind.as_str() {
         "awsElasticBlockStore" | "cinder" | "portworxVolume" => &["volumeID"],
         "azureDisk" => &["diskName", "diskURI"],
         "azureFile" => &["secretName", "shareName"],
@@ -68,7 +68,7 @@ fn source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         "vsphereVolume" => &["volumePath"],
         _ => &[],
     };
-    for field in needed {
+    for field in required {
         let empty = match &source[*field] {
             Value::Null => true,
             Value::String(text) => text.is_empty(),
@@ -80,20 +80,20 @@ fn source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         }
     }
     if let Some(mode) = source["defaultMode"].as_i64().filter(|mode| !(0..=0o777).contains(mode)) {
-        errs.invalid(format!("{path}.defaultMode"), mode, MODE);
+        errs.invalid(format!("{path}.defaultMode"), mode, INVALID_MODE);
     }
     for (index, item) in source["items"].as_array().into_iter().flatten().enumerate() {
         if let Some(mode) = item["mode"].as_i64().filter(|mode| !(0..=0o777).contains(mode)) {
-            errs.invalid(format!("{path}.items[{index}].mode"), mode, MODE);
+            errs.invalid(format!("{path}.items[{index}].mode"), mode, INVALID_MODE);
         }
     }
-    special(volume, &path, errs);
+    validate_type_specific(volume, &path, errs);
 }
 
-fn special(volume: &Volume, path: &str, errs: &mut FieldErrors) {
+fn validate_type_specific(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     if let Some(source) = &volume.empty_dir
         && let Some(limit) = &source.size_limit
-        && Quantity::of(limit).is_ok_and(Quantity::is_negative)
+        && Quantity::from_api(limit).is_ok_and(Quantity::is_negative)
     {
         errs.forbidden(format!("{path}.sizeLimit"), "SizeLimit field must be a valid resource quantity");
     }
@@ -110,7 +110,7 @@ fn special(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     if let Some(source) = &volume.git_repo
         && let Some(directory) = source.directory.as_deref().filter(|directory| !directory.is_empty())
     {
-        paths::descending(directory, &format!("{path}.directory"), errs);
+        paths::validate_descending(directory, &format!("{path}.directory"), errs);
     }
     if let Some(source) = &volume.nfs
         && !source.path.is_empty()
@@ -189,17 +189,17 @@ fn special(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         }
     }
     if let Some(source) = &volume.ephemeral {
-        claim_template(source.volume_claim_template.as_ref(), &format!("{path}.volumeClaimTemplate"), errs);
+        validate_claim_template(source.volume_claim_template.as_ref(), &format!("{path}.volumeClaimTemplate"), errs);
     }
     if let Some(source) = &volume.projected {
-        projected(source, path, errs);
+        validate_projected(source, path, errs);
     }
     // `validate_volume_items` takes the volume's field path, without the source type.
     let volume_path = path.rsplit_once('.').map_or(path, |(volume, _)| volume);
-    paths::volume(volume, volume_path, errs);
+    paths::validate_volume_items(volume, volume_path, errs);
 }
 
-fn claim_template(
+fn validate_claim_template(
     template: Option<&corten_api::api::core::v1::PersistentVolumeClaimTemplate>,
     path: &str,
     errs: &mut FieldErrors,
@@ -214,11 +214,11 @@ fn claim_template(
     for mode in modes.iter().filter(|mode| !known.contains(&mode.as_str())) {
         errs.not_supported(format!("{path}.spec.accessModes"), mode, &known);
     }
-    selectors::optional(spec.selector.as_ref(), &format!("{path}.spec.selector"), errs);
+    selectors::validate_optional(spec.selector.as_ref(), &format!("{path}.spec.selector"), errs);
     let path = format!("{path}.spec.resources[storage]");
     match spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get("storage")) {
         None => errs.required(path, ""),
-        Some(text) => match Quantity::of(text) {
+        Some(text) => match Quantity::from_api(text) {
             Ok(size) if size.is_zero() || size.is_negative() => {
                 errs.invalid(path, &text.0, "must be greater than zero");
             }
@@ -228,15 +228,15 @@ fn claim_template(
     }
 }
 
-fn projected(source: &ProjectedVolumeSource, path: &str, errs: &mut FieldErrors) {
+fn validate_projected(source: &ProjectedVolumeSource, path: &str, errs: &mut FieldErrors) {
     let mut files = HashSet::new();
     for (index, part) in source.sources.iter().flatten().enumerate() {
         let path = format!("{path}.sources[{index}]");
-        projection(part, &path, &mut files, errs);
+        validate_projection(part, &path, &mut files, errs);
     }
 }
 
-fn projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, errs: &mut FieldErrors) {
+fn validate_projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, errs: &mut FieldErrors) {
     let given = [
         ("secret", part.secret.is_some()),
         ("downwardAPI", part.downward_api.is_some()),
@@ -252,7 +252,7 @@ fn projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, 
     for (extra, _) in given {
         errs.forbidden(format!("{path}.{extra}"), "may not specify more than 1 volume type");
     }
-    let mut once = |file: &str, errs: &mut FieldErrors| {
+    let mut check_unique = |file: &str, errs: &mut FieldErrors| {
         if !file.is_empty() && !files.insert(file.to_owned()) {
             errs.invalid(path, file, format!("conflicting duplicate paths: {file}"));
         }
@@ -272,11 +272,14 @@ fn projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, 
         if name.is_some_and(String::is_empty) {
             errs.required(format!("{path}.{field}.name"), "");
         }
-        items.into_iter().flatten().for_each(|item| once(&item.path, errs));
+        items.into_iter().flatten().for_each(|item| check_unique(&item.path, errs));
     }
-    part.downward_api.iter().flat_map(|from| from.items.iter().flatten()).for_each(|item| once(&item.path, errs));
+    part.downward_api
+        .iter()
+        .flat_map(|from| from.items.iter().flatten())
+        .for_each(|item| check_unique(&item.path, errs));
     if let Some(token) = &part.service_account_token {
-        once(&token.path, errs);
+        check_unique(&token.path, errs);
         let path = format!("{path}.serviceAccountToken.expirationSeconds");
         match token.expiration_seconds.unwrap_or(0) {
             seconds if seconds < 600 => errs.invalid(path, seconds, "may not specify a duration less than 10 minutes"),
@@ -293,13 +296,13 @@ fn projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, 
             (false, false) => errs.required(&path, "either name or signerName must be specified"),
             _ => {}
         }
-        selectors::optional(bundle.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
-        paths::file(&bundle.path, &format!("{path}.path"), errs);
-        once(&bundle.path, errs);
+        selectors::validate_optional(bundle.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
+        paths::validate_file_path(&bundle.path, &format!("{path}.path"), errs);
+        check_unique(&bundle.path, errs);
     }
     if let Some(certificate) = &part.pod_certificate {
         let path = format!("{path}.podCertificate");
-        net::domain_path(&certificate.signer_name, &format!("{path}.signerName"), errs);
+        net::validate_domain_prefixed_path(&certificate.signer_name, &format!("{path}.signerName"), errs);
         let types = ["ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519", "RSA3072", "RSA4096"];
         if !types.contains(&certificate.key_type.as_str()) {
             errs.not_supported(format!("{path}.keyType"), &certificate.key_type, &types);
@@ -310,8 +313,8 @@ fn projection(part: &VolumeProjection, path: &str, files: &mut HashSet<String>, 
             ("certificateChainPath", &certificate.certificate_chain_path),
         ] {
             if let Some(file) = file.as_deref().filter(|file| !file.is_empty()) {
-                paths::file(file, &format!("{path}.{field}"), errs);
-                once(file, errs);
+                paths::validate_file_path(file, &format!("{path}.{field}"), errs);
+                check_unique(file, errs);
             }
         }
     }

@@ -13,53 +13,53 @@ use serde_json::json;
 
 use super::NODE_PORTS;
 use super::families::family_of;
-use crate::hints::other_spelling;
+use crate::common_warnings::non_canonical_ip;
 use crate::meta::label_problems;
 use crate::net;
 use crate::selectors::invalid_json;
 
-const CLIENT_SECONDS: i32 = 10_800;
-const MOST_CLIENT_SECONDS: i32 = 86_400;
+const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
+const MAX_AFFINITY_SECONDS: i32 = 86_400;
 
-fn is_a(spec: &ServiceSpec, kind: &str) -> bool {
+fn has_type(spec: &ServiceSpec, kind: &str) -> bool {
     spec.type_.as_deref() == Some(kind)
 }
 
-pub(super) fn headless(spec: &ServiceSpec) -> bool {
+pub(super) fn is_headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
 /// Whether the Service has no selector, so that its endpoints are managed externally.
-pub(super) fn unselected(spec: &ServiceSpec) -> bool {
+pub(super) fn is_selectorless(spec: &ServiceSpec) -> bool {
     spec.selector.as_ref().is_none_or(|selector| selector.is_empty())
 }
 
 /// Whether the Service is externally accessible: through a node port, a load balancer or an external IP.
-fn is_external(spec: &ServiceSpec) -> bool {
-    let through_node = is_a(spec, "NodePort") || is_a(spec, "LoadBalancer");
-    through_node || (is_a(spec, "ClusterIP") && spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()))
+fn is_externally_accessible(spec: &ServiceSpec) -> bool {
+    let through_node = has_type(spec, "NodePort") || has_type(spec, "LoadBalancer");
+    through_node || (has_type(spec, "ClusterIP") && spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()))
 }
 
 pub(super) fn needs_health_check(spec: &ServiceSpec) -> bool {
-    is_a(spec, "LoadBalancer") && spec.external_traffic_policy.as_deref() == Some("Local")
+    has_type(spec, "LoadBalancer") && spec.external_traffic_policy.as_deref() == Some("Local")
 }
 
 pub(super) fn default(spec: &mut ServiceSpec) {
-    let text = |field: &mut Option<String>, value: &str| {
+    let default_if_empty = |field: &mut Option<String>, value: &str| {
         if field.as_deref().is_none_or(str::is_empty) {
             *field = Some(value.to_owned());
         }
     };
-    text(&mut spec.session_affinity, "None");
+    default_if_empty(&mut spec.session_affinity, "None");
     if spec.session_affinity.as_deref() == Some("ClientIP") {
         let client = spec.session_affinity_config.get_or_insert_default().client_ip.get_or_insert_default();
-        client.timeout_seconds.get_or_insert(CLIENT_SECONDS);
+        client.timeout_seconds.get_or_insert(DEFAULT_AFFINITY_SECONDS);
     } else if spec.session_affinity.as_deref() == Some("None") {
         spec.session_affinity_config = None;
     }
-    text(&mut spec.type_, "ClusterIP");
+    default_if_empty(&mut spec.type_, "ClusterIP");
     for port in spec.ports.iter_mut().flatten() {
-        text(&mut port.protocol, "TCP");
+        default_if_empty(&mut port.protocol, "TCP");
         let unset = match &port.target_port {
             None | Some(IntOrString::Int(0)) => true,
             Some(IntOrString::String(name)) => name.is_empty(),
@@ -69,22 +69,22 @@ pub(super) fn default(spec: &mut ServiceSpec) {
             port.target_port = Some(IntOrString::Int(port.port));
         }
     }
-    if is_external(spec) {
-        text(&mut spec.external_traffic_policy, "Cluster");
+    if is_externally_accessible(spec) {
+        default_if_empty(&mut spec.external_traffic_policy, "Cluster");
     }
-    if !is_a(spec, "ExternalName") {
+    if !has_type(spec, "ExternalName") {
         spec.internal_traffic_policy.get_or_insert_with(|| "Cluster".to_owned());
     }
-    if is_a(spec, "LoadBalancer") {
+    if has_type(spec, "LoadBalancer") {
         spec.allocate_load_balancer_node_ports.get_or_insert(true);
     }
 }
 
 /// Clears fields that the old type used and the new type does not, unless the client changed them. Restores allocated
 /// values that the client omitted.
-pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
-    let addressed = |spec: &ServiceSpec| !is_a(spec, "ExternalName");
-    if addressed(before) && !addressed(spec) {
+pub(super) fn drop_type_dependent_fields(spec: &mut ServiceSpec, before: &ServiceSpec) {
+    let needs_cluster_ip = |spec: &ServiceSpec| !has_type(spec, "ExternalName");
+    if needs_cluster_ip(before) && !needs_cluster_ip(spec) {
         if spec.cluster_ip == before.cluster_ip {
             spec.cluster_ip = None;
         }
@@ -101,12 +101,12 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
             spec.internal_traffic_policy = None;
         }
     }
-    let through_node = |spec: &ServiceSpec| is_a(spec, "NodePort") || is_a(spec, "LoadBalancer");
-    if through_node(before) && !through_node(spec) {
+    let needs_node_port = |spec: &ServiceSpec| has_type(spec, "NodePort") || has_type(spec, "LoadBalancer");
+    if needs_node_port(before) && !needs_node_port(spec) {
         let number = |port: &ServicePort| (port.protocol.clone(), port.node_port.unwrap_or(0));
-        let had: HashSet<_> = before.ports.iter().flatten().map(number).collect();
+        let old_node_ports: HashSet<_> = before.ports.iter().flatten().map(number).collect();
         for port in spec.ports.iter_mut().flatten() {
-            if had.contains(&number(port)) {
+            if old_node_ports.contains(&number(port)) {
                 port.node_port = None;
             }
         }
@@ -117,7 +117,7 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
     {
         spec.health_check_node_port = None;
     }
-    if is_a(before, "LoadBalancer") && !is_a(spec, "LoadBalancer") {
+    if has_type(before, "LoadBalancer") && !has_type(spec, "LoadBalancer") {
         if spec.allocate_load_balancer_node_ports == before.allocate_load_balancer_node_ports {
             spec.allocate_load_balancer_node_ports = None;
         }
@@ -125,11 +125,14 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
             spec.load_balancer_class = None;
         }
     }
-    if is_external(before) && !is_external(spec) && spec.external_traffic_policy == before.external_traffic_policy {
+    if is_externally_accessible(before)
+        && !is_externally_accessible(spec)
+        && spec.external_traffic_policy == before.external_traffic_policy
+    {
         spec.external_traffic_policy = None;
     }
     // A client that resubmits its original manifest omits the values that the server allocated.
-    if addressed(before) && addressed(spec) {
+    if needs_cluster_ip(before) && needs_cluster_ip(spec) {
         if spec.cluster_ip.as_deref().is_none_or(str::is_empty) {
             spec.cluster_ip = before.cluster_ip.clone();
         }
@@ -149,8 +152,8 @@ pub(super) fn drop_outdated(spec: &mut ServiceSpec, before: &ServiceSpec) {
 }
 
 /// Synchronizes `clusterIPs` with `clusterIP`.
-pub(super) fn match_fields(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
-    if is_a(spec, "ExternalName") {
+pub(super) fn normalize_cluster_ips(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
+    if has_type(spec, "ExternalName") {
         return;
     }
     let first = |spec: &ServiceSpec| spec.cluster_ips.as_ref().and_then(|ips| ips.first().cloned());
@@ -169,7 +172,7 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     let kind = spec.type_.as_deref().unwrap_or_default();
     let kinds = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
     match kind {
-        "LoadBalancer" | "NodePort" if headless(spec) => {
+        "LoadBalancer" | "NodePort" if is_headless(spec) => {
             let field = "spec.clusterIPs[0]";
             errs.invalid(field, "None", format!("may not be set to 'None' for {kind} services"));
         }
@@ -190,18 +193,18 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
         _ => {}
     }
     let ports = spec.ports.as_deref().unwrap_or_default();
-    if ports.is_empty() && !headless(spec) && kind != "ExternalName" {
+    if ports.is_empty() && !is_headless(spec) && kind != "ExternalName" {
         errs.required("spec.ports", "");
     }
-    self::ports(ports, headless(spec), kind, errs);
-    crate::meta::labels(spec.selector.iter().flatten(), "spec.selector", errs);
-    affinity(spec, errs);
-    addresses(spec, errs);
-    families(spec, errs);
+    self::validate_ports(ports, is_headless(spec), kind, errs);
+    crate::meta::validate_labels(spec.selector.iter().flatten(), "spec.selector", errs);
+    validate_session_affinity(spec, errs);
+    validate_cluster_ips(spec, errs);
+    validate_ip_families(spec, errs);
     for (index, ip) in spec.external_ips.iter().flatten().enumerate() {
         let path = format!("spec.externalIPs[{index}]");
-        if let Some(address) = net::address(ip, &path, errs) {
-            endpoint_address(address, ip, &path, errs);
+        if let Some(address) = net::validate_ip(ip, &path, errs) {
+            validate_endpoint_ip(address, ip, &path, errs);
         }
     }
     if kind.is_empty() {
@@ -209,21 +212,21 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     } else if !kinds.contains(&kind) {
         errs.not_supported("spec.type", kind, &kinds);
     }
-    balancer(spec, before, errs);
-    policies(spec, errs);
+    validate_load_balancer(spec, before, errs);
+    validate_traffic_policies(spec, errs);
     if let Some(before) = before {
-        address_stays(spec, before, errs);
+        validate_cluster_ip_update(spec, before, errs);
     }
 }
 
 /// Whether the object belongs to the `default/kubernetes` Service, whose endpoint is a loopback address on a host
 /// without a network.
-pub(crate) fn is_own(meta: &corten_api::meta::ObjectMeta) -> bool {
+pub(crate) fn is_api_server_service(meta: &corten_api::meta::ObjectMeta) -> bool {
     meta.name.as_deref() == Some("kubernetes") && meta.namespace.as_deref() == Some("default")
 }
 
 /// Rejects unspecified, loopback and link-local addresses as endpoints.
-pub(crate) fn endpoint_address(address: IpAddr, text: &str, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_endpoint_ip(address: IpAddr, text: &str, path: &str, errs: &mut FieldErrors) {
     let local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.segments()[0] & 0xffc0 == 0xfe80,
@@ -246,7 +249,7 @@ pub(crate) fn endpoint_address(address: IpAddr, text: &str, path: &str, errs: &m
     }
 }
 
-fn ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErrors) {
+fn validate_ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErrors) {
     let (mut names, mut numbers, mut node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = |field: &str| format!("spec.ports[{index}].{field}");
@@ -260,15 +263,15 @@ fn ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErro
                 }
             }
         }
-        net::port(port.port, &path("port"), errs);
+        net::validate_port_number(port.port, &path("port"), errs);
         let protocol = port.protocol.as_deref().unwrap_or_default();
         if protocol.is_empty() {
             errs.required(path("protocol"), "");
         } else {
-            net::protocol(protocol, &path("protocol"), errs);
+            net::validate_protocol(protocol, &path("protocol"), errs);
         }
         if let Some(target) = &port.target_port {
-            net::port_or_name(target, &path("targetPort"), errs);
+            net::validate_port_or_name(target, &path("targetPort"), errs);
         }
         if let Some(protocol) = port.app_protocol.as_deref() {
             label::key_problems(protocol).into_iter().for_each(|why| errs.invalid(path("appProtocol"), protocol, why));
@@ -295,7 +298,7 @@ fn ports(ports: &[ServicePort], headless: bool, kind: &str, errs: &mut FieldErro
     }
 }
 
-fn affinity(spec: &ServiceSpec, errs: &mut FieldErrors) {
+fn validate_session_affinity(spec: &ServiceSpec, errs: &mut FieldErrors) {
     let affinity = spec.session_affinity.as_deref().unwrap_or_default();
     let config = spec.session_affinity_config.as_ref();
     const PATH: &str = "spec.sessionAffinityConfig";
@@ -308,8 +311,8 @@ fn affinity(spec: &ServiceSpec, errs: &mut FieldErrors) {
                     let why = format!("when session affinity type is {affinity}");
                     errs.required(format!("{PATH}.clientIP.timeoutSeconds"), why);
                 }
-                Some(seconds) if !(1..=MOST_CLIENT_SECONDS).contains(&seconds) => {
-                    let why = format!("must be greater than 0 and less than {MOST_CLIENT_SECONDS}");
+                Some(seconds) if !(1..=MAX_AFFINITY_SECONDS).contains(&seconds) => {
+                    let why = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
                     errs.invalid(format!("{PATH}.clientIP.timeoutSeconds"), seconds, why);
                 }
                 Some(_) => {}
@@ -326,10 +329,10 @@ fn affinity(spec: &ServiceSpec, errs: &mut FieldErrors) {
 }
 
 /// Validates the requested cluster IPs.
-fn addresses(spec: &ServiceSpec, errs: &mut FieldErrors) {
+fn validate_cluster_ips(spec: &ServiceSpec, errs: &mut FieldErrors) {
     const PATH: &str = "spec.clusterIPs";
     let ips = spec.cluster_ips.as_deref().unwrap_or_default();
-    if is_a(spec, "ExternalName") {
+    if has_type(spec, "ExternalName") {
         return;
     }
     let single = spec.cluster_ip.as_deref().unwrap_or_default();
@@ -346,7 +349,7 @@ fn addresses(spec: &ServiceSpec, errs: &mut FieldErrors) {
     if ips.len() > 1 && ips.iter().any(|ip| ip == "None") {
         return invalid_json(errs, PATH, &ips, "'None' must be the first and only value");
     }
-    let read = |(index, ip): (usize, &String)| net::address(ip, &format!("{PATH}[{index}]"), errs);
+    let read = |(index, ip): (usize, &String)| net::validate_ip(ip, &format!("{PATH}[{index}]"), errs);
     let parsed: Vec<IpAddr> = ips.iter().enumerate().filter(|(_, ip)| *ip != "None").filter_map(read).collect();
     if ips.len() > 2 {
         return invalid_json(errs, PATH, &ips, "may only hold up to 2 values");
@@ -366,10 +369,10 @@ fn addresses(spec: &ServiceSpec, errs: &mut FieldErrors) {
 }
 
 /// Validates the IP family fields, independent of cluster configuration.
-fn families(spec: &ServiceSpec, errs: &mut FieldErrors) {
+fn validate_ip_families(spec: &ServiceSpec, errs: &mut FieldErrors) {
     const PATH: &str = "spec.ipFamilies";
     let families = spec.ip_families.as_deref().unwrap_or_default();
-    if is_a(spec, "ExternalName") {
+    if has_type(spec, "ExternalName") {
         if !families.is_empty() {
             errs.forbidden(PATH, "may not be set for ExternalName services");
         }
@@ -392,30 +395,30 @@ fn families(spec: &ServiceSpec, errs: &mut FieldErrors) {
     }
 }
 
-fn balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldErrors) {
-    let balanced = is_a(spec, "LoadBalancer");
+fn validate_load_balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldErrors) {
+    let is_load_balancer = has_type(spec, "LoadBalancer");
     const ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
     // Upstream's error uses this capitalization.
     const RANGES: &str = "spec.LoadBalancerSourceRanges";
     let ranges = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
-    if !ranges.is_empty() && !balanced {
+    if !ranges.is_empty() && !is_load_balancer {
         errs.forbidden(RANGES, ONLY);
     }
     for (index, range) in ranges.iter().enumerate() {
-        net::range(range.trim(), &format!("{RANGES}[{index}]"), errs);
+        net::validate_cidr(range.trim(), &format!("{RANGES}[{index}]"), errs);
     }
-    if spec.allocate_load_balancer_node_ports.is_some() && !balanced {
+    if spec.allocate_load_balancer_node_ports.is_some() && !is_load_balancer {
         errs.forbidden("spec.allocateLoadBalancerNodePorts", ONLY);
-    } else if spec.allocate_load_balancer_node_ports.is_none() && balanced {
+    } else if spec.allocate_load_balancer_node_ports.is_none() && is_load_balancer {
         errs.required("spec.allocateLoadBalancerNodePorts", "when `type` is 'LoadBalancer'");
     }
     if let Some(class) = &spec.load_balancer_class {
-        if !balanced {
+        if !is_load_balancer {
             errs.forbidden("spec.loadBalancerClass", ONLY);
         }
         label::key_problems(class).into_iter().for_each(|why| errs.invalid("spec.loadBalancerClass", class, why));
     }
-    if let Some(before) = before.filter(|before| balanced && is_a(before, "LoadBalancer"))
+    if let Some(before) = before.filter(|before| is_load_balancer && has_type(before, "LoadBalancer"))
         && before.load_balancer_class != spec.load_balancer_class
     {
         let class = spec.load_balancer_class.as_deref().unwrap_or("null");
@@ -423,17 +426,17 @@ fn balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldEr
     }
 }
 
-fn policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
+fn validate_traffic_policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
     let known = ["Cluster", "Local"];
-    const OUTER: &str = "spec.externalTrafficPolicy";
+    const EXTERNAL: &str = "spec.externalTrafficPolicy";
     match spec.external_traffic_policy.as_deref().filter(|policy| !policy.is_empty()) {
-        Some(policy) if !is_external(spec) => {
-            errs.invalid(OUTER, policy, "may only be set for externally-accessible services");
+        Some(policy) if !is_externally_accessible(spec) => {
+            errs.invalid(EXTERNAL, policy, "may only be set for externally-accessible services");
         }
-        None if is_external(spec) => {
-            errs.required(OUTER, "must be specified for externally-accessible services");
+        None if is_externally_accessible(spec) => {
+            errs.required(EXTERNAL, "must be specified for externally-accessible services");
         }
-        Some(policy) if !known.contains(&policy) => errs.not_supported(OUTER, policy, &known),
+        Some(policy) if !known.contains(&policy) => errs.not_supported(EXTERNAL, policy, &known),
         _ => {}
     }
     let health = spec.health_check_node_port.unwrap_or(0);
@@ -444,76 +447,81 @@ fn policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
             errs.invalid(HEALTH, health, why);
         }
     } else if health != 0 {
-        net::port(health, HEALTH, errs);
+        net::validate_port_number(health, HEALTH, errs);
     }
-    const INNER: &str = "spec.internalTrafficPolicy";
+    const INTERNAL: &str = "spec.internalTrafficPolicy";
     match spec.internal_traffic_policy.as_deref() {
-        None if !is_a(spec, "ExternalName") => errs.required(INNER, ""),
-        Some(policy) if !known.contains(&policy) => errs.not_supported(INNER, policy, &known),
+        None if !has_type(spec, "ExternalName") => errs.required(INTERNAL, ""),
+        Some(policy) if !known.contains(&policy) => errs.not_supported(INTERNAL, policy, &known),
         _ => {}
     }
     let known = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    if let Some(wish) = spec.traffic_distribution.as_deref().filter(|wish| !known.contains(wish)) {
-        errs.not_supported("spec.trafficDistribution", wish, &known);
+    if let Some(distribution) =
+        spec.traffic_distribution.as_deref().filter(|distribution| !known.contains(distribution))
+    {
+        errs.not_supported("spec.trafficDistribution", distribution, &known);
     }
 }
 
 /// Validates that cluster IPs and families are unchanged, except that a secondary one may be added or removed.
-fn address_stays(spec: &ServiceSpec, before: &ServiceSpec, errs: &mut FieldErrors) {
-    let had = before.cluster_ips.as_deref().unwrap_or_default();
-    if is_a(before, "ExternalName") || is_a(spec, "ExternalName") || had.first().is_none_or(String::is_empty) {
+fn validate_cluster_ip_update(spec: &ServiceSpec, before: &ServiceSpec, errs: &mut FieldErrors) {
+    let old_ips = before.cluster_ips.as_deref().unwrap_or_default();
+    if has_type(before, "ExternalName")
+        || has_type(spec, "ExternalName")
+        || old_ips.first().is_none_or(String::is_empty)
+    {
         return;
     }
-    let has = spec.cluster_ips.as_deref().unwrap_or_default();
-    stay(had, has, "spec.clusterIPs", errs);
-    let had = before.ip_families.as_deref().unwrap_or_default();
-    stay(had, spec.ip_families.as_deref().unwrap_or_default(), "spec.ipFamilies", errs);
+    let new_ips = spec.cluster_ips.as_deref().unwrap_or_default();
+    validate_unchanged(old_ips, new_ips, "spec.clusterIPs", errs);
+    let old_families = before.ip_families.as_deref().unwrap_or_default();
+    validate_unchanged(old_families, spec.ip_families.as_deref().unwrap_or_default(), "spec.ipFamilies", errs);
 }
 
-fn stay(had: &[String], has: &[String], path: &str, errs: &mut FieldErrors) {
-    for (index, (old, new)) in had.iter().zip(has).enumerate() {
+fn validate_unchanged(old_values: &[String], new_values: &[String], path: &str, errs: &mut FieldErrors) {
+    for (index, (old, new)) in old_values.iter().zip(new_values).enumerate() {
         if old != new {
-            errs.invalid(format!("{path}[{index}]"), has, "may not change once set");
+            errs.invalid(format!("{path}[{index}]"), new_values, "may not change once set");
         }
     }
-    if has.is_empty() && !had.is_empty() {
-        errs.invalid(format!("{path}[0]"), has, "may not change once set");
+    if new_values.is_empty() && !old_values.is_empty() {
+        errs.invalid(format!("{path}[0]"), new_values, "may not change once set");
     }
 }
 
 pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
-    let mut texts = Vec::new();
+    let mut warnings = Vec::new();
     let external = spec.external_ips.as_deref().unwrap_or_default();
     let balancer = spec.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty());
-    let named = is_a(spec, "ExternalName");
+    let is_external_name = has_type(spec, "ExternalName");
     for (index, ip) in spec.cluster_ips.iter().flatten().enumerate() {
-        texts.extend(other_spelling(ip, &format!("spec.clusterIPs[{index}]")));
+        warnings.extend(non_canonical_ip(ip, &format!("spec.clusterIPs[{index}]")));
     }
-    if headless(spec) {
+    if is_headless(spec) {
         if balancer.is_some() {
-            texts.push("spec.loadBalancerIP is ignored for headless services".to_owned());
+            warnings.push("spec.loadBalancerIP is ignored for headless services".to_owned());
         }
         if !external.is_empty() {
-            texts.push("spec.externalIPs is ignored for headless services".to_owned());
+            warnings.push("spec.externalIPs is ignored for headless services".to_owned());
         }
         if spec.session_affinity.as_deref().is_some_and(|affinity| affinity != "None") {
-            texts.push("spec.SessionAffinity is ignored for headless services".to_owned());
+            warnings.push("spec.SessionAffinity is ignored for headless services".to_owned());
         }
     }
     for (index, ip) in external.iter().enumerate() {
-        texts.extend(other_spelling(ip, &format!("spec.externalIPs[{index}]")));
+        warnings.extend(non_canonical_ip(ip, &format!("spec.externalIPs[{index}]")));
     }
-    texts.extend(balancer.and_then(|ip| other_spelling(ip, "spec.loadBalancerIP")));
-    if !external.is_empty() && named {
-        texts.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_owned());
-    } else if !external.is_empty() && !headless(spec) {
-        texts.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned());
+    warnings.extend(balancer.and_then(|ip| non_canonical_ip(ip, "spec.loadBalancerIP")));
+    if !external.is_empty() && is_external_name {
+        warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_owned());
+    } else if !external.is_empty() && !is_headless(spec) {
+        warnings.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned());
     }
-    if !named && spec.external_name.as_ref().is_some_and(|name| !name.is_empty()) {
-        texts.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
+    if !is_external_name && spec.external_name.as_ref().is_some_and(|name| !name.is_empty()) {
+        warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
     }
     if spec.traffic_distribution.as_deref() == Some("PreferClose") {
-        texts.push("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"".to_owned());
+        warnings.push("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"".to_owned());
     }
-    texts
+    warnings
 }

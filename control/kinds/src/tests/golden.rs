@@ -12,7 +12,7 @@ const ARCHIVE: &str = "shared/data/kubernetes-1.36-golden-objects.tar.xz";
 /// Finds the reference archive in `shared` next to the repository, or further up for a worktree.
 fn archive() -> Option<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().map(|folder| folder.join(ARCHIVE)).find(|file| file.is_file())
+    here.ancestors().map(|dir| dir.join(ARCHIVE)).find(|file| file.is_file())
 }
 
 /// The golden object of a kind, if there is one.
@@ -23,13 +23,13 @@ fn object(archive: &Path, name: &str) -> Option<Value> {
 }
 
 /// Removes null fields recursively.
-fn tidy(value: &mut Value) {
+fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
-            map.values_mut().for_each(tidy);
+            map.values_mut().for_each(remove_nulls);
             map.retain(|_, value| !value.is_null());
         }
-        Value::Array(list) => list.iter_mut().for_each(tidy),
+        Value::Array(list) => list.iter_mut().for_each(remove_nulls),
         _ => {}
     }
 }
@@ -53,7 +53,7 @@ fn differences(path: &str, left: &Value, right: &Value, found: &mut Vec<String>)
 }
 
 #[test]
-fn what_is_there_stays_as_it_is() {
+fn defaulting_preserves_set_fields() {
     let Some(archive) = archive() else {
         println!("skipped: the reference data was not found");
         return;
@@ -68,10 +68,10 @@ fn what_is_there_stays_as_it_is() {
         };
         let Some(mut golden) = object(&archive, &format!("{group}.{}.{}", names.version, names.kind)) else { continue };
         seen += 1;
-        tidy(&mut golden);
-        let mut made = kind.defaulted(&golden).expect("the golden object parses");
-        tidy(&mut made);
-        differences(names.kind, &golden, &made, &mut lines);
+        remove_nulls(&mut golden);
+        let mut defaulted = kind.defaulted(&golden).expect("the golden object parses");
+        remove_nulls(&mut defaulted);
+        differences(names.kind, &golden, &defaulted, &mut lines);
     }
     assert!(seen > 50, "only {seen} kinds have a golden object");
     expect_test::expect![[r#"

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use super::{create, kind, message, process};
 use crate::{Operation, Requester, Subresource, Warnings, WriteContext};
 
-fn refused(name: &str, object: Value, expected: &Expect) {
+fn assert_rejected(name: &str, object: Value, expected: &Expect) {
     expected.assert_eq(&message(process(name, object, Operation::Create)));
 }
 
 #[test]
-fn mistakes_in_ingresses_are_told() {
+fn invalid_ingresses_are_rejected() {
     let path = |part: Value| json!({"metadata": {"name": "a"}, "spec": {"rules": [{"host": "1.2.3.4", "http": {"paths": [part]}}]}});
-    refused(
+    assert_rejected(
         "Ingress",
         json!({"metadata": {"name": "a"}, "spec": {}}),
         &expect![[
@@ -21,14 +21,14 @@ fn mistakes_in_ingresses_are_told() {
         ]],
     );
     let both = json!({"path": "a//b", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"name": "p", "number": 1}}}});
-    refused(
+    assert_rejected(
         "Ingress",
         path(both),
         &expect![[
             r#"Ingress.networking.k8s.io "a" is invalid: [spec.rules[0].host: Invalid value: "1.2.3.4": must be a DNS name, not an IP address, spec.rules[0].http.paths[0].path: Invalid value: "a//b": must be an absolute path, spec.rules[0].http.paths[0].path: Invalid value: "a//b": must not contain '//', spec.rules[0].http.paths[0].backend: Invalid value: "": cannot set both port name & port number]"#
         ]],
     );
-    refused(
+    assert_rejected(
         "Ingress",
         path(json!({"pathType": "Regex", "backend": {}})),
         &expect![[
@@ -38,7 +38,7 @@ fn mistakes_in_ingresses_are_told() {
 }
 
 #[test]
-fn policies_on_the_network_get_their_defaults() {
+fn network_policies_are_defaulted_and_validated() {
     let policy = json!({"metadata": {"name": "a"}, "spec": {
         "podSelector": {}, "egress": [{"ports": [{"port": 53}], "to": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}],
     }});
@@ -49,7 +49,7 @@ fn policies_on_the_network_get_their_defaults() {
         "from": [{}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}],
         "ports": [{"port": 80, "endPort": 70}, {"endPort": 1}],
     }]}});
-    refused(
+    assert_rejected(
         "NetworkPolicy",
         wrong,
         &expect![[
@@ -59,20 +59,20 @@ fn policies_on_the_network_get_their_defaults() {
 }
 
 #[test]
-fn classes_addresses_and_ranges_stay_what_they_are() {
+fn ingress_classes_ip_addresses_and_service_cidrs_are_validated() {
     let class = create("IngressClass", json!({"metadata": {"name": "a"}, "spec": {"controller": "example.com/x"}}));
     let mut changed = class.clone();
     changed["spec"]["controller"] = "example.com/y".into();
     expect![[r#"IngressClass.networking.k8s.io "a" is invalid: spec.controller: Invalid value: "example.com/y": field is immutable"#]].assert_eq(&message(process("IngressClass", changed, Operation::Update { old: &class })));
     let reference = json!({"resource": "services", "namespace": "default", "name": "kubernetes"});
-    refused(
+    assert_rejected(
         "IPAddress",
         json!({"metadata": {"name": "010.0.0.1"}, "spec": {"parentRef": reference}}),
         &expect![[
             r#"IPAddress.networking.k8s.io "010.0.0.1" is invalid: metadata.name: Invalid value: "010.0.0.1": not a valid ip address"#
         ]],
     );
-    refused(
+    assert_rejected(
         "IPAddress",
         json!({"metadata": {"name": "2001:DB8::1"}, "spec": {"parentRef": {}}}),
         &expect![[
@@ -89,12 +89,12 @@ fn classes_addresses_and_ranges_stay_what_they_are() {
 }
 
 #[test]
-fn webhooks_and_policies_are_judged() {
+fn webhooks_and_admission_policies_are_validated() {
     let hook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": {"name": "s", "namespace": "n"}},
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
-    let made = create("MutatingWebhookConfiguration", json!({"metadata": {"name": "a"}, "webhooks": [hook]}));
-    let own = &made["webhooks"][0];
+    let created = create("MutatingWebhookConfiguration", json!({"metadata": {"name": "a"}, "webhooks": [hook]}));
+    let webhook = &created["webhooks"][0];
     for (field, value) in [
         ("failurePolicy", json!("Fail")),
         ("matchPolicy", json!("Equivalent")),
@@ -103,20 +103,23 @@ fn webhooks_and_policies_are_judged() {
         ("namespaceSelector", json!({})),
         ("objectSelector", json!({})),
     ] {
-        assert_eq!(own[field], value, "{field}");
+        assert_eq!(webhook[field], value, "{field}");
     }
-    assert_eq!((&own["clientConfig"]["service"]["port"], &own["rules"][0]["scope"]), (&json!(443), &json!("*")));
+    assert_eq!(
+        (&webhook["clientConfig"]["service"]["port"], &webhook["rules"][0]["scope"]),
+        (&json!(443), &json!("*"))
+    );
     let wrong = json!({"name": "a.b", "sideEffects": "Some", "timeoutSeconds": 31, "admissionReviewVersions": ["v3"],
         "clientConfig": {"url": "http://u@h/p?q#f"},
         "rules": [{"operations": ["*", "CREATE"], "apiGroups": ["*", "a"], "resources": ["pods/*", "pods/status"]}]});
-    refused(
+    assert_rejected(
         "ValidatingWebhookConfiguration",
         json!({"metadata": {"name": "a"}, "webhooks": [wrong]}),
         &expect![[
             r#"ValidatingWebhookConfiguration.admissionregistration.k8s.io "a" is invalid: [webhooks[0].name: Invalid value: "a.b": should be a domain with at least three segments separated by dots, webhooks[0].rules[0].operations: Invalid value: ["*","CREATE"]: if '*' is present, must not specify other operations, webhooks[0].rules[0].apiGroups: Invalid value: ["*","a"]: if '*' is present, must not specify other API groups, webhooks[0].rules[0].apiVersions: Required value, webhooks[0].rules[0].resources[1]: Invalid value: "pods/status": if 'pods/*' is present, must not specify pods/status, webhooks[0].sideEffects: Unsupported value: "Some": supported values: "None", "NoneOnDryRun", webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds, webhooks[0].clientConfig.url: Invalid value: "http": 'https' is the only allowed URL scheme; desired format: https://host[:port]/path, webhooks[0].clientConfig.url: Invalid value: "u": user information is not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "f": fragments are not permitted in the URL, webhooks[0].clientConfig.url: Invalid value: "q": query parameters are not permitted in the URL, webhooks[0].admissionReviewVersions: Invalid value: ["v3"]: must include at least one of v1, v1beta1]"#
         ]],
     );
-    refused(
+    assert_rejected(
         "ValidatingAdmissionPolicy",
         json!({"metadata": {"name": "a"}, "spec": {}}),
         &expect![[
@@ -124,7 +127,7 @@ fn webhooks_and_policies_are_judged() {
         ]],
     );
     let binding = json!({"metadata": {"name": "a"}, "spec": {"paramRef": {"name": "p", "selector": {}}, "validationActions": ["Deny", "Warn", "Deny", "Shout"]}});
-    refused(
+    assert_rejected(
         "ValidatingAdmissionPolicyBinding",
         binding,
         &expect![[
@@ -132,7 +135,7 @@ fn webhooks_and_policies_are_judged() {
         ]],
     );
     let mutation = json!({"metadata": {"name": "a"}, "spec": {"mutations": [{"patchType": "JSONPatch", "applyConfiguration": {"expression": "x"}}]}});
-    refused(
+    assert_rejected(
         "MutatingAdmissionPolicy",
         mutation,
         &expect![[
@@ -142,14 +145,14 @@ fn webhooks_and_policies_are_judged() {
 }
 
 #[test]
-fn local_services_of_the_api_are_available_at_once() {
+fn local_api_services_are_available_on_creation() {
     let spec = json!({"group": "apps", "version": "v1", "groupPriorityMinimum": 17800, "versionPriority": 15});
     let service = create("APIService", json!({"metadata": {"name": "v1.apps"}, "spec": spec}));
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
     let cells = kind("APIService").row(service.to_string().as_bytes(), now).expect("a row").cells;
     assert_eq!(cells[..3], [json!("v1.apps"), json!("Local"), json!("True")]);
     let wrong = json!({"group": "apps", "version": "v1", "groupPriorityMinimum": 0, "versionPriority": 1001, "insecureSkipTLSVerify": true});
-    refused(
+    assert_rejected(
         "APIService",
         json!({"metadata": {"name": "apps"}, "spec": wrong}),
         &expect![[
@@ -159,33 +162,35 @@ fn local_services_of_the_api_are_available_at_once() {
 }
 
 #[test]
-fn who_makes_what_nobody_heeds_yet_is_told() {
+fn creating_an_unenforced_object_returns_a_warning() {
     let (warnings, now) = (Warnings::default(), "2026-01-01T00:00:00Z".parse().expect("a time"));
-    let cx = WriteContext { now, claims: &super::Free, user: None, warnings: &warnings };
+    let cx = WriteContext { now, claims: &super::FakeClaims, user: None, warnings: &warnings };
     let write = |name: &str, object: Value, operation: Operation<'_>| {
         let object = kind(name).process(object, operation, &cx).expect("the write succeeds");
         (object, warnings.take())
     };
     let policy = json!({"metadata": {"name": "a"}, "spec": {"podSelector": {}}});
-    let (policy, told) = write("NetworkPolicy", policy, Operation::Create);
-    assert_eq!(told, ["a NetworkPolicy is stored, but not enforced yet"]);
-    let (_, told) = write("NetworkPolicy", policy.clone(), Operation::Update { old: &policy });
-    assert_eq!(told, Vec::<String>::new(), "only a create warns");
-    let service = |place: Value| {
-        let spec =
-            json!({"group": "a.b", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": place});
+    let (policy, returned) = write("NetworkPolicy", policy, Operation::Create);
+    assert_eq!(returned, ["a NetworkPolicy is stored, but not enforced yet"]);
+    let (_, returned) = write("NetworkPolicy", policy.clone(), Operation::Update { old: &policy });
+    assert_eq!(returned, Vec::<String>::new(), "only a create warns");
+    let service = |reference: Value| {
+        let spec = json!({"group": "a.b", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": reference});
         write("APIService", json!({"metadata": {"name": "v1.a.b"}, "spec": spec}), Operation::Create).1
     };
     assert_eq!(service(Value::Null), Vec::<String>::new());
-    let told = service(json!({"namespace": "n", "name": "s"}));
-    assert_eq!(told, ["an APIService of another server is stored, but requests are not led there yet"]);
+    let returned = service(json!({"namespace": "n", "name": "s"}));
+    assert_eq!(
+        returned,
+        ["the APIService is stored, but API aggregation is not supported: requests are not proxied to its service"]
+    );
 }
 
 #[test]
-fn levels_and_schemas_are_judged() {
+fn priority_levels_and_flow_schemas_are_validated() {
     let queuing = json!({"type": "Queue", "queuing": {"queues": 2, "handSize": 8}});
     let level = json!({"metadata": {"name": "a"}, "spec": {"type": "Limited", "limited": {"limitResponse": queuing, "lendablePercent": 101}}});
-    refused(
+    assert_rejected(
         "PriorityLevelConfiguration",
         level,
         &expect![[
@@ -194,7 +199,7 @@ fn levels_and_schemas_are_judged() {
     );
     let rules = json!([{"subjects": [{"kind": "User", "group": {"name": "g"}}], "resourceRules": [{"verbs": ["get", "sing"], "apiGroups": ["*", "a"], "resources": []}]}]);
     let schema = json!({"metadata": {"name": "a"}, "spec": {"matchingPrecedence": 1, "priorityLevelConfiguration": {"name": ""}, "rules": rules}});
-    refused(
+    assert_rejected(
         "FlowSchema",
         schema,
         &expect![[
@@ -206,35 +211,35 @@ fn levels_and_schemas_are_judged() {
 /// A certificate request for `CN=jane, O=system:masters`, generated by openssl with an EC key.
 const REQUEST: &str = include_str!("request.pem");
 
-fn asked(signer: &str) -> Value {
+fn signing_request(signer: &str) -> Value {
     let bytes = corten_api::k8s_openapi::ByteString(REQUEST.as_bytes().to_vec());
     json!({"metadata": {"name": "a"}, "spec": {"request": bytes, "signerName": signer, "usages": ["client auth"]}})
 }
 
 #[test]
-fn requests_for_certificates_are_decided_once() {
+fn csr_approval_is_final() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
     let (groups, extra) = (vec!["g".to_owned()], [("k".to_owned(), vec!["v".to_owned()])].into());
     let user = Requester { name: "jane", uid: "1", groups: &groups, extra: &extra };
-    let cx = WriteContext { now, claims: &super::Free, user: Some(user), warnings: &Warnings::default() };
+    let cx = WriteContext { now, claims: &super::FakeClaims, user: Some(user), warnings: &Warnings::default() };
     let run = |new: Value, operation: Operation<'_>| kind("CertificateSigningRequest").process(new, operation, &cx);
-    let made = run(asked("example.com/s"), Operation::Create).expect("the create succeeds");
-    assert_eq!((&made["spec"]["username"], &made["spec"]["extra"]["k"]), (&json!("jane"), &json!(["v"])));
-    expect![[r#"certificatesigningrequests.certificates.k8s.io "a" is forbidden: use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed"#]].assert_eq(&message(run(asked("kubernetes.io/kube-apiserver-client"), Operation::Create)));
+    let created = run(signing_request("example.com/s"), Operation::Create).expect("the create succeeds");
+    assert_eq!((&created["spec"]["username"], &created["spec"]["extra"]["k"]), (&json!("jane"), &json!(["v"])));
+    expect![[r#"certificatesigningrequests.certificates.k8s.io "a" is forbidden: use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed"#]].assert_eq(&message(run(signing_request("kubernetes.io/kube-apiserver-client"), Operation::Create)));
     expect![[r#"CertificateSigningRequest.certificates.k8s.io "a" is invalid: [spec.usages[0]: Unsupported value: "x": supported values: "any", "cert sign", "client auth", "code signing", "content commitment", "crl sign", "data encipherment", "decipher only", "digital signature", "email protection", "encipher only", "ipsec end system", "ipsec tunnel", "ipsec user", "key agreement", "key encipherment", "microsoft sgc", "netscape sgc", "ocsp signing", "s/mime", "server auth", "signing", "timestamping", spec.request: Invalid value: "YQ==": PEM block type must be CERTIFICATE REQUEST, spec.signerName: Invalid value: "s": must be a fully qualified domain and path of the form 'example.com/signer-name', spec.expirationSeconds: Invalid value: 5: may not specify a duration less than 600 seconds (10 minutes)]"#]].assert_eq(&message(run(
         json!({"metadata": {"name": "a"}, "spec": {"request": "YQ==", "signerName": "s", "usages": ["x"], "expirationSeconds": 5}}),
         Operation::Create,
     )));
-    let mut approved = made.clone();
+    let mut approved = created.clone();
     approved["status"]["conditions"] = json!([{"type": "Approved", "status": "True", "reason": "ok"}]);
-    let through_status = run(approved.clone(), Operation::UpdateStatus { old: &made });
+    let through_status = run(approved.clone(), Operation::UpdateStatus { old: &created });
     expect![[r#"CertificateSigningRequest.certificates.k8s.io "a" is invalid: status.conditions: Forbidden: updates may not add a condition of type "Approved""#]].assert_eq(&message(through_status));
-    let part = |old| Operation::UpdatePart { old, part: Subresource::Approval };
-    let approved = run(approved, part(&made)).expect("the approval succeeds");
+    let subresource = |old| Operation::UpdateSubresource { old, subresource: Subresource::Approval };
+    let approved = run(approved, subresource(&created)).expect("the approval succeeds");
     assert_eq!(approved["status"]["conditions"][0]["lastUpdateTime"], "2026-01-01T00:00:00Z");
     let mut denied = approved.clone();
     denied["status"]["conditions"] = json!([{"type": "Denied", "status": "True"}]);
-    expect![[r#"CertificateSigningRequest.certificates.k8s.io "a" is invalid: status.conditions: Forbidden: updates may not remove a condition of type "Approved""#]].assert_eq(&message(run(denied, part(&approved))));
+    expect![[r#"CertificateSigningRequest.certificates.k8s.io "a" is invalid: status.conditions: Forbidden: updates may not remove a condition of type "Approved""#]].assert_eq(&message(run(denied, subresource(&approved))));
     let mut other = approved.clone();
     other["spec"]["signerName"] = "example.com/other".into();
     let other = run(other, Operation::Update { old: &approved }).expect("the update succeeds");

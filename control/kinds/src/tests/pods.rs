@@ -3,7 +3,7 @@
 use expect_test::expect;
 use serde_json::{Value, json};
 
-use super::{Free, create, kind, message, pod, process};
+use super::{FakeClaims, create, kind, message, pod, process};
 use crate::{Operation, Subresource, Warnings, WriteContext};
 
 /// Returns the causes of a rejected create, one per line.
@@ -14,7 +14,7 @@ fn causes(name: &str, object: Value) -> String {
     causes.iter().map(|cause| format!("{}: {}\n", text(cause, "field"), text(cause, "message"))).collect()
 }
 
-fn with(spec: Value) -> Value {
+fn pod_with(spec: Value) -> Value {
     let mut pod = pod();
     for (field, value) in spec.as_object().into_iter().flatten() {
         pod["spec"][field] = value.clone();
@@ -22,16 +22,16 @@ fn with(spec: Value) -> Value {
     pod
 }
 
-fn container(fields: Value) -> Value {
+fn pod_with_container(fields: Value) -> Value {
     let mut container = json!({"name": "c", "image": "web:1"});
     for (field, value) in fields.as_object().into_iter().flatten() {
         container[field] = value.clone();
     }
-    with(json!({"containers": [container]}))
+    pod_with(json!({"containers": [container]}))
 }
 
 #[test]
-fn mistakes_in_containers_are_told() {
+fn invalid_containers_are_rejected() {
     let resources = json!({"limits": {"cpu": "1", "example.com/gpu": "1500m", "power": "1"}, "requests": {"cpu": "2", "hugepages-2Mi": "2Mi"}});
     expect![[r#"
         spec.containers[0].resources.limits[example.com/gpu]: Invalid value: "1500m": must be an integer
@@ -41,7 +41,7 @@ fn mistakes_in_containers_are_told() {
         spec.containers[0].resources.requests: Invalid value: "2": must be less than or equal to cpu limit of 1
         spec.containers[0].resources.limits: Required value: Limit must be set for non overcommitable resources
     "#]]
-    .assert_eq(&causes("Pod", container(json!({"resources": resources}))));
+    .assert_eq(&causes("Pod", pod_with_container(json!({"resources": resources}))));
     let env = json!([{"name": "a=b"}, {"name": "B", "value": "x", "valueFrom": {"fieldRef": {"fieldPath": "status.phase"}}},
         {"name": "C", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1k"}}}, {"name": "D", "valueFrom": {}}]);
     expect![[r#"
@@ -51,7 +51,7 @@ fn mistakes_in_containers_are_told() {
         spec.containers[0].env[2].valueFrom.resourceFieldRef.divisor: Invalid value: "1k": only divisor's values 1m and 1 are supported with the cpu resource
         spec.containers[0].env[3].valueFrom: Invalid value: "": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`
         spec.containers[0].envFrom[0]: Invalid value: "": must specify one of: `configMapRef` or `secretRef`
-    "#]].assert_eq(&causes("Pod", container(json!({"env": env, "envFrom": [{}]}))));
+    "#]].assert_eq(&causes("Pod", pod_with_container(json!({"env": env, "envFrom": [{}]}))));
     let probe =
         json!({"exec": {}, "tcpSocket": {"port": 0}, "successThreshold": 2, "terminationGracePeriodSeconds": 0});
     let hook = json!({"preStop": {"sleep": {"seconds": 31}}, "stopSignal": "SIGTERM"});
@@ -62,7 +62,7 @@ fn mistakes_in_containers_are_told() {
         spec.containers[0].livenessProbe.exec.command: Required value
         spec.containers[0].livenessProbe.successThreshold: Invalid value: 2: must be 1
         spec.containers[0].livenessProbe.terminationGracePeriodSeconds: Invalid value: 0: must be greater than 0
-    "#]].assert_eq(&causes("Pod", container(json!({"livenessProbe": probe, "lifecycle": hook}))));
+    "#]].assert_eq(&causes("Pod", pod_with_container(json!({"livenessProbe": probe, "lifecycle": hook}))));
     let context = json!({"privileged": true, "allowPrivilegeEscalation": false, "runAsUser": -1, "procMount": "Unmasked",
         "seccompProfile": {"type": "Localhost"}, "appArmorProfile": {"type": "Unconfined", "localhostProfile": "x"}});
     expect![[r#"
@@ -71,7 +71,7 @@ fn mistakes_in_containers_are_told() {
         spec.containers[0].securityContext.seccompProfile.localhostProfile: Required value: must be set when seccomp type is Localhost
         spec.containers[0].securityContext: Invalid value: {"allowPrivilegeEscalation":false,"appArmorProfile":{"localhostProfile":"x","type":"Unconfined"},"privileged":true,"procMount":"Unmasked","runAsUser":-1,"seccompProfile":{"type":"Localhost"}}: cannot set `allowPrivilegeEscalation` to false and `privileged` to true
         spec.containers[0].securityContext.appArmorProfile.localhostProfile: Invalid value: "x": can only be set when AppArmor type is Localhost
-    "#]].assert_eq(&causes("Pod", container(json!({"securityContext": context}))));
+    "#]].assert_eq(&causes("Pod", pod_with_container(json!({"securityContext": context}))));
     let ports = json!([{"containerPort": 1, "hostPort": 2}, {"containerPort": 3, "hostPort": 2, "name": "8080", "hostIP": "x"}]);
     expect![[r#"
         spec.containers[0].ports[1].name: Invalid value: "8080": must contain at least one letter (a-z)
@@ -80,11 +80,11 @@ fn mistakes_in_containers_are_told() {
         spec.containers[0].restartPolicyRules[0].action: Unsupported value: "Stop": supported values: "Restart", "RestartAllContainers"
         spec.containers[0].restartPolicyRules[0].exitCodes: Required value: must be specified
     "#]]
-        .assert_eq(&causes("Pod", container(json!({"ports": ports, "restartPolicyRules": [{"action": "Stop"}]}))));
+        .assert_eq(&causes("Pod", pod_with_container(json!({"ports": ports, "restartPolicyRules": [{"action": "Stop"}]}))));
 }
 
 #[test]
-fn mistakes_in_pods_are_told() {
+fn invalid_pod_specs_are_rejected() {
     let volumes = json!([{"name": "a", "emptyDir": {}, "nfs": {}}, {"name": "b", "hostPath": {"path": "/a/..", "type": "X"}},
         {"name": "c", "projected": {"sources": [{}, {"serviceAccountToken": {"path": "t", "expirationSeconds": 1}}]}},
         {"name": "d", "ephemeral": {}}, {"name": "e", "fc": {}}, {"name": "e", "secret": {"secretName": "s", "defaultMode": 512}}]);
@@ -98,7 +98,7 @@ fn mistakes_in_pods_are_told() {
         spec.volumes[4].fc.targetWWNs: Required value: must specify either targetWWNs or wwids, but not both
         spec.volumes[5].name: Duplicate value: "e"
         spec.volumes[5].secret.defaultMode: Invalid value: 512: must be a number between 0 and 0777 (octal), both inclusive
-    "#]].assert_eq(&causes("Pod", with(json!({"volumes": volumes}))));
+    "#]].assert_eq(&causes("Pod", pod_with(json!({"volumes": volumes}))));
     let term = json!({"labelSelector": {"matchExpressions": [{"key": "a", "operator": "In"}]}, "topologyKey": ""});
     let affinity = json!({
         "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []}},
@@ -117,7 +117,7 @@ fn mistakes_in_pods_are_told() {
         spec.tolerations[1].effect: Unsupported value: "No": supported values: "NoSchedule", "PreferNoSchedule", "NoExecute"
     "#]].assert_eq(&causes(
         "Pod",
-        with(json!({"affinity": affinity, "topologySpreadConstraints": spread, "tolerations": tolerations})),
+        pod_with(json!({"affinity": affinity, "topologySpreadConstraints": spread, "tolerations": tolerations})),
     ));
     let context = json!({"sysctls": [{"name": "net.a", "value": "1"}, {"name": "A", "value": "1"}], "fsGroup": -1});
     expect![[r#"
@@ -134,7 +134,7 @@ fn mistakes_in_pods_are_told() {
         spec.os.name: Unsupported value: "plan9": supported values: "linux", "windows"
         spec.ephemeralContainers: Forbidden: cannot be set on create
         spec.nodeName: Forbidden: cannot be set until all schedulingGates have been cleared
-    "#]].assert_eq(&causes("Pod", with(json!({
+    "#]].assert_eq(&causes("Pod", pod_with(json!({
         "hostNetwork": true, "hostUsers": false, "securityContext": context, "dnsPolicy": "None", "os": {"name": "plan9"},
         "schedulingGates": [{"name": "a"}, {"name": "a"}], "nodeName": "n", "hostAliases": [{"ip": "x"}],
         "resourceClaims": [{"name": "r"}], "ephemeralContainers": [{"name": "e", "image": "i", "ports": [{"containerPort": 1}], "targetContainerName": "z"}],
@@ -142,10 +142,10 @@ fn mistakes_in_pods_are_told() {
 }
 
 #[test]
-fn a_running_pod_changes_only_so_far() {
+fn pod_updates_are_limited_to_mutable_fields() {
     let old = create(
         "Pod",
-        with(json!({"schedulingGates": [{"name": "g"}], "tolerations": [{"key": "k", "operator": "Exists"}]})),
+        pod_with(json!({"schedulingGates": [{"name": "g"}], "tolerations": [{"key": "k", "operator": "Exists"}]})),
     );
     let change = |edit: &dyn Fn(&mut Value)| {
         let mut new = old.clone();
@@ -168,22 +168,23 @@ fn a_running_pod_changes_only_so_far() {
 }
 
 #[test]
-fn resources_change_through_resize_alone() {
+fn resize_and_ephemeral_containers_change_only_their_fields() {
     let sized = |cpu: &str, memory: &str| json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"cpu": cpu, "memory": memory}});
-    let old = create("Pod", container(json!({"resources": sized("1", "1Gi")})));
+    let old = create("Pod", pod_with_container(json!({"resources": sized("1", "1Gi")})));
     let cx = WriteContext {
         now: "2026-01-01T00:00:00Z".parse().expect("a time"),
-        claims: &Free,
+        claims: &FakeClaims,
         user: None,
         warnings: &Warnings::default(),
     };
-    let part = |part: Subresource, edit: &dyn Fn(&mut Value)| {
+    let subresource = |subresource: Subresource, edit: &dyn Fn(&mut Value)| {
         let mut new = old.clone();
         edit(&mut new);
-        kind("Pod").process(new, Operation::UpdatePart { old: &old, part }, &cx)
+        kind("Pod").process(new, Operation::UpdateSubresource { old: &old, subresource }, &cx)
     };
-    let resized = part(Subresource::Resize, &|pod| pod["spec"]["containers"][0]["resources"] = sized("2", "2Gi"))
-        .expect("the resize succeeds");
+    let resized =
+        subresource(Subresource::Resize, &|pod| pod["spec"]["containers"][0]["resources"] = sized("2", "2Gi"))
+            .expect("the resize succeeds");
     assert_eq!(
         (&resized["metadata"]["generation"], &resized["spec"]["containers"][0]["resources"]["limits"]["cpu"]),
         (&json!(2), &json!("2"))
@@ -191,40 +192,42 @@ fn resources_change_through_resize_alone() {
     expect![[
         r#"Pod "a" is invalid: spec: Invalid value: "Burstable": Pod QOS Class may not change as a result of resizing"#
     ]]
-    .assert_eq(&message(part(Subresource::Resize, &|pod| {
+    .assert_eq(&message(subresource(Subresource::Resize, &|pod| {
         pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("500m");
     })));
     expect![[r#"
         Pod "a" is invalid: spec: Forbidden: only cpu and memory resources are mutable
         - spec.containers[0].image: "web:1"
         + spec.containers[0].image: "web:2""#]]
-    .assert_eq(&message(part(Subresource::Resize, &|pod| pod["spec"]["containers"][0]["image"] = json!("web:2"))));
+    .assert_eq(&message(subresource(Subresource::Resize, &|pod| {
+        pod["spec"]["containers"][0]["image"] = json!("web:2")
+    })));
     let debug = json!([{"name": "debug", "image": "sh:1"}]);
-    let looked = part(Subresource::EphemeralContainers, &|pod| {
+    let debugged = subresource(Subresource::EphemeralContainers, &|pod| {
         pod["spec"]["ephemeralContainers"] = debug.clone();
         pod["spec"]["containers"][0]["image"] = json!("ignored");
     })
     .expect("the update succeeds");
-    assert_eq!(looked["spec"]["containers"], old["spec"]["containers"]);
-    assert_eq!(looked["spec"]["ephemeralContainers"][0]["terminationMessagePolicy"], "File");
-    let mut less = looked.clone();
+    assert_eq!(debugged["spec"]["containers"], old["spec"]["containers"]);
+    assert_eq!(debugged["spec"]["ephemeralContainers"][0]["terminationMessagePolicy"], "File");
+    let mut less = debugged.clone();
     less["spec"]["ephemeralContainers"] = json!([]);
-    let operation = Operation::UpdatePart { old: &looked, part: Subresource::EphemeralContainers };
+    let operation = Operation::UpdateSubresource { old: &debugged, subresource: Subresource::EphemeralContainers };
     expect![[r#"
         Pod "a" is invalid: spec.ephemeralContainers: Forbidden: existing ephemeral containers "debug" may not be removed
     "#]].assert_eq(&message(kind("Pod").process(less, operation, &cx)));
 }
 
 #[test]
-fn likely_mistakes_are_told_as_warnings() {
+fn likely_mistakes_produce_warnings() {
     let warnings = Warnings::default();
     let cx = WriteContext {
         now: "2026-01-01T00:00:00Z".parse().expect("a time"),
-        claims: &Free,
+        claims: &FakeClaims,
         user: None,
         warnings: &warnings,
     };
-    let mut pod = container(json!({"env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}],
+    let mut pod = pod_with_container(json!({"env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}],
         "resources": {"limits": {"memory": "100m"}}}));
     pod["spec"]["nodeSelector"] = json!({"beta.kubernetes.io/os": "linux"});
     pod["spec"]["terminationGracePeriodSeconds"] = json!(-1);
@@ -259,13 +262,13 @@ fn likely_mistakes_are_told_as_warnings() {
     kind("Pod").process(changed, Operation::Update { old: &pod }, &cx).expect("the update succeeds");
     assert_eq!(warnings.take(), Vec::<String>::new(), "pod updates do not warn");
     let ports = vec![json!({"containerPort": 80}); 1000];
-    let many = with(json!({"containers": [{"name": "c", "image": "i", "ports": ports}]}));
+    let many = pod_with(json!({"containers": [{"name": "c", "image": "i", "ports": ports}]}));
     kind("Pod").process(many, Operation::Create, &cx).expect("the create succeeds");
     assert_eq!(warnings.take().len(), 256, "warnings are capped");
 }
 
 #[test]
-fn services_are_judged_and_let_go_of_what_they_lose() {
+fn services_are_validated_and_release_allocations_on_type_change() {
     let service = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
     let ports = json!([{"port": 80}]);
     let mut lines = String::new();
@@ -323,22 +326,23 @@ fn services_are_judged_and_let_go_of_what_they_lose() {
 }
 
 #[test]
-fn a_gated_pod_says_so_from_the_beginning() {
-    let pod = create("Pod", with(json!({"schedulingGates": [{"name": "g"}]})));
+fn gated_pod_is_created_with_scheduling_gated_condition() {
+    let pod = create("Pod", pod_with(json!({"schedulingGates": [{"name": "g"}]})));
     assert_eq!(pod["status"]["conditions"][0]["reason"], "SchedulingGated");
     assert_eq!(create("Pod", self::pod())["status"].get("conditions"), None);
 }
 
 #[test]
-fn older_clients_find_pods_by_older_fields() {
+fn legacy_pod_field_selectors_are_supported() {
     let fields = kind("Pod").fields(&json!({"spec": {"nodeName": "n"}, "status": {"podIPs": [{"ip": "10.42.0.1"}]}}));
     let value = |name: &str| fields.iter().find(|(field, _)| *field == name).map(|(_, value)| value.as_str());
     assert_eq!((value("spec.host"), value("status.podIPs")), (Some("n"), Some("")));
 }
 
 #[test]
-fn what_a_pod_asks_for_as_a_whole_decides_its_class() {
-    let class = |resources: Value| create("Pod", with(json!({"resources": resources})))["status"]["qosClass"].clone();
+fn pod_level_resources_determine_qos_class() {
+    let class =
+        |resources: Value| create("Pod", pod_with(json!({"resources": resources})))["status"]["qosClass"].clone();
     let all = json!({"cpu": "1", "memory": "1Gi"});
     assert_eq!(class(json!({"limits": all})), "Guaranteed");
     assert_eq!(class(json!({"requests": all})), "Burstable");
@@ -346,7 +350,7 @@ fn what_a_pod_asks_for_as_a_whole_decides_its_class() {
 }
 
 #[test]
-fn a_status_that_leaves_out_the_class_keeps_it() {
+fn status_update_preserves_omitted_qos_class() {
     let old = create("Pod", pod());
     let mut new = old.clone();
     new["status"] = json!({"phase": "Running"});
@@ -355,10 +359,10 @@ fn a_status_that_leaves_out_the_class_keeps_it() {
 }
 
 #[test]
-fn what_a_pods_status_says_follows_from_what_it_said() {
+fn pod_status_updates_are_validated_against_the_old_status() {
     let state = |name: &str, state: Value| json!({"name": name, "state": state});
     let ended = |code: i32| json!({"terminated": {"exitCode": code}});
-    let mut old = create("Pod", with(json!({"restartPolicy": "OnFailure"})));
+    let mut old = create("Pod", pod_with(json!({"restartPolicy": "OnFailure"})));
     old["status"]["phase"] = "Succeeded".into();
     old["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "observedGeneration": 3}]);
     old["status"]["containerStatuses"] = json!([state("c", ended(0)), state("d", ended(1))]);
@@ -397,7 +401,7 @@ fn what_a_pods_status_says_follows_from_what_it_said() {
 }
 
 #[test]
-fn a_row_says_that_the_pod_has_ended() {
+fn finished_pod_row_has_completed_condition() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
     let conditions = |phase: &str| {
         let pod = json!({"metadata": {"name": "a"}, "status": {"phase": phase}});
@@ -408,15 +412,15 @@ fn a_row_says_that_the_pod_has_ended() {
 }
 
 #[test]
-fn profiles_by_annotation_hold_and_files_over_each_other_are_told() {
+fn apparmor_annotations_and_overlapping_paths_produce_warnings() {
     let warnings = Warnings::default();
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-    let cx = WriteContext { now, claims: &Free, user: None, warnings: &warnings };
+    let cx = WriteContext { now, claims: &FakeClaims, user: None, warnings: &warnings };
     let annotations = json!({"container.apparmor.security.beta.kubernetes.io/c": "localhost/strict"});
     let item = |path: &str| json!({"key": "k", "path": path});
     let sources = json!([{"configMap": {"name": "m", "items": [item("a/b"), item("ab")]}}, {"serviceAccountToken": {"path": "a/"}}]);
     let mut pod =
-        with(json!({"volumes": [{"name": "v", "secret": {"secretName": "s", "items": [item("x"), item("x")]}},
+        pod_with(json!({"volumes": [{"name": "v", "secret": {"secretName": "s", "items": [item("x"), item("x")]}},
         {"name": "w", "projected": {"sources": sources}}]}));
     pod["metadata"]["annotations"] = annotations.clone();
     let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("the create succeeds");

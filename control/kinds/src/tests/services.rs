@@ -7,7 +7,7 @@ use expect_test::expect;
 use serde_json::{Value, json};
 
 use super::kind;
-use crate::{Claims, Operation, Range, Warnings, WriteContext};
+use crate::{Cidr, Claims, Operation, Warnings, WriteContext};
 
 /// A cluster with an IPv4 range, and an IPv6 range if there are two families.
 struct Cluster(&'static [&'static str]);
@@ -21,7 +21,7 @@ impl Claims for Cluster {
         0
     }
 
-    fn service_ranges(&self) -> Vec<Range> {
+    fn service_ranges(&self) -> Vec<Cidr> {
         let second = "fd00::".parse().expect("an address");
         [(IpAddr::from([10, 0, 0, 0]), 24), (second, 112)][..self.0.len()].to_vec()
     }
@@ -49,7 +49,7 @@ fn service(fields: Value) -> Value {
 }
 
 /// Formats a Service's IP family policy, families and cluster IPs, or its validation error.
-fn shown(result: &Result<Value, Status>) -> String {
+fn summary(result: &Result<Value, Status>) -> String {
     match result {
         Err(status) => status.message.replace("Service \"a\" is invalid: ", ""),
         Ok(service) => {
@@ -61,7 +61,7 @@ fn shown(result: &Result<Value, Status>) -> String {
 }
 
 #[test]
-fn a_service_has_the_families_that_it_asks_for_and_the_cluster_offers() {
+fn ip_families_follow_the_spec_and_cluster_configuration() {
     let mut lines = String::new();
     for fields in [
         json!({}),
@@ -77,7 +77,7 @@ fn a_service_has_the_families_that_it_asks_for_and_the_cluster_offers() {
         json!({"clusterIP": "None"}),
         json!({"clusterIP": "None", "selector": null}),
     ] {
-        let create = |cluster| shown(&write(cluster, service(fields.clone()), Operation::Create));
+        let create = |cluster| summary(&write(cluster, service(fields.clone()), Operation::Create));
         lines.push_str(&format!("{fields}\n  single: {}\n  dual:   {}\n", create(&SINGLE), create(&DUAL)));
     }
     expect![[r#"
@@ -121,7 +121,7 @@ fn a_service_has_the_families_that_it_asks_for_and_the_cluster_offers() {
 }
 
 #[test]
-fn a_second_family_comes_and_goes_by_the_policy_alone() {
+fn secondary_family_is_added_and_released_by_policy() {
     let update = |old: &Value, fields: Value| {
         let mut new = old.clone();
         for (field, value) in fields.as_object().into_iter().flatten() {
@@ -131,7 +131,7 @@ fn a_second_family_comes_and_goes_by_the_policy_alone() {
     };
     let one = write(&DUAL, service(json!({})), Operation::Create).expect("the create succeeds");
     let two = update(&one, json!({"ipFamilyPolicy": "PreferDualStack"}));
-    let mut lines = format!("{}\n", shown(&two));
+    let mut lines = format!("{}\n", summary(&two));
     let two = two.expect("the update succeeds");
     for change in [
         json!({"ipFamilyPolicy": "SingleStack"}),
@@ -140,11 +140,12 @@ fn a_second_family_comes_and_goes_by_the_policy_alone() {
         json!({"clusterIP": null, "clusterIPs": null}),
         json!({"clusterIP": null}),
     ] {
-        lines.push_str(&format!("{}\n", shown(&update(&two, change))));
+        lines.push_str(&format!("{}\n", summary(&update(&two, change))));
     }
     // A Service created before the cluster became dual-stack stays single-stack.
     let preferring = write(&SINGLE, service(json!({"ipFamilyPolicy": "PreferDualStack"})), Operation::Create);
-    lines.push_str(&shown(&update(&preferring.expect("the create succeeds"), json!({"sessionAffinity": "ClientIP"}))));
+    lines
+        .push_str(&summary(&update(&preferring.expect("the create succeeds"), json!({"sessionAffinity": "ClientIP"}))));
     expect![[r#"
         PreferDualStack ["IPv4","IPv6"] ["10.0.0.17","fd00::101"]
         SingleStack ["IPv4"] ["10.0.0.17"]
@@ -157,7 +158,7 @@ fn a_second_family_comes_and_goes_by_the_policy_alone() {
 }
 
 #[test]
-fn clients_are_told_what_a_service_will_not_do() {
+fn ignored_and_deprecated_service_fields_produce_warnings() {
     let warned = |annotations: Value, fields: Value| {
         let warnings = Warnings::default();
         let now = "2026-01-01T00:00:00Z".parse().expect("a time");
@@ -186,19 +187,19 @@ fn clients_are_told_what_a_service_will_not_do() {
 }
 
 #[test]
-fn tables_show_where_a_service_is_reached_from_outside() {
+fn external_ip_column_lists_ingress_and_external_ips() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
     let ips = json!([{"ip": "192.0.2.2"}, {"ip": "192.0.2.1"}, {"hostname": "example.com"}]);
-    for (kind_of, external, ingress, wanted) in [
+    for (service_type, external, ingress, expected) in [
         ("ClusterIP", json!(null), json!(null), "<none>"),
         ("ClusterIP", json!(["192.0.2.9"]), json!(null), "192.0.2.9"),
         ("LoadBalancer", json!(null), json!(null), "<pending>"),
         ("LoadBalancer", json!(["192.0.2.9"]), json!(null), "192.0.2.9"),
         ("LoadBalancer", json!(["192.0.2.9"]), ips.clone(), "192.0.2.1,192.0.2.2,example.com,192.0.2.9"),
     ] {
-        let service = json!({"metadata": {"name": "web"}, "spec": {"type": kind_of, "externalIPs": external},
+        let service = json!({"metadata": {"name": "web"}, "spec": {"type": service_type, "externalIPs": external},
             "status": {"loadBalancer": {"ingress": ingress}}});
         let cells = kind("Service").row(service.to_string().as_bytes(), now).expect("a row").cells;
-        assert_eq!(cells[3], wanted, "{service}");
+        assert_eq!(cells[3], expected, "{service}");
     }
 }

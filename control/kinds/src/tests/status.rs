@@ -73,23 +73,28 @@ fn objects() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn only_a_node_brings_its_status_along() {
+fn only_nodes_keep_status_on_create() {
     let objects = objects();
     for kind in KINDS.iter().filter(|kind| kind.subresources().contains(&Subresource::Status) && !kind.is_view()) {
         assert!(objects.iter().any(|(name, _)| *name == kind.names().kind), "{} is not in the table", kind.names());
     }
     for (name, spec) in objects {
-        let own_name = if name == "APIService" { "v1.example.com" } else { "a" };
-        let mut new = json!({"metadata": {"name": own_name, "uid": "u-1"}, "spec": spec});
+        let object_name = if name == "APIService" { "v1.example.com" } else { "a" };
+        let mut new = json!({"metadata": {"name": object_name, "uid": "u-1"}, "spec": spec});
         if kind(name).scope() == corten_api::names::Scope::Namespaced {
             new["metadata"]["namespace"] = "default".into();
         }
-        let alone = create(name, new.clone());
+        let without_status = create(name, new.clone());
         new["status"] = json!({"observedGeneration": 7, "currentHealthy": 3, "desiredHealthy": 3, "replicas": 4,
             "disruptionsAllowed": 3, "expectedPods": 3, "attached": true, "phase": "Failed",
             "conditions": [{"type": "Sent", "status": "True", "reason": "Sent", "message": "",
                 "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
-        let sent = create(name, new);
-        assert_eq!(sent["status"] != alone["status"], name == "Node", "{name}: {}", sent["status"]);
+        let with_status = create(name, new);
+        assert_eq!(
+            with_status["status"] != without_status["status"],
+            name == "Node",
+            "{name}: {}",
+            with_status["status"]
+        );
     }
 }

@@ -3,16 +3,16 @@
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
-use super::{Free, create, kind, process};
+use super::{FakeClaims, create, kind, process};
 use crate::{Operation, Warnings, WriteContext};
 
 /// Asserts the validation errors of a create, one per line.
-fn mistakes(kind: &str, object: Value, expected: &Expect) {
+fn assert_create_errors(kind: &str, object: Value, expected: &Expect) {
     expected.assert_eq(&causes(process(kind, object, Operation::Create)));
 }
 
 /// Asserts the validation errors of an update, one per line.
-fn refused(kind: &str, object: Value, change: impl Fn(&mut Value), expected: &Expect) {
+fn assert_update_errors(kind: &str, object: Value, change: impl Fn(&mut Value), expected: &Expect) {
     let old = create(kind, object);
     let mut new = old.clone();
     change(&mut new);
@@ -53,7 +53,7 @@ fn claim() -> Value {
 }
 
 #[test]
-fn a_volume_gets_what_it_leaves_out() {
+fn persistent_volume_defaults_are_applied() {
     let volume = create("PersistentVolume", volume());
     let spec = &volume["spec"];
     assert_eq!(
@@ -71,8 +71,8 @@ fn a_volume_gets_what_it_leaves_out() {
 }
 
 #[test]
-fn volumes_are_judged() {
-    mistakes(
+fn persistent_volumes_are_validated() {
+    assert_create_errors(
         "PersistentVolume",
         json!({"metadata": {"name": "v"}, "spec": {}}),
         &expect![[r#"
@@ -80,7 +80,7 @@ fn volumes_are_judged() {
         spec.capacity: Required value
         spec: Required value: must specify a volume type"#]],
     );
-    mistakes(
+    assert_create_errors(
         "PersistentVolume",
         json!({"metadata": {"name": "v"}, "spec": {
             "capacity": {"storage": "0", "cpu": "1"}, "accessModes": ["Any", "ReadWriteOncePod"],
@@ -143,31 +143,31 @@ fn volumes_are_judged() {
         let mut object = volume();
         object["spec"].as_object_mut().expect("a map").remove("hostPath");
         object["spec"].as_object_mut().expect("a map").extend(source.as_object().cloned().unwrap_or_default());
-        mistakes("PersistentVolume", object, &expected);
+        assert_create_errors("PersistentVolume", object, &expected);
     }
 }
 
 #[test]
-fn a_volume_stays_where_its_bytes_are() {
+fn persistent_volume_source_and_mode_are_immutable() {
     let path = |object: &mut Value| object["spec"]["hostPath"]["path"] = "/other".into();
-    refused(
+    assert_update_errors(
         "PersistentVolume",
         volume(),
         path,
         &expect!["spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation"],
     );
-    refused(
+    assert_update_errors(
         "PersistentVolume",
         volume(),
         |object| object["spec"]["volumeMode"] = "Block".into(),
         &expect![[r#"volumeMode: Invalid value: "Block": field is immutable"#]],
     );
     let policy = |object: &mut Value| object["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
-    refused("PersistentVolume", volume(), policy, &expect!["fine"]);
+    assert_update_errors("PersistentVolume", volume(), policy, &expect!["fine"]);
 }
 
 #[test]
-fn a_claim_gets_what_it_leaves_out() {
+fn persistent_volume_claim_defaults_are_applied() {
     let mut given = claim();
     given["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "other"});
     let mut claim = create("PersistentVolumeClaim", given);
@@ -181,15 +181,15 @@ fn a_claim_gets_what_it_leaves_out() {
 }
 
 #[test]
-fn claims_are_judged() {
-    mistakes(
+fn persistent_volume_claims_are_validated() {
+    assert_create_errors(
         "PersistentVolumeClaim",
         json!({"metadata": {"name": "c"}, "spec": {}}),
         &expect![[r#"
         spec.accessModes: Required value: at least 1 access mode is required
         spec.resources[storage]: Required value"#]],
     );
-    mistakes(
+    assert_create_errors(
         "PersistentVolumeClaim",
         json!({"metadata": {"name": "c"}, "spec": {
             "accessModes": ["ReadWriteOnce", "ReadWriteOncePod"], "resources": {"requests": {"storage": "-1"}},
@@ -210,9 +210,9 @@ fn claims_are_judged() {
 }
 
 #[test]
-fn a_claim_changes_in_size_alone_and_only_when_bound() {
+fn only_bound_claims_can_be_resized() {
     let grow = |object: &mut Value| object["spec"]["resources"]["requests"]["storage"] = "2Gi".into();
-    refused(
+    assert_update_errors(
         "PersistentVolumeClaim",
         claim(),
         grow,
@@ -221,7 +221,7 @@ fn a_claim_changes_in_size_alone_and_only_when_bound() {
         ],
     );
     let modes = |object: &mut Value| object["spec"]["accessModes"] = json!(["ReadWriteMany"]);
-    refused(
+    assert_update_errors(
         "PersistentVolumeClaim",
         claim(),
         modes,
@@ -247,13 +247,13 @@ fn a_claim_changes_in_size_alone_and_only_when_bound() {
 }
 
 #[test]
-fn limits_are_filled_in_and_judged() {
+fn limit_ranges_are_defaulted_and_validated() {
     let range = json!({"metadata": {"name": "l", "namespace": "default"}, "spec": {"limits": [
         {"type": "Container", "max": {"cpu": "2"}, "min": {"cpu": "100m", "memory": "1Mi"}, "default": {"memory": "1Gi"}},
     ]}});
     let range = create("LimitRange", range);
     expect![[r#"{"default":{"cpu":"2","memory":"1Gi"},"defaultRequest":{"cpu":"2","memory":"1Gi"},"max":{"cpu":"2"},"min":{"cpu":"100m","memory":"1Mi"},"type":"Container"}"#]].assert_eq(&range["spec"]["limits"][0].to_string());
-    mistakes(
+    assert_create_errors(
         "LimitRange",
         json!({"metadata": {"name": "l"}, "spec": {"limits": [
             {"type": "Container", "max": {"cpu": "1"}, "min": {"cpu": "2"}, "default": {"cpu": "3"},
@@ -278,13 +278,13 @@ fn limits_are_filled_in_and_judged() {
 }
 
 #[test]
-fn quotas_are_shown_and_judged() {
+fn resource_quotas_are_printed_and_validated() {
     let quota = |spec: Value| json!({"metadata": {"name": "q", "namespace": "default"}, "spec": spec});
     let mut shown = create("ResourceQuota", quota(json!({"hard": {"pods": "2"}})));
     shown["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
     shown["status"] = json!({"hard": {"pods": "2", "limits.cpu": "4", "requests.cpu": "2"}, "used": {"pods": "1", "limits.cpu": "500m"}});
     expect!["q | pods: 1/2, requests.cpu: 0/2 | limits.cpu: 500m/4 | 60m"].assert_eq(&row("ResourceQuota", &shown));
-    mistakes(
+    assert_create_errors(
         "ResourceQuota",
         quota(json!({
             "hard": {"pods": "1.5", "secrets": "-1", "apples": "1", "requests.example.com/gpu": "1"},
@@ -312,7 +312,7 @@ fn quotas_are_shown_and_judged() {
             spec.scopeSelector.matchExpressions.operator: Invalid value: "Y": not a valid selector operator"#]],
     );
     let scopes = |object: &mut Value| object["spec"]["scopes"] = json!(["BestEffort"]);
-    refused(
+    assert_update_errors(
         "ResourceQuota",
         quota(json!({"hard": {"pods": "2"}})),
         scopes,
@@ -321,35 +321,35 @@ fn quotas_are_shown_and_judged() {
 }
 
 #[test]
-fn priorities_are_judged() {
+fn priority_classes_are_validated() {
     let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
-    let made = create("PriorityClass", class("high", 1000));
-    assert_eq!(made["preemptionPolicy"], "PreemptLowerPriority");
-    mistakes(
+    let created = create("PriorityClass", class("high", 1000));
+    assert_eq!(created["preemptionPolicy"], "PreemptLowerPriority");
+    assert_create_errors(
         "PriorityClass",
         class("high", 1_000_000_001),
         &expect!["value: Forbidden: maximum allowed value of a user defined priority is 1000000000"],
     );
-    mistakes(
+    assert_create_errors(
         "PriorityClass",
         class("system-mine", 1),
         &expect![
             "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use only. error: system-mine is not a known system priority class"
         ],
     );
-    mistakes(
+    assert_create_errors(
         "PriorityClass",
         class("system-node-critical", 1),
         &expect![
             "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use only. error: value of system-node-critical PriorityClass must be 2000001000"
         ],
     );
-    mistakes("PriorityClass", class("system-node-critical", 2_000_001_000), &expect!["fine"]);
+    assert_create_errors("PriorityClass", class("system-node-critical", 2_000_001_000), &expect!["fine"]);
     let change = |object: &mut Value| {
         object["value"] = 5.into();
         object["preemptionPolicy"] = "Never".into();
     };
-    refused(
+    assert_update_errors(
         "PriorityClass",
         class("high", 1),
         change,
@@ -360,13 +360,13 @@ fn priorities_are_judged() {
 }
 
 #[test]
-fn classes_of_storage_are_judged() {
+fn storage_classes_are_validated() {
     let class = json!({"metadata": {"name": "fast", "creationTimestamp": "2026-01-01T00:00:00Z",
         "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}, "provisioner": "example.com/disk"});
-    let made = create("StorageClass", class.clone());
+    let created = create("StorageClass", class.clone());
     expect!["fast (default) | example.com/disk | Delete | Immediate | false | 60m"]
-        .assert_eq(&row("StorageClass", &made));
-    mistakes(
+        .assert_eq(&row("StorageClass", &created));
+    assert_create_errors(
         "StorageClass",
         json!({"metadata": {"name": "s"}, "provisioner": "", "parameters": {"": "x"}, "reclaimPolicy": "Recycle",
             "volumeBindingMode": "Later", "allowedTopologies": [{"matchLabelExpressions": [{"key": "", "values": []}]}]}),
@@ -386,7 +386,7 @@ fn classes_of_storage_are_judged() {
         object["volumeBindingMode"] = "WaitForFirstConsumer".into();
         object["allowVolumeExpansion"] = true.into();
     };
-    refused(
+    assert_update_errors(
         "StorageClass",
         class,
         change,
@@ -396,7 +396,7 @@ fn classes_of_storage_are_judged() {
         reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden.
         volumeBindingMode: Invalid value: "WaitForFirstConsumer": field is immutable"#]],
     );
-    mistakes(
+    assert_create_errors(
         "VolumeAttributesClass",
         json!({"metadata": {"name": "v"}, "driverName": ""}),
         &expect![[r#"
@@ -406,10 +406,10 @@ fn classes_of_storage_are_judged() {
 }
 
 #[test]
-fn drivers_and_what_they_report_are_judged() {
+fn csi_kinds_and_runtime_classes_are_validated() {
     let driver = create("CSIDriver", json!({"metadata": {"name": "d.example.com"}, "spec": {}}));
     expect![[r#"{"attachRequired":true,"fsGroupPolicy":"ReadWriteOnceWithFSType","podInfoOnMount":false,"requiresRepublish":false,"seLinuxMount":false,"storageCapacity":false,"volumeLifecycleModes":["Persistent"]}"#]].assert_eq(&driver["spec"].to_string());
-    mistakes(
+    assert_create_errors(
         "CSIDriver",
         json!({"metadata": {"name": "d"}, "spec": {"fsGroupPolicy": "Some", "volumeLifecycleModes": ["Short"],
             "tokenRequests": [{"audience": "a", "expirationSeconds": 5}, {"audience": "a"}]}}),
@@ -419,7 +419,7 @@ fn drivers_and_what_they_report_are_judged() {
             spec.tokenRequests[1].audience: Duplicate value: "a"
             spec.volumeLifecycleModes: Unsupported value: "Short": supported values: "Ephemeral", "Persistent""#]],
     );
-    mistakes(
+    assert_create_errors(
         "CSINode",
         json!({"metadata": {"name": "n"}, "spec": {"drivers": [
             {"name": "d", "nodeID": "", "allocatable": {"count": -1}, "topologyKeys": ["a", "a"]}, {"name": "d", "nodeID": "n"},
@@ -430,7 +430,7 @@ fn drivers_and_what_they_report_are_judged() {
             spec.drivers[0].topologyKeys[1]: Duplicate value: "a"
             spec.drivers[1].name: Duplicate value: "d""#]],
     );
-    mistakes(
+    assert_create_errors(
         "CSIStorageCapacity",
         json!({"metadata": {"name": "c"}, "storageClassName": "", "capacity": "-1"}),
         &expect![[r#"
@@ -438,7 +438,7 @@ fn drivers_and_what_they_report_are_judged() {
             capacity: Invalid value: "-1": must be greater than or equal to 0"#]],
     );
     let attachment = json!({"metadata": {"name": "a"}, "spec": {"attacher": "d", "nodeName": "n", "source": {"persistentVolumeName": "v"}}});
-    refused(
+    assert_update_errors(
         "VolumeAttachment",
         attachment,
         |object| object["spec"]["nodeName"] = "m".into(),
@@ -446,7 +446,7 @@ fn drivers_and_what_they_report_are_judged() {
             r#"spec: Invalid value: {"attacher":"d","nodeName":"m","source":{"persistentVolumeName":"v"}}: field is immutable"#
         ]],
     );
-    mistakes(
+    assert_create_errors(
         "VolumeAttachment",
         json!({"metadata": {"name": "a"}, "spec": {"attacher": "", "nodeName": "n", "source": {}}}),
         &expect![[r#"
@@ -454,7 +454,7 @@ fn drivers_and_what_they_report_are_judged() {
             spec.attacher: Invalid value: "": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')
             spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName"#]],
     );
-    mistakes(
+    assert_create_errors(
         "RuntimeClass",
         json!({"metadata": {"name": "r"}, "handler": "A", "overhead": {"podFixed": {"cpu": "-1"}},
             "scheduling": {"tolerations": [{"operator": "Equal"}, {"key": "a"}, {"key": "a"}]}}),
@@ -467,14 +467,14 @@ fn drivers_and_what_they_report_are_judged() {
 }
 
 #[test]
-fn claims_to_devices_are_judged() {
+fn resource_claims_are_validated() {
     let claim = json!({"metadata": {"name": "c", "namespace": "default", "creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"devices": {
         "requests": [{"name": "gpu", "exactly": {"deviceClassName": "gpu.example.com", "tolerations": [{"key": "a"}]}}],
     }}});
-    let made = create("ResourceClaim", claim.clone());
-    expect![[r#"{"allocationMode":"ExactCount","count":1,"deviceClassName":"gpu.example.com","tolerations":[{"key":"a","operator":"Equal"}]}"#]].assert_eq(&made["spec"]["devices"]["requests"][0]["exactly"].to_string());
-    expect!["c | pending | 60m"].assert_eq(&row("ResourceClaim", &made));
-    mistakes(
+    let created = create("ResourceClaim", claim.clone());
+    expect![[r#"{"allocationMode":"ExactCount","count":1,"deviceClassName":"gpu.example.com","tolerations":[{"key":"a","operator":"Equal"}]}"#]].assert_eq(&created["spec"]["devices"]["requests"][0]["exactly"].to_string());
+    expect!["c | pending | 60m"].assert_eq(&row("ResourceClaim", &created));
+    assert_create_errors(
         "ResourceClaim",
         json!({"metadata": {"name": "c"}, "spec": {"devices": {
             "requests": [
@@ -501,7 +501,7 @@ fn claims_to_devices_are_judged() {
             spec.devices.config[1].opaque.parameters: Invalid value: "<value omitted>": parameters must be a valid JSON object"#]],
     );
     let change = |object: &mut Value| object["spec"]["devices"]["requests"][0]["name"] = "other".into();
-    refused(
+    assert_update_errors(
         "ResourceClaim",
         claim,
         change,
@@ -510,9 +510,9 @@ fn claims_to_devices_are_judged() {
         ]],
     );
     let status = |status: Value| {
-        let mut new = made.clone();
+        let mut new = created.clone();
         new["status"] = status;
-        causes(process("ResourceClaim", new, Operation::UpdateStatus { old: &made }))
+        causes(process("ResourceClaim", new, Operation::UpdateStatus { old: &created }))
     };
     let result = json!({"request": "gpu", "driver": "d.example.com", "pool": "p", "device": "g0"});
     let user = json!({"resource": "pods", "name": "p", "uid": "1"});
@@ -536,14 +536,14 @@ fn claims_to_devices_are_judged() {
 }
 
 #[test]
-fn slices_and_classes_of_devices_are_judged() {
+fn resource_slices_and_device_classes_are_validated() {
     let slice = json!({"metadata": {"name": "s"}, "spec": {"driver": "d.example.com", "nodeName": "n",
     "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}, "devices": [
         {"name": "g0", "attributes": {"model": {"string": "x"}}, "taints": [{"key": "a", "effect": "NoSchedule"}]},
     ]}});
-    let made = create("ResourceSlice", slice.clone());
-    assert!(made["spec"]["devices"][0]["taints"][0]["timeAdded"].is_string());
-    mistakes(
+    let created = create("ResourceSlice", slice.clone());
+    assert!(created["spec"]["devices"][0]["taints"][0]["timeAdded"].is_string());
+    assert_create_errors(
         "ResourceSlice",
         json!({"metadata": {"name": "s"}, "spec": {"driver": "", "allNodes": true, "nodeName": "n",
         "pool": {"name": "", "generation": -1, "resourceSliceCount": 0}, "devices": [
@@ -574,7 +574,7 @@ fn slices_and_classes_of_devices_are_judged() {
         object["spec"]["pool"]["name"] = "q".into();
         object["spec"]["nodeName"] = "m".into();
     };
-    refused(
+    assert_update_errors(
         "ResourceSlice",
         slice,
         change,
@@ -583,7 +583,7 @@ fn slices_and_classes_of_devices_are_judged() {
         spec.driver: Invalid value: "e": field is immutable
         spec.nodeName: Invalid value: "m": field is immutable"#]],
     );
-    mistakes(
+    assert_create_errors(
         "DeviceClass",
         json!({"metadata": {"name": "d"}, "spec": {"selectors": [{"cel": {"expression": ""}}], "config": [{}], "extendedResourceName": "cpu"}}),
         &expect![[r#"
@@ -594,11 +594,11 @@ fn slices_and_classes_of_devices_are_judged() {
 }
 
 #[test]
-fn outdated_volumes_and_claims_are_told_as_warnings() {
+fn deprecated_volume_and_claim_fields_produce_warnings() {
     let warned = |name: &str, mut object: Value, annotation: &str| {
         let warnings = Warnings::default();
         let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let cx = WriteContext { now, claims: &Free, user: None, warnings: &warnings };
+        let cx = WriteContext { now, claims: &FakeClaims, user: None, warnings: &warnings };
         object["metadata"]["annotations"] = json!({annotation: "a"});
         kind(name).process(object, Operation::Create, &cx).expect("the create succeeds");
         warnings.take().join("\n")

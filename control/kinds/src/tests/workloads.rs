@@ -58,14 +58,14 @@ fn merge(into: &mut Value, from: Value) {
 }
 
 #[test]
-fn templates_are_warned_of_like_pods() {
+fn templates_produce_the_same_warnings_as_pods() {
     let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-    let told = |name: &str, new: &Value, old: Option<&Value>| {
+    let write = |name: &str, new: &Value, old: Option<&Value>| {
         let warnings = crate::Warnings::default();
-        let cx = crate::WriteContext { now, claims: &super::Free, user: None, warnings: &warnings };
+        let cx = crate::WriteContext { now, claims: &super::FakeClaims, user: None, warnings: &warnings };
         let operation = old.map_or(Operation::Create, |old| Operation::Update { old });
-        let made = kind(name).process(new.clone(), operation, &cx).expect("the write succeeds");
-        (made, warnings.take())
+        let stored = kind(name).process(new.clone(), operation, &cx).expect("the write succeeds");
+        (stored, warnings.take())
     };
     let renamed = json!({"beta.kubernetes.io/os": "linux"});
     let with = |mut object: Value, at: &str| {
@@ -78,7 +78,7 @@ fn templates_are_warned_of_like_pods() {
         object
     };
     let spec = "/spec/template/spec";
-    let of_cron = "/spec/jobTemplate/spec/template/spec";
+    let cron_spec = "/spec/jobTemplate/spec/template/spec";
     let mut controller = with_template("a", json!({"selector": null}));
     controller["spec"]["selector"] = json!({"app": "web"});
     let plain = json!({"metadata": {"name": "a", "namespace": "default"}, "template": template()});
@@ -89,21 +89,21 @@ fn templates_are_warned_of_like_pods() {
         ("StatefulSet", with(with_template("a", json!({"serviceName": "a"})), spec), "spec.template"),
         ("ReplicationController", with(controller, spec), "spec.template"),
         ("Job", never(with(job(json!({})), spec), spec), "spec.template"),
-        ("CronJob", never(with(cron_job(json!({})), of_cron), of_cron), "spec.jobTemplate.spec.template"),
+        ("CronJob", never(with(cron_job(json!({})), cron_spec), cron_spec), "spec.jobTemplate.spec.template"),
         ("PodTemplate", with(plain, "/template/spec"), "template"),
     ] {
-        let (made, warnings) = told(name, &object, None);
+        let (stored, warnings) = write(name, &object, None);
         let expected = format!(
             r#"{path}.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead"#
         );
         assert!(warnings.contains(&expected), "{name}: {warnings:?}");
         // An unchanged template produces no warnings.
-        assert_eq!(told(name, &made, Some(&made)).1, Vec::<String>::new(), "{name}");
+        assert_eq!(write(name, &stored, Some(&stored)).1, Vec::<String>::new(), "{name}");
     }
 }
 
 #[test]
-fn a_scale_of_none_says_no_number() {
+fn scale_omits_zero_replicas() {
     let scale = |spec: Value| kind("Deployment").scale(&json!({"metadata": {"name": "d"}, "spec": spec})).expect("one");
     let none = scale(json!({"replicas": 0}));
     assert_eq!((&none["spec"], &none["status"]), (&json!({}), &json!({"replicas": 0})));
@@ -124,13 +124,13 @@ fn update_status(name: &str, old: &Value, status: Value) -> Result<Value, corten
 }
 
 /// Returns the error message for each invalid object, one per line.
-fn mistakes(name: &str, objects: impl IntoIterator<Item = Value>) -> String {
+fn create_errors(name: &str, objects: impl IntoIterator<Item = Value>) -> String {
     let all = objects.into_iter().map(|object| message(process(name, object, Operation::Create)));
     all.collect::<Vec<_>>().join("\n")
 }
 
 /// Creates an object and returns its spec, without the pod template, and its status.
-fn made(name: &str, object: Value) -> String {
+fn spec_and_status(name: &str, object: Value) -> String {
     let mut object = create(name, object);
     if let Some(spec) = object["spec"].as_object_mut() {
         spec.shift_remove("template");
@@ -139,30 +139,36 @@ fn made(name: &str, object: Value) -> String {
 }
 
 #[test]
-fn templates_get_what_upstream_gives_them_and_no_more() {
+fn templates_do_not_get_pod_only_defaults() {
     let mut object = with_template("w", json!({}));
     object["spec"]["template"]["spec"]["hostNetwork"] = true.into();
     object["spec"]["template"]["spec"]["containers"][0] = json!({"name": "c", "image": "web:1",
         "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": "1"}}});
-    let made = create("Deployment", object);
-    expect_test::expect![[r#"{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"image":"web:1","imagePullPolicy":"IfNotPresent","name":"c","ports":[{"containerPort":80,"protocol":"TCP"}],"resources":{"limits":{"cpu":"1"}},"terminationMessagePath":"/dev/termination-log","terminationMessagePolicy":"File"}],"dnsPolicy":"ClusterFirst","hostNetwork":true,"restartPolicy":"Always","schedulerName":"default-scheduler","securityContext":{},"terminationGracePeriodSeconds":30}}"#]].assert_eq(&made["spec"]["template"].to_string());
+    let created = create("Deployment", object);
+    expect_test::expect![[r#"{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"image":"web:1","imagePullPolicy":"IfNotPresent","name":"c","ports":[{"containerPort":80,"protocol":"TCP"}],"resources":{"limits":{"cpu":"1"}},"terminationMessagePath":"/dev/termination-log","terminationMessagePolicy":"File"}],"dnsPolicy":"ClusterFirst","hostNetwork":true,"restartPolicy":"Always","schedulerName":"default-scheduler","securityContext":{},"terminationGracePeriodSeconds":30}}"#]].assert_eq(&created["spec"]["template"].to_string());
 }
 
 #[test]
-fn defaults_of_workloads() {
+fn workload_defaults_are_applied() {
     let mut lines = vec![
-        made("StatefulSet", with_template("s", json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}}]}))),
-        made("DaemonSet", with_template("d", json!({}))),
-        made("ReplicationController", with_template("r", json!({"selector": null}))),
-        made("Job", job(json!({}))),
-        made(
+        spec_and_status(
+            "StatefulSet",
+            with_template("s", json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}}]})),
+        ),
+        spec_and_status("DaemonSet", with_template("d", json!({}))),
+        spec_and_status("ReplicationController", with_template("r", json!({"selector": null}))),
+        spec_and_status("Job", job(json!({}))),
+        spec_and_status(
             "Job",
             job(json!({"parallelism": 2, "completionMode": "Indexed", "completions": 2,
             "backoffLimitPerIndex": 1, "podFailurePolicy": {"rules": [
                 {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]}})),
         ),
-        made("PodDisruptionBudget", budget(json!({"minAvailable": 1}))),
-        made("HorizontalPodAutoscaler", autoscaler(json!({"behavior": {"scaleUp": {"selectPolicy": "Min"}}}))),
+        spec_and_status("PodDisruptionBudget", budget(json!({"minAvailable": 1}))),
+        spec_and_status(
+            "HorizontalPodAutoscaler",
+            autoscaler(json!({"behavior": {"scaleUp": {"selectPolicy": "Min"}}})),
+        ),
     ];
     let mut cron = create("CronJob", cron_job(json!({})));
     cron["spec"]["jobTemplate"]["spec"].as_object_mut().expect("a map").shift_remove("template");
@@ -186,7 +192,7 @@ fn defaults_of_workloads() {
 }
 
 #[test]
-fn a_second_pass_changes_nothing() {
+fn workload_processing_is_idempotent() {
     let objects = [
         ("StatefulSet", with_template("s", json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}}]}))),
         ("DaemonSet", with_template("d", json!({}))),
@@ -206,23 +212,23 @@ fn a_second_pass_changes_nothing() {
 }
 
 #[test]
-fn jobs_get_labels_that_no_other_has() {
-    let made = create("Job", job(json!({})));
-    let own = json!({"app": "web", "job-name": "j", "batch.kubernetes.io/job-name": "j", "controller-uid": "u-1",
+fn jobs_get_generated_labels_and_selector() {
+    let created = create("Job", job(json!({})));
+    let expected = json!({"app": "web", "job-name": "j", "batch.kubernetes.io/job-name": "j", "controller-uid": "u-1",
         "batch.kubernetes.io/controller-uid": "u-1"});
-    assert_eq!(made["spec"]["template"]["metadata"]["labels"], own);
-    assert_eq!(made["metadata"]["labels"], own);
-    assert_eq!(made["spec"]["selector"], json!({"matchLabels": {"batch.kubernetes.io/controller-uid": "u-1"}}));
+    assert_eq!(created["spec"]["template"]["metadata"]["labels"], expected);
+    assert_eq!(created["metadata"]["labels"], expected);
+    assert_eq!(created["spec"]["selector"], json!({"matchLabels": {"batch.kubernetes.io/controller-uid": "u-1"}}));
     let manual = job(json!({"manualSelector": true, "selector": {"matchLabels": {"app": "web"}}}));
-    let made = create("Job", manual);
-    assert_eq!(made["spec"]["template"]["metadata"]["labels"], json!({"app": "web"}));
+    let created = create("Job", manual);
+    assert_eq!(created["spec"]["template"]["metadata"]["labels"], json!({"app": "web"}));
     let mut wrong = job(json!({}));
     wrong["spec"]["template"]["metadata"]["labels"]["controller-uid"] = "other".into();
     assert!(message(process("Job", wrong, Operation::Create)).contains("must be 'u-1'"));
 }
 
 #[test]
-fn mistakes_in_sets() {
+fn invalid_workloads_are_rejected() {
     let expected = expect_test::expect![[r#"
         StatefulSet.apps "web.1" is invalid: [metadata.name: Invalid value: "web.1": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.replicas: Invalid value: -1: must be greater than or equal to 0, spec.serviceName: Invalid value: "A_b": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.selector: Required value, spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`]
         StatefulSet.apps "w" is invalid: [spec.podManagementPolicy: Invalid value: "Never": must be 'OrderedReady' or 'Parallel', spec.updateStrategy.rollingUpdate: Invalid value: {}: only allowed for updateStrategy 'RollingUpdate', spec.persistentVolumeClaimRetentionPolicy.whenScaled: Unsupported value: "Keep": supported values: "Retain", "Delete", spec.ordinals.start: Invalid value: -1: must be greater than or equal to 0]
@@ -236,7 +242,7 @@ fn mistakes_in_sets() {
         ControllerRevision.apps "r" is invalid: [data: Required value: data is mandatory, revision: Invalid value: -1: must be greater than or equal to 0]
         Deployment.apps "w" is invalid: [spec.selector: Required value, spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`, spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate']
         Deployment.apps "w" is invalid: [spec.strategy.rollingUpdate.maxUnavailable: Invalid value: "0%": may not be 0 when `maxSurge` is 0, spec.progressDeadlineSeconds: Invalid value: 5: must be greater than minReadySeconds]"#]];
-    let sets = mistakes(
+    let sets = create_errors(
         "StatefulSet",
         [
             with_template("web.1", json!({"replicas": -1, "selector": null, "serviceName": "A_b"})),
@@ -254,7 +260,7 @@ fn mistakes_in_sets() {
             ),
         ],
     );
-    let daemons = mistakes(
+    let daemons = create_errors(
         "DaemonSet",
         [
             with_template(
@@ -273,15 +279,15 @@ fn mistakes_in_sets() {
         ],
     );
     let others = [
-        mistakes(
+        create_errors(
             "ReplicationController",
             [
                 with_template("r", json!({"selector": {"matchLabels": null, "app": "db"}})),
                 with_template("r", json!({"selector": null, "template": null})),
             ],
         ),
-        mistakes("ControllerRevision", [json!({"metadata": {"name": "r"}, "revision": -1})]),
-        mistakes(
+        create_errors("ControllerRevision", [json!({"metadata": {"name": "r"}, "revision": -1})]),
+        create_errors(
             "Deployment",
             [
                 with_template("w", json!({"strategy": {"type": "Recreate", "rollingUpdate": {}}, "selector": null})),
@@ -297,7 +303,7 @@ fn mistakes_in_sets() {
 }
 
 #[test]
-fn mistakes_in_jobs() {
+fn invalid_jobs_and_cron_jobs_are_rejected() {
     let expected = expect_test::expect![[r#"
         Job.batch "j" is invalid: spec.template.spec.restartPolicy: Required value: valid values: "OnFailure", "Never"
         Job.batch "j" is invalid: [spec.parallelism: Invalid value: -1: must be greater than or equal to 0, spec.backoffLimit: Invalid value: -1: must be greater than or equal to 0, spec.template.spec.restartPolicy: Unsupported value: "Sometimes": supported values: "Always", "OnFailure", "Never", spec.template.spec.restartPolicy: Unsupported value: "Sometimes": supported values: "OnFailure", "Never"]
@@ -322,7 +328,7 @@ fn mistakes_in_jobs() {
         merge(&mut spec, more);
         job(spec)
     };
-    let jobs = mistakes(
+    let jobs = create_errors(
         "Job",
         [
             job(json!({"template": {"spec": {"restartPolicy": null}}})),
@@ -341,7 +347,7 @@ fn mistakes_in_jobs() {
             job(json!({"manualSelector": true})),
         ],
     );
-    let crons = mistakes(
+    let crons = create_errors(
         "CronJob",
         [
             cron_job(json!({"schedule": "", "concurrencyPolicy": "Maybe", "failedJobsHistoryLimit": -1})),
@@ -357,7 +363,7 @@ fn mistakes_in_jobs() {
 }
 
 #[test]
-fn mistakes_in_budgets_and_autoscalers() {
+fn invalid_budgets_and_autoscalers_are_rejected() {
     let expected = expect_test::expect![[r#"
         PodDisruptionBudget.policy "b" is invalid: spec: Invalid value: {"maxUnavailable":1,"minAvailable":1}: minAvailable and maxUnavailable cannot be both set
         PodDisruptionBudget.policy "b" is invalid: [spec.minAvailable: Invalid value: "101%": must not be greater than 100%, spec.unhealthyPodEvictionPolicy: Unsupported value: "Never": supported values: "AlwaysAllow", "IfHealthyBudget"]
@@ -369,7 +375,7 @@ fn mistakes_in_budgets_and_autoscalers() {
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.metrics[0].pods.metric.name: Invalid value: "a/b": may not contain '/', spec.metrics[0].pods.target.type: Invalid value: "Most": must be either Utilization, Value, or AverageValue, spec.metrics[0].pods.target.averageValue: Required value: must specify a positive target averageValue]
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.metrics[0].containerResource.container: Invalid value: "A": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.metrics[0].containerResource.target.averageUtilization: Required value: must set either a target raw value or a target utilization]
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.behavior.scaleUp.stabilizationWindowSeconds: Invalid value: 3601: must be less than or equal to 3600, spec.behavior.scaleUp.policies: Required value: must specify at least one Policy, spec.behavior.scaleDown.selectPolicy: Unsupported value: "Some": supported values: "Disabled", "Max", "Min", spec.behavior.scaleDown.policies[0].type: Unsupported value: "Pod": supported values: "Percent", "Pods", spec.behavior.scaleDown.policies[0].value: Invalid value: 0: must be greater than zero, spec.behavior.scaleDown.policies[0].periodSeconds: Invalid value: 1801: must be less than or equal to 1800, spec.behavior.scaleDown.tolerance: Invalid value: "-1": must be greater than or equal to 0]"#]];
-    let budgets = mistakes(
+    let budgets = create_errors(
         "PodDisruptionBudget",
         [
             budget(json!({"minAvailable": 1, "maxUnavailable": 1})),
@@ -380,7 +386,7 @@ fn mistakes_in_budgets_and_autoscalers() {
         ],
     );
     let metric = |metric: Value| autoscaler(json!({"metrics": [metric]}));
-    let autoscalers = mistakes(
+    let autoscalers = create_errors(
         "HorizontalPodAutoscaler",
         [
             autoscaler(json!({"minReplicas": 5, "scaleTargetRef": {"kind": "a/b", "name": null}})),
@@ -400,12 +406,12 @@ fn mistakes_in_budgets_and_autoscalers() {
 }
 
 #[test]
-fn what_of_a_set_may_change() {
+fn stateful_set_and_revision_updates_are_limited_to_mutable_fields() {
     let old = create("StatefulSet", with_template("s", json!({"serviceName": "s"})));
-    let fine = json!({"spec": {"replicas": 3, "minReadySeconds": 1, "revisionHistoryLimit": 2,
+    let allowed = json!({"spec": {"replicas": 3, "minReadySeconds": 1, "revisionHistoryLimit": 2,
         "ordinals": {"start": 1}, "updateStrategy": {"rollingUpdate": {"partition": 1}},
         "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}});
-    let new = update("StatefulSet", &old, fine).expect("the update succeeds");
+    let new = update("StatefulSet", &old, allowed).expect("the update succeeds");
     assert_eq!(new["metadata"]["generation"], 2);
     let error = message(update("StatefulSet", &old, json!({"spec": {"serviceName": "t"}})));
     assert_eq!(
@@ -422,7 +428,7 @@ fn what_of_a_set_may_change() {
 }
 
 #[test]
-fn daemon_sets_count_the_changes_of_their_template() {
+fn daemon_set_template_generation_tracks_template_changes() {
     const KEY: &str = "deprecated.daemonset.template.generation";
     let old = create("DaemonSet", with_template("d", json!({})));
     assert_eq!(old["metadata"]["annotations"][KEY], "1");
@@ -440,10 +446,10 @@ fn daemon_sets_count_the_changes_of_their_template() {
 }
 
 #[test]
-fn what_of_a_job_may_change() {
+fn job_updates_are_limited_to_mutable_fields() {
     let old = create("Job", job(json!({"completions": 2})));
-    for fine in [json!({"parallelism": 5}), json!({"suspend": true}), json!({"ttlSecondsAfterFinished": 1})] {
-        assert!(update("Job", &old, json!({"spec": fine.clone()})).is_ok(), "{fine}");
+    for allowed in [json!({"parallelism": 5}), json!({"suspend": true}), json!({"ttlSecondsAfterFinished": 1})] {
+        assert!(update("Job", &old, json!({"spec": allowed.clone()})).is_ok(), "{allowed}");
     }
     assert_eq!(
         message(update("Job", &old, json!({"spec": {"completions": 3}}))),
@@ -453,7 +459,8 @@ fn what_of_a_job_may_change() {
     assert!(message(update("Job", &old, tolerations.clone())).contains("spec.template: Invalid value"));
     let suspended = create("Job", job(json!({"suspend": true})));
     assert!(update("Job", &suspended, tolerations.clone()).is_ok(), "the Job is suspended and has not started");
-    let started = update_status("Job", &suspended, json!({"startTime": "2026-01-01T00:00:00Z"})).expect("the update succeeds");
+    let started =
+        update_status("Job", &suspended, json!({"startTime": "2026-01-01T00:00:00Z"})).expect("the update succeeds");
     assert!(update("Job", &started, tolerations).is_err(), "the Job has started");
     let indexed = create("Job", job(json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2})));
     assert!(update("Job", &indexed, json!({"spec": {"completions": 3, "parallelism": 3}})).is_ok());
@@ -464,7 +471,7 @@ fn what_of_a_job_may_change() {
 }
 
 #[test]
-fn a_jobs_status_tells_one_story() {
+fn inconsistent_job_status_is_rejected() {
     let old = create("Job", job(json!({"completionMode": "Indexed", "completions": 3})));
     let condition = |kind: &str| json!({"type": kind, "status": "True"});
     let complete = json!({"startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z", "succeeded": 3,
@@ -488,7 +495,7 @@ fn a_jobs_status_tells_one_story() {
 }
 
 #[test]
-fn statuses_of_sets_add_up() {
+fn inconsistent_workload_status_is_rejected() {
     let mut lines = Vec::new();
     let cases = [
         ("Deployment", json!({"replicas": 1, "readyReplicas": 2, "availableReplicas": 3, "observedGeneration": -1})),
@@ -525,7 +532,7 @@ fn statuses_of_sets_add_up() {
 }
 
 #[test]
-fn a_deployments_labels_are_not_written_through_its_status() {
+fn deployment_status_update_does_not_change_labels() {
     let meta = json!({"labels": {"a": "b"}, "annotations": {"a": "b"}});
     let written = |name: &str| {
         let old = create(name, with_template("w", json!({})));
@@ -539,7 +546,7 @@ fn a_deployments_labels_are_not_written_through_its_status() {
 }
 
 #[test]
-fn scales_tell_the_selector_of_either_shape() {
+fn scale_formats_label_selectors_and_label_maps() {
     let scale = |name: &str, object: Value| {
         let scale = kind(name).scale(&create(name, object)).expect("a scale");
         (scale["spec"]["replicas"].clone(), scale["status"]["selector"].clone())
@@ -551,7 +558,7 @@ fn scales_tell_the_selector_of_either_shape() {
 }
 
 #[test]
-fn tables_show_what_kubectl_shows() {
+fn workload_tables_match_kubectl() {
     let now = "2026-01-01T00:10:00Z".parse().expect("a time");
     let show = |name: &str, mut object: Value, status: Value| {
         object["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -620,7 +627,7 @@ fn tables_show_what_kubectl_shows() {
 }
 
 #[test]
-fn autoscalers_of_version_1_lose_nothing() {
+fn autoscaler_v1_conversion_round_trips() {
     let v1 = crate::KINDS
         .iter()
         .copied()
@@ -679,6 +686,6 @@ fn autoscalers_of_version_1_lose_nothing() {
     let plain = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
         "spec": {"maxReplicas": 3, "scaleTargetRef": {"kind": "D", "name": "d"}, "targetCPUUtilizationPercentage": 60}});
     let stored = v1.to_stored(plain).expect("converts to v2");
-    let made = create("HorizontalPodAutoscaler", stored);
-    assert_eq!(v1.to_served(made).expect("converts to v1")["spec"]["targetCPUUtilizationPercentage"], 60);
+    let created = create("HorizontalPodAutoscaler", stored);
+    assert_eq!(v1.to_served(created).expect("converts to v1")["spec"]["targetCPUUtilizationPercentage"], 60);
 }

@@ -27,25 +27,25 @@ impl Budgets {
     }
 
     /// Returns, for each pod, whether evicting it after the preceding ones would violate a budget.
-    pub(crate) fn broken_by(&self, pods: &[&PodInfo]) -> Vec<bool> {
+    pub(crate) fn violations(&self, pods: &[&PodInfo]) -> Vec<bool> {
         if self.0.is_empty() {
             return vec![false; pods.len()];
         }
-        let mut left: Vec<(&Budget, i32)> = self.0.values().map(|budget| (budget, budget.allowed)).collect();
-        let breaks = |pod: &&PodInfo| {
-            let mut breaks = false;
-            for (budget, left) in &mut left {
+        let mut remaining: Vec<(&Budget, i32)> = self.0.values().map(|budget| (budget, budget.allowed)).collect();
+        let violates = |pod: &&PodInfo| {
+            let mut violates = false;
+            for (budget, allowed) in &mut remaining {
                 let covers = budget.namespace == pod.namespace
                     && !budget.selector.is_everything()
                     && budget.selector.matches(&pod.labels)
                     && !budget.disrupted.contains(&pod.key.name);
                 if covers {
-                    *left -= 1;
-                    breaks |= *left < 0;
+                    *allowed -= 1;
+                    violates |= *allowed < 0;
                 }
             }
-            breaks
+            violates
         };
-        pods.iter().map(breaks).collect()
+        pods.iter().map(violates).collect()
     }
 }

@@ -1,12 +1,12 @@
 //! The size of each image and the number of nodes that have it.
 
-use crate::model::{HashMap, NodeFacts};
+use crate::model::{HashMap, NodeAttributes};
 
 #[derive(Default)]
 pub(super) struct Images(HashMap<u64, (i64, usize)>);
 
 impl Images {
-    pub(super) fn replace(&mut self, old: Option<&NodeFacts>, new: Option<&NodeFacts>) {
+    pub(super) fn replace(&mut self, old: Option<&NodeAttributes>, new: Option<&NodeAttributes>) {
         if old.map(|old| &old.images) == new.map(|new| &new.images) {
             return;
         }

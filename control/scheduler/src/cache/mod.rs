@@ -6,8 +6,8 @@
 //! Invariant: after any sequence of updates, the cache yields the same decisions as one built from the final state.
 
 mod budgets;
-mod census;
 mod images;
+mod node_counts;
 mod nodes;
 mod nominated;
 mod storage;
@@ -22,15 +22,15 @@ use std::sync::Arc;
 
 use corten_client::Key;
 
-use crate::model::{HashMap, Labels, NodeFacts, NodeInfo, PodInfo};
+use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodInfo};
 
 pub(crate) use budgets::{Budget, Budgets};
-pub(crate) use census::Census;
-pub(crate) use nominated::{Dropped, Nominated};
+pub(crate) use node_counts::NodeCounts;
+pub(crate) use nominated::{DroppedNomination, Nominated};
 pub(crate) use storage::{CapacityInfo, ClaimInfo, ClassInfo, SELECTED_NODE, Storage, VolumeInfo};
-pub(crate) use tallies::{Question, Tally};
+pub(crate) use tallies::{Tally, TallyQuery};
 pub(crate) use terms::TermIndex;
-pub(crate) use topology::{NOWHERE, Topologies, Topology};
+pub(crate) use topology::{NO_DOMAIN, Topologies, Topology};
 pub(crate) use workloads::Workloads;
 
 use images::Images;
@@ -42,7 +42,7 @@ use tallies::Tallies;
 pub(crate) struct Cache {
     nodes: Nodes,
     /// Assigned and assumed pods.
-    pods: ByText<Key, Placed>,
+    pods: ByText<Key, AssignedPod>,
     /// Labels of namespaces.
     namespaces: HashMap<u64, Labels>,
     pub(crate) storage: Storage,
@@ -50,14 +50,14 @@ pub(crate) struct Cache {
     pub(crate) budgets: Budgets,
     pub(crate) nominated: Nominated,
     images: Images,
-    census: Census,
+    node_counts: NodeCounts,
     terms: TermIndex,
     topologies: RefCell<Topologies>,
     tallies: RefCell<Tallies>,
 }
 
 /// An assigned or assumed pod and its node slot.
-struct Placed {
+struct AssignedPod {
     pod: Arc<PodInfo>,
     slot: u32,
     /// Scheduled here, but the binding has not been observed yet.
@@ -76,8 +76,8 @@ impl Cache {
     }
 
     /// Rebuilds the node order if nodes were added or removed. Call before each scheduling cycle.
-    pub(crate) fn settle(&mut self) {
-        self.nodes.settle();
+    pub(crate) fn refresh_order(&mut self) {
+        self.nodes.refresh_order();
     }
 
     pub(crate) fn node(&self, slot: u32) -> &NodeInfo {
@@ -94,52 +94,52 @@ impl Cache {
     }
 
     /// Adds or updates a node and returns its previous attributes.
-    pub(crate) fn set_node(&mut self, facts: NodeFacts) -> Option<Arc<NodeFacts>> {
-        let slot = self.nodes.claim(&facts.name);
-        let facts = Arc::new(facts);
+    pub(crate) fn set_node(&mut self, attrs: NodeAttributes) -> Option<Arc<NodeAttributes>> {
+        let slot = self.nodes.get_or_allocate(&attrs.name);
+        let attrs = Arc::new(attrs);
         let node = self.nodes.at(slot);
-        let old = node.exists.then(|| Arc::clone(&node.facts));
-        let counts_anew = old.as_ref().is_none_or(|old| old.labels != facts.labels || old.taints != facts.taints);
-        if counts_anew {
-            self.tallies.get_mut().node_changes(node, &self.namespaces);
+        let old = node.exists.then(|| Arc::clone(&node.attrs));
+        let needs_recount = old.as_ref().is_none_or(|old| old.labels != attrs.labels || old.taints != attrs.taints);
+        if needs_recount {
+            self.tallies.get_mut().before_node_change(node, &self.namespaces);
         }
         let node = self.nodes.at_mut(slot);
         node.exists = true;
-        node.facts = Arc::clone(&facts);
-        if old.as_ref().is_none_or(|old| old.zone != facts.zone) {
-            self.nodes.unsettle();
+        node.attrs = Arc::clone(&attrs);
+        if old.as_ref().is_none_or(|old| old.zone != attrs.zone) {
+            self.nodes.invalidate_order();
         }
-        self.images.replace(old.as_deref(), Some(&facts));
-        self.census.replace(old.as_deref(), Some(&facts));
-        if counts_anew {
-            self.recount(slot, Some(&facts));
+        self.images.replace(old.as_deref(), Some(&attrs));
+        self.node_counts.replace(old.as_deref(), Some(&attrs));
+        if needs_recount {
+            self.recount(slot, Some(&attrs));
         }
         old
     }
 
     /// Removes a node. Its pods remain until they are removed themselves.
-    pub(crate) fn remove_node(&mut self, name: &str) -> Option<Arc<NodeFacts>> {
+    pub(crate) fn remove_node(&mut self, name: &str) -> Option<Arc<NodeAttributes>> {
         let slot = self.nodes.slot(name).filter(|slot| self.nodes.at(*slot).exists)?;
-        self.tallies.get_mut().node_changes(self.nodes.at(slot), &self.namespaces);
+        self.tallies.get_mut().before_node_change(self.nodes.at(slot), &self.namespaces);
         let node = self.nodes.at_mut(slot);
         node.exists = false;
-        let old = Arc::clone(&node.facts);
-        self.nodes.unsettle();
+        let old = Arc::clone(&node.attrs);
+        self.nodes.invalidate_order();
         self.images.replace(Some(&old), None);
-        self.census.replace(Some(&old), None);
+        self.node_counts.replace(Some(&old), None);
         self.recount(slot, None);
         self.nodes.release(slot);
         Some(old)
     }
 
-    fn recount(&mut self, slot: u32, facts: Option<&NodeFacts>) {
+    fn recount(&mut self, slot: u32, attrs: Option<&NodeAttributes>) {
         let topologies = self.topologies.get_mut();
-        topologies.set(slot, facts);
-        self.tallies.get_mut().node_changed(self.nodes.at(slot), topologies, &self.namespaces);
+        topologies.set(slot, attrs);
+        self.tallies.get_mut().after_node_change(self.nodes.at(slot), topologies, &self.namespaces);
     }
 
     /// Adds or updates an assigned pod and returns its previous state.
-    pub(crate) fn place(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
+    pub(crate) fn set_pod(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         self.put(pod, false)
     }
 
@@ -161,44 +161,44 @@ impl Cache {
     }
 
     fn put(&mut self, pod: Arc<PodInfo>, assumed: bool) -> Option<Arc<PodInfo>> {
-        let slot = self.nodes.claim(&pod.node);
+        let slot = self.nodes.get_or_allocate(&pod.node);
         if let Some(placed) = self.pods.get_mut(&pod.key)
             && placed.slot == slot
-            && counts_as(&placed.pod, &pod)
+            && has_same_accounting(&placed.pod, &pod)
         {
             // The common case: an assumed pod is confirmed, or only the status changed.
             let node = self.nodes.at_mut(slot);
-            if let Some(own) = node.pods.iter_mut().find(|own| own.uid == pod.uid) {
-                *own = Arc::clone(&pod);
+            if let Some(cached) = node.pods.iter_mut().find(|cached| cached.uid == pod.uid) {
+                *cached = Arc::clone(&pod);
             }
             placed.assumed = assumed;
             return Some(std::mem::replace(&mut placed.pod, pod));
         }
         let old = self.remove_pod(&pod.key);
-        let slot = self.nodes.claim(&pod.node);
+        let slot = self.nodes.get_or_allocate(&pod.node);
         self.nodes.at_mut(slot).add(Arc::clone(&pod));
         self.count(&pod, slot, true);
-        self.pods.insert(pod.key.clone(), Placed { pod, slot, assumed });
+        self.pods.insert(pod.key.clone(), AssignedPod { pod, slot, assumed });
         old
     }
 
     /// Removes a pod that was deleted or has terminated.
     pub(crate) fn remove_pod(&mut self, key: &Key) -> Option<Arc<PodInfo>> {
-        let Placed { pod, slot, .. } = self.pods.remove(key)?;
+        let AssignedPod { pod, slot, .. } = self.pods.remove(key)?;
         self.nodes.at_mut(slot).remove(&pod);
         self.count(&pod, slot, false);
         self.nodes.release(slot);
         Some(pod)
     }
 
-    fn count(&mut self, pod: &PodInfo, slot: u32, comes: bool) {
-        self.terms.count(pod, slot, comes);
-        self.tallies.get_mut().count(pod, (slot, &self.nodes.at(slot).facts), comes, &self.namespaces);
-        self.storage.use_claims(pod, comes);
+    fn count(&mut self, pod: &PodInfo, slot: u32, added: bool) {
+        self.terms.count(pod, slot, added);
+        self.tallies.get_mut().count(pod, (slot, &self.nodes.at(slot).attrs), added, &self.namespaces);
+        self.storage.use_claims(pod, added);
     }
 
     /// Whether the pod with this UID is on a node and not terminating.
-    pub(crate) fn is_staying(&self, pod: &PodInfo) -> bool {
+    pub(crate) fn is_active(&self, pod: &PodInfo) -> bool {
         self.pods.get(&pod.key).is_some_and(|placed| placed.pod.uid == pod.uid && !placed.pod.deleting)
     }
 
@@ -226,8 +226,8 @@ impl Cache {
     }
 
     /// Returns the numbers of cordoned and tainted nodes.
-    pub(crate) fn census(&self) -> &Census {
-        &self.census
+    pub(crate) fn node_counts(&self) -> &NodeCounts {
+        &self.node_counts
     }
 
     /// Returns an image's size and the number of nodes that have it.
@@ -241,20 +241,20 @@ impl Cache {
     }
 
     /// Returns the number of matching pods in each topology domain.
-    pub(crate) fn tally(&self, question: &Question) -> Tally {
-        let topology = || self.topology(question.topology);
-        self.tallies.borrow_mut().get(question, topology, &self.nodes, &self.namespaces)
+    pub(crate) fn tally(&self, query: &TallyQuery) -> Tally {
+        let topology = || self.topology(query.topology);
+        self.tallies.borrow_mut().get(query, topology, &self.nodes, &self.namespaces)
     }
 }
 
 /// Whether two states of a pod are equal in everything that the cache counts.
-fn counts_as(old: &PodInfo, new: &PodInfo) -> bool {
+fn has_same_accounting(old: &PodInfo, new: &PodInfo) -> bool {
     old.uid == new.uid
         && old.node == new.node
         && old.deleting == new.deleting
         && old.requests == new.requests
-        && old.counted_cpu == new.counted_cpu
-        && old.counted_memory == new.counted_memory
+        && old.non_zero_cpu == new.non_zero_cpu
+        && old.non_zero_memory == new.non_zero_memory
         && old.labels == new.labels
         && old.terms == new.terms
         && old.ports == new.ports

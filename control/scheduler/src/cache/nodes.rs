@@ -3,7 +3,7 @@
 use std::collections::HashMap as ByText;
 use std::sync::Arc;
 
-use crate::model::{HashMap, NodeFacts, NodeInfo, hashed};
+use crate::model::{HashMap, NodeAttributes, NodeInfo, hashed};
 
 #[derive(Default)]
 pub(crate) struct Nodes {
@@ -40,17 +40,17 @@ impl Nodes {
     }
 
     /// Returns a node's slot, allocating one if needed: a pod may be observed before its node.
-    pub(super) fn claim(&mut self, name: &str) -> u32 {
+    pub(super) fn get_or_allocate(&mut self, name: &str) -> u32 {
         let hash = hashed(name);
         if let Some(slot) = self.slots.get(&hash) {
             return *slot;
         }
-        let facts = Arc::new(NodeFacts { name: name.into(), hash, ..NodeFacts::default() });
+        let attrs = Arc::new(NodeAttributes { name: name.into(), hash, ..NodeAttributes::default() });
         let slot = self.free.pop().unwrap_or_else(|| {
             self.all.push(NodeInfo::default());
             u32::try_from(self.all.len() - 1).unwrap_or(u32::MAX)
         });
-        self.all[slot as usize] = NodeInfo { slot, facts, ..NodeInfo::default() };
+        self.all[slot as usize] = NodeInfo { slot, attrs, ..NodeInfo::default() };
         self.slots.insert(hash, slot);
         slot
     }
@@ -58,33 +58,34 @@ impl Nodes {
     /// Frees a slot if it holds neither a node nor pods.
     pub(super) fn release(&mut self, slot: u32) {
         let node = &self.all[slot as usize];
-        if !node.exists && node.pods.is_empty() && self.slots.remove(&node.facts.hash).is_some() {
+        if !node.exists && node.pods.is_empty() && self.slots.remove(&node.attrs.hash).is_some() {
             self.all[slot as usize] = NodeInfo { slot, ..NodeInfo::default() };
             self.free.push(slot);
         }
     }
 
-    pub(super) fn unsettle(&mut self) {
+    pub(super) fn invalidate_order(&mut self) {
         self.stale = true;
     }
 
     /// Orders nodes by name, round-robin across zones, so that consecutive nodes are in different zones.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn refresh_order(&mut self) {
         if !std::mem::take(&mut self.stale) {
             return;
         }
         let mut names: Vec<&NodeInfo> = self.all.iter().filter(|node| node.exists).collect();
-        names.sort_unstable_by(|left, right| left.facts.name.cmp(&right.facts.name));
+        names.sort_unstable_by(|left, right| left.attrs.name.cmp(&right.attrs.name));
         let mut zones: Vec<Vec<u32>> = Vec::new();
-        let mut known: ByText<u64, usize> = ByText::new();
+        let mut zone_indexes: ByText<u64, usize> = ByText::new();
         for node in names {
-            let zone = *known.entry(node.facts.zone).or_insert_with(|| {
+            let zone = *zone_indexes.entry(node.attrs.zone).or_insert_with(|| {
                 zones.push(Vec::new());
                 zones.len() - 1
             });
             zones[zone].push(node.slot);
         }
-        let turns = zones.iter().map(Vec::len).max().unwrap_or(0);
-        self.order = (0..turns).flat_map(|turn| zones.iter().filter_map(move |zone| zone.get(turn))).copied().collect();
+        let rounds = zones.iter().map(Vec::len).max().unwrap_or(0);
+        self.order =
+            (0..rounds).flat_map(|round| zones.iter().filter_map(move |zone| zone.get(round))).copied().collect();
     }
 }

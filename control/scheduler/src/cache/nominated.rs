@@ -15,11 +15,11 @@ pub(crate) struct Nominated {
 }
 
 /// A dropped nomination: the pod and its former node. Other pods may now fit there.
-pub(crate) type Dropped = (Arc<PodInfo>, Arc<str>);
+pub(crate) type DroppedNomination = (Arc<PodInfo>, Arc<str>);
 
 impl Nominated {
     /// Nominates a pod to a node. Returns its previous nomination if that was to another node.
-    pub(crate) fn set(&mut self, pod: &Arc<PodInfo>, node: &str) -> Option<Dropped> {
+    pub(crate) fn set(&mut self, pod: &Arc<PodInfo>, node: &str) -> Option<DroppedNomination> {
         let dropped = self.remove(&pod.key);
         let hash = hashed(node);
         self.nodes.insert(pod.key.clone(), (hash, node.into()));
@@ -31,11 +31,11 @@ impl Nominated {
     pub(crate) fn update(&mut self, pod: &Arc<PodInfo>) {
         let node = self.nodes.get(&pod.key);
         let pods = node.and_then(|(hash, _)| self.by_node.get_mut(hash)).into_iter().flatten();
-        pods.filter(|own| own.key == pod.key).for_each(|own| *own = Arc::clone(pod));
+        pods.filter(|existing| existing.key == pod.key).for_each(|existing| *existing = Arc::clone(pod));
     }
 
     /// Removes a pod's nomination.
-    pub(crate) fn remove(&mut self, key: &Key) -> Option<Dropped> {
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<DroppedNomination> {
         let (hash, node) = self.nodes.remove(key)?;
         let pods = self.by_node.get_mut(&hash)?;
         let at = pods.iter().position(|pod| pod.key == *key)?;
@@ -47,7 +47,7 @@ impl Nominated {
     }
 
     /// Returns the pods nominated to a node.
-    pub(crate) fn on(&self, node: u64) -> &[Arc<PodInfo>] {
+    pub(crate) fn pods_on(&self, node: u64) -> &[Arc<PodInfo>] {
         self.by_node.get(&node).map_or(&[], Vec::as_slice)
     }
 

@@ -62,7 +62,7 @@ pub(crate) struct VolumeInfo {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ClassInfo {
     /// Whether the binding mode is `WaitForFirstConsumer`.
-    pub(crate) waits: bool,
+    pub(crate) waits_for_consumer: bool,
     /// Empty if nothing is provisioned.
     pub(crate) provisioner: String,
     /// `allowedTopologies`: a node must match one of the terms. Empty allows all nodes.
@@ -74,7 +74,7 @@ pub(crate) struct ClassInfo {
 pub(crate) struct CapacityInfo {
     class: String,
     /// `None` if the driver does not report it.
-    most: Option<i64>,
+    max_size: Option<i64>,
     /// Selects the nodes that can access this storage.
     nodes: Selector,
 }
@@ -87,23 +87,23 @@ pub(crate) struct Storage {
     /// Volume limit of each driver, by the hash of the node's name.
     limits: HashMap<u64, Vec<(String, i64)>>,
     /// Drivers that publish storage capacity.
-    telling: BTreeSet<String>,
+    capacity_drivers: BTreeSet<String>,
     capacities: ByText<Key, Arc<CapacityInfo>>,
     /// `capacities` indexed by a node label, because there may be one per node and every node is checked.
-    near: HashMap<Option<(u64, u64)>, Vec<Arc<CapacityInfo>>>,
+    capacities_by_label: HashMap<Option<(u64, u64)>, Vec<Arc<CapacityInfo>>>,
     /// Names of the assigned pods that use each claim.
     users: ByText<Key, Vec<String>>,
     /// Volumes assumed for claims, whose binding has not been observed yet.
-    promised: ByText<String, Key>,
+    assumed: ByText<String, Key>,
 }
 
 fn size(texts: Option<&BTreeMap<String, Text>>) -> i64 {
     let text = texts.and_then(|texts| texts.get("storage"));
-    text.and_then(|text| Quantity::of(text).ok()).map_or(0, Quantity::units)
+    text.and_then(|text| Quantity::from_api(text).ok()).map_or(0, Quantity::units)
 }
 
 impl ClaimInfo {
-    pub(crate) fn of(claim: &PersistentVolumeClaim) -> Self {
+    pub(crate) fn from_api(claim: &PersistentVolumeClaim) -> Self {
         let spec = claim.spec.clone().unwrap_or_default();
         let volume = spec.volume_name.unwrap_or_default();
         let old_class = claim.annotations().get("volume.beta.kubernetes.io/storage-class").cloned();
@@ -120,18 +120,18 @@ impl ClaimInfo {
             modes: spec.access_modes.unwrap_or_default(),
             mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".to_owned()),
             size: size(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref())),
-            selector: spec.selector.as_ref().map(|selector| Selector::of(Some(selector))),
+            selector: spec.selector.as_ref().map(|selector| Selector::from_api(Some(selector))),
         }
     }
 
     /// Whether the access mode is `ReadWriteOncePod`.
-    pub(crate) fn is_for_one_pod(&self) -> bool {
+    pub(crate) fn is_read_write_once_pod(&self) -> bool {
         self.modes.iter().any(|mode| mode == "ReadWriteOncePod")
     }
 }
 
 impl VolumeInfo {
-    pub(crate) fn of(volume: &PersistentVolume) -> Self {
+    pub(crate) fn from_api(volume: &PersistentVolume) -> Self {
         let spec = volume.spec.clone().unwrap_or_default();
         let required = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
         let zone = |key: &&str| {
@@ -140,7 +140,7 @@ impl VolumeInfo {
         };
         Self {
             name: volume.name_any(),
-            nodes: required.map(NodeSelector::of),
+            nodes: required.map(NodeSelector::from_api),
             zones: ZONES.iter().filter_map(zone).collect(),
             claim: spec.claim_ref.map(|claim| {
                 let key = Key::new(claim.namespace.unwrap_or_default(), claim.name.unwrap_or_default());
@@ -151,16 +151,16 @@ impl VolumeInfo {
             modes: spec.access_modes.unwrap_or_default(),
             mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".to_owned()),
             size: size(spec.capacity.as_ref()),
-            labels: Labels::of(volume.metadata.labels.as_ref()),
+            labels: Labels::from_api(volume.metadata.labels.as_ref()),
             csi: spec.csi.map(|csi| (csi.driver, csi.volume_handle)),
         }
     }
 
     /// Whether the volume is unclaimed or pre-bound to the claim, and satisfies it.
-    fn suits(&self, key: &Key, claim: &ClaimInfo) -> bool {
+    fn satisfies(&self, key: &Key, claim: &ClaimInfo) -> bool {
         let free = match &self.claim {
             None => true,
-            Some((own, uid)) => own == key && (uid.is_empty() || *uid == claim.uid),
+            Some((claim_key, uid)) => claim_key == key && (uid.is_empty() || *uid == claim.uid),
         };
         free && !self.deleting
             && self.class == claim.class
@@ -172,21 +172,25 @@ impl VolumeInfo {
 }
 
 impl ClassInfo {
-    pub(crate) fn of(class: &StorageClass) -> Self {
+    pub(crate) fn from_api(class: &StorageClass) -> Self {
         let nodes = class.allowed_topologies.iter().flatten().map(|term| {
             let labels = term.match_label_expressions.iter().flatten();
-            labels.map(|own| (hashed(&own.key), own.values.iter().map(|value| hashed(value)).collect())).collect()
+            labels
+                .map(|requirement| {
+                    (hashed(&requirement.key), requirement.values.iter().map(|value| hashed(value)).collect())
+                })
+                .collect()
         });
         let provisioner = class.provisioner.clone();
         Self {
-            waits: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
+            waits_for_consumer: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
             provisioner: if provisioner == "kubernetes.io/no-provisioner" { String::new() } else { provisioner },
             nodes: nodes.collect(),
         }
     }
 
     /// Whether the allowed topologies include a node with these labels.
-    pub(crate) fn serves(&self, labels: &Labels) -> bool {
+    pub(crate) fn allows_node(&self, labels: &Labels) -> bool {
         let all = |term: &Vec<(u64, Vec<u64>)>| {
             term.iter().all(|(key, values)| labels.get(*key).is_some_and(|value| values.contains(&value)))
         };
@@ -195,13 +199,13 @@ impl ClassInfo {
 }
 
 impl CapacityInfo {
-    pub(crate) fn of(capacity: &CSIStorageCapacity) -> Self {
+    pub(crate) fn from_api(capacity: &CSIStorageCapacity) -> Self {
         // Prefer `maximumVolumeSize` if both are set.
-        let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
+        let max_size = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
         Self {
             class: capacity.storage_class_name.clone(),
-            most: most.and_then(|text| Quantity::of(text).ok()).map(Quantity::units),
-            nodes: Selector::of(capacity.node_topology.as_ref()),
+            max_size: max_size.and_then(|text| Quantity::from_api(text).ok()).map(Quantity::units),
+            nodes: Selector::from_api(capacity.node_topology.as_ref()),
         }
     }
 }
@@ -226,12 +230,15 @@ impl Storage {
 
     /// Whether the driver has capacity for the claim on a node with these labels. Always true for a driver that does
     /// not publish capacity.
-    pub(crate) fn has_room(&self, driver: &str, claim: &ClaimInfo, labels: &Labels) -> bool {
-        let fits = |own: &Arc<CapacityInfo>| {
-            own.class == claim.class && own.most.is_some_and(|most| most >= claim.size) && own.nodes.matches(labels)
+    pub(crate) fn has_capacity(&self, driver: &str, claim: &ClaimInfo, labels: &Labels) -> bool {
+        let fits = |capacity: &Arc<CapacityInfo>| {
+            capacity.class == claim.class
+                && capacity.max_size.is_some_and(|max_size| max_size >= claim.size)
+                && capacity.nodes.matches(labels)
         };
-        let near = labels.pairs().map(Some).chain([None]).filter_map(|label| self.near.get(&label));
-        !self.telling.contains(driver) || near.flatten().any(fits)
+        let candidates =
+            labels.pairs().map(Some).chain([None]).filter_map(|label| self.capacities_by_label.get(&label));
+        !self.capacity_drivers.contains(driver) || candidates.flatten().any(fits)
     }
 
     pub(crate) fn has_limits(&self) -> bool {
@@ -277,38 +284,41 @@ impl Storage {
     }
 
     /// Records whether a driver publishes storage capacity. Returns whether that changed.
-    pub(crate) fn set_telling(&mut self, driver: &str, tells: bool) -> bool {
-        if tells { self.telling.insert(driver.to_owned()) } else { self.telling.remove(driver) }
+    pub(crate) fn set_publishes_capacity(&mut self, driver: &str, publishes: bool) -> bool {
+        if publishes { self.capacity_drivers.insert(driver.to_owned()) } else { self.capacity_drivers.remove(driver) }
     }
 
     /// Updates a capacity object. Returns whether the capacity increased.
     pub(crate) fn set_capacity(&mut self, key: &Key, capacity: Option<CapacityInfo>) -> bool {
-        let most = capacity.as_ref().and_then(|own| own.most);
+        let max_size = capacity.as_ref().and_then(|info| info.max_size);
         let old = match capacity.map(Arc::new) {
             Some(capacity) => {
-                self.near.entry(capacity.nodes.pinned()).or_default().push(Arc::clone(&capacity));
+                self.capacities_by_label
+                    .entry(capacity.nodes.required_label())
+                    .or_default()
+                    .push(Arc::clone(&capacity));
                 self.capacities.insert(key.clone(), capacity)
             }
             None => self.capacities.remove(key),
         };
-        let Some(old) = old else { return most.is_some() };
-        let label = old.nodes.pinned();
-        if let Some(near) = self.near.get_mut(&label) {
-            near.retain(|own| !Arc::ptr_eq(own, &old));
-            if near.is_empty() {
-                self.near.remove(&label);
+        let Some(old) = old else { return max_size.is_some() };
+        let label = old.nodes.required_label();
+        if let Some(indexed) = self.capacities_by_label.get_mut(&label) {
+            indexed.retain(|info| !Arc::ptr_eq(info, &old));
+            if indexed.is_empty() {
+                self.capacities_by_label.remove(&label);
             }
         }
-        most > old.most
+        max_size > old.max_size
     }
 
-    pub(super) fn use_claims(&mut self, pod: &PodInfo, comes: bool) {
+    pub(super) fn use_claims(&mut self, pod: &PodInfo, added: bool) {
         for claim in &pod.claims {
             let key = Key::new(pod.key.namespace.clone(), claim.name.clone());
             let users = self.users.entry(key.clone()).or_default();
-            if comes {
+            if added {
                 users.push(pod.key.name.clone());
-            } else if let Some(at) = users.iter().position(|own| *own == pod.key.name) {
+            } else if let Some(at) = users.iter().position(|user| *user == pod.key.name) {
                 users.remove(at);
             }
             if users.is_empty() {
@@ -323,9 +333,9 @@ impl Storage {
     }
 
     /// Returns the available volumes that satisfy the claim, on any node: pre-bound ones first, then by ascending size.
-    pub(crate) fn free(&self, key: &Key, claim: &ClaimInfo) -> Vec<Arc<VolumeInfo>> {
+    pub(crate) fn available_volumes(&self, key: &Key, claim: &ClaimInfo) -> Vec<Arc<VolumeInfo>> {
         let is_free = |volume: &&Arc<VolumeInfo>| {
-            volume.suits(key, claim) && self.promised.get(&volume.name).is_none_or(|own| own == key)
+            volume.satisfies(key, claim) && self.assumed.get(&volume.name).is_none_or(|assumed_for| assumed_for == key)
         };
         let mut volumes: Vec<Arc<VolumeInfo>> = self.volumes.values().filter(is_free).cloned().collect();
         volumes.sort_by_key(|volume| (volume.claim.is_none(), volume.size));
@@ -333,12 +343,12 @@ impl Storage {
     }
 
     /// Assumes that the volume is bound to the claim.
-    pub(crate) fn promise(&mut self, volume: &str, claim: Key) {
-        self.promised.insert(volume.to_owned(), claim);
+    pub(crate) fn assume_volume(&mut self, volume: &str, claim: Key) {
+        self.assumed.insert(volume.to_owned(), claim);
     }
 
     /// Drops the assumption once the binding has succeeded or failed.
-    pub(crate) fn release(&mut self, volume: &str) {
-        self.promised.remove(volume);
+    pub(crate) fn forget_volume(&mut self, volume: &str) {
+        self.assumed.remove(volume);
     }
 }

@@ -4,39 +4,39 @@
 use std::sync::Arc;
 
 use super::nodes::Nodes;
-use super::topology::{NOWHERE, Topologies, Topology};
-use crate::model::{HashMap, Labels, NodeFacts, NodeInfo, PodGroup, PodInfo, RequiredNodes, Tolerations};
+use super::topology::{NO_DOMAIN, Topologies, Topology};
+use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodGroup, PodInfo, RequiredNodeAffinity, Tolerations};
 
 /// Maximum number of maintained tallies; the least recently used is evicted.
-const MOST: usize = 512;
+const MAX_TALLIES: usize = 512;
 
 /// Defines a tally: which pods to count, by which topology key, and on which nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Question {
+pub(crate) struct TallyQuery {
     /// A pod counts if it is in all of these.
     pub(crate) groups: Vec<PodGroup>,
     /// Whether to exclude terminating pods.
-    pub(crate) alive: bool,
+    pub(crate) exclude_terminating: bool,
     /// The topology key.
     pub(crate) topology: u64,
     /// Other label keys that a node must have to count.
     pub(crate) labelled: Vec<u64>,
     /// Only nodes that match this affinity count.
-    pub(crate) required: RequiredNodes,
+    pub(crate) required: RequiredNodeAffinity,
     /// If set, nodes with taints that these do not tolerate do not count.
     pub(crate) tolerations: Option<Tolerations>,
 }
 
-impl Question {
+impl TallyQuery {
     fn counts(&self, pod: &PodInfo, namespaces: &HashMap<u64, Labels>) -> bool {
-        !(self.alive && pod.deleting)
+        !(self.exclude_terminating && pod.deleting)
             && self.groups.iter().all(|group| group.contains(pod.namespace, &pod.labels, namespaces))
     }
 
-    fn counts_on(&self, node: &NodeFacts) -> bool {
+    fn counts_on(&self, node: &NodeAttributes) -> bool {
         self.labelled.iter().all(|key| node.labels.get(*key).is_some())
-            && self.required.accept(node)
-            && self.tolerations.as_ref().is_none_or(|tolerations| tolerations.repelled_by(node).is_none())
+            && self.required.matches(node)
+            && self.tolerations.as_ref().is_none_or(|tolerations| tolerations.untolerated_taint(node).is_none())
     }
 
     /// Updates the tally for an added or removed pod. Returns whether the pod counts.
@@ -44,24 +44,24 @@ impl Question {
         &self,
         tally: &mut Tally,
         pod: &PodInfo,
-        (slot, node): (u32, &NodeFacts),
-        comes: bool,
+        (slot, node): (u32, &NodeAttributes),
+        added: bool,
         namespaces: &HashMap<u64, Labels>,
     ) -> bool {
         let domain = tally.topology.domain(slot);
-        let counts = domain != NOWHERE && self.counts(pod, namespaces) && self.counts_on(node);
+        let counts = domain != NO_DOMAIN && self.counts(pod, namespaces) && self.counts_on(node);
         if counts {
-            tally.change(domain, Count { pods: 1, nodes: 0 }, comes);
+            tally.change(domain, Count { pods: 1, nodes: 0 }, added);
         }
         counts
     }
 
     /// Updates the tally for an added or removed node and its pods.
-    fn count_node(&self, tally: &mut Tally, node: &NodeInfo, comes: bool, namespaces: &HashMap<u64, Labels>) {
+    fn count_node(&self, tally: &mut Tally, node: &NodeInfo, added: bool, namespaces: &HashMap<u64, Labels>) {
         let domain = tally.topology.domain(node.slot);
-        if node.exists && domain != NOWHERE && self.counts_on(&node.facts) {
+        if node.exists && domain != NO_DOMAIN && self.counts_on(&node.attrs) {
             let pods = node.pods.iter().filter(|pod| self.counts(pod, namespaces)).count();
-            tally.change(domain, Count { pods: u32::try_from(pods).unwrap_or(0), nodes: 1 }, comes);
+            tally.change(domain, Count { pods: u32::try_from(pods).unwrap_or(0), nodes: 1 }, added);
         }
     }
 }
@@ -81,16 +81,16 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    fn change(&mut self, domain: u32, by: Count, comes: bool) {
-        let own = &mut Arc::make_mut(&mut self.counts)[domain as usize];
-        let change = |own: u32, by: u32| if comes { own + by } else { own.saturating_sub(by) };
-        *own = Count { pods: change(own.pods, by.pods), nodes: change(own.nodes, by.nodes) };
+    fn change(&mut self, domain: u32, by: Count, added: bool) {
+        let count = &mut Arc::make_mut(&mut self.counts)[domain as usize];
+        let change = |current: u32, by: u32| if added { current + by } else { current.saturating_sub(by) };
+        *count = Count { pods: change(count.pods, by.pods), nodes: change(count.nodes, by.nodes) };
     }
 
     /// Returns the pod count of the node's domain, or `None` if the node is in no domain.
     pub(crate) fn at(&self, slot: u32) -> Option<u32> {
         let domain = self.topology.domain(slot);
-        (domain != NOWHERE).then(|| self.counts[domain as usize].pods)
+        (domain != NO_DOMAIN).then(|| self.counts[domain as usize].pods)
     }
 
     /// Returns each domain that has eligible nodes, with its pod count.
@@ -101,7 +101,7 @@ impl Tally {
     /// How many domains these nodes are in.
     pub(crate) fn domains_of(&self, slots: impl Iterator<Item = u32>) -> usize {
         let mut seen = vec![false; self.counts.len()];
-        let domains = slots.map(|slot| self.topology.domain(slot)).filter(|domain| *domain != NOWHERE);
+        let domains = slots.map(|slot| self.topology.domain(slot)).filter(|domain| *domain != NO_DOMAIN);
         domains.filter(|domain| !std::mem::replace(&mut seen[*domain as usize], true)).count()
     }
 }
@@ -109,69 +109,74 @@ impl Tally {
 #[derive(Default)]
 pub(super) struct Tallies {
     /// Each tally and the value of `tick` at its last use.
-    all: HashMap<Question, (Tally, u64)>,
-    turn: u64,
+    all: HashMap<TallyQuery, (Tally, u64)>,
+    tick: u64,
 }
 
 impl Tallies {
     pub(super) fn count(
         &mut self,
         pod: &PodInfo,
-        place: (u32, &NodeFacts),
-        comes: bool,
+        node: (u32, &NodeAttributes),
+        added: bool,
         namespaces: &HashMap<u64, Labels>,
     ) {
-        for (question, (tally, _)) in &mut self.all {
-            question.count(tally, pod, place, comes, namespaces);
+        for (query, (tally, _)) in &mut self.all {
+            query.count(tally, pod, node, added, namespaces);
         }
     }
 
     /// Drops the tallies that depend on namespace labels.
     pub(super) fn namespaces_changed(&mut self) {
-        self.all.retain(|question, _| !question.groups.iter().any(PodGroup::asks_for_namespaces));
+        self.all.retain(|query, _| !query.groups.iter().any(PodGroup::has_namespace_selector));
     }
 
     /// Subtracts a node before it is added or removed or its labels or taints change. [`Self::after_node_change`] must
     /// follow.
-    pub(super) fn node_changes(&mut self, node: &NodeInfo, namespaces: &HashMap<u64, Labels>) {
-        for (question, (tally, _)) in &mut self.all {
-            question.count_node(tally, node, false, namespaces);
+    pub(super) fn before_node_change(&mut self, node: &NodeInfo, namespaces: &HashMap<u64, Labels>) {
+        for (query, (tally, _)) in &mut self.all {
+            query.count_node(tally, node, false, namespaces);
             // Release the topology so that it can be updated without copying.
             tally.topology = Arc::default();
         }
     }
 
     /// Adds the node back in its new state.
-    pub(super) fn node_changed(&mut self, node: &NodeInfo, topologies: &Topologies, namespaces: &HashMap<u64, Labels>) {
-        for (question, (tally, _)) in &mut self.all {
-            tally.topology = topologies.known(question.topology);
+    pub(super) fn after_node_change(
+        &mut self,
+        node: &NodeInfo,
+        topologies: &Topologies,
+        namespaces: &HashMap<u64, Labels>,
+    ) {
+        for (query, (tally, _)) in &mut self.all {
+            tally.topology = topologies.cached(query.topology);
             if tally.counts.len() < tally.topology.len() {
                 Arc::make_mut(&mut tally.counts).resize(tally.topology.len(), Count::default());
             }
-            question.count_node(tally, node, true, namespaces);
+            query.count_node(tally, node, true, namespaces);
         }
     }
 
     pub(super) fn get(
         &mut self,
-        question: &Question,
+        query: &TallyQuery,
         topology: impl FnOnce() -> Arc<Topology>,
         nodes: &Nodes,
         namespaces: &HashMap<u64, Labels>,
     ) -> Tally {
-        self.turn += 1;
-        if let Some((tally, asked)) = self.all.get_mut(question) {
-            *asked = self.turn;
+        self.tick += 1;
+        if let Some((tally, last_used)) = self.all.get_mut(query) {
+            *last_used = self.tick;
             return tally.clone();
         }
-        if self.all.len() >= MOST {
-            let oldest = self.all.values().map(|(_, asked)| *asked).min().unwrap_or(0);
-            self.all.retain(|_, (_, asked)| *asked != oldest);
+        if self.all.len() >= MAX_TALLIES {
+            let oldest = self.all.values().map(|(_, last_used)| *last_used).min().unwrap_or(0);
+            self.all.retain(|_, (_, last_used)| *last_used != oldest);
         }
         let topology = topology();
         let mut tally = Tally { counts: Arc::new(vec![Count::default(); topology.len()]), topology };
-        nodes.all().iter().for_each(|node| question.count_node(&mut tally, node, true, namespaces));
-        self.all.insert(question.clone(), (tally.clone(), self.turn));
+        nodes.all().iter().for_each(|node| query.count_node(&mut tally, node, true, namespaces));
+        self.all.insert(query.clone(), (tally.clone(), self.tick));
         tally
     }
 }

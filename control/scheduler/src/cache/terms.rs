@@ -4,49 +4,49 @@
 use crate::model::{HashMap, PodInfo, Term};
 
 /// Number of pods with a term, by node slot.
-pub(crate) type Places = HashMap<u32, u32>;
+pub(crate) type PodsBySlot = HashMap<u32, u32>;
 
 #[derive(Default)]
 pub(crate) struct TermIndex {
     /// Required affinity terms.
-    pub(crate) near: HashMap<Term, Places>,
+    pub(crate) affinity: HashMap<Term, PodsBySlot>,
     /// Required anti-affinity terms.
-    pub(crate) apart: HashMap<Term, Places>,
+    pub(crate) anti_affinity: HashMap<Term, PodsBySlot>,
     /// Preferred terms by weight: positive for affinity, negative for anti-affinity.
-    pub(crate) preferred: HashMap<(i64, Term), Places>,
+    pub(crate) preferred: HashMap<(i64, Term), PodsBySlot>,
 }
 
 impl TermIndex {
-    pub(super) fn count(&mut self, pod: &PodInfo, slot: u32, comes: bool) {
+    pub(super) fn count(&mut self, pod: &PodInfo, slot: u32, added: bool) {
         let Some(terms) = &pod.terms else { return };
-        terms.near.iter().for_each(|term| change(&mut self.near, term, slot, comes));
-        terms.apart.iter().for_each(|term| change(&mut self.apart, term, slot, comes));
-        terms.preferred.iter().for_each(|term| change(&mut self.preferred, term, slot, comes));
+        terms.affinity.iter().for_each(|term| change(&mut self.affinity, term, slot, added));
+        terms.anti_affinity.iter().for_each(|term| change(&mut self.anti_affinity, term, slot, added));
+        terms.preferred.iter().for_each(|term| change(&mut self.preferred, term, slot, added));
     }
 
     /// Whether no pod has a term that affects scoring.
-    pub(crate) fn weighs_nothing(&self) -> bool {
-        self.near.is_empty() && self.preferred.is_empty()
+    pub(crate) fn has_no_scoring_terms(&self) -> bool {
+        self.affinity.is_empty() && self.preferred.is_empty()
     }
 }
 
-fn change<K: Clone + Eq + std::hash::Hash>(index: &mut HashMap<K, Places>, key: &K, slot: u32, comes: bool) {
-    if comes {
-        let places = match index.get_mut(key) {
-            Some(places) => places,
+fn change<K: Clone + Eq + std::hash::Hash>(index: &mut HashMap<K, PodsBySlot>, key: &K, slot: u32, added: bool) {
+    if added {
+        let slots = match index.get_mut(key) {
+            Some(slots) => slots,
             None => index.entry(key.clone()).or_default(),
         };
-        *places.entry(slot).or_default() += 1;
+        *slots.entry(slot).or_default() += 1;
         return;
     }
-    let Some(places) = index.get_mut(key) else { return };
-    if let Some(count) = places.get_mut(&slot) {
+    let Some(slots) = index.get_mut(key) else { return };
+    if let Some(count) = slots.get_mut(&slot) {
         *count -= 1;
         if *count == 0 {
-            places.remove(&slot);
+            slots.remove(&slot);
         }
     }
-    if places.is_empty() {
+    if slots.is_empty() {
         index.remove(key);
     }
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::nodes::Nodes;
-use crate::model::{HashMap, NodeFacts};
+use crate::model::{HashMap, NodeAttributes};
 
 /// The domain of a node that does not have the label.
-pub(crate) const NOWHERE: u32 = u32::MAX;
+pub(crate) const NO_DOMAIN: u32 = u32::MAX;
 
 /// The domains of one label, numbered.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Topology {
 impl Topology {
     /// Returns the domain of a node; [`NO_DOMAIN`] if it has none.
     pub(crate) fn domain(&self, slot: u32) -> u32 {
-        self.domains.get(slot as usize).copied().unwrap_or(NOWHERE)
+        self.domains.get(slot as usize).copied().unwrap_or(NO_DOMAIN)
     }
 
     /// Returns the highest domain number plus one.
@@ -33,10 +33,10 @@ impl Topology {
     fn set(&mut self, slot: u32, value: Option<u64>) {
         let at = slot as usize;
         if self.domains.len() <= at {
-            self.domains.resize(at + 1, NOWHERE);
+            self.domains.resize(at + 1, NO_DOMAIN);
         }
         let old = self.domains[at];
-        if old != NOWHERE {
+        if old != NO_DOMAIN {
             if Some(self.sizes[old as usize].0) == value {
                 return;
             }
@@ -48,12 +48,12 @@ impl Topology {
             }
         }
         self.domains[at] = match value {
-            None => NOWHERE,
+            None => NO_DOMAIN,
             Some(value) => {
                 let number = *self.numbers.entry(value).or_insert_with(|| {
                     self.free.pop().unwrap_or_else(|| {
                         self.sizes.push((value, 0));
-                        u32::try_from(self.sizes.len() - 1).unwrap_or(NOWHERE)
+                        u32::try_from(self.sizes.len() - 1).unwrap_or(NO_DOMAIN)
                     })
                 });
                 let nodes = self.sizes[number as usize].1 + 1;
@@ -73,7 +73,7 @@ impl Topologies {
         let make = || {
             let mut topology = Topology::default();
             for node in nodes.all().iter().filter(|node| node.exists) {
-                topology.set(node.slot, node.facts.labels.get(key));
+                topology.set(node.slot, node.attrs.labels.get(key));
             }
             Arc::new(topology)
         };
@@ -81,13 +81,13 @@ impl Topologies {
     }
 
     /// Returns a topology that has already been built.
-    pub(super) fn known(&self, key: u64) -> Arc<Topology> {
+    pub(super) fn cached(&self, key: u64) -> Arc<Topology> {
         self.0.get(&key).cloned().unwrap_or_default()
     }
 
-    pub(super) fn set(&mut self, slot: u32, facts: Option<&NodeFacts>) {
+    pub(super) fn set(&mut self, slot: u32, attrs: Option<&NodeAttributes>) {
         for (key, topology) in &mut self.0 {
-            Arc::make_mut(topology).set(slot, facts.and_then(|facts| facts.labels.get(*key)));
+            Arc::make_mut(topology).set(slot, attrs.and_then(|attrs| attrs.labels.get(*key)));
         }
     }
 }

@@ -43,9 +43,11 @@ impl Workloads {
     pub(crate) fn peers(&self, pod: &PodInfo) -> Option<Selector> {
         let services = self.services.get(&pod.namespace).into_iter().flat_map(BTreeMap::values);
         let of_services = services.filter(|selector| selector.matches(&pod.labels)).cloned();
-        let controller = pod.wants.as_ref().and_then(|wants| wants.controller.as_ref());
+        let controller = pod.spec.as_ref().and_then(|spec| spec.controller.as_ref());
         let of_owner = controller.and_then(|(kind, name)| {
-            let kind = ["ReplicaSet", "StatefulSet", "ReplicationController"].into_iter().find(|own| own == kind)?;
+            let kind = ["ReplicaSet", "StatefulSet", "ReplicationController"]
+                .into_iter()
+                .find(|supported| supported == kind)?;
             self.owners.get(&(kind, Key::new(pod.key.namespace.clone(), name.clone()))).cloned()
         });
         let peers = of_services.chain(of_owner).reduce(Selector::and)?;

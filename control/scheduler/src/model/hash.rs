@@ -14,13 +14,13 @@ pub(crate) fn hashed(text: &str) -> u64 {
 }
 
 /// A map keyed by string hashes or by other small integers that clients do not control.
-pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<Mixed>>;
+pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 /// A cheap hasher for keys that are already random or few.
 #[derive(Default)]
-pub(crate) struct Mixed(u64);
+pub(crate) struct FastHasher(u64);
 
-impl Hasher for Mixed {
+impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
         self.0
     }

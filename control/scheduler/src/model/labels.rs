@@ -11,7 +11,7 @@ use super::hashed;
 pub(crate) struct Labels(Box<[(u64, u64)]>);
 
 impl Labels {
-    pub(crate) fn of(labels: Option<&BTreeMap<String, String>>) -> Self {
+    pub(crate) fn from_api(labels: Option<&BTreeMap<String, String>>) -> Self {
         let pairs = labels.into_iter().flatten().map(|(key, value)| (hashed(key), hashed(value)));
         let mut pairs: Vec<(u64, u64)> = pairs.collect();
         pairs.sort_unstable();
@@ -21,7 +21,7 @@ impl Labels {
     /// The value of a label.
     pub(crate) fn get(&self, key: u64) -> Option<u64> {
         // Objects have few labels, so a linear search is fastest.
-        self.0.iter().find(|(own, _)| *own == key).map(|(_, value)| *value)
+        self.0.iter().find(|(label, _)| *label == key).map(|(_, value)| *value)
     }
 
     /// All labels, key and value.
@@ -45,7 +45,7 @@ pub(super) enum Test {
 
 impl Test {
     /// Parses one of the operators common to all selectors; `None` for any other.
-    pub(super) fn of(operator: &str, values: &[String]) -> Option<Self> {
+    pub(super) fn parse(operator: &str, values: &[String]) -> Option<Self> {
         let values = || {
             let mut values: Vec<u64> = values.iter().map(|value| hashed(value)).collect();
             values.sort_unstable();
@@ -60,7 +60,7 @@ impl Test {
         }
     }
 
-    pub(super) fn holds(&self, value: Option<u64>) -> bool {
+    pub(super) fn matches(&self, value: Option<u64>) -> bool {
         match self {
             Self::In(values) => value.is_some_and(|value| values.contains(&value)),
             Self::NotIn(values) => value.is_none_or(|value| !values.contains(&value)),
@@ -75,11 +75,11 @@ impl Selector {
     pub(crate) const NOTHING: Self = Self(None);
 
     /// Converts an API selector. A missing selector, or one with an unknown operator, selects nothing.
-    pub(crate) fn of(selector: Option<&LabelSelector>) -> Self {
+    pub(crate) fn from_api(selector: Option<&LabelSelector>) -> Self {
         let Some(selector) = selector else { return Self::NOTHING };
         let mut tests = Self::pairs(selector.match_labels.iter().flatten());
         for expression in selector.match_expressions.iter().flatten() {
-            let Some(test) = Test::of(&expression.operator, expression.values.as_deref().unwrap_or_default()) else {
+            let Some(test) = Test::parse(&expression.operator, expression.values.as_deref().unwrap_or_default()) else {
                 return Self::NOTHING;
             };
             tests.push((hashed(&expression.key), test));
@@ -88,7 +88,7 @@ impl Selector {
     }
 
     /// Creates a selector that requires all labels in the map.
-    pub(crate) fn of_map(map: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn from_map(map: &BTreeMap<String, String>) -> Self {
         Self::sorted(Self::pairs(map.iter()))
     }
 
@@ -98,7 +98,7 @@ impl Selector {
     }
 
     /// Returns a label (key and value) that every selected object must have, if there is one.
-    pub(crate) fn pinned(&self) -> Option<(u64, u64)> {
+    pub(crate) fn required_label(&self) -> Option<(u64, u64)> {
         self.0.iter().flatten().find_map(|(key, test)| match test {
             Test::In(values) if values.len() == 1 => Some((*key, values[0])),
             _ => None,
@@ -108,14 +108,14 @@ impl Selector {
     /// Returns the intersection of two selectors.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self.0, other.0) {
-            (Some(own), Some(other)) => Self::sorted(own.into_iter().chain(other).collect()),
+            (Some(tests), Some(other)) => Self::sorted(tests.into_iter().chain(other).collect()),
             _ => Self::NOTHING,
         }
     }
 
     /// Adds `matchLabelKeys` (`same`) and `mismatchLabelKeys` (`other`) requirements, with values from `labels`. Keys
     /// missing from `labels` are ignored.
-    pub(crate) fn like(self, labels: &Labels, same: &[String], other: &[String]) -> Self {
+    pub(crate) fn with_label_keys(self, labels: &Labels, same: &[String], other: &[String]) -> Self {
         let Some(mut tests) = self.0 else { return self };
         let value = |key: &String| Some((hashed(key), labels.get(hashed(key))?));
         tests.extend(same.iter().filter_map(value).map(|(key, value)| (key, Test::In(vec![value]))));
@@ -124,7 +124,7 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        self.0.as_ref().is_some_and(|tests| tests.iter().all(|(key, test)| test.holds(labels.get(*key))))
+        self.0.as_ref().is_some_and(|tests| tests.iter().all(|(key, test)| test.matches(labels.get(*key))))
     }
 
     fn pairs<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<(u64, Test)> {

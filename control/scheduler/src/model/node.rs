@@ -6,27 +6,27 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{Node, Taint};
 use kube::ResourceExt;
 
-use super::{Amounts, HostPort, Labels, PodInfo, hashed};
+use super::{HostPort, Labels, PodInfo, Resources, hashed};
 
 /// The attributes of a Node object that matter for scheduling.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct NodeFacts {
+pub(crate) struct NodeAttributes {
     pub(crate) name: Arc<str>,
     pub(crate) hash: u64,
     pub(crate) labels: Labels,
     pub(crate) label_texts: BTreeMap<String, String>,
     pub(crate) taints: Vec<Taint>,
     pub(crate) unschedulable: bool,
-    pub(crate) allocatable: Amounts,
-    pub(crate) most_pods: i64,
+    pub(crate) allocatable: Resources,
+    pub(crate) max_pods: i64,
     /// Hash of region and zone, for interleaving nodes by zone.
     pub(crate) zone: u64,
     /// Images by the hash of their names, with their size.
     pub(crate) images: Vec<(u64, i64)>,
 }
 
-impl NodeFacts {
-    pub(crate) fn of(node: &Node) -> Self {
+impl NodeAttributes {
+    pub(crate) fn from_api(node: &Node) -> Self {
         let spec = node.spec.as_ref();
         let status = node.status.as_ref();
         let allocatable = status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
@@ -36,19 +36,19 @@ impl NodeFacts {
             image.names.iter().flatten().map(move |name| (hashed(name), size))
         });
         let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
-        let place = |new: &str, old: &str| label(new).or(label(old)).map_or("", String::as_str);
-        let region = place("topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region");
-        let zone = place("topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone");
-        let allocatable_amounts = Amounts::of(allocatable);
+        let topology_label = |new: &str, old: &str| label(new).or(label(old)).map_or("", String::as_str);
+        let region = topology_label("topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region");
+        let zone = topology_label("topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone");
+        let allocatable_amounts = Resources::from_api(allocatable);
         let name = node.name_any();
         Self {
             hash: hashed(&name),
             name: name.into(),
-            labels: Labels::of(node.metadata.labels.as_ref()),
+            labels: Labels::from_api(node.metadata.labels.as_ref()),
             label_texts: node.metadata.labels.clone().unwrap_or_default(),
             taints: spec.and_then(|spec| spec.taints.clone()).unwrap_or_default(),
             unschedulable: spec.is_some_and(|spec| spec.unschedulable == Some(true)),
-            most_pods: allocatable_amounts.get("pods"),
+            max_pods: allocatable_amounts.get("pods"),
             allocatable: allocatable_amounts,
             zone: hashed(&format!("{region}\n{zone}")),
             images: images.collect(),
@@ -56,7 +56,7 @@ impl NodeFacts {
     }
 
     /// Whether all attributes used in filtering are equal. Images affect only scoring.
-    pub(crate) fn decides_as(&self, other: &Self) -> bool {
+    pub(crate) fn filters_same_as(&self, other: &Self) -> bool {
         self.labels == other.labels
             && self.taints == other.taints
             && self.unschedulable == other.unschedulable
@@ -69,14 +69,14 @@ impl NodeFacts {
 pub(crate) struct NodeInfo {
     /// Its slot in the cache.
     pub(crate) slot: u32,
-    pub(crate) facts: Arc<NodeFacts>,
+    pub(crate) attrs: Arc<NodeAttributes>,
     /// Whether the Node exists, as opposed to only being named by pods.
     pub(crate) exists: bool,
     pub(crate) pods: Vec<Arc<PodInfo>>,
-    pub(crate) requested: Amounts,
+    pub(crate) requested: Resources,
     /// CPU and memory requests with defaults applied, for scoring (upstream's `NonZeroRequested`).
-    pub(crate) counted_cpu: i64,
-    pub(crate) counted_memory: i64,
+    pub(crate) non_zero_cpu: i64,
+    pub(crate) non_zero_memory: i64,
     /// Host ports in use.
     pub(crate) ports: Vec<HostPort>,
 }
@@ -90,19 +90,19 @@ impl NodeInfo {
 
     /// Removes a pod, if present.
     pub(crate) fn remove(&mut self, pod: &PodInfo) {
-        let Some(at) = self.pods.iter().position(|own| own.uid == pod.uid) else { return };
+        let Some(at) = self.pods.iter().position(|existing| existing.uid == pod.uid) else { return };
         // Preserve the order, so that decisions do not depend on the history of updates.
         let pod = self.pods.remove(at);
-        if self.requested.is_saturated() || self.counted_cpu == i64::MAX || self.counted_memory == i64::MAX {
+        if self.requested.is_saturated() || self.non_zero_cpu == i64::MAX || self.non_zero_memory == i64::MAX {
             // A saturated sum cannot be corrected by subtraction.
             self.recount();
         } else {
             self.requested.subtract(&pod.requests);
-            self.counted_cpu = self.counted_cpu.saturating_sub(pod.counted_cpu);
-            self.counted_memory = self.counted_memory.saturating_sub(pod.counted_memory);
+            self.non_zero_cpu = self.non_zero_cpu.saturating_sub(pod.non_zero_cpu);
+            self.non_zero_memory = self.non_zero_memory.saturating_sub(pod.non_zero_memory);
         }
         for port in &pod.ports {
-            if let Some(at) = self.ports.iter().position(|own| own == port) {
+            if let Some(at) = self.ports.iter().position(|used| used == port) {
                 self.ports.remove(at);
             }
         }
@@ -110,14 +110,14 @@ impl NodeInfo {
 
     fn count(&mut self, pod: &PodInfo) {
         self.requested.add(&pod.requests);
-        self.counted_cpu = self.counted_cpu.saturating_add(pod.counted_cpu);
-        self.counted_memory = self.counted_memory.saturating_add(pod.counted_memory);
+        self.non_zero_cpu = self.non_zero_cpu.saturating_add(pod.non_zero_cpu);
+        self.non_zero_memory = self.non_zero_memory.saturating_add(pod.non_zero_memory);
     }
 
     fn recount(&mut self) {
-        self.requested = Amounts::default();
-        self.counted_cpu = 0;
-        self.counted_memory = 0;
+        self.requested = Resources::default();
+        self.non_zero_cpu = 0;
+        self.non_zero_memory = 0;
         let pods = std::mem::take(&mut self.pods);
         pods.iter().for_each(|pod| self.count(pod));
         self.pods = pods;

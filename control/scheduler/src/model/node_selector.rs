@@ -3,11 +3,11 @@
 use corten_api::api::core::v1 as core;
 
 use super::labels::Test;
-use super::{NodeFacts, hashed};
+use super::{NodeAttributes, hashed};
 
 /// A pod's `nodeSelector` and required node affinity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct RequiredNodes {
+pub(crate) struct RequiredNodeAffinity {
     labels: Vec<(u64, u64)>,
     selector: Option<NodeSelector>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct NodeTerm {
     /// Requirements on `metadata.name`, the only supported field.
     names: Vec<Test>,
     /// The term has an invalid requirement and matches nothing.
-    broken: bool,
+    invalid: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,23 +40,24 @@ enum LabelTest {
     Below(i64),
 }
 
-impl RequiredNodes {
-    pub(crate) fn of(spec: &core::PodSpec) -> Self {
+impl RequiredNodeAffinity {
+    pub(crate) fn from_api(spec: &core::PodSpec) -> Self {
         let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-        let selector = affinity.and_then(|own| own.required_during_scheduling_ignored_during_execution.as_ref());
+        let selector =
+            affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
         let labels = spec.node_selector.iter().flatten();
         Self {
             labels: labels.map(|(key, value)| (hashed(key), hashed(value))).collect(),
-            selector: selector.map(NodeSelector::of),
+            selector: selector.map(NodeSelector::from_api),
         }
     }
 
     /// Whether there are no requirements.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.selector.is_none()
     }
 
-    pub(crate) fn accept(&self, node: &NodeFacts) -> bool {
+    pub(crate) fn matches(&self, node: &NodeAttributes) -> bool {
         self.labels.iter().all(|(key, value)| node.labels.get(*key) == Some(*value))
             && self.selector.as_ref().is_none_or(|selector| selector.matches(node))
     }
@@ -68,11 +69,11 @@ impl RequiredNodes {
 }
 
 impl NodeSelector {
-    pub(crate) fn of(selector: &core::NodeSelector) -> Self {
-        Self(selector.node_selector_terms.iter().map(NodeTerm::of).collect())
+    pub(crate) fn from_api(selector: &core::NodeSelector) -> Self {
+        Self(selector.node_selector_terms.iter().map(NodeTerm::from_api).collect())
     }
 
-    pub(crate) fn matches(&self, node: &NodeFacts) -> bool {
+    pub(crate) fn matches(&self, node: &NodeAttributes) -> bool {
         self.0.iter().any(|term| term.matches(node))
     }
 
@@ -95,50 +96,50 @@ impl NodeSelector {
 }
 
 impl NodeTerm {
-    pub(crate) fn of(term: &core::NodeSelectorTerm) -> Self {
-        let (mut labels, mut names, mut broken) = (Vec::new(), Vec::new(), false);
+    pub(crate) fn from_api(term: &core::NodeSelectorTerm) -> Self {
+        let (mut labels, mut names, mut invalid) = (Vec::new(), Vec::new(), false);
         for requirement in term.match_expressions.iter().flatten() {
-            match Condition::of(requirement) {
+            match Condition::from_api(requirement) {
                 Some(condition) => labels.push(condition),
-                None => broken = true,
+                None => invalid = true,
             }
         }
         for requirement in term.match_fields.iter().flatten() {
             let values = requirement.values.as_deref().unwrap_or_default();
-            match Test::of(&requirement.operator, values).filter(|_| requirement.key == "metadata.name") {
+            match Test::parse(&requirement.operator, values).filter(|_| requirement.key == "metadata.name") {
                 Some(test) => names.push(test),
-                None => broken = true,
+                None => invalid = true,
             }
         }
-        Self { labels, names, broken }
+        Self { labels, names, invalid }
     }
 
-    pub(crate) fn matches(&self, node: &NodeFacts) -> bool {
+    pub(crate) fn matches(&self, node: &NodeAttributes) -> bool {
         // A term without conditions matches nothing.
-        !(self.broken || self.labels.is_empty() && self.names.is_empty())
-            && self.labels.iter().all(|condition| condition.holds(node))
-            && self.names.iter().all(|test| test.holds(Some(node.hash)))
+        !(self.invalid || self.labels.is_empty() && self.names.is_empty())
+            && self.labels.iter().all(|condition| condition.matches(node))
+            && self.names.iter().all(|test| test.matches(Some(node.hash)))
     }
 }
 
 impl Condition {
-    fn of(requirement: &core::NodeSelectorRequirement) -> Option<Self> {
+    fn from_api(requirement: &core::NodeSelectorRequirement) -> Option<Self> {
         let values = requirement.values.as_deref().unwrap_or_default();
         let number = || values.first()?.parse().ok();
         let test = match requirement.operator.as_str() {
             "Gt" => LabelTest::Above(number()?),
             "Lt" => LabelTest::Below(number()?),
-            operator => LabelTest::Plain(Test::of(operator, values)?),
+            operator => LabelTest::Plain(Test::parse(operator, values)?),
         };
         Some(Self { key: hashed(&requirement.key), text: requirement.key.clone(), test })
     }
 
-    fn holds(&self, node: &NodeFacts) -> bool {
+    fn matches(&self, node: &NodeAttributes) -> bool {
         let number = || node.label_texts.get(&self.text)?.parse::<i64>().ok();
         match &self.test {
-            LabelTest::Plain(test) => test.holds(node.labels.get(self.key)),
-            LabelTest::Above(bound) => number().is_some_and(|own| own > *bound),
-            LabelTest::Below(bound) => number().is_some_and(|own| own < *bound),
+            LabelTest::Plain(test) => test.matches(node.labels.get(self.key)),
+            LabelTest::Above(bound) => number().is_some_and(|value| value > *bound),
+            LabelTest::Below(bound) => number().is_some_and(|value| value < *bound),
         }
     }
 }

@@ -8,8 +8,8 @@ use corten_base::Timestamp;
 use corten_client::Key;
 use kube::ResourceExt;
 
-use super::demand::demand;
-use super::{Amounts, Labels, NodeTerm, RequiredNodes, Selector, Term, Tolerations, hashed};
+use super::requests::pod_requests;
+use super::{Labels, NodeTerm, RequiredNodeAffinity, Resources, Selector, Term, Tolerations, hashed};
 
 /// A pending or assigned pod.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -25,9 +25,9 @@ pub(crate) struct PodInfo {
     pub(crate) node: String,
     /// `status.nominatedNodeName`.
     pub(crate) nominated: String,
-    pub(crate) requests: Amounts,
-    pub(crate) counted_cpu: i64,
-    pub(crate) counted_memory: i64,
+    pub(crate) requests: Resources,
+    pub(crate) non_zero_cpu: i64,
+    pub(crate) non_zero_memory: i64,
     pub(crate) ports: Vec<HostPort>,
     pub(crate) claims: Vec<ClaimName>,
     /// Inter-pod affinity terms, which also constrain other pods. Most pods have none.
@@ -36,7 +36,7 @@ pub(crate) struct PodInfo {
     /// Whether the pod is a preemption victim.
     pub(crate) preempted: bool,
     /// Scheduling constraints; `None` once the pod has a node.
-    pub(crate) wants: Option<Arc<Wants>>,
+    pub(crate) spec: Option<Arc<SchedulingSpec>>,
 }
 
 /// A host port.
@@ -52,25 +52,25 @@ pub(crate) struct HostPort {
 pub(crate) struct ClaimName {
     pub(crate) name: String,
     /// Whether this is a generic ephemeral volume, whose claim the pod must own.
-    pub(crate) own: bool,
+    pub(crate) ephemeral: bool,
 }
 
 /// Inter-pod affinity and anti-affinity terms.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Terms {
-    pub(crate) near: Vec<Term>,
-    pub(crate) apart: Vec<Term>,
+    pub(crate) affinity: Vec<Term>,
+    pub(crate) anti_affinity: Vec<Term>,
     /// Preferred terms with their weights: positive for affinity, negative for anti-affinity.
     pub(crate) preferred: Vec<(i64, Term)>,
 }
 
 /// The parts of a pod's spec that are needed only while it is pending.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Wants {
+pub(crate) struct SchedulingSpec {
     pub(crate) scheduler: String,
     pub(crate) gated: bool,
     pub(crate) never_preempts: bool,
-    pub(crate) nodes: RequiredNodes,
+    pub(crate) required_affinity: RequiredNodeAffinity,
     pub(crate) preferred_nodes: Vec<(i64, NodeTerm)>,
     pub(crate) tolerations: Tolerations,
     pub(crate) spread: Vec<SpreadConstraint>,
@@ -89,7 +89,7 @@ pub(crate) struct SpreadConstraint {
     pub(crate) topology: u64,
     pub(crate) max_skew: i64,
     pub(crate) min_domains: usize,
-    pub(crate) otherwise: Unsatisfiable,
+    pub(crate) when_unsatisfiable: Unsatisfiable,
     pub(crate) selector: Selector,
     /// Nodes that do not match the pod's node affinity do not count.
     pub(crate) honour_affinity: bool,
@@ -105,20 +105,20 @@ pub(crate) enum Unsatisfiable {
 }
 
 impl PodInfo {
-    pub(crate) fn of(pod: &Pod) -> Self {
-        let Some(spec) = &pod.spec else { return Self { key: Key::of(pod), ..Self::default() } };
+    pub(crate) fn from_api(pod: &Pod) -> Self {
+        let Some(spec) = &pod.spec else { return Self { key: Key::from_object(pod), ..Self::default() } };
         let status = pod.status.as_ref();
-        let (requests, counted_cpu, counted_memory) = demand(pod);
-        let labels = Labels::of(pod.metadata.labels.as_ref());
+        let (requests, non_zero_cpu, non_zero_memory) = pod_requests(pod);
+        let labels = Labels::from_api(pod.metadata.labels.as_ref());
         let node = spec.node_name.clone().unwrap_or_default();
         let conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
-        let preempted = conditions.into_iter().any(|own| {
-            own.type_ == "DisruptionTarget"
-                && own.status == "True"
-                && own.reason.as_deref() == Some("PreemptionByScheduler")
+        let preempted = conditions.into_iter().any(|condition| {
+            condition.type_ == "DisruptionTarget"
+                && condition.status == "True"
+                && condition.reason.as_deref() == Some("PreemptionByScheduler")
         });
         Self {
-            key: Key::of(pod),
+            key: Key::from_object(pod),
             uid: pod.uid().unwrap_or_default(),
             namespace: hashed(pod.metadata.namespace.as_deref().unwrap_or_default()),
             priority: spec.priority.unwrap_or(0),
@@ -126,24 +126,24 @@ impl PodInfo {
             started: status.and_then(|status| status.start_time.as_ref()).map(|time| time.0),
             nominated: status.and_then(|status| status.nominated_node_name.clone()).unwrap_or_default(),
             requests,
-            counted_cpu,
-            counted_memory,
+            non_zero_cpu,
+            non_zero_memory,
             ports: ports(spec),
             claims: claims(pod, spec),
             terms: terms(pod, spec, &labels).map(Arc::new),
             deleting: pod.metadata.deletion_timestamp.is_some(),
             preempted,
-            wants: node.is_empty().then(|| Arc::new(Wants::of(pod, spec, &labels))),
+            spec: node.is_empty().then(|| Arc::new(SchedulingSpec::from_api(pod, spec, &labels))),
             labels,
             node,
         }
     }
 
     /// Whether the scheduling inputs are equal. A status change alone does not trigger a retry.
-    pub(crate) fn asks_as(&self, other: &Self) -> bool {
+    pub(crate) fn schedules_same_as(&self, other: &Self) -> bool {
         self.labels == other.labels
             && self.requests == other.requests
-            && self.wants == other.wants
+            && self.spec == other.spec
             && self.claims == other.claims
             && self.terms == other.terms
             && self.priority == other.priority
@@ -157,27 +157,27 @@ impl PodInfo {
 
 /// Deduplicates [`SchedulingSpec`]s: pods from one template have equal specs and tend to arrive together.
 #[derive(Default)]
-pub(crate) struct Alike(VecDeque<Arc<Wants>>);
+pub(crate) struct SpecInterner(VecDeque<Arc<SchedulingSpec>>);
 
-impl Alike {
+impl SpecInterner {
     /// Number of recent distinct specs to remember.
-    const MOST: usize = 16;
+    const CAPACITY: usize = 16;
 
     /// Replaces the pod's spec with an equal recent one, if there is one.
-    pub(crate) fn share(&mut self, pod: &mut PodInfo) {
-        let Some(wants) = &mut pod.wants else { return };
-        if let Some(index) = self.0.iter().position(|own| own == wants) {
-            *wants = Arc::clone(&self.0[index]);
+    pub(crate) fn intern(&mut self, pod: &mut PodInfo) {
+        let Some(spec) = &mut pod.spec else { return };
+        if let Some(index) = self.0.iter().position(|recent| recent == spec) {
+            *spec = Arc::clone(&self.0[index]);
             self.0.swap(0, index);
         } else {
-            self.0.truncate(Self::MOST - 1);
-            self.0.push_front(Arc::clone(wants));
+            self.0.truncate(Self::CAPACITY - 1);
+            self.0.push_front(Arc::clone(spec));
         }
     }
 }
 
-impl Wants {
-    fn of(pod: &Pod, spec: &core::PodSpec, labels: &Labels) -> Self {
+impl SchedulingSpec {
+    fn from_api(pod: &Pod, spec: &core::PodSpec, labels: &Labels) -> Self {
         let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
         let preferred = affinity
             .into_iter()
@@ -188,13 +188,18 @@ impl Wants {
             scheduler: spec.scheduler_name.clone().unwrap_or_default(),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
-            nodes: RequiredNodes::of(spec),
+            required_affinity: RequiredNodeAffinity::from_api(spec),
             preferred_nodes: preferred
-                .map(|term| (i64::from(term.weight), NodeTerm::of(&term.preference)))
+                .map(|term| (i64::from(term.weight), NodeTerm::from_api(&term.preference)))
                 .filter(|(weight, _)| *weight != 0)
                 .collect(),
             tolerations: Tolerations(spec.tolerations.clone().unwrap_or_default()),
-            spread: spec.topology_spread_constraints.iter().flatten().map(|own| spread(own, labels)).collect(),
+            spread: spec
+                .topology_spread_constraints
+                .iter()
+                .flatten()
+                .map(|constraint| spread(constraint, labels))
+                .collect(),
             images: spec
                 .init_containers
                 .iter()
@@ -237,11 +242,11 @@ fn spread(constraint: &core::TopologySpreadConstraint, labels: &Labels) -> Sprea
         topology: hashed(&constraint.topology_key),
         max_skew: i64::from(constraint.max_skew),
         min_domains: usize::try_from(constraint.min_domains.unwrap_or(1)).unwrap_or(1),
-        otherwise: match constraint.when_unsatisfiable.as_str() {
+        when_unsatisfiable: match constraint.when_unsatisfiable.as_str() {
             "ScheduleAnyway" => Unsatisfiable::ScheduleAnyway,
             _ => Unsatisfiable::DoNotSchedule,
         },
-        selector: Selector::of(constraint.label_selector.as_ref()).like(labels, same, &[]),
+        selector: Selector::from_api(constraint.label_selector.as_ref()).with_label_keys(labels, same, &[]),
         honour_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
         honour_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
     }
@@ -249,7 +254,8 @@ fn spread(constraint: &core::TopologySpreadConstraint, labels: &Labels) -> Sprea
 
 fn ports(spec: &core::PodSpec) -> Vec<HostPort> {
     // Sidecars run alongside the containers; other init containers have exited by then.
-    let sidecars = spec.init_containers.iter().flatten().filter(|own| own.restart_policy.as_deref() == Some("Always"));
+    let sidecars =
+        spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports = sidecars.chain(&spec.containers).flat_map(|container| container.ports.iter().flatten());
     ports
         .filter_map(|port| {
@@ -265,10 +271,10 @@ fn ports(spec: &core::PodSpec) -> Vec<HostPort> {
 fn claims(pod: &Pod, spec: &core::PodSpec) -> Vec<ClaimName> {
     let claim = |volume: &core::Volume| {
         if let Some(claim) = &volume.persistent_volume_claim {
-            return Some(ClaimName { name: claim.claim_name.clone(), own: false });
+            return Some(ClaimName { name: claim.claim_name.clone(), ephemeral: false });
         }
         volume.ephemeral.as_ref()?;
-        Some(ClaimName { name: format!("{}-{}", pod.name_any(), volume.name), own: true })
+        Some(ClaimName { name: format!("{}-{}", pod.name_any(), volume.name), ephemeral: true })
     };
     spec.volumes.iter().flatten().filter_map(claim).collect()
 }
@@ -276,17 +282,23 @@ fn claims(pod: &Pod, spec: &core::PodSpec) -> Vec<ClaimName> {
 fn terms(pod: &Pod, spec: &core::PodSpec, labels: &Labels) -> Option<Terms> {
     let affinity = spec.affinity.as_ref()?;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let of = |term: &core::PodAffinityTerm| Term::of(term, namespace, labels);
+    let convert = |term: &core::PodAffinityTerm| Term::from_api(term, namespace, labels);
     let mut terms = Terms::default();
-    if let Some(near) = &affinity.pod_affinity {
-        terms.near = near.required_during_scheduling_ignored_during_execution.iter().flatten().map(of).collect();
-        let preferred = near.preferred_during_scheduling_ignored_during_execution.iter().flatten();
-        terms.preferred.extend(preferred.map(|own| (i64::from(own.weight), of(&own.pod_affinity_term))));
+    if let Some(pod_affinity) = &affinity.pod_affinity {
+        terms.affinity =
+            pod_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().map(convert).collect();
+        let preferred = pod_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+        terms
+            .preferred
+            .extend(preferred.map(|weighted| (i64::from(weighted.weight), convert(&weighted.pod_affinity_term))));
     }
-    if let Some(apart) = &affinity.pod_anti_affinity {
-        terms.apart = apart.required_during_scheduling_ignored_during_execution.iter().flatten().map(of).collect();
-        let preferred = apart.preferred_during_scheduling_ignored_during_execution.iter().flatten();
-        terms.preferred.extend(preferred.map(|own| (-i64::from(own.weight), of(&own.pod_affinity_term))));
+    if let Some(anti_affinity) = &affinity.pod_anti_affinity {
+        terms.anti_affinity =
+            anti_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().map(convert).collect();
+        let preferred = anti_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+        terms
+            .preferred
+            .extend(preferred.map(|weighted| (-i64::from(weighted.weight), convert(&weighted.pod_affinity_term))));
     }
     terms.preferred.retain(|(weight, _)| *weight != 0);
     (terms != Terms::default()).then_some(terms)
@@ -297,19 +309,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_of_one_template_share_what_they_want() {
-        let mut alike = Alike::default();
-        let mut wants = |image: u64| {
-            let wants = Wants { images: vec![image], ..Wants::default() };
-            let mut pod = PodInfo { wants: Some(Arc::new(wants)), ..PodInfo::default() };
-            alike.share(&mut pod);
-            pod.wants.expect("a pending pod")
+    fn pods_of_one_template_share_their_spec() {
+        let mut interner = SpecInterner::default();
+        let mut intern = |image: u64| {
+            let spec = SchedulingSpec { images: vec![image], ..SchedulingSpec::default() };
+            let mut pod = PodInfo { spec: Some(Arc::new(spec)), ..PodInfo::default() };
+            interner.intern(&mut pod);
+            pod.spec.expect("a pending pod")
         };
-        let first = wants(0);
-        assert!(!Arc::ptr_eq(&first, &wants(1)));
-        assert!(Arc::ptr_eq(&first, &wants(0)), "alternating templates are both remembered");
-        (2..=17).for_each(|image| drop(wants(image)));
-        let again = wants(0);
+        let first = intern(0);
+        assert!(!Arc::ptr_eq(&first, &intern(1)));
+        assert!(Arc::ptr_eq(&first, &intern(0)), "alternating templates are both remembered");
+        (2..=17).for_each(|image| drop(intern(image)));
+        let again = intern(0);
         assert!(!Arc::ptr_eq(&first, &again) && first == again, "evicted beyond the capacity");
     }
 }

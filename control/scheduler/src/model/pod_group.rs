@@ -10,30 +10,30 @@ pub(crate) struct PodGroup {
     /// Hashes of namespaces, sorted.
     namespaces: Vec<u64>,
     /// The namespace selector.
-    chosen: Option<Selector>,
+    namespace_selector: Option<Selector>,
     selector: Selector,
 }
 
 impl PodGroup {
     /// Pods of one namespace.
     pub(crate) fn within(namespace: u64, selector: Selector) -> Self {
-        Self { namespaces: vec![namespace], chosen: None, selector }
+        Self { namespaces: vec![namespace], namespace_selector: None, selector }
     }
 
     /// Whether the labels of namespaces matter.
-    pub(crate) fn asks_for_namespaces(&self) -> bool {
-        self.chosen.is_some()
+    pub(crate) fn has_namespace_selector(&self) -> bool {
+        self.namespace_selector.is_some()
     }
 
     /// Whether the group contains a pod with this namespace and these labels.
     pub(crate) fn contains(&self, namespace: u64, labels: &Labels, namespaces: &HashMap<u64, Labels>) -> bool {
-        let chosen = || {
-            self.chosen.as_ref().is_some_and(|chosen| match namespaces.get(&namespace) {
-                Some(labels) => chosen.matches(labels),
-                None => chosen.is_everything(),
+        let is_selected = || {
+            self.namespace_selector.as_ref().is_some_and(|selector| match namespaces.get(&namespace) {
+                Some(labels) => selector.matches(labels),
+                None => selector.is_everything(),
             })
         };
-        (self.namespaces.contains(&namespace) || chosen()) && self.selector.matches(labels)
+        (self.namespaces.contains(&namespace) || is_selected()) && self.selector.matches(labels)
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Term {
 
 impl Term {
     /// A term of a pod in this namespace with these labels.
-    pub(crate) fn of(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Self {
+    pub(crate) fn from_api(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Self {
         let named = term.namespaces.as_deref().unwrap_or_default();
         let mut namespaces: Vec<u64> = named.iter().map(|name| hashed(name)).collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
@@ -58,8 +58,8 @@ impl Term {
         let other = term.mismatch_label_keys.as_deref().unwrap_or_default();
         let group = PodGroup {
             namespaces,
-            chosen: term.namespace_selector.as_ref().map(|selector| Selector::of(Some(selector))),
-            selector: Selector::of(term.label_selector.as_ref()).like(labels, same, other),
+            namespace_selector: term.namespace_selector.as_ref().map(|selector| Selector::from_api(Some(selector))),
+            selector: Selector::from_api(term.label_selector.as_ref()).with_label_keys(labels, same, other),
         };
         Self { group, topology: hashed(&term.topology_key) }
     }

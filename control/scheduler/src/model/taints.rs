@@ -7,10 +7,10 @@ use std::hash::{Hash, Hasher};
 use corten_api::api::core::v1::{Taint, Toleration};
 use corten_api::placement::tolerates;
 
-use super::NodeFacts;
+use super::NodeAttributes;
 
 /// The taint effect that affects only scoring.
-pub(crate) const PREFER: &str = "PreferNoSchedule";
+pub(crate) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 
 /// The taint of a cordoned node.
 pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -29,12 +29,12 @@ impl Hash for Tolerations {
 }
 
 impl Tolerations {
-    pub(crate) fn cover(&self, taint: &Taint) -> bool {
+    pub(crate) fn tolerate(&self, taint: &Taint) -> bool {
         tolerates(&self.0, taint)
     }
 
     /// Returns the first untolerated taint that prevents scheduling on the node.
-    pub(crate) fn repelled_by<'a>(&self, node: &'a NodeFacts) -> Option<&'a Taint> {
-        node.taints.iter().find(|taint| taint.effect != PREFER && !self.cover(taint))
+    pub(crate) fn untolerated_taint<'a>(&self, node: &'a NodeAttributes) -> Option<&'a Taint> {
+        node.taints.iter().find(|taint| taint.effect != PREFER_NO_SCHEDULE && !self.tolerate(taint))
     }
 }

@@ -1,13 +1,13 @@
 //! ImageLocality: favours nodes that already have the pod's images.
 
-use crate::framework::{Cycle, MOST, Plugin, State};
+use crate::framework::{Cycle, CycleState, MAX_NODE_SCORE, Plugin};
 use crate::model::NodeInfo;
 
 const MEGABYTE: i64 = 1024 * 1024;
 /// Total image size at or below which a node scores zero.
-const LEAST: i64 = 23 * MEGABYTE;
+const MIN_THRESHOLD: i64 = 23 * MEGABYTE;
 /// Image size per container at which the score saturates.
-const ENOUGH: i64 = 1000 * MEGABYTE;
+const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MEGABYTE;
 
 pub(crate) struct ImageLocality;
 
@@ -21,20 +21,20 @@ impl Plugin for ImageLocality {
         "ImageLocality"
     }
 
-    fn before_score(&self, cycle: &Cycle<'_>, state: &mut State, _nodes: &[u32]) -> bool {
+    fn pre_score(&self, cycle: &Cycle<'_>, state: &mut CycleState, _nodes: &[u32]) -> bool {
         let all = cycle.cache.len().max(1) as i64;
         let weight = |name: &u64| {
             let (size, nodes) = cycle.cache.image(*name)?;
             Some((*name, (size as f64 * (nodes as f64 / all as f64)) as i64))
         };
-        state.images = ImageState(cycle.wants.images.iter().filter_map(weight).collect());
+        state.images = ImageState(cycle.spec.images.iter().filter_map(weight).collect());
         !state.images.0.is_empty()
     }
 
-    fn score(&self, cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> i64 {
-        let has = |image: u64| node.facts.images.iter().any(|(own, _)| *own == image);
+    fn score(&self, cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> i64 {
+        let has = |image: u64| node.attrs.images.iter().any(|(name, _)| *name == image);
         let sum: i64 = state.images.0.iter().filter(|(image, _)| has(*image)).map(|(_, weight)| weight).sum();
-        let most = ENOUGH * cycle.wants.images.len().max(1) as i64;
-        MOST * (sum.clamp(LEAST, most) - LEAST) / (most - LEAST)
+        let max_threshold = MAX_CONTAINER_THRESHOLD * cycle.spec.images.len().max(1) as i64;
+        MAX_NODE_SCORE * (sum.clamp(MIN_THRESHOLD, max_threshold) - MIN_THRESHOLD) / (max_threshold - MIN_THRESHOLD)
     }
 }

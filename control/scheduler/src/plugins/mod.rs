@@ -21,7 +21,7 @@ pub(crate) use image_locality::ImageState;
 pub(crate) use node_resources_fit::FitState;
 pub(crate) use pod_affinity::PodAffinityState;
 pub(crate) use pod_topology_spread::SpreadState;
-pub(crate) use volume_binding::{ClaimPlan, VolumeState, plan as plan_claims, waiting};
+pub(crate) use volume_binding::{ClaimPlan, VolumeState, claim_names, plan as plan_claims};
 
 /// All plugins in filter order, with their score weights. The first filter that rejects a node supplies the reason.
 pub(crate) const PLUGINS: &[(&dyn Plugin, i64)] = &[

@@ -3,7 +3,7 @@
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/>
 
 use crate::cache::Cache;
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State, normalize_by_greatest};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection, normalize_by_max};
 use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct NodeAffinity;
@@ -13,52 +13,54 @@ impl Plugin for NodeAffinity {
         "NodeAffinity"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        let nodes = &cycle.wants.nodes;
-        if nodes.is_nothing() && cycle.profile.added_affinity.required.is_none() {
-            return Ahead::Skip;
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        let nodes = &cycle.spec.required_affinity;
+        if nodes.is_empty() && cycle.profile.added_affinity.required.is_none() {
+            return PreFilterResult::Skip;
         }
         // DaemonSet pods name their node, so no other node needs to be evaluated.
         match nodes.names() {
-            Some(names) if names.is_empty() => Ahead::Refuse(Rejection::for_good("pod affinity terms conflict")),
-            Some(names) => Ahead::LookAt(names),
-            None => Ahead::Look,
+            Some(names) if names.is_empty() => {
+                PreFilterResult::Reject(Rejection::unresolvable("pod affinity terms conflict"))
+            }
+            Some(names) => PreFilterResult::FilterOnly(names),
+            None => PreFilterResult::Filter,
         }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        if cycle.profile.added_affinity.required.as_ref().is_some_and(|added| !added.matches(&node.facts)) {
-            return Err(Rejection::for_good("node(s) didn't match scheduler-enforced node affinity"));
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
+        if cycle.profile.added_affinity.required.as_ref().is_some_and(|added| !added.matches(&node.attrs)) {
+            return Err(Rejection::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
         }
-        if cycle.wants.nodes.accept(&node.facts) {
+        if cycle.spec.required_affinity.matches(&node.attrs) {
             return Ok(());
         }
-        Err(Rejection::for_good("node(s) didn't match Pod's node affinity/selector"))
+        Err(Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
     }
 
-    fn before_score(&self, cycle: &Cycle<'_>, _state: &mut State, _nodes: &[u32]) -> bool {
-        !(cycle.wants.preferred_nodes.is_empty() && cycle.profile.added_affinity.preferred.is_empty())
+    fn pre_score(&self, cycle: &Cycle<'_>, _state: &mut CycleState, _nodes: &[u32]) -> bool {
+        !(cycle.spec.preferred_nodes.is_empty() && cycle.profile.added_affinity.preferred.is_empty())
     }
 
-    fn score(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> i64 {
-        let preferred = cycle.wants.preferred_nodes.iter().chain(&cycle.profile.added_affinity.preferred);
-        preferred.filter(|(_, term)| term.matches(&node.facts)).map(|(weight, _)| weight).sum()
+    fn score(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> i64 {
+        let preferred = cycle.spec.preferred_nodes.iter().chain(&cycle.profile.added_affinity.preferred);
+        preferred.filter(|(_, term)| term.matches(&node.attrs)).map(|(weight, _)| weight).sum()
     }
 
-    fn normalize(&self, _state: &State, _nodes: &[u32], scores: &mut [i64]) {
-        normalize_by_greatest(scores, false);
+    fn normalize(&self, _state: &CycleState, _nodes: &[u32], scores: &mut [i64]) {
+        normalize_by_max(scores, false);
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
         change.node().is_some()
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
-        let Some(wants) = &pod.wants else { return false };
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
+        let Some(spec) = &pod.spec else { return false };
         // Requeue even if the pod's own affinity matched before: the profile's added affinity may have rejected the
         // node.
-        change
-            .node()
-            .is_some_and(|(old, new)| wants.nodes.accept(new) && old.is_none_or(|old| old.labels != new.labels))
+        change.node().is_some_and(|(old, new)| {
+            spec.required_affinity.matches(new) && old.is_none_or(|old| old.labels != new.labels)
+        })
     }
 }

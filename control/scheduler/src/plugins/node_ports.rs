@@ -1,7 +1,7 @@
 //! NodePorts: rejects nodes on which a requested host port is in use.
 
 use crate::cache::Cache;
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{HostPort, NodeInfo, PodInfo};
 
 pub(crate) struct NodePorts;
@@ -13,8 +13,8 @@ fn collide(one: &HostPort, other: &HostPort) -> bool {
         && (one.address == other.address || one.address == ANY || other.address == ANY)
 }
 
-fn any_collides(wanted: &[HostPort], taken: &[HostPort]) -> bool {
-    wanted.iter().any(|wanted| taken.iter().any(|taken| collide(wanted, taken)))
+fn any_collides(requested: &[HostPort], used: &[HostPort]) -> bool {
+    requested.iter().any(|requested| used.iter().any(|used| collide(requested, used)))
 }
 
 impl Plugin for NodePorts {
@@ -22,25 +22,25 @@ impl Plugin for NodePorts {
         "NodePorts"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        if cycle.pod.ports.is_empty() { Ahead::Skip } else { Ahead::Look }
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        if cycle.pod.ports.is_empty() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
         if any_collides(&cycle.pod.ports, &node.ports) {
-            return Err(Rejection::for_now("node(s) didn't have free ports for the requested pod ports"));
+            return Err(Rejection::unschedulable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        matches!(change, Change::NodeCame(_) | Change::PodGone(_))
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        matches!(change, ClusterEvent::NodeAdded(_) | ClusterEvent::PodRemoved(_))
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
         match change {
-            Change::NodeCame(_) => true,
-            Change::PodGone(gone) => any_collides(&pod.ports, &gone.ports),
+            ClusterEvent::NodeAdded(_) => true,
+            ClusterEvent::PodRemoved(removed) => any_collides(&pod.ports, &removed.ports),
             _ => false,
         }
     }

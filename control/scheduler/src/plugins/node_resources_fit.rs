@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use crate::cache::Cache;
 use crate::config::Scoring;
-use crate::framework::{Ahead, Change, Cycle, MOST, Plugin, Rejection, State};
-use crate::model::{Amounts, NodeInfo, PodInfo, Resource};
+use crate::framework::{ClusterEvent, Cycle, CycleState, MAX_NODE_SCORE, Plugin, PreFilterResult, Rejection};
+use crate::model::{NodeInfo, PodInfo, Resource, Resources};
 
 pub(crate) struct NodeResourcesFit;
 
@@ -18,53 +18,56 @@ impl Plugin for NodeResourcesFit {
         "NodeResourcesFit"
     }
 
-    fn before_filter(&self, _cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        Ahead::Look
+    fn pre_filter(&self, _cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        PreFilterResult::Filter
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        let (wanted, has, used) = (&cycle.pod.requests, &node.facts.allocatable, &node.requested);
-        let free = |wanted: i64, has: i64, used: i64| wanted <= 0 || wanted <= has - used;
-        let fits = (node.pods.len() as i64) < node.facts.most_pods
-            && free(wanted.cpu, has.cpu, used.cpu)
-            && free(wanted.memory, has.memory, used.memory)
-            && free(wanted.storage, has.storage, used.storage)
-            && wanted.others().iter().all(|(name, wanted)| free(*wanted, has.get_other(*name), used.get_other(*name)));
-        if fits { Ok(()) } else { Err(objection(cycle, node)) }
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
+        let (requested, allocatable, used) = (&cycle.pod.requests, &node.attrs.allocatable, &node.requested);
+        let free = |requested: i64, allocatable: i64, used: i64| requested <= 0 || requested <= allocatable - used;
+        let fits = (node.pods.len() as i64) < node.attrs.max_pods
+            && free(requested.cpu, allocatable.cpu, used.cpu)
+            && free(requested.memory, allocatable.memory, used.memory)
+            && free(requested.storage, allocatable.storage, used.storage)
+            && requested
+                .others()
+                .iter()
+                .all(|(name, requested)| free(*requested, allocatable.get_other(*name), used.get_other(*name)));
+        if fits { Ok(()) } else { Err(insufficient_resources(cycle, node)) }
     }
 
-    fn before_score(&self, cycle: &Cycle<'_>, state: &mut State, _nodes: &[u32]) -> bool {
+    fn pre_score(&self, cycle: &Cycle<'_>, state: &mut CycleState, _nodes: &[u32]) -> bool {
         let pod = cycle.pod;
         let scored = cycle.profile.scored_resources.iter().map(|(name, weight)| {
-            let resource = Resource::of(name);
-            let wanted = match resource {
-                Resource::Cpu => pod.counted_cpu,
-                Resource::Memory => pod.counted_memory,
-                resource => pod.requests.of_resource(resource),
+            let resource = Resource::from_name(name);
+            let requested = match resource {
+                Resource::Cpu => pod.non_zero_cpu,
+                Resource::Memory => pod.non_zero_memory,
+                resource => pod.requests.amount_of(resource),
             };
-            (resource, *weight, wanted)
+            (resource, *weight, requested)
         });
         // Apart from CPU and memory, score only the resources that the pod requests.
-        let matters = |(resource, _, wanted): &(Resource, i64, i64)| {
-            matches!(resource, Resource::Cpu | Resource::Memory) || *wanted != 0
+        let matters = |(resource, _, requested): &(Resource, i64, i64)| {
+            matches!(resource, Resource::Cpu | Resource::Memory) || *requested != 0
         };
         state.fit = FitState(scored.filter(matters).collect());
         true
     }
 
-    fn score(&self, cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> i64 {
+    fn score(&self, cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> i64 {
         let (mut total, mut weights) = (0, 0);
-        for (resource, weight, wanted) in &state.fit.0 {
-            let has = node.facts.allocatable.of_resource(*resource);
-            if has == 0 {
+        for (resource, weight, requested) in &state.fit.0 {
+            let allocatable = node.attrs.allocatable.amount_of(*resource);
+            if allocatable == 0 {
                 continue;
             }
             let used = match resource {
-                Resource::Cpu => node.counted_cpu,
-                Resource::Memory => node.counted_memory,
-                resource => node.requested.of_resource(*resource),
+                Resource::Cpu => node.non_zero_cpu,
+                Resource::Memory => node.non_zero_memory,
+                resource => node.requested.amount_of(*resource),
             };
-            total += share(&cycle.profile.scoring, has, used.saturating_add(*wanted)) * weight;
+            total += resource_score(&cycle.profile.scoring, allocatable, used.saturating_add(*requested)) * weight;
             weights += weight;
         }
         match (&cycle.profile.scoring, weights) {
@@ -74,76 +77,78 @@ impl Plugin for NodeResourcesFit {
         }
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        change.node().is_some() || matches!(change, Change::PodGone(_))
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        change.node().is_some() || matches!(change, ClusterEvent::PodRemoved(_))
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, cache: &Cache) -> bool {
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, cache: &Cache) -> bool {
         match change {
-            Change::NodeCame(node) => pod.requests.fit_in(&node.allocatable),
-            Change::NodeChanged { old, new } => {
+            ClusterEvent::NodeAdded(node) => pod.requests.fit_in(&node.allocatable),
+            ClusterEvent::NodeUpdated { old, new } => {
                 pod.requests.fit_in(&new.allocatable) && !new.allocatable.fit_in(&old.allocatable)
             }
-            Change::PodGone(gone) => gone.requests.share_with(&pod.requests) || was_full(gone, cache),
+            ClusterEvent::PodRemoved(removed) => removed.requests.overlaps(&pod.requests) || was_full(removed, cache),
             _ => false,
         }
     }
 }
 
 /// Whether the removed pod's node was at its pod limit.
-fn was_full(gone: &PodInfo, cache: &Cache) -> bool {
-    cache.slot(&gone.node).is_some_and(|slot| {
+fn was_full(removed: &PodInfo, cache: &Cache) -> bool {
+    cache.slot(&removed.node).is_some_and(|slot| {
         let node = cache.node(slot);
-        (node.pods.len() as i64 + 1) >= node.facts.most_pods
+        (node.pods.len() as i64 + 1) >= node.attrs.max_pods
     })
 }
 
 /// Returns a rejection that lists every insufficient resource.
-fn objection(cycle: &Cycle<'_>, node: &NodeInfo) -> Rejection {
-    let (wanted, has, used) = (&cycle.pod.requests, &node.facts.allocatable, &node.requested);
-    let (mut reasons, mut hopeless) = (Vec::new(), false);
-    if node.pods.len() as i64 + 1 > node.facts.most_pods {
+fn insufficient_resources(cycle: &Cycle<'_>, node: &NodeInfo) -> Rejection {
+    let (requested, allocatable, used) = (&cycle.pod.requests, &node.attrs.allocatable, &node.requested);
+    let (mut reasons, mut unresolvable) = (Vec::new(), false);
+    if node.pods.len() as i64 + 1 > node.attrs.max_pods {
         reasons.push("Too many pods".into());
     }
-    let mut check = |reason: Cow<'static, str>, wanted: i64, has: i64, used: i64| {
-        if wanted > 0 && wanted > has - used {
+    let mut check = |reason: Cow<'static, str>, requested: i64, allocatable: i64, used: i64| {
+        if requested > 0 && requested > allocatable - used {
             reasons.push(reason);
             // Preemption cannot help if the request exceeds the node's allocatable.
-            hopeless |= wanted > has;
+            unresolvable |= requested > allocatable;
         }
     };
-    check("Insufficient cpu".into(), wanted.cpu, has.cpu, used.cpu);
-    check("Insufficient memory".into(), wanted.memory, has.memory, used.memory);
-    check("Insufficient ephemeral-storage".into(), wanted.storage, has.storage, used.storage);
-    for (hash, name) in &cycle.wants.resource_names {
-        let of = |amounts: &Amounts| amounts.get_other(*hash);
-        check(format!("Insufficient {name}").into(), of(wanted), of(has), of(used));
+    check("Insufficient cpu".into(), requested.cpu, allocatable.cpu, used.cpu);
+    check("Insufficient memory".into(), requested.memory, allocatable.memory, used.memory);
+    check("Insufficient ephemeral-storage".into(), requested.storage, allocatable.storage, used.storage);
+    for (hash, name) in &cycle.spec.resource_names {
+        let amount = |amounts: &Resources| amounts.get_other(*hash);
+        check(format!("Insufficient {name}").into(), amount(requested), amount(allocatable), amount(used));
     }
-    Rejection::of(reasons, None, hopeless)
+    Rejection::new(reasons, None, unresolvable)
 }
 
 /// The score of one resource.
-fn share(scoring: &Scoring, has: i64, used: i64) -> i64 {
+fn resource_score(scoring: &Scoring, allocatable: i64, used: i64) -> i64 {
     match scoring {
-        Scoring::LeastAllocated if used > has => 0,
-        Scoring::LeastAllocated => scaled(has - used, has),
+        Scoring::LeastAllocated if used > allocatable => 0,
+        Scoring::LeastAllocated => scaled(allocatable - used, allocatable),
         // The pod fits, but the default requests used for scoring may exceed the allocatable.
-        Scoring::MostAllocated => scaled(used.min(has), has),
-        Scoring::RequestedToCapacityRatio(points) => between(points, if used > has { 100 } else { scaled(used, has) }),
+        Scoring::MostAllocated => scaled(used.min(allocatable), allocatable),
+        Scoring::RequestedToCapacityRatio(points) => {
+            interpolate(points, if used > allocatable { 100 } else { scaled(used, allocatable) })
+        }
     }
 }
 
 fn scaled(part: i64, whole: i64) -> i64 {
-    if let Some(scaled) = part.checked_mul(MOST) {
+    if let Some(scaled) = part.checked_mul(MAX_NODE_SCORE) {
         return scaled / whole;
     }
-    i64::try_from(i128::from(part) * i128::from(MOST) / i128::from(whole)).unwrap_or(0)
+    i64::try_from(i128::from(part) * i128::from(MAX_NODE_SCORE) / i128::from(whole)).unwrap_or(0)
 }
 
 /// Interpolates linearly between the points, scaling scores from 0..=10 to 0..=[`MAX_NODE_SCORE`].
-fn between(points: &[(i64, i64)], at: i64) -> i64 {
-    let scale = |score: i64| score * MOST / 10;
-    let Some(next) = points.iter().position(|(place, _)| at <= *place) else {
+fn interpolate(points: &[(i64, i64)], at: i64) -> i64 {
+    let scale = |score: i64| score * MAX_NODE_SCORE / 10;
+    let Some(next) = points.iter().position(|(utilization, _)| at <= *utilization) else {
         return points.last().map_or(0, |(_, score)| scale(*score));
     };
     let (right, to) = points[next];

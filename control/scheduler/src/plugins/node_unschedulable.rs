@@ -3,17 +3,17 @@
 use corten_api::api::core::v1::Taint;
 
 use crate::cache::Cache;
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
-use crate::model::{NodeFacts, NodeInfo, PodInfo, UNSCHEDULABLE};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::model::{NodeAttributes, NodeInfo, PodInfo, UNSCHEDULABLE};
 
 pub(crate) struct NodeUnschedulable;
 
-fn accepts(pod: &PodInfo, node: &NodeFacts) -> bool {
+fn accepts(pod: &PodInfo, node: &NodeAttributes) -> bool {
     if !node.unschedulable {
         return true;
     }
     let taint = Taint { key: UNSCHEDULABLE.to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
-    pod.wants.as_ref().is_some_and(|wants| wants.tolerations.cover(&taint))
+    pod.spec.as_ref().is_some_and(|spec| spec.tolerations.tolerate(&taint))
 }
 
 impl Plugin for NodeUnschedulable {
@@ -21,22 +21,22 @@ impl Plugin for NodeUnschedulable {
         "NodeUnschedulable"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        if cycle.cache.census().cordoned == 0 { Ahead::Skip } else { Ahead::Look }
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        if cycle.cache.node_counts().cordoned == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        if accepts(cycle.pod, &node.facts) {
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
+        if accepts(cycle.pod, &node.attrs) {
             return Ok(());
         }
-        Err(Rejection::for_good("node(s) were unschedulable"))
+        Err(Rejection::unresolvable("node(s) were unschedulable"))
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
         change.node().is_some()
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
-        change.makes(|node| accepts(pod, node))
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
+        change.node_becomes(|node| accepts(pod, node))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::Cache;
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct NodeVolumeLimits;
@@ -19,7 +19,8 @@ fn add_volumes(cache: &Cache, pod: &PodInfo, to: &mut BTreeMap<String, BTreeSet<
                 let name = format!("{namespace}/{}", claim_name.name);
                 to.entry(class.provisioner.clone()).or_default().insert(name);
             }
-        } else if let Some((driver, handle)) = cache.storage.volume(&claim.volume).and_then(|own| own.csi.clone()) {
+        } else if let Some((driver, handle)) = cache.storage.volume(&claim.volume).and_then(|volume| volume.csi.clone())
+        {
             to.entry(driver).or_default().insert(handle);
         }
     }
@@ -30,42 +31,49 @@ impl Plugin for NodeVolumeLimits {
         "NodeVolumeLimits"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        if cycle.pod.claims.is_empty() || !cycle.cache.storage.has_limits() { Ahead::Skip } else { Ahead::Look }
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        if cycle.pod.claims.is_empty() || !cycle.cache.storage.has_limits() {
+            PreFilterResult::Skip
+        } else {
+            PreFilterResult::Filter
+        }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        let limits = cycle.cache.storage.limits(node.facts.hash);
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
+        let limits = cycle.cache.storage.limits(node.attrs.hash);
         if limits.is_empty() {
             return Ok(());
         }
-        let mut wanted = BTreeMap::new();
-        add_volumes(cycle.cache, cycle.pod, &mut wanted);
-        wanted.retain(|driver, _| limits.iter().any(|(own, _)| own == driver));
-        if wanted.is_empty() {
+        let mut requested = BTreeMap::new();
+        add_volumes(cycle.cache, cycle.pod, &mut requested);
+        requested.retain(|driver, _| limits.iter().any(|(limited, _)| limited == driver));
+        if requested.is_empty() {
             return Ok(());
         }
         let mut attached = BTreeMap::new();
         node.pods.iter().for_each(|pod| add_volumes(cycle.cache, pod, &mut attached));
-        for (driver, most) in limits {
-            let there = attached.get(driver).cloned().unwrap_or_default();
-            let new = wanted.get(driver).map_or(0, |wanted| wanted.difference(&there).count());
-            if new > 0 && (there.len() + new) as i64 > *most {
-                return Err(Rejection::for_now("node(s) exceed max volume count"));
+        for (driver, limit) in limits {
+            let existing = attached.get(driver).cloned().unwrap_or_default();
+            let new = requested.get(driver).map_or(0, |requested| requested.difference(&existing).count());
+            if new > 0 && (existing.len() + new) as i64 > *limit {
+                return Err(Rejection::unschedulable("node(s) exceed max volume count"));
             }
         }
         Ok(())
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        matches!(change, Change::Storage | Change::Claim(_) | Change::NodeCame(_) | Change::PodGone(_))
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        matches!(
+            change,
+            ClusterEvent::Storage | ClusterEvent::Claim(_) | ClusterEvent::NodeAdded(_) | ClusterEvent::PodRemoved(_)
+        )
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
         match change {
-            Change::Storage | Change::Claim(_) => change.is_storage_of(pod),
-            Change::NodeCame(_) => true,
-            Change::PodGone(gone) => !gone.claims.is_empty(),
+            ClusterEvent::Storage | ClusterEvent::Claim(_) => change.affects_storage_of(pod),
+            ClusterEvent::NodeAdded(_) => true,
+            ClusterEvent::PodRemoved(removed) => !removed.claims.is_empty(),
             _ => false,
         }
     }

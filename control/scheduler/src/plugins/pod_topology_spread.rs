@@ -4,9 +4,11 @@
 
 use std::borrow::Cow;
 
-use crate::cache::{Cache, Question, Tally};
-use crate::framework::{Ahead, Change, Cycle, MOST, Plugin, Rejection, State};
-use crate::model::{NodeInfo, PodGroup, PodInfo, RequiredNodes, Selector, SpreadConstraint, Unsatisfiable, hashed};
+use crate::cache::{Cache, Tally, TallyQuery};
+use crate::framework::{ClusterEvent, Cycle, CycleState, MAX_NODE_SCORE, Plugin, PreFilterResult, Rejection};
+use crate::model::{
+    NodeInfo, PodGroup, PodInfo, RequiredNodeAffinity, Selector, SpreadConstraint, Unsatisfiable, hashed,
+};
 
 pub(crate) struct PodTopologySpread;
 
@@ -15,50 +17,50 @@ const UNLABELLED: &str = "node(s) didn't match pod topology spread constraints (
 
 #[derive(Clone, Default)]
 pub(crate) struct SpreadState {
-    strict: Vec<Strict>,
-    soft: Vec<Soft>,
+    strict: Vec<HardConstraint>,
+    soft: Vec<SoftConstraint>,
     /// Feasible nodes that lack a constraint's topology key; they score zero.
     ignored: Vec<u32>,
 }
 
 /// A `DoNotSchedule` constraint.
 #[derive(Clone)]
-struct Strict {
+struct HardConstraint {
     max_skew: i64,
     min_domains: usize,
-    question: Question,
+    query: TallyQuery,
     tally: Tally,
     /// 1 if the pod matches its own selector, otherwise 0.
-    own: i64,
-    least: i64,
+    self_match: i64,
+    min_count: i64,
 }
 
 /// A `ScheduleAnyway` constraint.
 #[derive(Clone)]
-struct Soft {
+struct SoftConstraint {
     max_skew: i64,
     weight: f64,
     tally: Tally,
 }
 
-impl Strict {
+impl HardConstraint {
     /// Recomputes the global minimum, which is 0 if there are fewer than `min_domains` domains.
-    fn settle(&mut self) {
-        let (mut domains, mut least) = (0, u32::MAX);
+    fn update_min_count(&mut self) {
+        let (mut domains, mut min_count) = (0, u32::MAX);
         for (_, count) in self.tally.domains() {
             domains += 1;
-            least = least.min(count);
+            min_count = min_count.min(count);
         }
-        self.least = if domains < self.min_domains || domains == 0 { 0 } else { i64::from(least) };
+        self.min_count = if domains < self.min_domains || domains == 0 { 0 } else { i64::from(min_count) };
     }
 }
 
 fn constraints<'a>(cycle: &Cycle<'a>, kind: Unsatisfiable) -> Cow<'a, [SpreadConstraint]> {
-    let own = cycle.wants.spread.as_slice();
-    if own.iter().all(|constraint| constraint.otherwise == kind) {
-        return Cow::Borrowed(own);
+    let all = cycle.spec.spread.as_slice();
+    if all.iter().all(|constraint| constraint.when_unsatisfiable == kind) {
+        return Cow::Borrowed(all);
     }
-    Cow::Owned(own.iter().filter(|constraint| constraint.otherwise == kind).cloned().collect())
+    Cow::Owned(all.iter().filter(|constraint| constraint.when_unsatisfiable == kind).cloned().collect())
 }
 
 /// Returns the default constraints for a pod without any, if it belongs to a service or controller.
@@ -69,7 +71,7 @@ fn defaults(cycle: &Cycle<'_>) -> Vec<SpreadConstraint> {
         topology: hashed(topology),
         max_skew,
         min_domains: 1,
-        otherwise: Unsatisfiable::ScheduleAnyway,
+        when_unsatisfiable: Unsatisfiable::ScheduleAnyway,
         selector,
         honour_affinity: true,
         honour_taints: false,
@@ -81,15 +83,19 @@ fn defaults(cycle: &Cycle<'_>) -> Vec<SpreadConstraint> {
 }
 
 /// Returns the tally query of a constraint. `labelled` lists the label keys that nodes must have.
-fn question(cycle: &Cycle<'_>, constraint: &SpreadConstraint, labelled: Vec<u64>) -> Question {
-    let wants = cycle.wants;
-    Question {
+fn query(cycle: &Cycle<'_>, constraint: &SpreadConstraint, labelled: Vec<u64>) -> TallyQuery {
+    let spec = cycle.spec;
+    TallyQuery {
         groups: vec![PodGroup::within(cycle.pod.namespace, constraint.selector.clone())],
-        alive: true,
+        exclude_terminating: true,
         topology: constraint.topology,
         labelled,
-        required: if constraint.honour_affinity { wants.nodes.clone() } else { RequiredNodes::default() },
-        tolerations: constraint.honour_taints.then(|| wants.tolerations.clone()),
+        required: if constraint.honour_affinity {
+            spec.required_affinity.clone()
+        } else {
+            RequiredNodeAffinity::default()
+        },
+        tolerations: constraint.honour_taints.then(|| spec.tolerations.clone()),
     }
 }
 
@@ -102,60 +108,68 @@ impl Plugin for PodTopologySpread {
         "PodTopologySpread"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, state: &mut State) -> Ahead {
+    fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let constraints = constraints(cycle, Unsatisfiable::DoNotSchedule);
-        let strict = |own: &SpreadConstraint| {
-            let question = question(cycle, own, topologies(&constraints));
-            let mut strict = Strict {
-                max_skew: own.max_skew,
-                min_domains: own.min_domains,
-                tally: cycle.cache.tally(&question),
-                question,
-                own: i64::from(own.selector.matches(&cycle.pod.labels)),
-                least: 0,
+        let strict = |constraint: &SpreadConstraint| {
+            let query = query(cycle, constraint, topologies(&constraints));
+            let mut strict = HardConstraint {
+                max_skew: constraint.max_skew,
+                min_domains: constraint.min_domains,
+                tally: cycle.cache.tally(&query),
+                query,
+                self_match: i64::from(constraint.selector.matches(&cycle.pod.labels)),
+                min_count: 0,
             };
-            strict.settle();
+            strict.update_min_count();
             strict
         };
         state.spread.strict = constraints.iter().map(strict).collect();
-        if constraints.is_empty() { Ahead::Skip } else { Ahead::Look }
+        if constraints.is_empty() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, _cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, _cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
         for constraint in &state.spread.strict {
-            let Some(count) = constraint.tally.at(node.slot) else { return Err(Rejection::for_good(UNLABELLED)) };
-            if i64::from(count) + constraint.own - constraint.least > constraint.max_skew {
-                return Err(Rejection::for_now(SKEWED));
+            let Some(count) = constraint.tally.at(node.slot) else { return Err(Rejection::unresolvable(UNLABELLED)) };
+            if i64::from(count) + constraint.self_match - constraint.min_count > constraint.max_skew {
+                return Err(Rejection::unschedulable(SKEWED));
             }
         }
         Ok(())
     }
 
-    fn moved(&self, cycle: &Cycle<'_>, state: &mut State, pod: &PodInfo, node: &NodeInfo, comes: bool) {
+    fn add_or_remove_pod(
+        &self,
+        cycle: &Cycle<'_>,
+        state: &mut CycleState,
+        pod: &PodInfo,
+        node: &NodeInfo,
+        added: bool,
+    ) {
         for strict in &mut state.spread.strict {
-            let place = (node.slot, &*node.facts);
-            if strict.question.count(&mut strict.tally, pod, place, comes, cycle.cache.namespaces()) {
-                strict.settle();
+            let location = (node.slot, &*node.attrs);
+            if strict.query.count(&mut strict.tally, pod, location, added, cycle.cache.namespaces()) {
+                strict.update_min_count();
             }
         }
     }
 
-    fn before_score(&self, cycle: &Cycle<'_>, state: &mut State, nodes: &[u32]) -> bool {
+    fn pre_score(&self, cycle: &Cycle<'_>, state: &mut CycleState, nodes: &[u32]) -> bool {
         // Default constraints do not require nodes to have their topology keys.
-        let (constraints, labelled) = if cycle.wants.spread.is_empty() {
+        let (constraints, labelled) = if cycle.spec.spread.is_empty() {
             (Cow::Owned(defaults(cycle)), Vec::new())
         } else {
-            let own = constraints(cycle, Unsatisfiable::ScheduleAnyway);
-            let labelled = topologies(&own);
-            (own, labelled)
+            let soft = constraints(cycle, Unsatisfiable::ScheduleAnyway);
+            let labelled = topologies(&soft);
+            (soft, labelled)
         };
-        let tallies = constraints.iter().map(|own| cycle.cache.tally(&question(cycle, own, labelled.clone())));
+        let tallies =
+            constraints.iter().map(|constraint| cycle.cache.tally(&query(cycle, constraint, labelled.clone())));
         let tallies: Vec<Tally> = tallies.collect();
         let lacks = |slot: &u32| !labelled.is_empty() && tallies.iter().any(|tally| tally.at(*slot).is_none());
         state.spread.ignored = nodes.iter().copied().filter(lacks).collect();
         let soft = constraints.iter().zip(&tallies).map(|(constraint, tally)| {
             let domains = tally.domains_of(nodes.iter().copied().filter(|slot| !lacks(slot)));
-            Soft {
+            SoftConstraint {
                 max_skew: constraint.max_skew,
                 // Upstream's normalizing weight: it grows with the number of domains, as each holds fewer pods.
                 weight: ((domains + 2) as f64).ln(),
@@ -166,46 +180,47 @@ impl Plugin for PodTopologySpread {
         !constraints.is_empty()
     }
 
-    fn score(&self, _cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> i64 {
-        let of = |soft: &Soft| {
+    fn score(&self, _cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> i64 {
+        let score_of = |soft: &SoftConstraint| {
             let count = soft.tally.at(node.slot);
             count.map_or(0.0, |count| f64::from(count) * soft.weight + (soft.max_skew - 1) as f64)
         };
-        state.spread.soft.iter().map(of).sum::<f64>().round() as i64
+        state.spread.soft.iter().map(score_of).sum::<f64>().round() as i64
     }
 
-    fn normalize(&self, state: &State, nodes: &[u32], scores: &mut [i64]) {
+    fn normalize(&self, state: &CycleState, nodes: &[u32], scores: &mut [i64]) {
         let is_ignored: Vec<bool> = nodes.iter().map(|slot| state.spread.ignored.contains(slot)).collect();
         let counted = || scores.iter().zip(&is_ignored).filter(|(_, ignored)| !**ignored).map(|(score, _)| *score);
-        let (least, most) = (counted().min().unwrap_or(0), counted().max().unwrap_or(0));
+        let (min, max) = (counted().min().unwrap_or(0), counted().max().unwrap_or(0));
         for (score, ignored) in scores.iter_mut().zip(&is_ignored) {
-            *score = match (ignored, most) {
+            *score = match (ignored, max) {
                 (true, _) => 0,
-                (false, 0) => MOST,
-                (false, most) => MOST * (most + least - *score) / most,
+                (false, 0) => MAX_NODE_SCORE,
+                (false, max) => MAX_NODE_SCORE * (max + min - *score) / max,
             };
         }
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        !matches!(change, Change::Storage | Change::Claim(_) | Change::Namespaces)
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        !matches!(change, ClusterEvent::Storage | ClusterEvent::Claim(_) | ClusterEvent::Namespaces)
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
-        let Some(wants) = &pod.wants else { return false };
-        let mut strict = wants.spread.iter().filter(|own| own.otherwise == Unsatisfiable::DoNotSchedule);
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
+        let Some(spec) = &pod.spec else { return false };
+        let mut strict =
+            spec.spread.iter().filter(|constraint| constraint.when_unsatisfiable == Unsatisfiable::DoNotSchedule);
         match change {
-            Change::PodCame(other) | Change::PodGone(other) => {
-                other.namespace == pod.namespace && strict.any(|own| own.selector.matches(&other.labels))
+            ClusterEvent::PodAdded(other) | ClusterEvent::PodRemoved(other) => {
+                other.namespace == pod.namespace && strict.any(|constraint| constraint.selector.matches(&other.labels))
             }
-            Change::NodeCame(node) | Change::NodeGone(node) => {
-                strict.all(|own| node.labels.get(own.topology).is_some())
+            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeDeleted(node) => {
+                strict.all(|constraint| node.labels.get(constraint.topology).is_some())
             }
-            Change::NodeChanged { old, new } => {
-                strict.any(|own| old.labels.get(own.topology) != new.labels.get(own.topology))
+            ClusterEvent::NodeUpdated { old, new } => {
+                strict.any(|constraint| old.labels.get(constraint.topology) != new.labels.get(constraint.topology))
                     || old.taints != new.taints
             }
-            Change::Storage | Change::Claim(_) | Change::Namespaces => false,
+            ClusterEvent::Storage | ClusterEvent::Claim(_) | ClusterEvent::Namespaces => false,
         }
     }
 }

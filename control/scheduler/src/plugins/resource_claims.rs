@@ -1,7 +1,7 @@
 //! DynamicResources: device allocation is not implemented, so a pod with resource claims stays pending instead of
 //! running without its devices.
 
-use crate::framework::{Ahead, Cycle, Plugin, Rejection, State};
+use crate::framework::{Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 
 pub(crate) struct DynamicResources;
 
@@ -10,10 +10,12 @@ impl Plugin for DynamicResources {
         "DynamicResources"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        if cycle.wants.has_resource_claims {
-            return Ahead::Refuse(Rejection::for_good("pods with resource claims cannot be scheduled by this cluster"));
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        if cycle.spec.has_resource_claims {
+            return PreFilterResult::Reject(Rejection::unresolvable(
+                "pods with resource claims cannot be scheduled by this cluster",
+            ));
         }
-        Ahead::Skip
+        PreFilterResult::Skip
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use corten_client::Key;
 
 use crate::cache::{Cache, ClaimInfo, VolumeInfo};
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct VolumeBinding;
@@ -19,11 +19,11 @@ pub(crate) struct VolumeState {
     /// The volumes of the pod's bound claims.
     bound: Vec<Arc<VolumeInfo>>,
     /// Whether a claim is bound to a volume that does not exist.
-    is_missing_one: bool,
+    has_missing_volume: bool,
     /// Unbound `WaitForFirstConsumer` claims, each with its candidate volumes, best first.
-    waiting: Vec<(Key, Arc<ClaimInfo>, Vec<Arc<VolumeInfo>>)>,
+    unbound: Vec<(Key, Arc<ClaimInfo>, Vec<Arc<VolumeInfo>>)>,
     /// Number of pods that use this pod's `ReadWriteOncePod` claims.
-    pub(super) users_of_single: usize,
+    pub(super) read_write_once_pod_users: usize,
 }
 
 /// How an unbound claim is satisfied on the selected node.
@@ -36,7 +36,7 @@ pub(crate) enum ClaimPlan {
 }
 
 /// Formats the claim names of the plans for messages.
-pub(crate) fn waiting(plans: &[ClaimPlan]) -> String {
+pub(crate) fn claim_names(plans: &[ClaimPlan]) -> String {
     let names = plans.iter().map(|plan| match plan {
         ClaimPlan::Bind { claim, .. } | ClaimPlan::Provision { claim } => claim.to_string(),
     });
@@ -44,24 +44,24 @@ pub(crate) fn waiting(plans: &[ClaimPlan]) -> String {
 }
 
 /// Plans how to satisfy the pod's unbound claims on this node.
-pub(crate) fn plan(cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> Result<Vec<ClaimPlan>, Rejection> {
+pub(crate) fn plan(cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Result<Vec<ClaimPlan>, Rejection> {
     let storage = &cycle.cache.storage;
     let (mut plans, mut taken) = (Vec::new(), BTreeSet::new());
-    for (key, claim, volumes) in &state.volumes.waiting {
-        let elsewhere = claim.selected_node.as_ref().is_some_and(|selected| **selected != *node.facts.name);
-        let there = |volume: &VolumeInfo| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.facts));
-        let found = volumes.iter().find(|volume| !taken.contains(&volume.name) && there(volume));
+    for (key, claim, volumes) in &state.volumes.unbound {
+        let selected_other_node = claim.selected_node.as_ref().is_some_and(|selected| **selected != *node.attrs.name);
+        let is_accessible = |volume: &VolumeInfo| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.attrs));
+        let found = volumes.iter().find(|volume| !taken.contains(&volume.name) && is_accessible(volume));
         if let Some(volume) = found {
             taken.insert(volume.name.clone());
             plans.push(ClaimPlan::Bind { claim: key.clone(), uid: claim.uid.clone(), volume: volume.name.clone() });
             continue;
         }
-        let class = storage.class(&claim.class).filter(|class| !class.provisioner.is_empty() && !elsewhere);
-        let Some(class) = class.filter(|class| class.serves(&node.facts.labels)) else {
-            return Err(Rejection::for_good("node(s) didn't find available persistent volumes to bind"));
+        let class = storage.class(&claim.class).filter(|class| !class.provisioner.is_empty() && !selected_other_node);
+        let Some(class) = class.filter(|class| class.allows_node(&node.attrs.labels)) else {
+            return Err(Rejection::unresolvable("node(s) didn't find available persistent volumes to bind"));
         };
-        if !storage.has_room(&class.provisioner, claim, &node.facts.labels) {
-            return Err(Rejection::for_good("node(s) did not have enough free storage"));
+        if !storage.has_capacity(&class.provisioner, claim, &node.attrs.labels) {
+            return Err(Rejection::unresolvable("node(s) did not have enough free storage"));
         }
         plans.push(ClaimPlan::Provision { claim: key.clone() });
     }
@@ -73,20 +73,20 @@ impl Plugin for VolumeBinding {
         "VolumeBinding"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, state: &mut State) -> Ahead {
+    fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let (pod, storage) = (cycle.pod, &cycle.cache.storage);
         for name in &pod.claims {
             let key = Key::new(pod.key.namespace.clone(), name.name.clone());
             let quoted = format!("persistentvolumeclaim {:?}", key.name);
             let Some(claim) = storage.claim(&key.namespace, &key.name) else {
-                let why = if name.own {
+                let why = if name.ephemeral {
                     format!("waiting for ephemeral volume controller to create the {quoted}")
                 } else {
                     format!("{quoted} not found")
                 };
-                return Ahead::Refuse(Rejection::for_good(why));
+                return PreFilterResult::Reject(Rejection::unresolvable(why));
             };
-            let why = if name.own && claim.owner != pod.uid {
+            let why = if name.ephemeral && claim.owner != pod.uid {
                 Some(format!("PVC {}/{} was not created for pod {}", key.namespace, key.name, pod.key))
             } else if claim.lost {
                 Some(format!("{quoted} bound to non-existent persistentvolume {:?}", claim.volume))
@@ -96,41 +96,47 @@ impl Plugin for VolumeBinding {
                 None
             };
             if let Some(why) = why {
-                return Ahead::Refuse(Rejection::for_good(why));
+                return PreFilterResult::Reject(Rejection::unresolvable(why));
             }
             if claim.bound {
                 match storage.volume(&claim.volume) {
                     Some(volume) => state.volumes.bound.push(Arc::clone(volume)),
-                    None => state.volumes.is_missing_one = true,
+                    None => state.volumes.has_missing_volume = true,
                 }
-            } else if claim.volume.is_empty() && storage.class(&claim.class).is_some_and(|class| class.waits) {
+            } else if claim.volume.is_empty()
+                && storage.class(&claim.class).is_some_and(|class| class.waits_for_consumer)
+            {
                 // Once provisioning has started, existing volumes are no longer considered.
-                let volumes = if claim.selected_node.is_none() { storage.free(&key, claim) } else { Vec::new() };
-                state.volumes.waiting.push((key, Arc::clone(claim), volumes));
+                let volumes =
+                    if claim.selected_node.is_none() { storage.available_volumes(&key, claim) } else { Vec::new() };
+                state.volumes.unbound.push((key, Arc::clone(claim), volumes));
             } else {
-                return Ahead::Refuse(Rejection::for_good("pod has unbound immediate PersistentVolumeClaims"));
+                return PreFilterResult::Reject(Rejection::unresolvable(
+                    "pod has unbound immediate PersistentVolumeClaims",
+                ));
             }
         }
-        if pod.claims.is_empty() { Ahead::Skip } else { Ahead::Look }
+        if pod.claims.is_empty() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, state: &State, node: &NodeInfo) -> Result<(), Rejection> {
-        if state.volumes.is_missing_one {
+    fn filter(&self, cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
+        if state.volumes.has_missing_volume {
             let why = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-            return Err(Rejection::for_good(why));
+            return Err(Rejection::unresolvable(why));
         }
-        let there = |volume: &Arc<VolumeInfo>| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.facts));
-        if !state.volumes.bound.iter().all(there) {
-            return Err(Rejection::for_good("node(s) didn't match PersistentVolume's node affinity"));
+        let is_accessible =
+            |volume: &Arc<VolumeInfo>| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.attrs));
+        if !state.volumes.bound.iter().all(is_accessible) {
+            return Err(Rejection::unresolvable("node(s) didn't match PersistentVolume's node affinity"));
         }
         plan(cycle, state, node).map(drop)
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        matches!(change, Change::Storage | Change::Claim(_)) || change.node().is_some()
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        matches!(change, ClusterEvent::Storage | ClusterEvent::Claim(_)) || change.node().is_some()
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
-        change.is_storage_of(pod) || change.node().is_some()
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
+        change.affects_storage_of(pod) || change.node().is_some()
     }
 }

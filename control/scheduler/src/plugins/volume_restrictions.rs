@@ -1,7 +1,7 @@
 //! VolumeRestrictions: a `ReadWriteOncePod` claim may be used by only one pod.
 
 use crate::cache::Cache;
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 use corten_client::Key;
 
@@ -12,52 +12,59 @@ impl Plugin for VolumeRestrictions {
         "VolumeRestrictions"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, state: &mut State) -> Ahead {
+    fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let storage = &cycle.cache.storage;
         let namespace = &cycle.pod.key.namespace;
         let mut users = 0;
         for claim in &cycle.pod.claims {
-            if storage.claim(namespace, &claim.name).is_some_and(|own| own.is_for_one_pod()) {
+            if storage.claim(namespace, &claim.name).is_some_and(|info| info.is_read_write_once_pod()) {
                 users += storage.users(&Key::new(namespace.clone(), claim.name.clone()));
             }
         }
-        state.volumes.users_of_single = users;
-        if users == 0 { Ahead::Skip } else { Ahead::Look }
+        state.volumes.read_write_once_pod_users = users;
+        if users == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, _cycle: &Cycle<'_>, state: &State, _node: &NodeInfo) -> Result<(), Rejection> {
-        if state.volumes.users_of_single == 0 {
+    fn filter(&self, _cycle: &Cycle<'_>, state: &CycleState, _node: &NodeInfo) -> Result<(), Rejection> {
+        if state.volumes.read_write_once_pod_users == 0 {
             return Ok(());
         }
-        Err(Rejection::for_now(
+        Err(Rejection::unschedulable(
             "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode",
         ))
     }
 
-    fn moved(&self, cycle: &Cycle<'_>, state: &mut State, pod: &PodInfo, _node: &NodeInfo, comes: bool) {
+    fn add_or_remove_pod(
+        &self,
+        cycle: &Cycle<'_>,
+        state: &mut CycleState,
+        pod: &PodInfo,
+        _node: &NodeInfo,
+        added: bool,
+    ) {
         if pod.namespace != cycle.pod.namespace {
             return;
         }
-        let single = |name: &str| {
+        let is_exclusive = |name: &str| {
             let claim = cycle.cache.storage.claim(&pod.key.namespace, name);
-            claim.is_some_and(|claim| claim.is_for_one_pod())
+            claim.is_some_and(|claim| claim.is_read_write_once_pod())
         };
-        let wanted = cycle.pod.claims.iter().filter(|claim| single(&claim.name));
-        let shared = wanted.filter(|claim| pod.claims.iter().any(|own| own.name == claim.name)).count();
-        let users = &mut state.volumes.users_of_single;
-        *users = if comes { *users + shared } else { users.saturating_sub(shared) };
+        let exclusive = cycle.pod.claims.iter().filter(|claim| is_exclusive(&claim.name));
+        let shared = exclusive.filter(|claim| pod.claims.iter().any(|other| other.name == claim.name)).count();
+        let users = &mut state.volumes.read_write_once_pod_users;
+        *users = if added { *users + shared } else { users.saturating_sub(shared) };
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        matches!(change, Change::Claim(_) | Change::PodGone(_))
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        matches!(change, ClusterEvent::Claim(_) | ClusterEvent::PodRemoved(_))
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
         match change {
-            Change::Claim(_) => change.is_storage_of(pod),
-            Change::PodGone(gone) => {
-                gone.namespace == pod.namespace
-                    && gone.claims.iter().any(|claim| pod.claims.iter().any(|own| own.name == claim.name))
+            ClusterEvent::Claim(_) => change.affects_storage_of(pod),
+            ClusterEvent::PodRemoved(removed) => {
+                removed.namespace == pod.namespace
+                    && removed.claims.iter().any(|claim| pod.claims.iter().any(|other| other.name == claim.name))
             }
             _ => false,
         }

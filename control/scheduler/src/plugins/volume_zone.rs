@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cache::{Cache, VolumeInfo};
-use crate::framework::{Ahead, Change, Cycle, Plugin, Rejection, State};
+use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo, hashed};
 
 pub(crate) struct VolumeZone;
@@ -20,22 +20,22 @@ impl Plugin for VolumeZone {
         "VolumeZone"
     }
 
-    fn before_filter(&self, cycle: &Cycle<'_>, _state: &mut State) -> Ahead {
-        if volumes(cycle).next().is_none() { Ahead::Skip } else { Ahead::Look }
+    fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
+        if volumes(cycle).next().is_none() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, _state: &State, node: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
         // A node without zone labels is assumed to be in a single-zone cluster.
         let keys = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
         let old = ["failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region"];
-        let label = |key: &str| node.facts.labels.get(hashed(key));
+        let label = |key: &str| node.attrs.labels.get(hashed(key));
         if keys.iter().chain(&old).all(|key| label(key).is_none()) {
             return Ok(());
         }
         let value = |key: u64| {
-            let own = node.facts.labels.get(key);
+            let exact = node.attrs.labels.get(key);
             // The current and the deprecated label keys are interchangeable.
-            own.or_else(|| {
+            exact.or_else(|| {
                 let other = keys.iter().zip(&old).flat_map(|(new, old)| [(new, old), (old, new)]);
                 other.into_iter().find(|(from, _)| hashed(from) == key).and_then(|(_, to)| label(to))
             })
@@ -43,14 +43,18 @@ impl Plugin for VolumeZone {
         let fits = |volume: &Arc<VolumeInfo>| {
             volume.zones.iter().all(|(key, values)| value(*key).is_some_and(|value| values.contains(&value)))
         };
-        if volumes(cycle).all(fits) { Ok(()) } else { Err(Rejection::for_good("node(s) had no available volume zone")) }
+        if volumes(cycle).all(fits) {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable("node(s) had no available volume zone"))
+        }
     }
 
-    fn heeds(&self, change: &Change<'_>) -> bool {
-        matches!(change, Change::Storage | Change::Claim(_)) || change.node().is_some()
+    fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
+        matches!(change, ClusterEvent::Storage | ClusterEvent::Claim(_)) || change.node().is_some()
     }
 
-    fn helps(&self, pod: &PodInfo, change: &Change<'_>, _cache: &Cache) -> bool {
-        change.is_storage_of(pod) || change.node().is_some()
+    fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
+        change.affects_storage_of(pod) || change.node().is_some()
     }
 }

@@ -12,14 +12,14 @@ use serde_json::json;
 use super::Writer;
 use crate::cache::{ClaimInfo, SELECTED_NODE, VolumeInfo};
 use crate::core::Placement;
-use crate::model::NodeFacts;
-use crate::plugins::{ClaimPlan, waiting};
+use crate::model::NodeAttributes;
+use crate::plugins::{ClaimPlan, claim_names};
 
 /// Timeout for volume binding.
-const PATIENCE: Duration = Duration::from_secs(600);
+const VOLUME_BIND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// If volume binding takes longer than this, an event reports which claims the pod waits for.
-const SOON: Duration = Duration::from_secs(10);
+const VOLUME_EVENT_DELAY: Duration = Duration::from_secs(10);
 
 /// The error message of a failed binding.
 type Failure = String;
@@ -32,8 +32,8 @@ impl Writer {
     /// Binds the pod to its node. Returns whether it succeeded.
     pub(super) async fn bind(&self, placement: &Placement) -> bool {
         let pod = &placement.pod;
-        let result = match self.provide(placement).await {
-            Ok(()) => self.post(placement).await,
+        let result = match self.bind_volumes(placement).await {
+            Ok(()) => self.create_binding(placement).await,
             Err(failure) => Err(failure),
         };
         let object = self.feed.pods.by_key(&pod.key).map(|object| reference(&*object));
@@ -57,7 +57,7 @@ impl Writer {
         }
     }
 
-    async fn post(&self, placement: &Placement) -> Result<(), Failure> {
+    async fn create_binding(&self, placement: &Placement) -> Result<(), Failure> {
         let key = &placement.pod.key;
         let binding = Binding {
             metadata: ObjectMeta {
@@ -73,11 +73,11 @@ impl Writer {
             },
         };
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        api.post_part("binding", &key.name, &binding).await.map_err(|error| failure(&error))
+        api.create_subresource("binding", &key.name, &binding).await.map_err(|error| failure(&error))
     }
 
     /// Binds or provisions the pod's unbound claims and waits until they are bound.
-    async fn provide(&self, placement: &Placement) -> Result<(), Failure> {
+    async fn bind_volumes(&self, placement: &Placement) -> Result<(), Failure> {
         if placement.claims.is_empty() {
             return Ok(());
         }
@@ -86,22 +86,22 @@ impl Writer {
             match plan {
                 ClaimPlan::Bind { claim, uid, volume } => {
                     let volume = self.reserve(claim, uid, volume).await?;
-                    writes.note(&self.feed.volumes, &volume);
+                    writes.record(&self.feed.volumes, &volume);
                 }
                 ClaimPlan::Provision { claim } => {
                     let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &*placement.node}}});
                     let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &claim.namespace);
                     let patched = api.patch(&claim.name, &PatchParams::default(), &Patch::Merge(patch)).await;
-                    writes.note(&self.feed.claims, &patched.map_err(|error| failure(&error))?);
+                    writes.record(&self.feed.claims, &patched.map_err(|error| failure(&error))?);
                 }
             }
         }
-        writes.settle().await;
+        writes.wait_for_caches().await;
         let mut changes = self.feed.watch_claims();
         let all_bound = async {
             loop {
                 changes.mark_unchanged();
-                if self.is_provided(placement)? {
+                if self.are_volumes_bound(placement)? {
                     return Ok(());
                 }
                 if changes.changed().await.is_err() {
@@ -110,12 +110,16 @@ impl Writer {
             }
         };
         tokio::pin!(all_bound);
-        if let Ok(result) = tokio::time::timeout(SOON, &mut all_bound).await {
+        if let Ok(result) = tokio::time::timeout(VOLUME_EVENT_DELAY, &mut all_bound).await {
             return result;
         }
-        let (Placement { pod, scheduler, node, .. }, claims) = (placement, waiting(&placement.claims));
-        self.report(&pod.key, scheduler, &format!("node {node} was chosen, and claims have no volume yet: {claims}"));
-        match tokio::time::timeout(PATIENCE, all_bound).await {
+        let (Placement { pod, scheduler, node, .. }, claims) = (placement, claim_names(&placement.claims));
+        self.record_failed_scheduling(
+            &pod.key,
+            scheduler,
+            &format!("node {node} was chosen, and claims have no volume yet: {claims}"),
+        );
+        match tokio::time::timeout(VOLUME_BIND_TIMEOUT, all_bound).await {
             Ok(result) => result,
             Err(_) => Err("timed out waiting for volumes to be bound".to_owned()),
         }
@@ -123,11 +127,11 @@ impl Writer {
 
     /// Sets a volume's `claimRef`; the volume controller completes the binding.
     async fn reserve(&self, claim: &Key, uid: &str, volume: &str) -> Result<PersistentVolume, Failure> {
-        let known = self.feed.volumes.get("", volume).ok_or_else(|| format!("volume {volume} is gone"))?;
+        let cached = self.feed.volumes.get("", volume).ok_or_else(|| format!("volume {volume} is gone"))?;
         let patch = json!({
             // Fails if the volume has changed since, for example by another claim.
             "metadata": {
-                "resourceVersion": known.resource_version(),
+                "resourceVersion": cached.resource_version(),
                 "annotations": {"pv.kubernetes.io/bound-by-controller": "yes"},
             },
             "spec": {"claimRef": {
@@ -141,17 +145,17 @@ impl Writer {
     }
 
     /// Whether all claims are bound to volumes that the node can access.
-    fn is_provided(&self, placement: &Placement) -> Result<bool, Failure> {
+    fn are_volumes_bound(&self, placement: &Placement) -> Result<bool, Failure> {
         for plan in &placement.claims {
             let (ClaimPlan::Bind { claim: key, .. } | ClaimPlan::Provision { claim: key }) = plan;
-            let claim = self.feed.claims.by_key(key).map(|claim| ClaimInfo::of(&claim));
+            let claim = self.feed.claims.by_key(key).map(|claim| ClaimInfo::from_api(&claim));
             let claim = claim.ok_or_else(|| format!("claim {key} is gone"))?;
             if claim.bound {
-                let volume = self.feed.volumes.get("", &claim.volume).map(|volume| VolumeInfo::of(&volume));
+                let volume = self.feed.volumes.get("", &claim.volume).map(|volume| VolumeInfo::from_api(&volume));
                 // The volume informer may lag behind the claim informer. Skip the check then, because the claim may not
                 // change again.
                 let nodes = volume.and_then(|volume| volume.nodes);
-                let node = self.feed.nodes.get("", &placement.node).map(|node| NodeFacts::of(&node));
+                let node = self.feed.nodes.get("", &placement.node).map(|node| NodeAttributes::from_api(&node));
                 if let Some((nodes, node)) = nodes.zip(node)
                     && !nodes.matches(&node)
                 {

@@ -31,7 +31,7 @@ impl Writer {
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
             "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
-            "lastProbeTime": null, "lastTransitionTime": self.seconds(),
+            "lastProbeTime": null, "lastTransitionTime": self.now_seconds(),
         });
         let patch = Patch::Strategic(json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}}));
         let marked = api.patch_status(&key.name, &PatchParams::default(), &patch).await;
@@ -39,8 +39,8 @@ impl Writer {
             return Ok(());
         }
         let preconditions = Preconditions { uid: Some(victim.uid.clone()), resource_version: None };
-        let how = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        let deleted = api.delete(&key.name, &how).await;
+        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+        let deleted = api.delete(&key.name, &params).await;
         if is_gone(&api, victim, deleted).await? {
             return Ok(());
         }
@@ -61,14 +61,14 @@ async fn is_gone<T>(api: &Api<Pod>, victim: &PodInfo, result: Result<T, kube::Er
         404 => Ok(true),
         409 => {
             let found = api.get_opt(&victim.key.name).await?;
-            if is_still(found.as_ref(), victim) { Err(error) } else { Ok(true) }
+            if is_same_pod(found.as_ref(), victim) { Err(error) } else { Ok(true) }
         }
         _ => Err(error),
     }
 }
 
 /// Whether the pod found under the victim's name has the victim's UID.
-fn is_still(found: Option<&Pod>, victim: &PodInfo) -> bool {
+fn is_same_pod(found: Option<&Pod>, victim: &PodInfo) -> bool {
     found.is_some_and(|pod| pod.metadata.uid.as_deref() == Some(victim.uid.as_str()))
 }
 
@@ -82,8 +82,8 @@ mod tests {
         let found = |uid: &str| -> Pod {
             serde_json::from_value(json!({"metadata": {"name": "one", "uid": uid}})).expect("a pod")
         };
-        assert!(is_still(Some(&found("first")), &victim));
-        assert!(!is_still(Some(&found("second")), &victim));
-        assert!(!is_still(None, &victim));
+        assert!(is_same_pod(Some(&found("first")), &victim));
+        assert!(!is_same_pod(Some(&found("second")), &victim));
+        assert!(!is_same_pod(None, &victim));
     }
 }

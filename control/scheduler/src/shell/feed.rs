@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::inbox::{Id, Inbox};
 use crate::cache::{Budget, CapacityInfo, ClaimInfo, ClassInfo, VolumeInfo};
 use crate::core::Core;
-use crate::model::{Labels, NodeFacts, PodInfo, Selector, hashed};
+use crate::model::{Labels, NodeAttributes, PodInfo, Selector, hashed};
 
 /// The scheduler's informers and the set of changed objects.
 pub(super) struct Feed {
@@ -44,7 +44,7 @@ fn listen<K: corten_client::Kind>(informer: &Informer<K>, inbox: &Arc<Inbox>, id
     let inbox = Arc::clone(inbox);
     informer.on_change(move |old, new| {
         if let Some(object) = new.or(old) {
-            inbox.add(id(Key::of(object)));
+            inbox.add(id(Key::from_object(object)));
         }
     });
 }
@@ -55,20 +55,20 @@ impl Feed {
         let feed = Self {
             inbox: Arc::default(),
             claims_changed,
-            pods: informers.of(),
-            nodes: informers.of(),
-            claims: informers.of(),
-            volumes: informers.of(),
-            namespaces: informers.of(),
-            classes: informers.of(),
-            csi_nodes: informers.of(),
-            drivers: informers.of(),
-            capacities: informers.of(),
-            budgets: informers.of(),
-            services: informers.of(),
-            replica_sets: informers.of(),
-            stateful_sets: informers.of(),
-            controllers: informers.of(),
+            pods: informers.get(),
+            nodes: informers.get(),
+            claims: informers.get(),
+            volumes: informers.get(),
+            namespaces: informers.get(),
+            classes: informers.get(),
+            csi_nodes: informers.get(),
+            drivers: informers.get(),
+            capacities: informers.get(),
+            budgets: informers.get(),
+            services: informers.get(),
+            replica_sets: informers.get(),
+            stateful_sets: informers.get(),
+            controllers: informers.get(),
         };
         let inbox = &feed.inbox;
         listen(&feed.nodes, inbox, |key| Id::Node(key.name));
@@ -115,7 +115,7 @@ impl Feed {
 
     /// Returns a pod from the informer cache, unless it has terminated.
     pub(super) fn pod(&self, key: &Key) -> Option<PodInfo> {
-        self.pods.by_key(key).filter(|pod| !has_ended(pod)).map(|pod| PodInfo::of(&pod))
+        self.pods.by_key(key).filter(|pod| !is_terminal(pod)).map(|pod| PodInfo::from_api(&pod))
     }
 
     /// Updates the core with the latest state of one object.
@@ -124,34 +124,34 @@ impl Feed {
             Id::Pod(key) => core.set_pod(key, self.pod(key), now),
             Id::Node(name) => {
                 let node = self.nodes.get("", name);
-                core.set_node(name, node.map(|node| NodeFacts::of(&node)), now);
+                core.set_node(name, node.map(|node| NodeAttributes::from_api(&node)), now);
             }
             Id::Namespace(name) => {
                 let namespace = self.namespaces.get("", name);
-                let labels = namespace.map(|namespace| Labels::of(namespace.metadata.labels.as_ref()));
+                let labels = namespace.map(|namespace| Labels::from_api(namespace.metadata.labels.as_ref()));
                 if core.cache.set_namespace(hashed(name), labels) {
                     core.namespaces_changed(now);
                 }
             }
-            Id::Budget(key) => core.cache.budgets.set(key.clone(), self.budgets.by_key(key).map(|own| budget(&own))),
+            Id::Budget(key) => core.cache.budgets.set(key.clone(), self.budgets.by_key(key).map(|pdb| budget(&pdb))),
             Id::Service(key) => {
                 let spec = self.services.by_key(key).and_then(|service| service.spec.clone());
                 let map = spec.and_then(|spec| spec.selector).filter(|map| !map.is_empty());
-                core.cache.workloads.set_service(key, map.map(|map| Selector::of_map(&map)));
+                core.cache.workloads.set_service(key, map.map(|map| Selector::from_map(&map)));
             }
             Id::ReplicaSet(key) => {
                 let spec = self.replica_sets.by_key(key).and_then(|set| set.spec.clone());
-                let selector = spec.map(|spec| Selector::of(Some(&spec.selector)));
+                let selector = spec.map(|spec| Selector::from_api(Some(&spec.selector)));
                 core.cache.workloads.set_owner("ReplicaSet", key.clone(), selector);
             }
             Id::StatefulSet(key) => {
                 let spec = self.stateful_sets.by_key(key).and_then(|set| set.spec.clone());
-                let selector = spec.map(|spec| Selector::of(Some(&spec.selector)));
+                let selector = spec.map(|spec| Selector::from_api(Some(&spec.selector)));
                 core.cache.workloads.set_owner("StatefulSet", key.clone(), selector);
             }
             Id::ReplicationController(key) => {
                 let spec = self.controllers.by_key(key).and_then(|controller| controller.spec.clone());
-                let selector = spec.and_then(|spec| spec.selector).map(|map| Selector::of_map(&map));
+                let selector = spec.and_then(|spec| spec.selector).map(|map| Selector::from_map(&map));
                 core.cache.workloads.set_owner("ReplicationController", key.clone(), selector);
             }
             Id::Claim(_) | Id::Volume(_) | Id::Class(_) | Id::CsiNode(_) | Id::Driver(_) | Id::Capacity(_) => {
@@ -164,13 +164,17 @@ impl Feed {
         let storage = &mut core.cache.storage;
         let changed = match id {
             Id::Claim(key) => {
-                if storage.set_claim(key.clone(), self.claims.by_key(key).map(|own| ClaimInfo::of(&own))) {
+                if storage.set_claim(key.clone(), self.claims.by_key(key).map(|claim| ClaimInfo::from_api(&claim))) {
                     core.claim_changed(key, now);
                 }
                 return;
             }
-            Id::Volume(name) => storage.set_volume(name, self.volumes.get("", name).map(|own| VolumeInfo::of(&own))),
-            Id::Class(name) => storage.set_class(name, self.classes.get("", name).map(|own| ClassInfo::of(&own))),
+            Id::Volume(name) => {
+                storage.set_volume(name, self.volumes.get("", name).map(|volume| VolumeInfo::from_api(&volume)))
+            }
+            Id::Class(name) => {
+                storage.set_class(name, self.classes.get("", name).map(|class| ClassInfo::from_api(&class)))
+            }
             Id::CsiNode(name) => {
                 let node = self.csi_nodes.get("", name);
                 let drivers = node.into_iter().flat_map(|node| node.spec.drivers.clone());
@@ -181,10 +185,13 @@ impl Feed {
             }
             Id::Driver(name) => {
                 let driver = self.drivers.get("", name);
-                storage.set_telling(name, driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)))
+                storage.set_publishes_capacity(
+                    name,
+                    driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)),
+                )
             }
             Id::Capacity(key) => {
-                storage.set_capacity(key, self.capacities.by_key(key).map(|own| CapacityInfo::of(&own)))
+                storage.set_capacity(key, self.capacities.by_key(key).map(|capacity| CapacityInfo::from_api(&capacity)))
             }
             _ => false,
         };
@@ -194,7 +201,7 @@ impl Feed {
     }
 }
 
-fn has_ended(pod: &Pod) -> bool {
+fn is_terminal(pod: &Pod) -> bool {
     matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
 }
 
@@ -202,7 +209,7 @@ fn budget(budget: &PodDisruptionBudget) -> Budget {
     let status = budget.status.as_ref();
     Budget {
         namespace: hashed(&budget.namespace().unwrap_or_default()),
-        selector: Selector::of(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref())),
+        selector: Selector::from_api(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref())),
         allowed: status.and_then(|status| status.disruptions_allowed).unwrap_or(0),
         disrupted: status.and_then(|status| status.disrupted_pods.clone()).unwrap_or_default().into_keys().collect(),
     }

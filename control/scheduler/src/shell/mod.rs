@@ -7,7 +7,7 @@ mod bind;
 mod evict;
 mod feed;
 mod inbox;
-mod tell;
+mod status;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::core::{Core, Placement, Rejected, Step};
+use crate::core::{Core, Placement, Step, UnschedulablePod};
 use crate::model::PodInfo;
 
 use feed::Feed;
-use tell::Told;
+use status::StatusUpdate;
 
 /// Maximum number of concurrent API writes.
-const MOST_WRITES: usize = 128;
+const MAX_WRITES: usize = 128;
 /// Scheduling cycles between yields. After a single cycle, tokio would keep the spawned write on this worker thread and
 /// leave the others idle.
-const IN_A_ROW: usize = 16;
+const CYCLES_PER_YIELD: usize = 16;
 
 /// Schedules until `cancel` fires.
 pub fn run(client: Client, informers: Informers, config: Config, cancel: CancellationToken) -> BoxFuture<'static, ()> {
@@ -46,8 +46,8 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
             core: Core::new(config.profiles, config.decisions),
             random: config.random,
             writes: JoinSet::new(),
-            slow: 0,
-            telling: HashMap::new(),
+            volume_waits: 0,
+            status_in_flight: HashMap::new(),
             writer,
         };
         tokio::select! {
@@ -68,27 +68,27 @@ struct Writer {
 }
 
 /// The result of a write task.
-enum Done {
+enum WriteResult {
     Bound(Placement, bool),
-    Told(Key),
+    StatusWritten(Key),
     Evicted(Arc<PodInfo>, bool),
 }
 
 /// Work that is queued behind a pod's in-flight status update.
 #[derive(Default)]
-struct Next {
-    told: Option<Told>,
+struct PendingWrites {
+    status: Option<StatusUpdate>,
     bind: Option<Placement>,
 }
 
 struct Shell {
     core: Core,
     random: Random,
-    writes: JoinSet<Done>,
+    writes: JoinSet<WriteResult>,
     /// Number of writes that wait for volumes. They may take minutes and do not count towards the limit.
-    slow: usize,
+    volume_waits: usize,
     /// Pods with a status update in flight, and the writes queued behind it to preserve their order.
-    telling: HashMap<Key, Next>,
+    status_in_flight: HashMap<Key, PendingWrites>,
     writer: Arc<Writer>,
 }
 
@@ -96,7 +96,7 @@ impl Shell {
     async fn run(mut self) {
         self.writer.feed.synced().await;
         loop {
-            if (0..IN_A_ROW).all(|_| self.decide()) {
+            if (0..CYCLES_PER_YIELD).all(|_| self.schedule_one()) {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -113,18 +113,18 @@ impl Shell {
     }
 
     /// Schedules the next pod. Returns false if there is none or the write limit is reached.
-    fn decide(&mut self) -> bool {
-        self.look();
-        if self.writes.len() - self.slow >= MOST_WRITES {
+    fn schedule_one(&mut self) -> bool {
+        self.process_events();
+        if self.writes.len() - self.volume_waits >= MAX_WRITES {
             return false;
         }
         let Some(step) = self.core.next(self.writer.clock.now(), self.random.below(usize::MAX)) else { return false };
-        self.carry_out(step);
+        self.execute(step);
         true
     }
 
     /// Processes finished writes and informer events.
-    fn look(&mut self) {
+    fn process_events(&mut self) {
         while let Some(done) = self.writes.try_join_next() {
             self.finish(done);
         }
@@ -133,18 +133,18 @@ impl Shell {
             let now = writer.clock.now();
             writer.feed.apply(&mut self.core, &id, now);
             if let inbox::Id::Pod(key) = id
-                && let Some(told) = writer.gated(&self.core, &key)
+                && let Some(update) = writer.gated_status(&self.core, &key)
             {
-                self.tell(key, told);
+                self.enqueue_status(key, update);
             }
         }
     }
 
-    fn carry_out(&mut self, step: Step) {
+    fn execute(&mut self, step: Step) {
         match step {
-            Step::Bind(placement) => match self.telling.get_mut(&placement.pod.key) {
+            Step::Bind(placement) => match self.status_in_flight.get_mut(&placement.pod.key) {
                 // An Unschedulable status must not be written after the binding.
-                Some(next) => *next = Next { told: None, bind: Some(placement) },
+                Some(next) => *next = PendingWrites { status: None, bind: Some(placement) },
                 None => self.bind(placement),
             },
             Step::Reject(rejected) => self.reject(rejected),
@@ -152,62 +152,62 @@ impl Shell {
     }
 
     fn bind(&mut self, placement: Placement) {
-        self.slow += usize::from(!placement.claims.is_empty());
+        self.volume_waits += usize::from(!placement.claims.is_empty());
         let writer = Arc::clone(&self.writer);
         self.writes.spawn(async move {
             let bound = writer.bind(&placement).await;
-            Done::Bound(placement, bound)
+            WriteResult::Bound(placement, bound)
         });
     }
 
-    fn reject(&mut self, rejected: Rejected) {
+    fn reject(&mut self, rejected: UnschedulablePod) {
         let writer = Arc::clone(&self.writer);
-        let Rejected { pod, scheduler, message, nomination, victims, displaced } = rejected;
-        writer.report(&pod.key, &scheduler, &message);
-        for own in displaced {
-            self.tell(own.key.clone(), Told::without_room());
+        let UnschedulablePod { pod, scheduler, message, nomination, victims, displaced } = rejected;
+        writer.record_failed_scheduling(&pod.key, &scheduler, &message);
+        for other in displaced {
+            self.enqueue_status(other.key.clone(), StatusUpdate::clear_nomination());
         }
-        self.tell(pod.key.clone(), Told::unschedulable(message, nomination));
+        self.enqueue_status(pod.key.clone(), StatusUpdate::unschedulable(message, nomination));
         if !victims.is_empty() {
             self.writes.spawn(async move {
                 let evicted = writer.evict(&pod, &scheduler, &victims).await;
-                Done::Evicted(pod, evicted)
+                WriteResult::Evicted(pod, evicted)
             });
         }
     }
 
     /// Updates a pod's status, after any update already in flight.
-    fn tell(&mut self, key: Key, told: Told) {
-        match self.telling.get_mut(&key) {
-            Some(next) => next.told = Some(told.after(next.told.take())),
+    fn enqueue_status(&mut self, key: Key, update: StatusUpdate) {
+        match self.status_in_flight.get_mut(&key) {
+            Some(next) => next.status = Some(update.merged_over(next.status.take())),
             None => {
-                self.telling.insert(key.clone(), Next::default());
+                self.status_in_flight.insert(key.clone(), PendingWrites::default());
                 let writer = Arc::clone(&self.writer);
                 self.writes.spawn(async move {
-                    writer.tell(&key, &told).await;
-                    Done::Told(key)
+                    writer.update_status(&key, &update).await;
+                    WriteResult::StatusWritten(key)
                 });
             }
         }
     }
 
-    fn finish(&mut self, done: Result<Done, tokio::task::JoinError>) {
+    fn finish(&mut self, done: Result<WriteResult, tokio::task::JoinError>) {
         let now = self.writer.clock.now();
         match done {
-            Ok(Done::Bound(placement, bound)) => {
-                self.slow -= usize::from(!placement.claims.is_empty());
+            Ok(WriteResult::Bound(placement, bound)) => {
+                self.volume_waits -= usize::from(!placement.claims.is_empty());
                 let pod = if bound { None } else { self.writer.feed.pod(&placement.pod.key) };
-                self.core.bound(&placement, bound, pod, now);
+                self.core.finish_binding(&placement, bound, pod, now);
             }
-            Ok(Done::Told(key)) => {
-                let next = self.telling.remove(&key).unwrap_or_default();
+            Ok(WriteResult::StatusWritten(key)) => {
+                let next = self.status_in_flight.remove(&key).unwrap_or_default();
                 if let Some(placement) = next.bind {
                     self.bind(placement);
-                } else if let Some(told) = next.told {
-                    self.tell(key, told);
+                } else if let Some(update) = next.status {
+                    self.enqueue_status(key, update);
                 }
             }
-            Ok(Done::Evicted(pod, all)) => self.core.evicted(&pod, all, now),
+            Ok(WriteResult::Evicted(pod, all)) => self.core.finish_eviction(&pod, all, now),
             // Propagate the panic: the pod's state would otherwise be unknown.
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => {}

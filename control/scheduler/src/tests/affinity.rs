@@ -30,7 +30,7 @@ fn world() -> World {
 }
 
 #[test]
-fn near_and_apart() {
+fn required_affinity_and_anti_affinity() {
     let mut world = world();
     world.placed("c", pod("db", json!({"labels": {"app": "db"}})));
     let near = |topology| required("podAffinity", json!([term(topology, "db")]));
@@ -49,14 +49,14 @@ fn near_and_apart() {
 }
 
 #[test]
-fn the_first_of_a_group_needs_no_company() {
+fn first_pod_of_a_self_affine_group_is_schedulable() {
     let mut world = world();
-    let own = || required("podAffinity", json!([term(ZONE, "own")]));
-    world.pod(&pod("one", own()));
+    let self_affine = || required("podAffinity", json!([term(ZONE, "own")]));
+    world.pod(&pod("one", self_affine()));
     let first = world.decide_all();
     let zone = if first.ends_with('a') || first.ends_with('b') { ["a", "b"] } else { ["c", "d"] };
     for number in 0..4 {
-        let line = world.try_pod(own());
+        let line = world.try_pod(self_affine());
         assert!(zone.contains(&line.as_str()), "{number}: {line}");
     }
     let line = world.try_pod(required("podAffinity", json!([term(ZONE, "nobody")])));
@@ -64,18 +64,18 @@ fn the_first_of_a_group_needs_no_company() {
 }
 
 #[test]
-fn those_who_are_there_may_keep_others_away() {
+fn anti_affinity_of_existing_pods_is_enforced() {
     let mut world = world();
     world.placed("a", pod("hermit", required("podAntiAffinity", json!([term(ZONE, "own")]))));
     world.placed("c", pod("other", required("podAntiAffinity", json!([term(ZONE, "own")]))));
     let line = world.try_pod(json!({"labels": {"app": "own"}}));
     assert!(line.contains("4 node(s) didn't satisfy existing pods anti-affinity rules"), "{line}");
-    world.gone("hermit");
+    world.delete_pod("hermit");
     assert!(["a", "b"].contains(&world.try_pod(json!({"labels": {"app": "own"}})).as_str()));
 }
 
 #[test]
-fn preferences_work_both_ways() {
+fn preferred_affinity_is_symmetric() {
     let mut world = world();
     world.placed("d", pod("db", json!({"labels": {"app": "db"}})));
     assert_eq!(world.try_pod(preferred("podAffinity", term(HOST, "db"))), "d");
@@ -111,7 +111,7 @@ fn namespaces_are_named_or_selected() {
 }
 
 #[test]
-fn keys_of_labels_select_the_same_or_others() {
+fn match_and_mismatch_label_keys() {
     let mut world = world();
     world.placed("b", pod("one", json!({"labels": {"app": "own", "tenant": "t1"}})));
     let with = |key: &str| {

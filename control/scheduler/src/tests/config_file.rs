@@ -21,7 +21,7 @@ fn shape(points: &str) -> String {
 }
 
 #[test]
-fn a_file_changes_what_it_names_and_nothing_else() {
+fn file_overrides_only_the_given_fields() {
     let usual = Profile::default;
     let weighted = |name: &str, weight| vec![(name.to_owned(), weight)];
     for (text, expected) in [
@@ -54,15 +54,15 @@ fn a_file_changes_what_it_names_and_nothing_else() {
 }
 
 #[test]
-fn plugins_without_scores_go_on_filtering() {
+fn plugins_with_disabled_score_still_filter() {
     let text = plugins("score: {disabled: [{name: '*'}], enabled: [{name: ImageLocality, weight: 5}]}");
     let profile = read(&text).expect("a profile").remove(0);
     assert_eq!(profile.weights().into_iter().filter(|weight| *weight != 0).collect::<Vec<_>>(), [5]);
-    assert!(profile.has("NodeResourcesFit"));
+    assert!(profile.is_enabled("NodeResourcesFit"));
 }
 
 #[test]
-fn what_is_wrong_or_would_not_be_done_is_refused() {
+fn invalid_and_unsupported_settings_are_rejected() {
     for (text, expected) in [
         ("extenders: []".to_owned(), "unknown field `extenders`"),
         ("percentageOfNodesToScore: 101".to_owned(), "Invalid value: 101: must be from 0 to 100"),

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{World, asking, node, pod};
+use super::{World, node, pod, requesting};
 
 fn world() -> World {
     let mut world = World::new();
@@ -23,7 +23,7 @@ fn required(requirement: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn pods_go_where_they_fit_and_are_told_why_not() {
+fn filters_select_nodes_and_report_reasons() {
     let mut world = world();
     let expression = |key: &str, operator: &str, values: &[&str]| {
         required(json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]}))
@@ -32,7 +32,7 @@ fn pods_go_where_they_fit_and_are_told_why_not() {
     let lines = [
         world.try_pod(json!({})),
         world.try_pod(json!({"tolerations": [{"key": "dedicated", "operator": "Exists"}], "nodeSelector": {"disk": "hdd"}})),
-        world.try_pod(asking("3")),
+        world.try_pod(requesting("3")),
         world.try_pod(expression("disk", "NotIn", &["hdd"])),
         world.try_pod(expression("size", "Gt", &["6"])),
         world.try_pod(expression("size", "Lt", &["7"])),
@@ -65,7 +65,7 @@ fn pods_go_where_they_fit_and_are_told_why_not() {
 }
 
 #[test]
-fn demand_is_what_a_pod_needs_at_its_peak() {
+fn effective_requests_are_the_peak_of_all_containers() {
     let fits = |spec: serde_json::Value, cpu: &str| {
         let line = World::new().nodes(&["a"], cpu).try_pod(spec);
         line == "a"
@@ -97,22 +97,22 @@ fn demand_is_what_a_pod_needs_at_its_peak() {
 #[test]
 fn a_pod_that_is_being_resized_counts_for_both_sizes() {
     let mut world = World::new().nodes(&["a"], "4");
-    let mut running = pod("running", asking("1"));
+    let mut running = pod("running", requesting("1"));
     running["status"]["containerStatuses"] = json!([{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
         "allocatedResources": {"cpu": "3"}, "resources": {"requests": {"cpu": "3"}}}]);
     world.placed("a", running.clone());
-    assert!(world.try_pod(asking("2")).contains("1 Insufficient cpu"));
+    assert!(world.try_pod(requesting("2")).contains("1 Insufficient cpu"));
     running["status"]["containerStatuses"][0]["allocatedResources"]["cpu"] = "1".into();
     running["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"] = "1".into();
     world.placed("a", running);
-    assert_eq!(world.try_pod(asking("3")), "a");
+    assert_eq!(world.try_pod(requesting("3")), "a");
 }
 
 #[test]
 fn nodes_fill_up() {
     let mut world = World::new().nodes(&["a"], "1");
     for number in 0..11 {
-        world.pod(&pod(&format!("pod-{number}"), asking("10m")));
+        world.pod(&pod(&format!("pod-{number}"), requesting("10m")));
     }
     let lines = world.decide_all();
     let last = lines.lines().last().expect("decisions");
@@ -124,7 +124,7 @@ fn nodes_fill_up() {
 }
 
 #[test]
-fn a_port_of_the_host_has_one_user_per_address_and_protocol() {
+fn host_ports_conflict_by_address_and_protocol() {
     let port = |protocol: &str, address: &str| json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80, "protocol": protocol, "hostIP": address}]}]});
     let mut world = World::new().nodes(&["a"], "1");
     world.placed("a", pod("one", port("TCP", "127.0.0.1")));
@@ -133,16 +133,16 @@ fn a_port_of_the_host_has_one_user_per_address_and_protocol() {
     let taken = "node(s) didn't have free ports for the requested pod ports";
     assert!(world.try_pod(port("TCP", "127.0.0.1")).contains(taken));
     assert!(world.try_pod(port("TCP", "")).contains(taken), "the wildcard address conflicts with any address");
-    world.gone("one");
+    world.delete_pod("one");
     assert_eq!(world.try_pod(port("TCP", "")), "a");
 }
 
 #[test]
-fn profiles_add_affinity_and_leave_out_plugins() {
+fn profiles_add_affinity_and_disable_plugins() {
     let affinity =
         serde_json::from_value(json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
         {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}]}}));
-    let added = crate::AddedAffinity::of(&affinity.expect("an affinity"));
+    let added = crate::AddedAffinity::from_api(&affinity.expect("an affinity"));
     let mut world = World::with(crate::Profile { added_affinity: added, ..crate::Profile::default() });
     world.node(&node("a", "1"));
     assert!(world.try_pod(json!({})).contains("1 node(s) didn't match scheduler-enforced node affinity"));

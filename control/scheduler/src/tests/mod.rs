@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::cache::{CapacityInfo, ClaimInfo, ClassInfo, VolumeInfo};
 use crate::core::{Core, Step};
-use crate::model::{Labels, NodeFacts, PodInfo, hashed};
+use crate::model::{Labels, NodeAttributes, PodInfo, hashed};
 use crate::{Decisions, Profile};
 
 /// A scheduler core with a simulated cluster.
@@ -50,14 +50,14 @@ impl World {
 
     fn node(&mut self, object: &Value) {
         let node: Node = serde_json::from_value(object.clone()).expect("a node");
-        let facts = NodeFacts::of(&node);
-        let name = facts.name.to_string();
-        self.core.set_node(&name, Some(facts), self.now);
+        let attrs = NodeAttributes::from_api(&node);
+        let name = attrs.name.to_string();
+        self.core.set_node(&name, Some(attrs), self.now);
     }
 
     fn pod(&mut self, object: &Value) {
         let pod: Pod = serde_json::from_value(object.clone()).expect("a pod");
-        self.core.set_pod(&Key::of(&pod), Some(PodInfo::of(&pod)), self.now);
+        self.core.set_pod(&Key::from_object(&pod), Some(PodInfo::from_api(&pod)), self.now);
     }
 
     /// Adds a pod that is assigned to a node.
@@ -66,20 +66,20 @@ impl World {
         self.pod(&object);
     }
 
-    fn gone(&mut self, name: &str) {
+    fn delete_pod(&mut self, name: &str) {
         self.core.set_pod(&Key::new("default", name), None, self.now);
     }
 
     fn claim(&mut self, object: Value) {
         let claim: PersistentVolumeClaim = serde_json::from_value(object).expect("a claim");
-        if self.core.cache.storage.set_claim(Key::of(&claim), Some(ClaimInfo::of(&claim))) {
-            self.core.claim_changed(&Key::of(&claim), self.now);
+        if self.core.cache.storage.set_claim(Key::from_object(&claim), Some(ClaimInfo::from_api(&claim))) {
+            self.core.claim_changed(&Key::from_object(&claim), self.now);
         }
     }
 
     fn volume(&mut self, object: Value) {
         let volume: PersistentVolume = serde_json::from_value(object).expect("a volume");
-        let info = VolumeInfo::of(&volume);
+        let info = VolumeInfo::from_api(&volume);
         if self.core.cache.storage.set_volume(&info.name.clone(), Some(info)) {
             self.core.storage_changed(self.now);
         }
@@ -88,19 +88,19 @@ impl World {
     fn class(&mut self, object: Value) {
         let class: StorageClass = serde_json::from_value(object).expect("a class");
         let name = class.metadata.name.clone().expect("a name");
-        self.core.cache.storage.set_class(&name, Some(ClassInfo::of(&class)));
+        self.core.cache.storage.set_class(&name, Some(ClassInfo::from_api(&class)));
     }
 
     fn capacity(&mut self, object: Value) {
         let capacity: CSIStorageCapacity = serde_json::from_value(object).expect("a capacity");
-        if self.core.cache.storage.set_capacity(&Key::of(&capacity), Some(CapacityInfo::of(&capacity))) {
+        if self.core.cache.storage.set_capacity(&Key::from_object(&capacity), Some(CapacityInfo::from_api(&capacity))) {
             self.core.storage_changed(self.now);
         }
     }
 
     fn namespace(&mut self, name: &str, labels: &[(&str, &str)]) {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        self.core.cache.set_namespace(hashed(name), Some(Labels::of(Some(&labels))));
+        self.core.cache.set_namespace(hashed(name), Some(Labels::from_api(Some(&labels))));
         self.core.namespaces_changed(self.now);
     }
 
@@ -112,12 +112,12 @@ impl World {
     fn decide(&mut self) -> Option<String> {
         match self.core.next(self.now, 0)? {
             Step::Bind(placement) => {
-                self.core.bound(&placement, true, None, self.now);
+                self.core.finish_binding(&placement, true, None, self.now);
                 let claims: Vec<String> = placement.claims.iter().map(|claim| format!(" {claim:?}")).collect();
                 Some(format!("{} -> {}{}", placement.pod.key.name, placement.node, claims.concat()))
             }
             Step::Reject(rejected) => {
-                self.core.evicted(&rejected.pod, true, self.now);
+                self.core.finish_eviction(&rejected.pod, true, self.now);
                 let victims: Vec<&str> = rejected.victims.iter().map(|pod| pod.key.name.as_str()).collect();
                 let victims =
                     if victims.is_empty() { String::new() } else { format!(" preempts {}", victims.join(", ")) };
@@ -139,7 +139,7 @@ impl World {
     fn try_pod(&mut self, spec: Value) -> String {
         self.pod(&pod("try", spec));
         let line = self.decide().expect("a decision");
-        self.gone("try");
+        self.delete_pod("try");
         line.strip_prefix("try").expect("about the pod").trim_start_matches([' ', ':', '-', '>']).trim().to_owned()
     }
 }
@@ -168,6 +168,6 @@ fn pod(name: &str, mut spec: Value) -> Value {
 }
 
 /// Builds a spec with this CPU request.
-fn asking(cpu: &str) -> Value {
+fn requesting(cpu: &str) -> Value {
     json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]})
 }

@@ -3,20 +3,20 @@
 use corten_client::Key;
 use serde_json::{Value, json};
 
-use super::{World, asking, node, pod};
+use super::{World, node, pod, requesting};
 use crate::cache::Budget;
 use crate::core::{Nomination, Step};
 use crate::model::{Selector, hashed};
 
 fn with_priority(priority: i32, cpu: &str) -> Value {
-    let mut spec = asking(cpu);
+    let mut spec = requesting(cpu);
     spec["priority"] = priority.into();
     spec["labels"] = json!({"app": "web"});
     spec
 }
 
 #[test]
-fn the_least_important_make_room_and_no_more_of_them_than_must() {
+fn preempts_the_fewest_lowest_priority_victims() {
     let mut world = World::new().nodes(&["a", "b"], "4");
     world.placed("a", pod("a-low", with_priority(1, "1")));
     world.placed("a", pod("a-lower", with_priority(0, "1")));
@@ -25,9 +25,9 @@ fn the_least_important_make_room_and_no_more_of_them_than_must() {
     world.pod(&pod("big", with_priority(4, "2")));
     assert_eq!(world.decide_all(), "big: 0/2 nodes are available: 2 Insufficient cpu. preempts a-low, a-lower");
     // The nomination keeps a pod of equal priority off the node.
-    world.gone("a-low");
+    world.delete_pod("a-low");
     world.pod(&pod("small", with_priority(4, "1")));
-    world.gone("a-lower");
+    world.delete_pod("a-lower");
     world.advance(2);
     let lines = world.decide_all();
     assert!(lines.contains("big -> a"), "{lines}");
@@ -35,7 +35,7 @@ fn the_least_important_make_room_and_no_more_of_them_than_must() {
 }
 
 #[test]
-fn who_is_not_more_important_waits() {
+fn pods_that_cannot_preempt_stay_pending() {
     let mut world = World::new().nodes(&["a"], "1");
     world.placed("a", pod("there", with_priority(1, "1")));
     let line = world.try_pod(with_priority(1, "1"));
@@ -48,7 +48,7 @@ fn who_is_not_more_important_waits() {
 }
 
 #[test]
-fn budgets_are_spared_where_possible() {
+fn pdb_violations_are_avoided_where_possible() {
     let mut world = World::new().nodes(&["a", "b"], "1");
     for node in ["a", "b"] {
         let mut spec = with_priority(0, "1");
@@ -58,20 +58,20 @@ fn budgets_are_spared_where_possible() {
     let selector = serde_json::from_value(json!({"matchLabels": {"app": "a"}})).expect("a selector");
     let budget = Budget {
         namespace: hashed("default"),
-        selector: Selector::of(Some(&selector)),
+        selector: Selector::from_api(Some(&selector)),
         allowed: 0,
         disrupted: Vec::new(),
     };
     world.core.cache.budgets.set(Key::new("default", "budget"), Some(budget));
     assert!(world.try_pod(with_priority(1, "1")).ends_with("preempts b-0"));
-    world.gone("b-0");
+    world.delete_pod("b-0");
     world.placed("b", pod("b-1", with_priority(9, "1")));
     // A PDB does not prevent preemption if there is no other candidate.
     assert!(world.try_pod(with_priority(1, "1")).ends_with("preempts a-0"));
 }
 
 #[test]
-fn room_is_made_for_affinity_and_spreading_too() {
+fn preempts_for_anti_affinity_and_topology_spread() {
     let mut world = World::new().nodes(&["a"], "4");
     world.placed("a", pod("there", with_priority(0, "1")));
     let mut spec = with_priority(1, "1");
@@ -85,7 +85,7 @@ fn room_is_made_for_affinity_and_spreading_too() {
     world.placed(
         "b",
         pod("full", {
-            let mut spec = asking("4");
+            let mut spec = requesting("4");
             spec["priority"] = 9.into();
             spec
         }),
@@ -98,31 +98,31 @@ fn room_is_made_for_affinity_and_spreading_too() {
 }
 
 /// Builds a terminating preemption victim with priority 0.
-fn leaving(name: &str) -> Value {
-    let mut leaving = pod(name, with_priority(0, "1"));
-    leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    leaving["status"]["conditions"] =
+fn terminating(name: &str) -> Value {
+    let mut terminating = pod(name, with_priority(0, "1"));
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    terminating["status"]["conditions"] =
         json!([{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]);
-    leaving
+    terminating
 }
 
 #[test]
-fn while_victims_leave_no_others_are_asked() {
+fn no_new_victims_while_victims_terminate() {
     let mut world = World::new().nodes(&["a"], "1");
     world.placed("a", pod("there", with_priority(0, "1")));
     world.pod(&pod("big", with_priority(1, "1")));
     assert!(world.decide_all().ends_with("preempts there"));
-    world.placed("a", leaving("there"));
+    world.placed("a", terminating("there"));
     assert_eq!(world.decide_all(), "", "a terminating pod frees nothing yet");
     world.advance(301);
     let line = world.decide_all();
     assert!(line.ends_with("preemption: not eligible due to a terminating pod on the nominated node."), "{line}");
-    world.gone("there");
+    world.delete_pod("there");
     assert_eq!(world.decide_all(), "big -> a");
 }
 
 #[test]
-fn no_others_are_asked_before_the_first_have_been() {
+fn no_new_victims_while_preemption_is_in_progress() {
     let mut world = World::new().nodes(&["a", "b"], "1");
     for name in ["a", "b"] {
         world.placed(name, pod(&format!("on-{name}"), with_priority(0, "1")));
@@ -140,17 +140,17 @@ fn no_others_are_asked_before_the_first_have_been() {
         assert_eq!(second.nomination, Nomination::Keep);
     };
     waits(&mut world);
-    world.core.evicted(&first.pod, true, world.now);
+    world.core.finish_eviction(&first.pod, true, world.now);
     // The victim's deletion has been requested, but the cache does not show it yet.
     waits(&mut world);
     let victim = first.victims[0].key.name.clone();
-    world.placed(victim.trim_start_matches("on-"), leaving(&victim));
-    world.gone(&victim);
+    world.placed(victim.trim_start_matches("on-"), terminating(&victim));
+    world.delete_pod(&victim);
     assert!(world.decide_all().starts_with("big -> "));
 }
 
 #[test]
-fn who_loses_the_room_looks_for_another_place_while_the_victims_still_leave() {
+fn displaced_pod_is_retried_while_victims_terminate() {
     let mut world = World::new().nodes(&["a", "b"], "1");
     world.placed("a", pod("on-a", with_priority(0, "1")));
     world.placed("b", pod("on-b", with_priority(4, "1")));
@@ -164,19 +164,19 @@ fn who_loses_the_room_looks_for_another_place_while_the_victims_still_leave() {
     world.advance(60);
     assert!(world.decide_all().contains("big: "), "rejected while its preemption is in progress");
     assert_eq!(world.decide_all(), "");
-    world.core.evicted(&first.pod, true, world.now);
-    world.placed("a", leaving("on-a"));
+    world.core.finish_eviction(&first.pod, true, world.now);
+    world.placed("a", terminating("on-a"));
     world.advance(60);
     assert!(world.decide_all().starts_with("big: "), "it does not wait until the victim has gone");
 }
 
 #[test]
-fn if_victims_cannot_be_removed_it_is_decided_again() {
+fn failed_eviction_is_retried() {
     let mut world = World::new().nodes(&["a"], "1");
     world.placed("a", pod("there", with_priority(0, "1")));
     world.pod(&pod("big", with_priority(1, "1")));
     let Some(Step::Reject(first)) = world.core.next(world.now, 0) else { panic!("expected an unschedulable pod") };
-    world.core.evicted(&first.pod, false, world.now);
+    world.core.finish_eviction(&first.pod, false, world.now);
     assert_eq!(world.decide_all(), "", "not at once");
     world.advance(60);
     assert!(world.decide_all().ends_with("preempts there"));
@@ -213,31 +213,31 @@ fn after_nomination(change: impl Fn(&mut World)) -> String {
     world.decide_all()
 }
 
-fn wakes(what: &str, change: impl Fn(&mut World)) {
+fn assert_requeues(what: &str, change: impl Fn(&mut World)) {
     let lines = after_nomination(change);
     let last = lines.lines().last().unwrap_or_default();
     assert!(last.starts_with("small: ") && last.ends_with(" preempts there"), "{what}: {lines}");
 }
 
 #[test]
-fn room_that_is_kept_no_longer_wakes_who_waits_for_it() {
-    wakes("deleted", |world| world.gone("big"));
-    wakes("terminating", |world| {
-        let mut leaving = big();
-        leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        world.pod(&leaving);
+fn dropped_nomination_requeues_waiting_pods() {
+    assert_requeues("deleted", |world| world.delete_pod("big"));
+    assert_requeues("terminating", |world| {
+        let mut deleted = big();
+        deleted["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        world.pod(&deleted);
     });
-    wakes("bound to another node", |world| world.placed("b", big()));
-    wakes("it fits elsewhere", |world| world.node(&with_disk("b")));
-    wakes("nominated to another node", |world| {
-        world.placed("a", leaving("there"));
+    assert_requeues("bound to another node", |world| world.placed("b", big()));
+    assert_requeues("it fits elsewhere", |world| world.node(&with_disk("b")));
+    assert_requeues("nominated to another node", |world| {
+        world.placed("a", terminating("there"));
         world.placed("b", pod("other", with_priority(0, "1")));
         world.node(&with_disk("b"));
         world.node(&node("a", "1"));
     });
     assert_eq!(after_nomination(|world| world.placed("a", big())), "", "bound to its nominated node");
     let lines = after_nomination(|world| {
-        world.placed("a", leaving("there"));
+        world.placed("a", terminating("there"));
         let mut shrunk = with_disk("a");
         shrunk["status"]["allocatable"]["cpu"] = "500m".into();
         world.node(&shrunk);

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::{World, node_in, pod};
 use crate::Profile;
-use crate::cache::Question;
-use crate::framework::State;
-use crate::model::{Amounts, NodeInfo, PodGroup, PodInfo, Selector, Tolerations, hashed};
-use crate::schedule::{cycle, filter, move_pod, prepare};
+use crate::cache::TallyQuery;
+use crate::framework::CycleState;
+use crate::model::{NodeInfo, PodGroup, PodInfo, Resources, Selector, Tolerations, hashed};
+use crate::schedule::{cycle, filter, run_pre_filter, simulate_pod};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
@@ -78,11 +78,11 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 fn any_placed() -> impl Strategy<Value = (u8, Value)> {
-    (0..12_u8, 0..6_u8, any_spec(), any::<bool>()).prop_map(|(number, node, spec, leaving)| {
+    (0..12_u8, 0..6_u8, any_spec(), any::<bool>()).prop_map(|(number, node, spec, terminating)| {
         let mut object = pod(&format!("pod-{number}"), spec);
         object["metadata"]["uid"] = format!("{number}-{node}").into();
         object["spec"]["nodeName"] = node_name(node).into();
-        if leaving && number < 3 {
+        if terminating && number < 3 {
             object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         }
         (number, object)
@@ -90,19 +90,19 @@ fn any_placed() -> impl Strategy<Value = (u8, Value)> {
 }
 
 /// The current cluster state, and a world that has seen every update.
-struct Both {
+struct Model {
     world: World,
     nodes: BTreeMap<u8, Value>,
     pods: BTreeMap<u8, Value>,
 }
 
-impl Both {
+impl Model {
     fn new() -> Self {
         Self { world: World::new(), nodes: BTreeMap::new(), pods: BTreeMap::new() }
     }
 
     /// Applies a step. Returns the pod spec of an `Ask` step for the caller to schedule.
-    fn take(&mut self, step: Step) -> Option<Value> {
+    fn apply(&mut self, step: Step) -> Option<Value> {
         let Self { world, nodes, pods } = self;
         match step {
             Step::Node(number, node) => {
@@ -118,7 +118,7 @@ impl Both {
                 pods.insert(number, object);
             }
             Step::NoPod(number) => {
-                world.gone(&format!("pod-{number}"));
+                world.delete_pod(&format!("pod-{number}"));
                 pods.remove(&number);
             }
             Step::Ask(spec) => return Some(spec),
@@ -128,65 +128,65 @@ impl Both {
 }
 
 /// A tally query and its naive reference implementation.
-struct Asked {
-    question: Question,
+struct ReferenceQuery {
+    query: TallyQuery,
     /// The topology key.
     topology: &'static str,
     counts: fn(pod: &Value) -> bool,
     counts_on: fn(node: &Value) -> bool,
 }
 
-impl Asked {
+impl ReferenceQuery {
     /// Returns the pod count of each node's domain; `None` for a node without a domain.
-    fn answer(&self, nodes: &BTreeMap<u8, Value>, pods: &BTreeMap<u8, Value>) -> Vec<Option<usize>> {
+    fn expected_counts(&self, nodes: &BTreeMap<u8, Value>, pods: &BTreeMap<u8, Value>) -> Vec<Option<usize>> {
         let domain = |node: &Value| node["metadata"]["labels"][self.topology].as_str().map(ToOwned::to_owned);
         let node_of = |pod: &Value| nodes.values().find(|node| node["metadata"]["name"] == pod["spec"]["nodeName"]);
-        let there: Vec<String> = pods
+        let pod_domains: Vec<String> = pods
             .values()
             .filter(|pod| (self.counts)(pod))
             .filter_map(node_of)
             .filter(|node| (self.counts_on)(node))
             .filter_map(domain)
             .collect();
-        let count = |domain: String| there.iter().filter(|own| **own == domain).count();
+        let count = |domain: String| pod_domains.iter().filter(|candidate| **candidate == domain).count();
         nodes.values().map(|node| domain(node).map(count)).collect()
     }
 }
 
-fn questions() -> Vec<Asked> {
+fn queries() -> Vec<ReferenceQuery> {
     let (zone, host) = (hashed(ZONE), hashed(HOST));
     let app = |app: &str| {
         let labels = BTreeMap::from([("app".to_owned(), app.to_owned())]);
-        vec![PodGroup::within(hashed("default"), Selector::of_map(&labels))]
+        vec![PodGroup::within(hashed("default"), Selector::from_map(&labels))]
     };
-    let pinned = parsed(&pod("pinned", json!({"nodeSelector": {ZONE: "zone-1"}}))).wants.expect("it has no node");
+    let pinned = parsed(&pod("pinned", json!({"nodeSelector": {ZONE: "zone-1"}}))).spec.expect("it has no node");
     vec![
-        Asked {
-            question: Question { groups: app("app-0"), topology: zone, ..Question::default() },
+        ReferenceQuery {
+            query: TallyQuery { groups: app("app-0"), topology: zone, ..TallyQuery::default() },
             topology: ZONE,
             counts: |pod| pod["metadata"]["labels"]["app"] == "app-0",
             counts_on: |_| true,
         },
-        Asked {
-            question: Question {
+        ReferenceQuery {
+            query: TallyQuery {
                 groups: app("app-1"),
-                alive: true,
+                exclude_terminating: true,
                 topology: host,
                 labelled: vec![zone],
-                ..Question::default()
+                ..TallyQuery::default()
             },
             topology: HOST,
             counts: |pod| pod["metadata"]["labels"]["app"] == "app-1" && pod["metadata"]["deletionTimestamp"].is_null(),
             counts_on: |node| !node["metadata"]["labels"][ZONE].is_null(),
         },
-        Asked {
-            question: Question { topology: zone, required: pinned.nodes.clone(), ..Question::default() },
+        ReferenceQuery {
+            query: TallyQuery { topology: zone, required: pinned.required_affinity.clone(), ..TallyQuery::default() },
             topology: ZONE,
             counts: |_| true,
             counts_on: |node| node["metadata"]["labels"][ZONE] == "zone-1",
         },
-        Asked {
-            question: Question { topology: zone, tolerations: Some(Tolerations::default()), ..Question::default() },
+        ReferenceQuery {
+            query: TallyQuery { topology: zone, tolerations: Some(Tolerations::default()), ..TallyQuery::default() },
             topology: ZONE,
             counts: |_| true,
             counts_on: |node| node["spec"]["taints"][0]["effect"] != "NoSchedule",
@@ -196,7 +196,7 @@ fn questions() -> Vec<Asked> {
 
 fn parsed(object: &Value) -> PodInfo {
     let pod: Pod = serde_json::from_value(object.clone()).expect("a pod");
-    PodInfo::of(&pod)
+    PodInfo::from_api(&pod)
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -214,31 +214,31 @@ proptest! {
 
     #[test]
     fn history_does_not_matter(steps in prop::collection::vec(any_step(), 1..50)) {
-        let mut both = Both::new();
+        let mut model = Model::new();
         for step in steps {
-            let Some(spec) = both.take(step) else { continue };
-            let Both { world, nodes, pods } = &mut both;
+            let Some(spec) = model.apply(step) else { continue };
+            let Model { world, nodes, pods } = &mut model;
             let mut fresh = World::new();
             pods.values().for_each(|pod| fresh.pod(pod));
             nodes.values().for_each(|node| fresh.node(node));
             fresh.now = world.now;
-            fresh.core.begin_at(0);
-            world.core.begin_at(0);
+            fresh.core.set_start_index(0);
+            world.core.set_start_index(0);
             prop_assert_eq!(world.try_pod(spec.clone()), fresh.try_pod(spec));
         }
     }
 
     #[test]
-    fn tallies_are_what_counting_says(steps in prop::collection::vec(any_step(), 1..50)) {
-        let (mut both, questions) = (Both::new(), questions());
+    fn tallies_match_naive_counts(steps in prop::collection::vec(any_step(), 1..50)) {
+        let (mut model, queries) = (Model::new(), queries());
         for step in steps {
-            both.take(step);
-            let cache = &both.world.core.cache;
-            for asked in &questions {
-                let tally = cache.tally(&asked.question);
+            model.apply(step);
+            let cache = &model.world.core.cache;
+            for reference in &queries {
+                let tally = cache.tally(&reference.query);
                 let at = |number: &u8| tally.at(cache.slot(&node_name(*number))?).map(|count| count as usize);
-                let told: Vec<Option<usize>> = both.nodes.keys().map(at).collect();
-                prop_assert_eq!(told, asked.answer(&both.nodes, &both.pods));
+                let actual: Vec<Option<usize>> = model.nodes.keys().map(at).collect();
+                prop_assert_eq!(actual, reference.expected_counts(&model.nodes, &model.pods));
             }
         }
     }
@@ -248,24 +248,24 @@ proptest! {
         others in prop::collection::vec(prop_oneof![1..1_000_i64, Just(i64::MAX / 2), Just(i64::MAX)], 0..6),
         amount in prop_oneof![1..1_000_i64, Just(i64::MAX - 1), Just(i64::MAX)],
     ) {
-        let asking = |number: usize, amount: i64| {
-            let mut requests = Amounts::default();
+        let requesting = |number: usize, amount: i64| {
+            let mut requests = Resources::default();
             for name in ["cpu", "memory", "example.com/thing"] {
                 requests.set(name, amount);
             }
             let (counted_cpu, counted_memory) = (amount, amount);
-            Arc::new(PodInfo { uid: number.to_string(), requests, counted_cpu, counted_memory, ..PodInfo::default() })
+            Arc::new(PodInfo { uid: number.to_string(), requests, non_zero_cpu: counted_cpu, non_zero_memory: counted_memory, ..PodInfo::default() })
         };
         let mut node = NodeInfo::default();
-        others.iter().enumerate().for_each(|(number, amount)| node.add(asking(number, *amount)));
+        others.iter().enumerate().for_each(|(number, amount)| node.add(requesting(number, *amount)));
         let before = node.clone();
-        node.add(asking(others.len(), amount));
-        node.remove(&asking(others.len(), amount));
+        node.add(requesting(others.len(), amount));
+        node.remove(&requesting(others.len(), amount));
         prop_assert_eq!(node, before);
     }
 
     #[test]
-    fn what_would_be_is_what_is_once_it_comes_true(
+    fn simulated_pod_removal_matches_real_removal(
         nodes in prop::collection::vec(any_node(), 2..6),
         pods in prop::collection::vec(any_placed(), 1..20),
         spec in any_spec(),
@@ -273,34 +273,34 @@ proptest! {
         let mut world = World::new();
         nodes.iter().for_each(|(_, node)| world.node(node));
         pods.iter().for_each(|(_, pod)| world.pod(pod));
-        world.core.cache.settle();
-        let asking = parsed(&pod("try", spec));
+        world.core.cache.refresh_order();
+        let incoming = parsed(&pod("try", spec));
         for slot in world.core.cache.order().to_vec() {
-            let (tried, there) = {
+            let (simulated, existing) = {
                 let cache = &world.core.cache;
                 let profile = Profile::default();
-                let cycle = cycle(cache, &profile, &asking).expect("it has no node");
-                let (mut state, mut asked) = (State::default(), 0);
-                prepare(&cycle, &mut state, &mut asked).expect("passes PreFilter");
+                let cycle = cycle(cache, &profile, &incoming).expect("it has no node");
+                let (mut state, mut filters) = (CycleState::default(), 0);
+                run_pre_filter(&cycle, &mut state, &mut filters).expect("passes PreFilter");
                 let mut node = cache.node(slot).clone();
-                let there = node.pods.clone();
+                let existing = node.pods.clone();
                 // Remove all pods, then add the first back and remove it again.
-                there.iter().for_each(|pod| move_pod(&cycle, &mut state, asked, &mut node, pod, false));
-                if let Some(first) = there.first() {
-                    move_pod(&cycle, &mut state, asked, &mut node, first, true);
-                    move_pod(&cycle, &mut state, asked, &mut node, first, false);
+                existing.iter().for_each(|pod| simulate_pod(&cycle, &mut state, filters, &mut node, pod, false));
+                if let Some(first) = existing.first() {
+                    simulate_pod(&cycle, &mut state, filters, &mut node, first, true);
+                    simulate_pod(&cycle, &mut state, filters, &mut node, first, false);
                 }
-                (filter(&cycle, &state, asked, &node).is_ok(), there)
+                (filter(&cycle, &state, filters, &node).is_ok(), existing)
             };
-            there.iter().for_each(|pod| world.gone(&pod.key.name));
+            existing.iter().for_each(|pod| world.delete_pod(&pod.key.name));
             let cache = &world.core.cache;
             let profile = Profile::default();
-            let cycle = cycle(cache, &profile, &asking).expect("it has no node");
-            let (mut state, mut asked) = (State::default(), 0);
-            prepare(&cycle, &mut state, &mut asked).expect("passes PreFilter");
-            let real = filter(&cycle, &state, asked, cache.node(slot)).is_ok();
-            prop_assert_eq!(tried, real);
-            there.into_iter().for_each(|pod| drop(world.core.cache.place(pod)));
+            let cycle = cycle(cache, &profile, &incoming).expect("it has no node");
+            let (mut state, mut filters) = (CycleState::default(), 0);
+            run_pre_filter(&cycle, &mut state, &mut filters).expect("passes PreFilter");
+            let real = filter(&cycle, &state, filters, cache.node(slot)).is_ok();
+            prop_assert_eq!(simulated, real);
+            existing.into_iter().for_each(|pod| drop(world.core.cache.set_pod(pod)));
         }
     }
 }

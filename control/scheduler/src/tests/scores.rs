@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use super::{World, asking, node, pod};
+use super::{World, node, pod, requesting};
 use crate::{Profile, Scoring};
 
 #[test]
-fn the_emptier_or_the_fuller_the_better() {
+fn scoring_strategies_prefer_empty_or_full_nodes() {
     for (scoring, best) in [
         (Scoring::LeastAllocated, "b"),
         (Scoring::MostAllocated, "a"),
@@ -16,13 +16,13 @@ fn the_emptier_or_the_fuller_the_better() {
         let weights = vec![("NodeResourcesBalancedAllocation".to_owned(), 0)];
         let profile = Profile { scoring: scoring.clone(), weights, ..Profile::default() };
         let mut world = World::with(profile).nodes(&["a", "b"], "4");
-        world.placed("a", pod("there", asking("2")));
-        assert_eq!(world.try_pod(asking("1")), best, "{scoring:?}");
+        world.placed("a", pod("there", requesting("2")));
+        assert_eq!(world.try_pod(requesting("1")), best, "{scoring:?}");
     }
 }
 
 #[test]
-fn neither_cpu_nor_memory_is_left_over() {
+fn balanced_allocation_evens_out_cpu_and_memory() {
     let mut world = World::new().nodes(&["a", "b"], "4");
     let both = |cpu: &str, memory: &str| json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]});
     // Both nodes have equal total utilization, but `a` has spare CPU.
@@ -32,7 +32,7 @@ fn neither_cpu_nor_memory_is_left_over() {
 }
 
 #[test]
-fn taints_preferences_and_images_weigh() {
+fn taints_preferred_affinity_and_images_affect_scores() {
     let mut world = World::new();
     let mut tainted = node("a", "4");
     tainted["spec"]["taints"] = json!([{"key": "k", "effect": "PreferNoSchedule"}]);
@@ -56,12 +56,12 @@ fn taints_preferences_and_images_weigh() {
 }
 
 #[test]
-fn reasons_are_kept() {
+fn rejection_reasons_are_recorded() {
     let mut world = World::new().nodes(&["a", "b"], "1");
-    world.try_pod(asking("2"));
+    world.try_pod(requesting("2"));
     let decision = world.decisions.get("default", "try").expect("the decision is kept");
     assert!(decision.message.starts_with("0/2 nodes are available: 2 Insufficient cpu."));
-    let verdicts: Vec<_> = decision.nodes.iter().map(|own| (own.rejected_by, own.reasons.join(","))).collect();
-    assert_eq!(verdicts, vec![(Some("NodeResourcesFit"), "Insufficient cpu".to_owned()); 2]);
+    let results: Vec<_> = decision.nodes.iter().map(|result| (result.rejected_by, result.reasons.join(","))).collect();
+    assert_eq!(results, vec![(Some("NodeResourcesFit"), "Insufficient cpu".to_owned()); 2]);
     assert!(world.decisions.get("default", "nobody").is_none());
 }

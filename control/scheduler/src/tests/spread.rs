@@ -29,7 +29,7 @@ fn world(pods: &[(&str, usize)]) -> World {
 }
 
 #[test]
-fn no_zone_has_more_than_the_others_by_more_than_is_allowed() {
+fn max_skew_is_enforced() {
     const SKEWED: &str = "node(s) didn't match pod topology spread constraints";
     assert_eq!(world(&[("b", 1), ("c", 1)]).try_pod(constraint(ZONE, json!({}))), "a");
     assert_eq!(world(&[("a", 1), ("b", 1), ("c", 1)]).try_pod(constraint(ZONE, json!({}))), "a");
@@ -54,7 +54,7 @@ fn no_zone_has_more_than_the_others_by_more_than_is_allowed() {
 }
 
 #[test]
-fn nodes_without_the_label_are_out_and_taints_count_if_asked() {
+fn missing_topology_key_and_node_taints_policy() {
     let mut world = world(&[("b", 1), ("c", 1)]);
     world.node(&node("d", "8"));
     let mut tainted = node_in("z", "e", "8");
@@ -72,11 +72,11 @@ fn nodes_without_the_label_are_out_and_taints_count_if_asked() {
 }
 
 #[test]
-fn replicas_spread_by_themselves() {
+fn replicas_are_spread_by_default() {
     let mut world = world(&[]);
     let set = corten_client::Key::new("default", "web");
     let selector = serde_json::from_value(json!({"matchLabels": {"app": "web"}})).expect("a selector");
-    world.core.cache.workloads.set_owner("ReplicaSet", set, Some(crate::model::Selector::of(Some(&selector))));
+    world.core.cache.workloads.set_owner("ReplicaSet", set, Some(crate::model::Selector::from_api(Some(&selector))));
     for number in 0..6 {
         let mut replica = pod(&format!("web-{number}"), json!({"labels": {"app": "web"}}));
         replica["metadata"]["ownerReferences"] =
@@ -90,7 +90,7 @@ fn replicas_spread_by_themselves() {
 }
 
 #[test]
-fn what_is_only_preferred_gives_way() {
+fn schedule_anyway_does_not_block_scheduling() {
     let mut spec = constraint(ZONE, json!({"whenUnsatisfiable": "ScheduleAnyway"}));
     let mut one = world(&[("b", 2), ("c", 2)]);
     assert_eq!(one.try_pod(spec.clone()), "a");
@@ -99,11 +99,11 @@ fn what_is_only_preferred_gives_way() {
 }
 
 #[test]
-fn pods_that_are_leaving_do_not_count() {
+fn terminating_pods_do_not_count() {
     let mut world = world(&[("a", 1)]);
-    let mut leaving = pod("a-0", json!({"labels": {"app": "web", "version": "1"}}));
-    leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let mut terminating = pod("a-0", json!({"labels": {"app": "web", "version": "1"}}));
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     world.placed("b", pod("b-0", json!({"labels": {"app": "web"}})));
-    world.placed("a", leaving);
+    world.placed("a", terminating);
     assert_eq!(world.try_pod(constraint(ZONE, json!({}))), "a");
 }

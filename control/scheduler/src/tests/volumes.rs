@@ -39,21 +39,22 @@ fn volume(name: &str, size: &str, node: &str) -> Value {
 }
 
 #[test]
-fn a_claim_that_is_not_ready_holds_up_its_pod() {
+fn missing_or_unbound_claim_blocks_its_pod() {
     let mut world = world();
-    let refused = |line: &str, why: &str| assert!(line.contains(&format!("0/2 nodes are available: {why}.")), "{line}");
-    refused(&world.try_pod(user("data")), "persistentvolumeclaim \"data\" not found");
+    let assert_rejected =
+        |line: &str, why: &str| assert!(line.contains(&format!("0/2 nodes are available: {why}.")), "{line}");
+    assert_rejected(&world.try_pod(user("data")), "persistentvolumeclaim \"data\" not found");
     world.claim(claim("now", json!({})));
-    refused(&world.try_pod(user("data")), "pod has unbound immediate PersistentVolumeClaims");
-    let own = json!({"volumes": [{"name": "own", "ephemeral": {}}]});
-    refused(
-        &world.try_pod(own),
+    assert_rejected(&world.try_pod(user("data")), "pod has unbound immediate PersistentVolumeClaims");
+    let ephemeral = json!({"volumes": [{"name": "own", "ephemeral": {}}]});
+    assert_rejected(
+        &world.try_pod(ephemeral),
         "waiting for ephemeral volume controller to create the persistentvolumeclaim \"try-own\"",
     );
 }
 
 #[test]
-fn a_bound_claim_says_where_its_pod_goes() {
+fn bound_volume_restricts_nodes() {
     let mut world = world();
     world.volume(volume("v", "10Gi", "b"));
     let bound = json!({"volumeName": "v", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
@@ -70,7 +71,7 @@ fn a_bound_claim_says_where_its_pod_goes() {
 }
 
 #[test]
-fn a_waiting_claim_gets_a_volume_near_its_pod() {
+fn wait_for_first_consumer_claim_is_bound_or_provisioned() {
     let mut world = world();
     world.claim(claim("static", json!({})));
     let line = world.try_pod(user("data"));
@@ -90,7 +91,7 @@ fn a_waiting_claim_gets_a_volume_near_its_pod() {
 }
 
 #[test]
-fn a_volume_is_made_where_its_driver_has_room() {
+fn provisioning_respects_storage_capacity() {
     let mut world = world();
     let capacity = |zone: &str, sizes: Value| {
         let mut object = json!({"metadata": {"name": zone, "namespace": "drivers"}, "storageClassName": "wait",
@@ -99,7 +100,7 @@ fn a_volume_is_made_where_its_driver_has_room() {
         object
     };
     world.claim(claim("wait", json!({})));
-    world.core.cache.storage.set_telling("example.com/disk", true);
+    world.core.cache.storage.set_publishes_capacity("example.com/disk", true);
     world.pod(&pod("waiting", user("data")));
     let line = world.decide_all();
     assert!(line.contains("2 node(s) did not have enough free storage"), "{line}");
@@ -110,11 +111,14 @@ fn a_volume_is_made_where_its_driver_has_room() {
     world.advance(60);
     world.capacity(capacity("y", json!({"capacity": "5Gi"})));
     assert!(world.decide_all().starts_with("waiting -> b Provision"));
-    world.gone("waiting");
-    world.core.cache.storage.set_telling("example.com/disk", false);
+    world.delete_pod("waiting");
+    world.core.cache.storage.set_publishes_capacity("example.com/disk", false);
     world.capacity(capacity("y", json!({})));
-    assert!(world.try_pod(user("data")).contains("Provision"), "capacity is not checked if the driver does not publish it");
-    world.core.cache.storage.set_telling("example.com/disk", true);
+    assert!(
+        world.try_pod(user("data")).contains("Provision"),
+        "capacity is not checked if the driver does not publish it"
+    );
+    world.core.cache.storage.set_publishes_capacity("example.com/disk", true);
     let mut anywhere = capacity("y", json!({"capacity": "5Gi"}));
     anywhere["nodeTopology"] = json!({});
     world.capacity(anywhere);
@@ -139,7 +143,7 @@ fn two_claims_do_not_get_the_same_volume() {
 }
 
 #[test]
-fn a_claim_for_one_pod_has_one_user() {
+fn read_write_once_pod_claim_has_one_user() {
     let mut world = world();
     let bound = json!({"volumeName": "v", "accessModes": ["ReadWriteOncePod"], "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
     world.claim(claim("static", bound));
@@ -153,19 +157,19 @@ fn a_claim_for_one_pod_has_one_user() {
     important["priority"] = 1.into();
     assert!(world.try_pod(important).ends_with("preempts first"));
     world.advance(60);
-    world.gone("first");
+    world.delete_pod("first");
     assert_eq!(world.decide_all(), "second -> a");
 }
 
 #[test]
-fn a_node_takes_as_many_volumes_as_its_driver_allows() {
+fn csi_volume_limit_is_enforced() {
     let mut world = World::new().nodes(&["a"], "4");
     world.core.cache.storage.set_limits("a", vec![("disk".to_owned(), 1)]);
     for name in ["one", "two"] {
-        let mut own =
+        let mut bound =
             claim("x", json!({"volumeName": name, "annotations": {"pv.kubernetes.io/bind-completed": "yes"}}));
-        own["metadata"]["name"] = name.into();
-        world.claim(own);
+        bound["metadata"]["name"] = name.into();
+        world.claim(bound);
         world.volume(json!({"metadata": {"name": name}, "spec": {"csi": {"driver": "disk", "volumeHandle": name}}}));
     }
     world.placed("a", pod("first", user("one")));
@@ -175,7 +179,7 @@ fn a_node_takes_as_many_volumes_as_its_driver_allows() {
 }
 
 #[test]
-fn only_its_own_claim_wakes_a_pod() {
+fn pod_is_requeued_only_by_its_claim() {
     let mut world = world();
     world.pod(&pod("waiting", user("data")));
     assert!(world.decide_all().contains("not found"));

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::shape::{Absent, Index, Node, Shape};
+use super::shape::{Index, Node, OmittedFields, Shape};
 use super::{Element, FieldSet};
 use crate::schema::{Field, Object};
 
@@ -13,11 +13,11 @@ pub(super) struct Difference {
     pub(super) removed: FieldSet,
     pub(super) modified: FieldSet,
     /// Changes to the compared value itself, as opposed to its children.
-    own: Own,
+    root: RootChange,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Own {
+struct RootChange {
     added: bool,
     removed: bool,
     modified: bool,
@@ -30,33 +30,38 @@ impl Difference {
 
     /// Returns the written (added or modified) fields and the removed fields.
     pub(super) fn split(self) -> (FieldSet, FieldSet) {
-        (self.added.join(self.modified), self.removed)
+        (self.added.into_union(self.modified), self.removed)
     }
 
     /// Applies `filter` to each set, for example to drop fields that cannot be owned.
-    pub(super) fn map(self, keep: impl Fn(FieldSet) -> FieldSet) -> Self {
-        Self { added: keep(self.added), removed: keep(self.removed), modified: keep(self.modified), own: self.own }
+    pub(super) fn map(self, filter: impl Fn(FieldSet) -> FieldSet) -> Self {
+        Self {
+            added: filter(self.added),
+            removed: filter(self.removed),
+            modified: filter(self.modified),
+            root: self.root,
+        }
     }
 
     fn leaf(left: Option<&Value>, right: Option<&Value>) -> Self {
-        let own = match (left, right) {
-            (None, Some(_)) => Own { added: true, ..Own::default() },
-            (Some(_), None) => Own { removed: true, ..Own::default() },
-            (Some(left), Some(right)) => Own { modified: left != right, ..Own::default() },
-            (None, None) => Own::default(),
+        let root = match (left, right) {
+            (None, Some(_)) => RootChange { added: true, ..RootChange::default() },
+            (Some(_), None) => RootChange { removed: true, ..RootChange::default() },
+            (Some(left), Some(right)) => RootChange { modified: left != right, ..RootChange::default() },
+            (None, None) => RootChange::default(),
         };
-        Self { own, ..Self::default() }
+        Self { root, ..Self::default() }
     }
 
     /// Adds the differences of a child under its path element.
-    fn absorb(&mut self, element: impl Fn() -> Element, below: Self) {
-        let Own { added, removed, modified } = below.own;
-        for (is, set, child) in [
+    fn add_child(&mut self, element: impl Fn() -> Element, below: Self) {
+        let RootChange { added, removed, modified } = below.root;
+        for (changed, set, child) in [
             (added, &mut self.added, below.added),
             (removed, &mut self.removed, below.removed),
             (modified, &mut self.modified, below.modified),
         ] {
-            if is {
+            if changed {
                 set.push(element());
             }
             if !child.is_empty() {
@@ -65,10 +70,10 @@ impl Difference {
         }
     }
 
-    fn settle(&mut self) {
-        self.added.settle();
-        self.removed.settle();
-        self.modified.settle();
+    fn normalize(&mut self) {
+        self.added.normalize();
+        self.removed.normalize();
+        self.modified.normalize();
     }
 }
 
@@ -79,7 +84,7 @@ pub(super) fn compare(node: Node<'_>, left: Option<&Value>, right: Option<&Value
         // Untyped JSON changed from a scalar or list to a map, or vice versa.
         let mut difference = Difference::leaf(left, right);
         let (left, right) = (left.filter(|v| v.is_object()), right.filter(|v| v.is_object()));
-        let below = entries(node, Shape::Map(node), left, right);
+        let below = compare_entries(node, Shape::Map(node), left, right);
         (difference.added, difference.removed, difference.modified) = (below.added, below.removed, below.modified);
         return difference;
     }
@@ -89,18 +94,18 @@ pub(super) fn compare(node: Node<'_>, left: Option<&Value>, right: Option<&Value
             if items(left).is_empty() && items(right).is_empty() {
                 return Difference::leaf(left, right);
             }
-            list(node, one, items(left), items(right))
+            compare_lists(node, one, items(left), items(right))
         }
         Shape::Struct(_) | Shape::Map(_) => {
             let is_empty = |value: Option<&Value>| value.and_then(Value::as_object).is_none_or(Map::is_empty);
             if is_empty(left) && is_empty(right) {
                 return Difference::leaf(left, right);
             }
-            entries(node, one, left, right)
+            compare_entries(node, one, left, right)
         }
     };
-    difference.own.added |= left.is_none();
-    difference.own.removed |= right.is_none();
+    difference.root.added |= left.is_none();
+    difference.root.removed |= right.is_none();
     difference
 }
 
@@ -108,14 +113,14 @@ fn items(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-fn entries(node: Node<'_>, shape: Shape<'_>, left: Option<&Value>, right: Option<&Value>) -> Difference {
+fn compare_entries(node: Node<'_>, shape: Shape<'_>, left: Option<&Value>, right: Option<&Value>) -> Difference {
     let mut difference = Difference::default();
     let (left, right) = (left.and_then(Value::as_object), right.and_then(Value::as_object));
-    let known = |key: &str| left.is_some_and(|left| left.contains_key(key));
+    let in_left = |key: &str| left.is_some_and(|left| left.contains_key(key));
     let before = left.into_iter().flat_map(Map::keys);
-    let later = right.into_iter().flat_map(Map::keys).filter(|key| !known(key));
+    let later = right.into_iter().flat_map(Map::keys).filter(|key| !in_left(key));
     let absent = match shape {
-        Shape::Struct(object) => Some(Absent::new(node.schema, object)),
+        Shape::Struct(object) => Some(OmittedFields::new(node.schema, object)),
         _ => None,
     };
     let absent = |field: &Field| absent.as_ref().and_then(|absent| absent.get(field));
@@ -131,21 +136,21 @@ fn entries(node: Node<'_>, shape: Shape<'_>, left: Option<&Value>, right: Option
                     new = absent(field);
                 }
                 let below = compare(node.field(field), old, new);
-                difference.absorb(|| Element::Field(field.name.clone()), below);
+                difference.add_child(|| Element::Field(field.name.clone()), below);
             }
-            Shape::Map(inner) => difference.absorb(|| Element::field(key), compare(inner, old, new)),
+            Shape::Map(inner) => difference.add_child(|| Element::field(key), compare(inner, old, new)),
             _ => {}
         }
     }
     if let Shape::Struct(object) = shape {
-        unsaid(node, object, left, right, absent, &mut difference);
+        compare_implicit_structs(node, object, left, right, absent, &mut difference);
     }
-    difference.settle();
+    difference.normalize();
     difference
 }
 
 /// Records structs that Go serializes even when empty: they are added and removed with their parent.
-fn unsaid(
+fn compare_implicit_structs(
     node: Node<'_>,
     object: &Object,
     left: Option<&Map<String, Value>>,
@@ -153,18 +158,18 @@ fn unsaid(
     absent: impl Fn(&Field) -> Option<&'static Value>,
     difference: &mut Difference,
 ) {
-    let ((Some(there), None) | (None, Some(there))) = (left, right) else { return };
+    let ((Some(present), None) | (None, Some(present))) = (left, right) else { return };
     for field in object.fields() {
         if let Some(value) = absent(field).filter(|value| value.is_object())
-            && !there.contains_key(&*field.name)
+            && !present.contains_key(&*field.name)
         {
             let (old, new) = if left.is_some() { (Some(value), None) } else { (None, Some(value)) };
-            difference.absorb(|| Element::Field(field.name.clone()), compare(node.field(field), old, new));
+            difference.add_child(|| Element::Field(field.name.clone()), compare(node.field(field), old, new));
         }
     }
 }
 
-fn list(node: Node<'_>, shape: Shape<'_>, left: &[Value], right: &[Value]) -> Difference {
+fn compare_lists(node: Node<'_>, shape: Shape<'_>, left: &[Value], right: &[Value]) -> Difference {
     let mut difference = Difference::default();
     // Most lists that are compared are equal.
     if left == right {
@@ -175,25 +180,25 @@ fn list(node: Node<'_>, shape: Shape<'_>, left: &[Value], right: &[Value]) -> Di
         Shape::Keyed(_, inner) => compare(inner, old, new),
         _ => Difference::leaf(old, new),
     };
-    let whole = |own: Own| Difference { own, ..Difference::default() };
+    let whole = |root: RootChange| Difference { root, ..Difference::default() };
     for element in left.order() {
         let below = match (left.get(element), right.get(element)) {
             ([old], [new]) => single(Some(old), Some(new)),
             ([old], []) => single(Some(old), None),
             // Items with duplicate keys are compared as a whole.
             (old, new) if old == new => Difference::default(),
-            (_, []) => whole(Own { removed: true, ..Own::default() }),
-            _ => whole(Own { modified: true, ..Own::default() }),
+            (_, []) => whole(RootChange { removed: true, ..RootChange::default() }),
+            _ => whole(RootChange { modified: true, ..RootChange::default() }),
         };
-        difference.absorb(|| element.clone(), below);
+        difference.add_child(|| element.clone(), below);
     }
     for element in right.order().iter().filter(|element| left.get(element).is_empty()) {
         let below = match right.get(element) {
             [new] => single(None, Some(new)),
-            _ => whole(Own { added: true, ..Own::default() }),
+            _ => whole(RootChange { added: true, ..RootChange::default() }),
         };
-        difference.absorb(|| element.clone(), below);
+        difference.add_child(|| element.clone(), below);
     }
-    difference.settle();
+    difference.normalize();
     difference
 }

@@ -3,16 +3,16 @@
 use serde_json::{Map, Value};
 
 use super::compare::compare;
-use super::conflict::{Conflict, with};
+use super::conflict::{Conflict, conflicts_with};
 use super::extract::field_set;
 use super::managers::{Author, Entry, Managers, Operation};
 use super::merge::merge;
 use super::remove::remove;
 use super::shape::Node;
-use super::update::{differs, elsewhere, update};
+use super::update::{diff, diff_in_version, update};
 use super::validate::validate;
-use super::{FieldSet, LAST_APPLIED, Reset, Typed};
-use crate::codec::{self, Findings};
+use super::{FieldSet, LAST_APPLIED, ResetFields, Typed};
+use crate::codec::{self, StrictErrors};
 
 /// The result of an apply.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +25,7 @@ pub struct Applied {
 
 /// An apply error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem {
+pub enum ApplyError {
     /// The configuration does not match the schema.
     Invalid(String),
     /// The apply would change fields that other managers own.
@@ -35,7 +35,7 @@ pub enum Problem {
 /// The manager of fields that existed before ownership was tracked.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// Maximum total size of all annotations, in bytes.
-const MOST_ANNOTATIONS: usize = 256 << 10;
+const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 /// The manager that can upgrade from client-side apply.
 const KUBECTL: &str = "kubectl";
 
@@ -43,68 +43,68 @@ const KUBECTL: &str = "kubectl";
 /// ownership of conflicting fields is transferred to the applier.
 pub fn apply(
     typed: Typed<'_>,
-    reset: Reset,
+    reset: ResetFields,
     managers: Managers,
     author: &Author,
     live: Option<&Value>,
     config: &Value,
     force: bool,
-) -> Result<Applied, Problem> {
+) -> Result<Applied, ApplyError> {
     let node = Node::root(typed.schema, typed.root);
-    validate(node, config).map_err(Problem::Invalid)?;
+    validate(node, config).map_err(ApplyError::Invalid)?;
     let config = canonical(typed, config)?;
     let blank = Value::Object(Map::new());
     let managers = match live {
         Some(live) if managers.is_empty() => {
             let before =
                 Author { manager: BEFORE_FIRST_APPLY.to_owned(), operation: Operation::Update, ..author.clone() };
-            update(typed, Reset::Nothing, managers, &before, None, live)
+            update(typed, ResetFields::Nothing, managers, &before, None, live)
         }
         _ => managers,
     };
     let live_or_blank = live.unwrap_or(&blank);
     let run = |force| run(typed, reset, managers.clone(), author, live_or_blank, &config, force);
     let applied = match run(force) {
-        Err(conflicts) if author.manager == KUBECTL => match taken_over(typed, live_or_blank) {
+        Err(conflicts) if author.manager == KUBECTL => match client_side_applied_fields(typed, live_or_blank) {
             // Conflicts on fields set by client-side apply are forced.
-            Some(own) => {
-                let left: Vec<Conflict> =
-                    conflicts.into_iter().filter(|conflict| !own.contains(&conflict.path)).collect();
-                if left.is_empty() { run(true) } else { Err(left) }
+            Some(allowed) => {
+                let remaining: Vec<Conflict> =
+                    conflicts.into_iter().filter(|conflict| !allowed.contains(&conflict.path)).collect();
+                if remaining.is_empty() { run(true) } else { Err(remaining) }
             }
             None => Err(conflicts),
         },
         other => other,
     };
-    let mut applied = applied.map_err(Problem::Conflicts)?;
+    let mut applied = applied.map_err(ApplyError::Conflicts)?;
     if author.manager == KUBECTL && author.subresource.is_empty() {
-        renew_last_applied(live_or_blank, &config, &mut applied.object);
+        update_last_applied(live_or_blank, &config, &mut applied.object);
     }
     Ok(applied)
 }
 
 /// Returns the configuration with quantities and times in canonical form and its explicit nulls preserved.
-fn canonical(typed: Typed<'_>, config: &Value) -> Result<Value, Problem> {
+fn canonical(typed: Typed<'_>, config: &Value) -> Result<Value, ApplyError> {
     let mut value = config.clone();
-    codec::conform_part(typed.schema, typed.root, &mut value, &mut Findings::default())
-        .map_err(|error| Problem::Invalid(error.0))?;
+    codec::conform_partial(typed.schema, typed.root, &mut value, &mut StrictErrors::default())
+        .map_err(|error| ApplyError::Invalid(error.0))?;
     restore_nulls(config, &mut value);
     Ok(value)
 }
 
-fn restore_nulls(said: &Value, value: &mut Value) {
-    match (said, value) {
-        (Value::Object(said), Value::Object(map)) => {
-            for (key, said) in said {
+fn restore_nulls(original: &Value, value: &mut Value) {
+    match (original, value) {
+        (Value::Object(original), Value::Object(map)) => {
+            for (key, original) in original {
                 match map.get_mut(key) {
-                    Some(value) => restore_nulls(said, value),
-                    None if said.is_null() => drop(map.insert(key.clone(), Value::Null)),
+                    Some(value) => restore_nulls(original, value),
+                    None if original.is_null() => drop(map.insert(key.clone(), Value::Null)),
                     None => {}
                 }
             }
         }
-        (Value::Array(said), Value::Array(list)) => {
-            said.iter().zip(list).for_each(|(said, value)| restore_nulls(said, value));
+        (Value::Array(original), Value::Array(list)) => {
+            original.iter().zip(list).for_each(|(original, value)| restore_nulls(original, value));
         }
         _ => {}
     }
@@ -112,7 +112,7 @@ fn restore_nulls(said: &Value, value: &mut Value) {
 
 fn run(
     typed: Typed<'_>,
-    reset: Reset,
+    reset: ResetFields,
     mut managers: Managers,
     author: &Author,
     live: &Value,
@@ -120,34 +120,35 @@ fn run(
     force: bool,
 ) -> Result<Applied, Vec<Conflict>> {
     let node = Node::root(typed.schema, typed.root);
-    let own = reset.keep(field_set(node, config));
-    let at = managers.entries.iter().position(|entry| entry.is_of(author));
+    let applied_set = reset.filter(field_set(node, config));
+    let at = managers.entries.iter().position(|entry| entry.belongs_to(author));
     let last = at.map(|at| managers.entries.remove(at));
     let merged = merge(node, Some(live), config);
     let object = match &last {
-        Some(last) => prune(typed, &merged, &managers, author, &own, last),
+        Some(last) => prune(typed, &merged, &managers, author, &applied_set, last),
         None => merged,
     };
     // An object that is pruned to nothing remains an (empty) object.
-    let difference = differs(typed, reset, live, &object);
+    let difference = diff(typed, reset, live, &object);
     let is_same = difference.is_empty();
     let (written, removed) = difference.split();
-    let gone = written.union(&removed);
+    let changed = written.union(&removed);
     let mut conflicts = Vec::new();
     let mut others = Vec::with_capacity(managers.entries.len() + 1);
     for mut entry in managers.entries {
-        let elsewhere = if entry.api_version == author.api_version {
+        let converted = if entry.api_version == author.api_version {
             None
         } else {
-            let Some(difference) = elsewhere(typed, reset, &entry.api_version, live, &object) else { continue };
+            let Some(difference) = diff_in_version(typed, reset, &entry.api_version, live, &object) else { continue };
             let (written, removed) = difference.split();
-            let gone = written.union(&removed);
-            Some((written, gone))
+            let changed = written.union(&removed);
+            Some((written, changed))
         };
-        let (written, gone) = elsewhere.as_ref().map_or((&written, &gone), |(written, gone)| (written, gone));
-        let taken = if written.is_empty() { FieldSet::default() } else { entry.set().intersection(written) };
-        conflicts.extend(with(&entry, &taken));
-        if entry.subtract(gone) {
+        let (written, changed) =
+            converted.as_ref().map_or((&written, &changed), |(written, changed)| (written, changed));
+        let conflicting = if written.is_empty() { FieldSet::default() } else { entry.set().intersection(written) };
+        conflicts.extend(conflicts_with(&entry, &conflicting));
+        if entry.subtract(changed) {
             others.push(entry);
         }
     }
@@ -155,9 +156,9 @@ fn run(
         conflicts.sort_by(|left, right| (&left.manager, &left.path).cmp(&(&right.manager, &right.path)));
         return Err(conflicts);
     }
-    let own = own.without_identity();
-    if !own.is_empty() {
-        let mut entry = Entry::new(author, own);
+    let applied_set = applied_set.without_identity();
+    if !applied_set.is_empty() {
+        let mut entry = Entry::new(author, applied_set);
         // A no-op apply keeps the previous timestamp.
         if let Some(last) = last
             && is_same
@@ -172,9 +173,16 @@ fn run(
 }
 
 /// Removes fields that the manager applied last time but not this time, unless another manager owns them.
-fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, own: &FieldSet, last: &Entry) -> Value {
+fn prune(
+    typed: Typed<'_>,
+    merged: &Value,
+    others: &Managers,
+    author: &Author,
+    applied_set: &FieldSet,
+    last: &Entry,
+) -> Value {
     // Work in the API version of the previous apply.
-    let (merged_then, root) = if last.api_version == author.api_version {
+    let (merged_in_last_version, root) = if last.api_version == author.api_version {
         (merged.clone(), typed.root)
     } else {
         let Some(converted) = typed.versions.convert(merged, &last.api_version) else { return merged.clone() };
@@ -183,8 +191,8 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
     let node = Node::root(typed.schema, root);
     let empty = || Value::Object(Map::new());
     let last_set = last.set().with_structs(node);
-    let mut pruned = remove(node, &merged_then, &last_set).unwrap_or_else(empty);
-    let mut versions: Vec<(&str, FieldSet)> = vec![(&author.api_version, own.clone())];
+    let mut pruned = remove(node, &merged_in_last_version, &last_set).unwrap_or_else(empty);
+    let mut versions: Vec<(&str, FieldSet)> = vec![(&author.api_version, applied_set.clone())];
     for entry in &others.entries {
         match versions.iter_mut().find(|(version, _)| *version == entry.api_version) {
             Some((_, set)) => *set = set.union(&entry.set()),
@@ -193,7 +201,7 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
     }
     // Add back fields that other managers own or that this manager still applies.
     for (version, managed) in versions {
-        let see = |value: &Value| {
+        let to_version = |value: &Value| {
             if version == last.api_version {
                 return Some((value.clone(), root));
             }
@@ -202,11 +210,13 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
             }
             typed.versions.convert(value, version)
         };
-        let (Some((whole, root)), Some((part, _))) = (see(&merged_then), see(&pruned)) else { continue };
+        let (Some((whole, root)), Some((part, _))) = (to_version(&merged_in_last_version), to_version(&pruned)) else {
+            continue;
+        };
         let node = Node::root(typed.schema, root);
         let all = field_set(node, &whole).with_structs(node);
-        let kept = field_set(node, &part).with_structs(node).union(&managed.with_structs(node));
-        let back = remove(node, &whole, &all.difference(&kept)).unwrap_or_else(empty);
+        let retained = field_set(node, &part).with_structs(node).union(&managed.with_structs(node));
+        let back = remove(node, &whole, &all.difference(&retained)).unwrap_or_else(empty);
         pruned = if version == last.api_version {
             back
         } else {
@@ -215,9 +225,10 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
     }
     // Add back fields that this manager never owned.
     let node = Node::root(typed.schema, root);
-    let all = field_set(node, &merged_then).with_structs(node);
-    let kept = field_set(node, &pruned).with_structs(node);
-    let pruned = remove(node, &merged_then, &all.difference(&kept).intersection(&last_set)).unwrap_or_else(empty);
+    let all = field_set(node, &merged_in_last_version).with_structs(node);
+    let retained = field_set(node, &pruned).with_structs(node);
+    let pruned =
+        remove(node, &merged_in_last_version, &all.difference(&retained).intersection(&last_set)).unwrap_or_else(empty);
     if last.api_version == author.api_version {
         return pruned;
     }
@@ -225,7 +236,7 @@ fn prune(typed: Typed<'_>, merged: &Value, others: &Managers, author: &Author, o
 }
 
 /// Returns the fields that client-side apply set and that are unchanged since.
-fn taken_over(typed: Typed<'_>, live: &Value) -> Option<FieldSet> {
+fn client_side_applied_fields(typed: Typed<'_>, live: &Value) -> Option<FieldSet> {
     let text = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str().filter(|text| !text.is_empty())?;
     let (config, _) = codec::json(text.as_bytes()).ok()?;
     if config.get("apiVersion") != live.get("apiVersion") {
@@ -238,7 +249,7 @@ fn taken_over(typed: Typed<'_>, live: &Value) -> Option<FieldSet> {
 }
 
 /// Keeps the last-applied annotation up to date, so that users can switch back to client-side apply.
-fn renew_last_applied(live: &Value, config: &Value, object: &mut Value) {
+fn update_last_applied(live: &Value, config: &Value, object: &mut Value) {
     let annotations = |object: &Value| object["metadata"]["annotations"][LAST_APPLIED].as_str().map(str::to_owned);
     if annotations(live).is_none_or(|text| text.is_empty()) {
         return;
@@ -254,7 +265,7 @@ fn renew_last_applied(live: &Value, config: &Value, object: &mut Value) {
         .filter(|(key, _)| *key != LAST_APPLIED)
         .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
         .sum();
-    if others + LAST_APPLIED.len() + text.len() > MOST_ANNOTATIONS {
+    if others + LAST_APPLIED.len() + text.len() > MAX_ANNOTATIONS_BYTES {
         annotations.shift_remove(LAST_APPLIED);
     } else {
         annotations.insert(LAST_APPLIED.to_owned(), text.into());

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::managers::Entry;
-use super::set::show;
+use super::set::format_path;
 use super::{Element, FieldSet};
 use crate::status::Status;
 
@@ -17,7 +17,7 @@ pub struct Conflict {
 }
 
 /// Returns the conflicts with one manager.
-pub(super) fn with(entry: &Entry, set: &FieldSet) -> impl Iterator<Item = Conflict> {
+pub(super) fn conflicts_with(entry: &Entry, set: &FieldSet) -> impl Iterator<Item = Conflict> {
     let manager = entry.describe();
     set.paths().into_iter().map(move |path| Conflict { manager: manager.clone(), path })
 }
@@ -31,12 +31,12 @@ pub fn conflicts(conflicts: &[Conflict]) -> Status {
             json!({
                 "reason": "FieldManagerConflict",
                 "message": format!("conflict with {manager}"),
-                "field": show(path),
+                "field": format_path(path),
             })
         })
         .collect();
     let message = if let [Conflict { manager, path }] = conflicts {
-        format!("Apply failed with 1 conflict: conflict with {manager}: {}", show(path))
+        format!("Apply failed with 1 conflict: conflict with {manager}: {}", format_path(path))
     } else {
         let mut managers: Vec<&str> = conflicts.iter().map(|conflict| conflict.manager.as_str()).collect();
         managers.sort_unstable();
@@ -44,8 +44,8 @@ pub fn conflicts(conflicts: &[Conflict]) -> Status {
         let mut lines = Vec::new();
         for manager in managers {
             lines.push(format!("conflicts with {manager}:"));
-            let own = conflicts.iter().filter(|conflict| conflict.manager == manager);
-            lines.extend(own.map(|conflict| format!("- {}", show(&conflict.path))));
+            let manager_conflicts = conflicts.iter().filter(|conflict| conflict.manager == manager);
+            lines.extend(manager_conflicts.map(|conflict| format!("- {}", format_path(&conflict.path))));
         }
         format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
     };

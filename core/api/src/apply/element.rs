@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_one_order() {
+    fn numbers_are_totally_ordered() {
         let sorted = [json!(-1), json!(9_007_199_254_740_992_i64), json!(9_007_199_254_740_993_i64), json!(u64::MAX)]
             .into_iter()
             .chain([json!(-0.5), json!(9_007_199_254_740_992.5)]);

@@ -41,10 +41,10 @@ fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
                     _ => continue,
                 };
                 let mut below = FieldSet::default();
-                let own = collect(inner, value, &mut below);
+                let is_member = collect(inner, value, &mut below);
                 let element = field.map_or_else(|| Element::field(key), |field| Element::Field(field.name.clone()));
                 let is_empty = value.is_null() || value.as_object().is_some_and(serde_json::Map::is_empty);
-                if own || is_empty || field.is_none() {
+                if is_member || is_empty || field.is_none() {
                     set.push(element.clone());
                 }
                 set.push_child(element, below);
@@ -52,7 +52,7 @@ fn collect(node: Node<'_>, value: &Value, set: &mut FieldSet) -> bool {
         }
         _ => {}
     }
-    set.settle();
+    set.normalize();
     false
 }
 
@@ -77,7 +77,7 @@ impl FieldSet {
             let child = inner.map_or_else(|| child.clone(), |inner| child.with_structs(inner));
             set.push_child(element.clone(), child);
         }
-        set.settle();
+        set.normalize();
         set
     }
 }

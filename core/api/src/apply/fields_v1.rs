@@ -49,7 +49,7 @@ pub(super) fn decode(value: &Value) -> Result<FieldSet, String> {
         }
         set.push_child(element, decode(below)?);
     }
-    set.settle();
+    set.normalize();
     Ok(set)
 }
 
@@ -57,15 +57,15 @@ pub(super) fn decode(value: &Value) -> Result<FieldSet, String> {
 /// remains.
 pub(super) fn subtract(fields: &mut Map<String, Value>, set: &FieldSet) -> bool {
     // Collect the removals by key and apply them in one pass, because each removal shifts all later entries.
-    let mut gone: HashMap<String, (bool, Option<&FieldSet>)> = HashMap::new();
+    let mut removals: HashMap<String, (bool, Option<&FieldSet>)> = HashMap::new();
     for member in set.members() {
-        gone.insert(member.encode(), (true, None));
+        removals.insert(member.encode(), (true, None));
     }
     for (element, below) in set.children() {
-        gone.entry(element.encode()).or_default().1 = Some(below);
+        removals.entry(element.encode()).or_default().1 = Some(below);
     }
     fields.retain(|key, value| {
-        let (Some(&(member, below)), Value::Object(child)) = (gone.get(key), value) else { return true };
+        let (Some(&(member, below)), Value::Object(child)) = (removals.get(key), value) else { return true };
         // An empty object is a member without children.
         let mut is_member = child.is_empty() || child.shift_remove(".").is_some();
         is_member &= !member;

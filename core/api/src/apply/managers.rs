@@ -14,7 +14,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    fn text(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
             Self::Update => "Update",
@@ -38,15 +38,15 @@ pub struct Author {
 }
 
 /// Maximum number of Update entries. Older ones are merged.
-const MOST_UPDATES: usize = 10;
+const MAX_UPDATE_MANAGERS: usize = 10;
 /// Manager name of the merged entries.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES: &str = "ancient-changes";
 /// Maximum number of entries that a client may send.
-const MOST_GIVEN: usize = 1000;
+const MAX_CLIENT_ENTRIES: usize = 1000;
 /// Maximum length of a manager name.
-const LONGEST_MANAGER: usize = 128;
+const MAX_MANAGER_LEN: usize = 128;
 /// Maximum length of a subresource name.
-const LONGEST_SUBRESOURCE: usize = 256;
+const MAX_SUBRESOURCE_LEN: usize = 256;
 
 /// One managedFields entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,14 +70,14 @@ pub(super) enum Fields {
 
 impl Entry {
     /// Whether this entry belongs to `author`. An Apply entry is shared across API versions.
-    pub(super) fn is_of(&self, author: &Author) -> bool {
+    pub(super) fn belongs_to(&self, author: &Author) -> bool {
         self.manager == author.manager
             && self.operation == author.operation
             && self.subresource == author.subresource
             && (self.operation == Operation::Apply || self.api_version == author.api_version)
     }
 
-    fn is_same(&self, other: &Self) -> bool {
+    fn has_same_manager(&self, other: &Self) -> bool {
         self.manager == other.manager
             && self.operation == other.operation
             && self.subresource == other.subresource
@@ -106,9 +106,9 @@ impl Entry {
     /// Removes the fields in `set`. Returns whether any remain.
     pub(super) fn subtract(&mut self, set: &FieldSet) -> bool {
         match &mut self.fields {
-            Fields::Set(own) => {
-                *own = own.difference(set);
-                !own.is_empty()
+            Fields::Set(owned) => {
+                *owned = owned.difference(set);
+                !owned.is_empty()
             }
             Fields::Raw(map) => fields_v1::subtract(map, set),
         }
@@ -134,7 +134,7 @@ impl Entry {
     fn encode(self) -> Value {
         let mut map = Map::with_capacity(7);
         map.insert("manager".to_owned(), self.manager.into());
-        map.insert("operation".to_owned(), self.operation.text().into());
+        map.insert("operation".to_owned(), self.operation.as_str().into());
         map.insert("apiVersion".to_owned(), self.api_version.into());
         if let Some(time) = self.time {
             map.insert("time".to_owned(), time.into());
@@ -161,14 +161,14 @@ pub struct Managers {
 impl Managers {
     /// Loads entries stored by this server, without decoding their field sets.
     #[must_use]
-    pub fn stored(managed_fields: Option<Value>) -> Self {
+    pub fn from_stored(managed_fields: Option<Value>) -> Self {
         let Some(Value::Array(entries)) = managed_fields else { return Self::default() };
         let entries = entries.into_iter().filter_map(|mut entry| {
             let raw = match entry.get_mut("fieldsV1").map(Value::take) {
                 Some(Value::Object(raw)) => raw,
                 _ => Map::new(),
             };
-            head(&entry, Fields::Raw(raw)).ok()
+            parse_entry(&entry, Fields::Raw(raw)).ok()
         });
         Self { entries: entries.collect() }
     }
@@ -176,8 +176,8 @@ impl Managers {
     /// Parses and validates entries sent by a client.
     pub fn parse(managed_fields: &Value) -> Result<Self, String> {
         let Value::Array(list) = managed_fields else { return Err("managedFields must be a list".to_owned()) };
-        if list.len() > MOST_GIVEN {
-            return Err(format!("managedFields must not have more than {MOST_GIVEN} entries"));
+        if list.len() > MAX_CLIENT_ENTRIES {
+            return Err(format!("managedFields must not have more than {MAX_CLIENT_ENTRIES} entries"));
         }
         let mut managers = Self::default();
         for (index, entry) in list.iter().enumerate() {
@@ -185,9 +185,10 @@ impl Managers {
                 None | Some(Value::Null) => FieldSet::default(),
                 Some(fields) => fields_v1::decode(fields)?,
             };
-            let entry = head(entry, Fields::Set(set)).map_err(|why| format!("managed fields entry #{index}: {why}"))?;
+            let entry =
+                parse_entry(entry, Fields::Set(set)).map_err(|why| format!("managed fields entry #{index}: {why}"))?;
             // The last entry of a manager wins.
-            managers.entries.retain(|other| !other.is_same(&entry));
+            managers.entries.retain(|other| !other.has_same_manager(&entry));
             managers.entries.push(entry);
         }
         Ok(managers)
@@ -219,18 +220,18 @@ impl Managers {
 
     /// Returns the fields that a manager owns.
     #[must_use]
-    pub fn set_of(&self, manager: &str, operation: Operation, subresource: &str) -> Option<FieldSet> {
-        let is = |entry: &&Entry| {
+    pub fn owned_fields(&self, manager: &str, operation: Operation, subresource: &str) -> Option<FieldSet> {
+        let matches = |entry: &&Entry| {
             entry.manager == manager && entry.operation == operation && entry.subresource == subresource
         };
-        self.entries.iter().find(is).map(Entry::set)
+        self.entries.iter().find(matches).map(Entry::set)
     }
 
     /// Merges the oldest Update entries of each API version until at most `MAX_UPDATE_MANAGERS` remain.
-    pub(super) fn cap(&mut self) {
+    pub(super) fn cap_updates(&mut self) {
         let mut updates: Vec<Entry> =
             self.entries.extract_if(.., |entry| entry.operation == Operation::Update).collect();
-        if updates.len() <= MOST_UPDATES {
+        if updates.len() <= MAX_UPDATE_MANAGERS {
             self.entries.append(&mut updates);
             return;
         }
@@ -243,9 +244,9 @@ impl Managers {
             ))
         });
         let mut at = 1;
-        while updates.len() > MOST_UPDATES && at < updates.len() {
+        while updates.len() > MAX_UPDATE_MANAGERS && at < updates.len() {
             let version = updates[at].api_version.clone();
-            let ancient = |entry: &Entry| entry.manager == ANCIENT && entry.api_version == version;
+            let ancient = |entry: &Entry| entry.manager == ANCIENT_CHANGES && entry.api_version == version;
             let bucket = updates.iter().position(ancient).filter(|&bucket| bucket != at);
             let bucket = bucket.or_else(|| updates[..at].iter().position(|entry| entry.api_version == version));
             let Some(bucket) = bucket else {
@@ -255,7 +256,7 @@ impl Managers {
             let merged = updates.remove(at);
             let bucket = &mut updates[if bucket > at { bucket - 1 } else { bucket }];
             bucket.fields = Fields::Set(bucket.set().union(&merged.set()));
-            ANCIENT.clone_into(&mut bucket.manager);
+            ANCIENT_CHANGES.clone_into(&mut bucket.manager);
             bucket.subresource.clear();
             bucket.time = merged.time;
         }
@@ -264,7 +265,7 @@ impl Managers {
 }
 
 /// Parses and validates everything in an entry except its field set.
-fn head(entry: &Value, fields: Fields) -> Result<Entry, String> {
+fn parse_entry(entry: &Value, fields: Fields) -> Result<Entry, String> {
     let text = |name: &str| match entry.get(name) {
         None | Some(Value::Null) => Ok(String::new()),
         Some(Value::String(text)) => Ok(text.clone()),
@@ -281,10 +282,10 @@ fn head(entry: &Value, fields: Fields) -> Result<Entry, String> {
         other => return Err(format!("invalid fieldsType: {other:?}")),
     }
     let (manager, subresource) = (text("manager")?, text("subresource")?);
-    if manager.len() > LONGEST_MANAGER || manager.chars().any(char::is_control) {
+    if manager.len() > MAX_MANAGER_LEN || manager.chars().any(char::is_control) {
         return Err("invalid manager".to_owned());
     }
-    if subresource.len() > LONGEST_SUBRESOURCE {
+    if subresource.len() > MAX_SUBRESOURCE_LEN {
         return Err("subresource is too long".to_owned());
     }
     let time = text("time")?;
@@ -298,8 +299,8 @@ fn head(entry: &Value, fields: Fields) -> Result<Entry, String> {
 impl Managers {
     /// Whether two values of `metadata.managedFields` are equal, ignoring timestamps.
     #[must_use]
-    pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
-        let timeless = |value: Option<&Value>| -> Vec<String> {
+    pub fn equal_ignoring_time(left: Option<&Value>, right: Option<&Value>) -> bool {
+        let without_time = |value: Option<&Value>| -> Vec<String> {
             let entries = value.and_then(Value::as_array).into_iter().flatten();
             let mut lines: Vec<String> = entries
                 .map(|entry| {
@@ -314,7 +315,7 @@ impl Managers {
             lines.sort_unstable();
             lines
         };
-        left == right || timeless(left) == timeless(right)
+        left == right || without_time(left) == without_time(right)
     }
 
     /// Whether a client asks to clear managedFields: an empty list, or a single empty entry.

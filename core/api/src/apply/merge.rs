@@ -21,13 +21,13 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
     match shape {
         Shape::Leaf => config.clone(),
         Shape::Set | Shape::Keyed(..) => {
-            let of = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
-            let (old, new) = (of(live), of(Some(config)));
+            let items = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
+            let (old, new) = (items(live), items(Some(config)));
             // Both are empty: use the configuration, which may distinguish null from an empty list.
             if old.is_empty() && new.is_empty() {
                 return config.clone();
             }
-            Value::Array(list(node, shape, &old, &new))
+            Value::Array(merge_lists(node, shape, &old, &new))
         }
         Shape::Struct(_) | Shape::Map(_) => {
             let empty = Map::new();
@@ -55,7 +55,7 @@ fn merged(node: Node<'_>, live: Option<&Value>, config: &Value) -> Value {
 
 /// Merges two lists. Items of the configuration keep its order; items that are only in the live list keep their
 /// position as far as that order allows.
-fn list(node: Node<'_>, shape: Shape<'_>, live: &[Value], config: &[Value]) -> Vec<Value> {
+fn merge_lists(node: Node<'_>, shape: Shape<'_>, live: &[Value], config: &[Value]) -> Vec<Value> {
     let (old, new) = (Index::new(node, shape, live), Index::new(node, shape, config));
     // Every live item, including those with duplicate keys.
     let live: Vec<(Element, &Value)> =
@@ -73,34 +73,34 @@ fn list(node: Node<'_>, shape: Shape<'_>, live: &[Value], config: &[Value]) -> V
     let mut done: BTreeSet<&Element> = BTreeSet::new();
     let (mut left, mut right) = (0, 0);
     while left < live.len() || right < config.len() {
-        if let (Some((here, _)), Some(wanted)) = (live.get(left), config.get(right)) {
-            if here == wanted {
-                result.extend(joined(wanted));
-                done.insert(wanted);
+        if let (Some((current, _)), Some(desired)) = (live.get(left), config.get(right)) {
+            if current == desired {
+                result.extend(joined(desired));
+                done.insert(desired);
                 shared.next();
                 (left, right) = (left + 1, right + 1);
                 continue;
             }
             // In both lists but out of order: it is emitted later, in the configuration's order.
-            if !new.get(here).is_empty() && shared.peek().is_some_and(|next| *next != here) {
+            if !new.get(current).is_empty() && shared.peek().is_some_and(|next| *next != current) {
                 left += 1;
                 continue;
             }
         }
-        if let Some((here, item)) = live.get(left) {
-            if new.get(here).is_empty() {
+        if let Some((current, item)) = live.get(left) {
+            if new.get(current).is_empty() {
                 result.push((*item).clone());
                 left += 1;
                 continue;
             }
-            if done.contains(here) {
+            if done.contains(current) {
                 left += 1;
             }
         }
-        if let Some(wanted) = config.get(right) {
-            result.extend(joined(wanted));
-            done.insert(wanted);
-            if shared.peek().is_some_and(|next| *next == wanted) {
+        if let Some(desired) = config.get(right) {
+            result.extend(joined(desired));
+            done.insert(desired);
+            if shared.peek().is_some_and(|next| *next == desired) {
                 shared.next();
             }
             right += 1;

@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use crate::schema::{Schema, TypeRef};
 
-pub use configuration::{Applied, Problem, apply};
+pub use configuration::{Applied, ApplyError, apply};
 pub use conflict::{Conflict, conflicts};
 pub use element::Element;
 pub use managers::{Author, Managers, Operation};
@@ -66,7 +66,7 @@ impl Versions for OneVersion {
 
 /// Reset fields: those that a request cannot change and therefore cannot own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reset {
+pub enum ResetFields {
     /// All fields can be owned.
     Nothing,
     /// The status is written through its subresource.
@@ -75,9 +75,9 @@ pub enum Reset {
     AllButStatus,
 }
 
-impl Reset {
+impl ResetFields {
     /// Removes the reset fields from a set.
-    fn keep(self, set: FieldSet) -> FieldSet {
+    fn filter(self, set: FieldSet) -> FieldSet {
         match self {
             Self::Nothing => set,
             Self::Status => set.without_field("status"),

@@ -10,7 +10,7 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
     let shape = node.shape(Some(value));
     match (shape, value) {
         (Shape::Set | Shape::Keyed(..), Value::Array(items)) => {
-            let left: Vec<Value> = items
+            let remaining: Vec<Value> = items
                 .iter()
                 .filter_map(|item| {
                     let Ok(element) = node.element(shape, item) else { return Some(item.clone()) };
@@ -23,10 +23,10 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
                     }
                 })
                 .collect();
-            (!left.is_empty()).then_some(Value::Array(left))
+            (!remaining.is_empty()).then_some(Value::Array(remaining))
         }
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
-            let mut left = Map::with_capacity(map.len());
+            let mut remaining = Map::with_capacity(map.len());
             for (key, value) in map {
                 let element = super::Element::field(key);
                 if set.has(&element) {
@@ -42,10 +42,10 @@ pub(super) fn remove(node: Node<'_>, value: &Value, set: &FieldSet) -> Option<Va
                     _ => Some(value.clone()),
                 };
                 if let Some(rest) = rest {
-                    left.insert(key.clone(), rest);
+                    remaining.insert(key.clone(), rest);
                 }
             }
-            (!left.is_empty()).then_some(Value::Object(left))
+            (!remaining.is_empty()).then_some(Value::Object(remaining))
         }
         _ => Some(value.clone()),
     }

@@ -46,7 +46,7 @@ impl FieldSet {
 
     /// Returns the subset below a path element.
     pub(super) fn child(&self, element: &Element) -> Option<&FieldSet> {
-        let at = self.children.binary_search_by(|(own, _)| own.cmp(element)).ok()?;
+        let at = self.children.binary_search_by(|(existing, _)| existing.cmp(element)).ok()?;
         self.children.get(at).map(|(_, set)| set)
     }
 
@@ -63,7 +63,7 @@ impl FieldSet {
     }
 
     /// Sorts the pushed entries and removes duplicate members.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn normalize(&mut self) {
         if !self.members.is_sorted() {
             self.members.sort_unstable();
         }
@@ -82,7 +82,7 @@ impl FieldSet {
                     self.members.insert(at, last.clone());
                 }
             }
-            [first, rest @ ..] => match self.children.binary_search_by(|(own, _)| own.cmp(first)) {
+            [first, rest @ ..] => match self.children.binary_search_by(|(existing, _)| existing.cmp(first)) {
                 Ok(at) => self.children[at].1.insert(rest),
                 Err(at) => {
                     let mut child = FieldSet::default();
@@ -107,7 +107,7 @@ impl FieldSet {
 
     /// Like [`Self::union`], but avoids copying if either set is empty.
     #[must_use]
-    pub(super) fn join(self, other: Self) -> Self {
+    pub(super) fn into_union(self, other: Self) -> Self {
         match (self.is_empty(), other.is_empty()) {
             (_, true) => self,
             (true, _) => other,
@@ -140,18 +140,18 @@ impl FieldSet {
     /// Removes a top-level field and its children.
     #[must_use]
     pub(super) fn without_field(mut self, name: &str) -> Self {
-        let is = |element: &Element| matches!(element, Element::Field(own) if **own == *name);
-        self.members.retain(|element| !is(element));
-        self.children.retain(|(element, _)| !is(element));
+        let is_match = |element: &Element| matches!(element, Element::Field(field) if **field == *name);
+        self.members.retain(|element| !is_match(element));
+        self.children.retain(|(element, _)| !is_match(element));
         self
     }
 
     /// Keeps only these top-level fields and their children.
     #[must_use]
     pub(super) fn only_fields(mut self, names: &[&str]) -> Self {
-        let is = |element: &Element| matches!(element, Element::Field(own) if names.contains(&&**own));
-        self.members.retain(is);
-        self.children.retain(|(element, _)| is(element));
+        let is_match = |element: &Element| matches!(element, Element::Field(field) if names.contains(&&**field));
+        self.members.retain(is_match);
+        self.children.retain(|(element, _)| is_match(element));
         self
     }
 
@@ -213,7 +213,7 @@ impl FromIterator<Vec<Element>> for FieldSet {
 }
 
 /// Formats a path for messages: `.spec.containers[name="a"].image`.
-pub(super) fn show(path: &[Element]) -> String {
+pub(super) fn format_path(path: &[Element]) -> String {
     let mut text = String::new();
     for element in path {
         let _ = write!(text, "{element}");

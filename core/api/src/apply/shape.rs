@@ -9,14 +9,14 @@ use serde_json::Value;
 
 use super::Element;
 use crate::protobuf::{EmptyFields, Protobuf};
-use crate::schema::{Facts, Field, ListKind, MapKind, Object, Scalar, Schema, Type, TypeRef};
+use crate::schema::{Field, ListKind, MapKind, Markers, Object, Scalar, Schema, Type, TypeRef};
 
 /// A position in the schema.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
     pub(super) schema: &'a Schema,
     pub(super) ty: TypeRef,
-    facts: Option<&'a Facts>,
+    markers: Option<&'a Markers>,
 }
 
 /// The merge topology of the values at a schema position.
@@ -36,16 +36,16 @@ pub(super) enum Shape<'a> {
 
 impl<'a> Node<'a> {
     pub(super) fn root(schema: &'a Schema, ty: TypeRef) -> Self {
-        Self { schema, ty, facts: None }
+        Self { schema, ty, markers: None }
     }
 
     pub(super) fn field(self, field: &'a Field) -> Self {
-        Self { schema: self.schema, ty: field.ty, facts: Some(field.facts()) }
+        Self { schema: self.schema, ty: field.ty, markers: Some(field.markers()) }
     }
 
     /// The type of a list's items or a map's values.
     pub(super) fn inner(self, ty: TypeRef) -> Self {
-        Self { schema: self.schema, ty, facts: None }
+        Self { schema: self.schema, ty, markers: None }
     }
 
     pub(super) fn is_any(self) -> bool {
@@ -54,19 +54,19 @@ impl<'a> Node<'a> {
 
     /// Returns the shape at this position. For untyped JSON it depends on `value`.
     pub(super) fn shape(self, value: Option<&Value>) -> Shape<'a> {
-        let atomic = self.facts.is_some_and(|facts| facts.map == MapKind::Atomic);
+        let atomic = self.markers.is_some_and(|markers| markers.map == MapKind::Atomic);
         match self.schema.get(self.ty) {
             Type::Scalar(_) => Shape::Leaf,
             Type::Any if !atomic && value.is_some_and(Value::is_object) => Shape::Map(self),
             Type::Any => Shape::Leaf,
             Type::Object(_) | Type::Map(_) if atomic => Shape::Leaf,
-            Type::Object(object) => match (object.map, self.facts.map(|facts| facts.map)) {
+            Type::Object(object) => match (object.map, self.markers.map(|markers| markers.map)) {
                 (MapKind::Atomic, Some(MapKind::Granular)) => Shape::Struct(object),
                 (MapKind::Atomic, _) => Shape::Leaf,
                 _ => Shape::Struct(object),
             },
             Type::Map(inner) => Shape::Map(self.inner(*inner)),
-            Type::List(item) => match self.facts.map(|facts| &facts.list) {
+            Type::List(item) => match self.markers.map(|markers| &markers.list) {
                 Some(ListKind::Set) => Shape::Set,
                 Some(ListKind::Map(keys)) => Shape::Keyed(keys, self.inner(*item)),
                 _ => Shape::Leaf,
@@ -117,7 +117,7 @@ impl<'a> Node<'a> {
 
     /// Returns the value of an omitted key field: its default, or its zero value if it is required.
     fn default(self, field: &Field) -> Option<Value> {
-        if let Some(default) = field.facts().default {
+        if let Some(default) = field.markers().default {
             return serde_json::from_str(default).ok();
         }
         match self.schema.get(field.ty) {
@@ -130,13 +130,13 @@ impl<'a> Node<'a> {
 
 /// The values that Go serializes for the omitted non-primitive fields of one struct. Upstream's comparison always sees
 /// them.
-pub(super) struct Absent<'a> {
+pub(super) struct OmittedFields<'a> {
     schema: &'a Schema,
     object: &'a Object,
     fields: OnceCell<Option<EmptyFields<'static>>>,
 }
 
-impl<'a> Absent<'a> {
+impl<'a> OmittedFields<'a> {
     pub(super) fn new(schema: &'a Schema, object: &'a Object) -> Self {
         Self { schema, object, fields: OnceCell::new() }
     }
@@ -159,29 +159,29 @@ pub(super) struct Index<'a> {
     /// The items of each element, parallel to `order`.
     items: Vec<Vec<&'a Value>>,
     /// Position of each element in `order`; only for lists too long for a linear search.
-    places: BTreeMap<Element, usize>,
+    positions: BTreeMap<Element, usize>,
 }
 
 /// Maximum list length for a linear search.
-const SHORT: usize = 12;
+const MAX_LINEAR_SEARCH: usize = 12;
 
 impl<'a> Index<'a> {
     pub(super) fn new(node: Node<'_>, shape: Shape<'_>, list: &'a [Value]) -> Self {
         let order = Vec::with_capacity(list.len());
-        let mut index = Self { order, items: Vec::with_capacity(list.len()), places: BTreeMap::new() };
-        let is_long = list.len() > SHORT;
+        let mut index = Self { order, items: Vec::with_capacity(list.len()), positions: BTreeMap::new() };
+        let is_long = list.len() > MAX_LINEAR_SEARCH;
         for item in list {
             let Ok(element) = node.element(shape, item) else { continue };
-            let place = if is_long {
-                index.places.get(&element).copied()
+            let position = if is_long {
+                index.positions.get(&element).copied()
             } else {
-                index.order.iter().position(|own| *own == element)
+                index.order.iter().position(|existing| *existing == element)
             };
-            match place.and_then(|place| index.items.get_mut(place)) {
+            match position.and_then(|position| index.items.get_mut(position)) {
                 Some(same) => same.push(item),
                 None => {
                     if is_long {
-                        index.places.insert(element.clone(), index.order.len());
+                        index.positions.insert(element.clone(), index.order.len());
                     }
                     index.order.push(element);
                     index.items.push(vec![item]);
@@ -198,12 +198,12 @@ impl<'a> Index<'a> {
 
     /// Returns the items with this element.
     pub(super) fn get(&self, element: &Element) -> &[&'a Value] {
-        let place = if self.places.is_empty() {
-            self.order.iter().position(|own| own == element)
+        let position = if self.positions.is_empty() {
+            self.order.iter().position(|existing| existing == element)
         } else {
-            self.places.get(element).copied()
+            self.positions.get(element).copied()
         };
-        place.and_then(|place| self.items.get(place)).map_or(&[], Vec::as_slice)
+        position.and_then(|position| self.items.get(position)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the item with this element, if there is exactly one.

@@ -72,16 +72,16 @@ impl Live {
         }
         let author = self.author(manager, Operation::Apply);
         let managers = self.managers.clone();
-        match apply(self.typed(), Reset::Status, managers, &author, self.object.as_ref(), &full, force) {
+        match apply(self.typed(), ResetFields::Status, managers, &author, self.object.as_ref(), &full, force) {
             Ok(Applied { mut object, managers }) => {
-                let mut findings = crate::codec::Findings::default();
+                let mut findings = crate::codec::StrictErrors::default();
                 crate::codec::conform(&SCHEMA, self.typed().root, &mut object, &mut findings).map_err(|e| e.0)?;
                 self.object = Some(object);
-                self.managers = Managers::stored(managers.encode());
+                self.managers = Managers::from_stored(managers.encode());
                 Ok(())
             }
-            Err(Problem::Invalid(why)) => Err(format!("invalid: {why}")),
-            Err(Problem::Conflicts(list)) => Err(conflicts(&list).message),
+            Err(ApplyError::Invalid(why)) => Err(format!("invalid: {why}")),
+            Err(ApplyError::Conflicts(list)) => Err(conflicts(&list).message),
         }
     }
 
@@ -95,7 +95,7 @@ impl Live {
         self
     }
 
-    fn refused(mut self, manager: &str, config: Value, why: Expect) -> Self {
+    fn rejected(mut self, manager: &str, config: Value, why: Expect) -> Self {
         let before = (self.object.clone(), self.managers.clone());
         why.assert_eq(&self.apply(manager, config, false).expect_err("is rejected"));
         assert_eq!((self.object.clone(), self.managers.clone()), before);
@@ -108,13 +108,13 @@ impl Live {
         let new = self.complete(body);
         let author = self.author(manager, Operation::Update);
         let managers = std::mem::take(&mut self.managers);
-        let managers = update(self.typed(), Reset::Status, managers, &author, self.object.as_ref(), &new);
-        self.managers = Managers::stored(managers.encode());
+        let managers = update(self.typed(), ResetFields::Status, managers, &author, self.object.as_ref(), &new);
+        self.managers = Managers::from_stored(managers.encode());
         self.object = Some(new);
         self
     }
 
-    fn is(self, expected: Expect) -> Self {
+    fn assert_state(self, expected: Expect) -> Self {
         let mut lines = Vec::new();
         let mut object = self.object.clone().unwrap_or_default();
         if let Some(map) = object.as_object_mut() {
@@ -135,32 +135,32 @@ impl Live {
 }
 
 #[test]
-fn what_is_applied_is_owned_and_what_is_left_out_goes() {
+fn applied_fields_are_owned_and_omitted_fields_are_pruned() {
     deployment()
         .applied("a", json!({"spec": {"replicas": 3, "minReadySeconds": 5}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3,"minReadySeconds":5}}
             a Apply 01: {"f:spec":{"f:minReadySeconds":{},"f:replicas":{}}}"#]])
         .applied("a", json!({"spec": {"replicas": 3}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3}}
             a Apply 02: {"f:spec":{"f:replicas":{}}}"#]])
         .applied("a", json!({"spec": {"replicas": 3}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3}}
             a Apply 02: {"f:spec":{"f:replicas":{}}}"#]]);
 }
 
 #[test]
-fn others_fields_conflict_are_shared_or_taken() {
+fn fields_of_other_managers_conflict_or_are_shared_or_forced() {
     deployment()
         .applied("a", json!({"spec": {"replicas": 3, "paused": true}}))
-        .refused(
+        .rejected(
             "b",
             json!({"spec": {"replicas": 4}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "a": .spec.replicas"#]],
         )
-        .refused(
+        .rejected(
             "b",
             json!({"spec": {"replicas": 4, "paused": false}}),
             expect![[r#"
@@ -170,50 +170,50 @@ fn others_fields_conflict_are_shared_or_taken() {
         )
         // Applying the same value shares ownership.
         .applied("b", json!({"spec": {"replicas": 3}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3,"paused":true}}
             a Apply 01: {"f:spec":{"f:paused":{},"f:replicas":{}}}
             b Apply 04: {"f:spec":{"f:replicas":{}}}"#]])
         // A shared field survives when one owner omits it.
         .applied("a", json!({"spec": {"paused": true}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3,"paused":true}}
             b Apply 04: {"f:spec":{"f:replicas":{}}}
             a Apply 05: {"f:spec":{"f:paused":{}}}"#]])
         .forced("c", json!({"spec": {"replicas": 9, "paused": false}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":9,"paused":false}}
             c Apply 06: {"f:spec":{"f:paused":{},"f:replicas":{}}}"#]]);
 }
 
 #[test]
-fn updates_take_what_they_change_and_conflict_with_the_next_apply() {
+fn updates_own_changed_fields_and_conflict_with_next_apply() {
     deployment()
         .applied("a", json!({"spec": {"replicas": 3, "paused": true}}))
         .updated("kubectl-scale", json!({"spec": {"replicas": 5, "paused": true}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":5,"paused":true}}
             a Apply 01: {"f:spec":{"f:paused":{}}}
             kubectl-scale Update 02: {"f:spec":{"f:replicas":{}}}"#]])
-        .refused(
+        .rejected(
             "a",
             json!({"spec": {"replicas": 3, "paused": true}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "kubectl-scale" using apps/v1: .spec.replicas"#]],
         )
         .applied("a", json!({"spec": {"paused": true}}))
         .updated("other", json!({"spec": {"replicas": 5}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":5}}
             kubectl-scale Update 02: {"f:spec":{"f:replicas":{}}}"#]])
         // A no-op update does not change timestamps.
         .updated("other", json!({"spec": {"replicas": 5}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":5}}
             kubectl-scale Update 02: {"f:spec":{"f:replicas":{}}}"#]]);
 }
 
 #[test]
-fn a_created_object_is_recorded_as_upstream_does() {
+fn create_records_managed_fields_like_upstream() {
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{
         "name": "c", "image": "web:1", "ports": [{"containerPort": 80, "protocol": "TCP"}],
         "env": [{"name": "A", "value": "1"}], "volumeMounts": [{"name": "v", "mountPath": "/v"}],
@@ -225,7 +225,7 @@ fn a_created_object_is_recorded_as_upstream_does() {
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}}},
             "status": {"replicas": 3},
         }))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"metadata":{"name":"x","labels":{"app":"web"},"annotations":{"a":"b"},"finalizers":["x/y"],"uid":"1","generation":1},"spec":{"replicas":1,"selector":{"matchLabels":{"app":"web"}},"template":{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"name":"c","image":"web:1","ports":[{"containerPort":80,"protocol":"TCP"}],"env":[{"name":"A","value":"1"}],"volumeMounts":[{"name":"v","mountPath":"/v"}]}],"volumes":[{"name":"v","emptyDir":{}}],"tolerations":[{"operator":"Exists"}]}},"strategy":{"type":"RollingUpdate","rollingUpdate":{"maxSurge":"25%"}}},"status":{"replicas":3}}
             kubectl-create Update 01: {"f:metadata":{"f:annotations":{".":{},"f:a":{}},"f:finalizers":{".":{},"v:\"x/y\"":{}},"f:labels":{".":{},"f:app":{}}},"f:spec":{"f:replicas":{},"f:selector":{},"f:strategy":{"f:rollingUpdate":{".":{},"f:maxSurge":{}},"f:type":{}},"f:template":{"f:metadata":{"f:labels":{".":{},"f:app":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:env":{".":{},"k:{\"name\":\"A\"}":{".":{},"f:name":{},"f:value":{}}},"f:image":{},"f:name":{},"f:ports":{".":{},"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{},"f:protocol":{}}},"f:resources":{},"f:volumeMounts":{".":{},"k:{\"mountPath\":\"/v\"}":{".":{},"f:mountPath":{},"f:name":{}}}}},"f:tolerations":{},"f:volumes":{".":{},"k:{\"name\":\"v\"}":{".":{},"f:emptyDir":{},"f:name":{}}}}}}}"#]]);
 }
@@ -236,19 +236,19 @@ fn keyed_lists_merge_by_key_with_defaults_and_keep_an_order() {
     pod()
         .applied("a", containers(json!([{"name": "a", "image": "1", "ports": [{"containerPort": 80}]}])))
         .applied("b", containers(json!([{"name": "b", "image": "1"}, {"name": "a", "ports": [{"containerPort": 80, "protocol": "TCP", "name": "web"}]}])))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"containers":[{"name":"b","image":"1"},{"name":"a","image":"1","ports":[{"containerPort":80,"protocol":"TCP","name":"web"}]}]}}
             a Apply 01: {"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:image":{},"f:name":{},"f:ports":{"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{}}}}}}}
             b Apply 02: {"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:name":{},"f:ports":{"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{},"f:name":{},"f:protocol":{}}}},"k:{\"name\":\"b\"}":{".":{},"f:image":{},"f:name":{}}}}}"#]])
         .applied("b", containers(json!([{"name": "c", "image": "1"}])))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"containers":[{"name":"a","image":"1","ports":[{"containerPort":80}]},{"name":"c","image":"1"}]}}
             a Apply 01: {"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:image":{},"f:name":{},"f:ports":{"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{}}}}}}}
             b Apply 03: {"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:image":{},"f:name":{}}}}}"#]]);
 }
 
 #[test]
-fn orders_of_lists_meet_as_upstream_has_them() {
+fn list_merge_order_matches_upstream() {
     let order = |live: &[&str], config: &[&str]| -> String {
         let list = |names: &[&str]| names.iter().map(|name| json!({"name": name})).collect::<Vec<_>>();
         let pod = pod().updated("u", json!({"spec": {"containers": list(live)}}));
@@ -272,18 +272,18 @@ fn orders_of_lists_meet_as_upstream_has_them() {
 }
 
 #[test]
-fn sets_are_owned_value_by_value_and_atoms_as_a_whole() {
+fn sets_are_owned_per_value_and_atomic_fields_as_a_whole() {
     let finalizers = |values: &[&str]| json!({"metadata": {"finalizers": values}});
     map()
         .applied("a", finalizers(&["x/a", "x/b"]))
         .applied("b", finalizers(&["x/b", "x/c"]))
         .applied("a", finalizers(&["x/d"]))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"metadata":{"name":"x","finalizers":["x/b","x/c","x/d"]}}
             b Apply 02: {"f:metadata":{"f:finalizers":{"v:\"x/b\"":{},"v:\"x/c\"":{}}}}
             a Apply 03: {"f:metadata":{"f:finalizers":{"v:\"x/d\"":{}}}}"#]]);
     let selector = |labels: Value| json!({"spec": {"selector": {"matchLabels": labels}}});
-    deployment().applied("a", selector(json!({"app": "web"}))).refused(
+    deployment().applied("a", selector(json!({"app": "web"}))).rejected(
         "b",
         selector(json!({"tier": "front"})),
         expect![[r#"Apply failed with 1 conflict: conflict with "a": .spec.selector"#]],
@@ -296,62 +296,62 @@ fn maps_are_owned_entry_by_entry() {
         .applied("a", json!({"data": {"k": "1", "l": "1"}}))
         .applied("b", json!({"data": {"m": "1"}}))
         .applied("a", json!({"data": {"l": "1"}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"data":{"l":"1","m":"1"}}
             b Apply 02: {"f:data":{"f:m":{}}}
             a Apply 03: {"f:data":{"f:l":{}}}"#]])
-        .refused(
+        .rejected(
             "b",
             json!({"data": {"m": "1", "l": "2"}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "a": .data.l"#]],
         )
         .applied("a", json!({}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"data":{"m":"1"}}
             b Apply 02: {"f:data":{"f:m":{}}}"#]]);
 }
 
 #[test]
-fn null_takes_a_field_away_and_owns_it() {
+fn null_removes_and_owns_a_field() {
     deployment()
         .updated("u", json!({"spec": {"replicas": 3, "paused": true}}))
-        .refused(
+        .rejected(
             "a",
             json!({"spec": {"replicas": null}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "u" using apps/v1: .spec.replicas"#]],
         )
         .forced("a", json!({"spec": {"replicas": null}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"paused":true}}
             a Apply 03: {"f:spec":{"f:replicas":{}}}
             u Update 01: {"f:spec":{"f:paused":{}}}"#]]);
 }
 
 #[test]
-fn removing_an_item_spares_what_others_own_in_it() {
+fn removing_an_item_keeps_fields_of_other_managers() {
     let container = |fields: Value| json!({"spec": {"containers": [fields]}});
     pod()
         .applied("a", container(json!({"name": "c", "image": "1"})))
         .applied("b", container(json!({"name": "c", "stdin": true})))
         .applied("a", json!({"spec": {"hostNetwork": true}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"containers":[{"name":"c","stdin":true}],"hostNetwork":true}}
             b Apply 02: {"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:name":{},"f:stdin":{}}}}}
             a Apply 03: {"f:spec":{"f:hostNetwork":{}}}"#]]);
     // Unowned fields are removed with their item.
     let mut pod = pod().applied("a", container(json!({"name": "c", "image": "1"})));
     pod.object.as_mut().expect("there")["spec"]["containers"][0]["tty"] = true.into();
-    pod.applied("a", json!({"spec": {"hostNetwork": true}})).is(expect![[r#"
+    pod.applied("a", json!({"spec": {"hostNetwork": true}})).assert_state(expect![[r#"
         {"spec":{"hostNetwork":true}}
         a Apply 02: {"f:spec":{"f:hostNetwork":{}}}"#]]);
 }
 
 #[test]
-fn what_was_there_before_the_first_apply_is_owned_by_a_name_of_its_own() {
+fn preexisting_fields_are_owned_by_before_first_apply() {
     let mut object = deployment();
     object.object = Some(object.complete(json!({"spec": {"replicas": 3}})));
     object
-        .refused(
+        .rejected(
             "a",
             json!({"spec": {"replicas": 4}}),
             expect![[
@@ -359,14 +359,14 @@ fn what_was_there_before_the_first_apply_is_owned_by_a_name_of_its_own() {
             ]],
         )
         .applied("a", json!({"spec": {"replicas": 3}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"spec":{"replicas":3}}
             a Apply 02: {"f:spec":{"f:replicas":{}}}
             before-first-apply Update 02: {"f:spec":{"f:replicas":{}}}"#]]);
 }
 
 #[test]
-fn what_go_writes_of_nothing_belongs_to_nobody() {
+fn go_zero_values_are_unowned() {
     let mut role = live("rbac.authorization.k8s.io", "v1", "Role");
     let mut object = role.complete(json!({}));
     object["rules"] = Value::Null;
@@ -384,23 +384,23 @@ fn kubectl_takes_over_from_client_side_apply() {
     };
     deployment()
         .updated("kubectl-client-side-apply", annotated(3, 3))
-        .refused(
+        .rejected(
             "someone",
             json!({"spec": {"replicas": 4}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "kubectl-client-side-apply" using apps/v1: .spec.replicas"#]],
         )
-        .refused(
+        .rejected(
             "kubectl",
             json!({"spec": {"replicas": 4, "paused": false}}),
             expect![[r#"Apply failed with 1 conflict: conflict with "kubectl-client-side-apply" using apps/v1: .spec.paused"#]],
         )
         .applied("kubectl", json!({"spec": {"replicas": 4}}))
-        .is(expect![[r#"
+        .assert_state(expect![[r#"
             {"metadata":{"name":"x","annotations":{"kubectl.kubernetes.io/last-applied-configuration":"{\"apiVersion\":\"apps/v1\",\"kind\":\"Deployment\",\"metadata\":{\"name\":\"x\"},\"spec\":{\"replicas\":4}}\n"}},"spec":{"replicas":4,"paused":true}}
             kubectl Apply 04: {"f:spec":{"f:replicas":{}}}
             kubectl-client-side-apply Update 01: {"f:metadata":{"f:annotations":{".":{},"f:kubectl.kubernetes.io/last-applied-configuration":{}}},"f:spec":{"f:paused":{}}}"#]]);
     // A field changed since the last client-side apply still conflicts.
-    deployment().updated("kubectl-client-side-apply", annotated(5, 3)).refused(
+    deployment().updated("kubectl-client-side-apply", annotated(5, 3)).rejected(
         "kubectl",
         json!({"spec": {"replicas": 4}}),
         expect![[
@@ -410,17 +410,17 @@ fn kubectl_takes_over_from_client_side_apply() {
 }
 
 #[test]
-fn configurations_that_do_not_fit_are_refused_with_their_paths() {
+fn invalid_configurations_are_rejected_with_field_paths() {
     let containers = |items: Value| json!({"spec": {"containers": items}});
     pod()
-        .refused("a", json!({"spec": {"colour": 1}}), expect!["invalid: .spec.colour: field not declared in schema"])
-        .refused(
+        .rejected("a", json!({"spec": {"colour": 1}}), expect!["invalid: .spec.colour: field not declared in schema"])
+        .rejected(
             "a",
             containers(json!([{"name": "c", "env": [{"name": "A"}, {"name": "B"}, {"name": "A"}]}])),
             expect![[r#"invalid: .spec.containers[name="c"].env: duplicate entries for key [name="A"]"#]],
         )
-        .refused("a", containers(json!({"name": "c"})), expect!["invalid: .spec.containers: expected list, got map"])
-        .refused(
+        .rejected("a", containers(json!({"name": "c"})), expect!["invalid: .spec.containers: expected list, got map"])
+        .rejected(
             "a",
             containers(json!([null, "c"])),
             expect![[r#"
@@ -428,12 +428,12 @@ fn configurations_that_do_not_fit_are_refused_with_their_paths() {
                   .spec.containers: element 0: associative list with keys may not have a null element
                   .spec.containers: element 1: associative list with keys may not have non-map elements"#]],
         )
-        .refused(
+        .rejected(
             "a",
             json!({"metadata": {"finalizers": ["x", "x"]}}),
             expect![[r#"invalid: .metadata.finalizers: duplicate entries for key [="x"]"#]],
         )
-        .refused(
+        .rejected(
             "a",
             json!({"spec": {"priority": "high"}}),
             expect!["invalid: .spec.priority: expected numeric (int or float), got string"],
@@ -441,23 +441,24 @@ fn configurations_that_do_not_fit_are_refused_with_their_paths() {
 }
 
 #[test]
-fn the_status_is_not_owned_through_the_object_nor_the_rest_through_the_status() {
+fn reset_fields_are_not_owned() {
     let deployment = deployment().updated("a", json!({"spec": {"replicas": 1}, "status": {"replicas": 1}}));
     let author = Author { subresource: "status".to_owned(), ..deployment.author("controller", Operation::Update) };
     let mut new = deployment.object.clone().expect("there");
     new["spec"]["replicas"] = 2.into();
     new["status"] = json!({"replicas": 2, "conditions": [{"type": "Available", "status": "True"}]});
     let managers = deployment.managers.clone();
-    let managers = update(deployment.typed(), Reset::AllButStatus, managers, &author, deployment.object.as_ref(), &new);
-    let after = Live { object: Some(new), managers: Managers::stored(managers.encode()), ..deployment };
-    after.is(expect![[r#"
+    let managers =
+        update(deployment.typed(), ResetFields::AllButStatus, managers, &author, deployment.object.as_ref(), &new);
+    let after = Live { object: Some(new), managers: Managers::from_stored(managers.encode()), ..deployment };
+    after.assert_state(expect![[r#"
         {"spec":{"replicas":2},"status":{"replicas":2,"conditions":[{"type":"Available","status":"True"}]}}
         a Update 01: {"f:spec":{"f:replicas":{}}}
         controller Update 01: {"f:status":{"f:conditions":{".":{},"k:{\"type\":\"Available\"}":{".":{},"f:status":{},"f:type":{}}},"f:replicas":{}}}"#]]);
 }
 
 #[test]
-fn updates_beyond_the_tenth_are_put_together() {
+fn update_entries_are_capped_at_ten() {
     let mut object = map();
     for number in 0..14 {
         let mut data = object.object.clone().unwrap_or_default()["data"].as_object().cloned().unwrap_or_default();
@@ -469,12 +470,12 @@ fn updates_beyond_the_tenth_are_put_together() {
         encoded.as_array().expect("a list").iter().map(|entry| entry["manager"].as_str().expect("a name")).collect();
     assert_eq!(names.len(), 10, "{names:?}");
     assert_eq!((names[0], names[9]), ("ancient-changes", "m13"));
-    let ancient = object.managers.set_of("ancient-changes", Operation::Update, "").expect("there");
+    let ancient = object.managers.owned_fields("ancient-changes", Operation::Update, "").expect("there");
     assert_eq!(ancient.paths().len(), 6, "the map and five entries");
 }
 
 #[test]
-fn entries_of_clients_are_checked() {
+fn client_entries_are_validated() {
     let entry = |field: &str, value: Value| {
         let mut entry = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:a": {}}});
         entry[field] = value;
@@ -498,7 +499,7 @@ fn entries_of_clients_are_checked() {
 }
 
 #[test]
-fn raw_json_is_owned_part_by_part() {
+fn untyped_json_has_granular_ownership() {
     let mut value = json!({"a": {"b": 1, "c": [1]}, "d": 1});
     let config = json!({"a": {"b": 2}, "d": {"e": 1}});
     let any = SCHEMA.definition("io.k8s.apimachinery.pkg.runtime.RawExtension").expect("known");
@@ -510,7 +511,7 @@ fn raw_json_is_owned_part_by_part() {
 }
 
 #[test]
-fn large_objects_take_no_square_of_time() {
+fn large_objects_do_not_take_quadratic_time() {
     let data = |from: usize, value: &str| {
         let entries = (from..from + 10_000).map(|n| (format!("k{n}"), json!(value)));
         json!({"data": entries.collect::<serde_json::Map<_, _>>()})
@@ -563,13 +564,13 @@ fn ownership_holds_across_versions() {
         subresource: String::new(),
         time: "2026-01-01T00:00:00Z".to_owned(),
     };
-    let config = |version: &str, least: i64| json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler", "metadata": {"name": "x"}, "spec": {"minReplicas": least, "maxReplicas": 9}});
+    let config = |version: &str, min_replicas: i64| json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler", "metadata": {"name": "x"}, "spec": {"minReplicas": min_replicas, "maxReplicas": 9}});
     let run = |managers: Managers, live: Option<&Value>, manager: &str, version: &'static str, config: &Value| {
-        apply(typed(version), Reset::Status, managers, &author(manager, version), live, config, false)
+        apply(typed(version), ResetFields::Status, managers, &author(manager, version), live, config, false)
     };
     let first = run(Managers::default(), None, "a", "v1", &config("v1", 2)).expect("is applied");
     let (live, _) = Renamed.convert(&first.object, "autoscaling/v2").expect("served");
-    let Err(Problem::Conflicts(list)) = run(first.managers.clone(), Some(&live), "b", "v2", &config("v2", 3)) else {
+    let Err(ApplyError::Conflicts(list)) = run(first.managers.clone(), Some(&live), "b", "v2", &config("v2", 3)) else {
         panic!("the field is owned in another version")
     };
     assert_eq!(conflicts(&list).message, r#"Apply failed with 1 conflict: conflict with "a": .spec.minReplicas"#);
@@ -614,9 +615,9 @@ fn pods() -> impl Strategy<Value = Value> {
     let labels = prop::collection::btree_map("[a-c]", "[xy]", 0..3);
     let finalizers = prop::collection::btree_set("[a-c]", 0..3);
     (containers, labels, finalizers, prop::option::of(0..3_i32), any::<bool>()).prop_map(
-        |(containers, labels, finalizers, priority, turned)| {
+        |(containers, labels, finalizers, priority, reversed)| {
             let mut containers = containers;
-            if turned {
+            if reversed {
                 containers.reverse();
             }
             let mut spec = json!({"restartPolicy": "Never"});
@@ -640,21 +641,21 @@ fn pods() -> impl Strategy<Value = Value> {
 }
 
 /// Checks that every owned field exists in the object.
-fn holds(live: &Live) -> Result<(), TestCaseError> {
+fn check_owned_fields_exist(live: &Live) -> Result<(), TestCaseError> {
     let node = shape::Node::root(&SCHEMA, live.typed().root);
     let object = live.object.clone().unwrap_or_default();
-    let there = extract::field_set(node, &object).with_structs(node);
+    let present = extract::field_set(node, &object).with_structs(node);
     for entry in &live.managers.entries {
         let owned = entry.set();
         // An emptied map or list has no path, nor does a struct that Go serializes implicitly.
-        let gone: Vec<String> = owned
-            .difference(&there)
+        let missing: Vec<String> = owned
+            .difference(&present)
             .paths()
             .iter()
-            .map(|path| set::show(path))
+            .map(|path| set::format_path(path))
             .filter(|path| !["labels", "finalizers", "ports", "resources"].iter().any(|name| path.ends_with(name)))
             .collect();
-        prop_assert!(gone.is_empty(), "{} owns {gone:?}, which are not in {object}", entry.manager);
+        prop_assert!(missing.is_empty(), "{} owns {missing:?}, which are not in {object}", entry.manager);
     }
     Ok(())
 }
@@ -664,14 +665,14 @@ proptest! {
     fn applying_twice_changes_nothing(first in pods(), second in pods(), third in pods()) {
         let mut live = pod().updated("u", first);
         live.apply("a", second, true).expect("is applied");
-        holds(&live)?;
+        check_owned_fields_exist(&live)?;
         live.apply("b", third.clone(), true).expect("is applied");
-        holds(&live)?;
+        check_owned_fields_exist(&live)?;
         let before = live.clone();
         live.apply("b", third, false).expect("is applied");
         prop_assert_eq!(&live.object, &before.object);
         prop_assert_eq!(&live.managers, &before.managers);
-        holds(&live)?;
+        check_owned_fields_exist(&live)?;
     }
 
     #[test]
@@ -693,7 +694,7 @@ proptest! {
             for (manager, data) in pairs {
                 live.apply(manager, json!({"data": data}), false).expect("no conflict");
             }
-            let sets = ["a", "b"].map(|manager| live.managers.set_of(manager, Operation::Apply, ""));
+            let sets = ["a", "b"].map(|manager| live.managers.owned_fields(manager, Operation::Apply, ""));
             (extract::field_set(shape::Node::root(&SCHEMA, live.typed().root), &live.object.expect("there")), sets)
         };
         prop_assert_eq!(run([("a", &left), ("b", &right)]), run([("b", &right), ("a", &left)]));
@@ -704,7 +705,7 @@ proptest! {
         let mut live = pod();
         live.apply("a", first, false).expect("is applied");
         let live = live.updated("u", second);
-        holds(&live)?;
+        check_owned_fields_exist(&live)?;
     }
 
     #[test]
@@ -726,7 +727,7 @@ proptest! {
     }
 
     #[test]
-    fn no_configuration_panics(config in wild(), live in wild()) {
+    fn no_configuration_panics(config in malformed_values(), live in malformed_values()) {
         let mut object = pod();
         object.object = Some(object.complete(json!({"spec": {"containers": [{"name": "a"}]}})));
         let _ = object.apply("a", config.clone(), true);
@@ -752,7 +753,7 @@ fn element() -> impl Strategy<Value = Element> {
 }
 
 /// Generates values with real field names but arbitrary types.
-fn wild() -> impl Strategy<Value = Value> {
+fn malformed_values() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),

@@ -7,14 +7,14 @@ use serde_json::{Map, Value};
 use super::compare::{Difference, compare};
 use super::managers::{Author, Entry, Fields, Managers};
 use super::shape::Node;
-use super::{FieldSet, Reset, Typed};
+use super::{FieldSet, ResetFields, Typed};
 
 /// Returns the managers after `author` replaced `live` (`None` on create) with `new`. The author becomes the sole owner
 /// of the fields it changed, and removed fields become unowned. Neither object has managedFields.
 #[must_use]
 pub fn update(
     typed: Typed<'_>,
-    reset: Reset,
+    reset: ResetFields,
     mut managers: Managers,
     author: &Author,
     live: Option<&Value>,
@@ -23,7 +23,7 @@ pub fn update(
     // As upstream, a create is compared against an empty object of the kind.
     let blank = Value::Object(Map::new());
     let live = live.unwrap_or(&blank);
-    let difference = differs(typed, reset, live, new);
+    let difference = diff(typed, reset, live, new);
     if difference.is_empty() {
         return managers;
     }
@@ -31,46 +31,46 @@ pub fn update(
     if !managers.entries.is_empty() {
         disown(typed, reset, &mut managers, author, (&written, &removed), (live, new));
     }
-    let before = managers.entries.iter().position(|entry| entry.is_of(author));
-    let own = written.without_identity();
-    if own.is_empty() {
+    let before = managers.entries.iter().position(|entry| entry.belongs_to(author));
+    let owned = written.without_identity();
+    if owned.is_empty() {
         return managers;
     }
     match before.and_then(|at| managers.entries.get_mut(at)) {
         Some(entry) => {
-            entry.fields = Fields::Set(entry.set().union(&own));
+            entry.fields = Fields::Set(entry.set().union(&owned));
             entry.time = Some(author.time.clone());
         }
-        None => managers.entries.push(Entry::new(author, own)),
+        None => managers.entries.push(Entry::new(author, owned)),
     }
-    managers.cap();
+    managers.cap_updates();
     managers
 }
 
 /// Compares two objects, ignoring reset fields.
-pub(super) fn differs(typed: Typed<'_>, reset: Reset, live: &Value, new: &Value) -> Difference {
+pub(super) fn diff(typed: Typed<'_>, reset: ResetFields, live: &Value, new: &Value) -> Difference {
     let node = Node::root(typed.schema, typed.root);
-    compare(node, Some(live), Some(new)).map(|set| reset.keep(set))
+    compare(node, Some(live), Some(new)).map(|set| reset.filter(set))
 }
 
 /// Removes written and removed fields from all entries. Each entry is compared in its own API version.
 fn disown(
     typed: Typed<'_>,
-    reset: Reset,
+    reset: ResetFields,
     managers: &mut Managers,
     author: &Author,
     (written, removed): (&FieldSet, &FieldSet),
     (live, new): (&Value, &Value),
 ) {
-    let gone = if removed.is_empty() { Cow::Borrowed(written) } else { Cow::Owned(written.union(removed)) };
+    let changed = if removed.is_empty() { Cow::Borrowed(written) } else { Cow::Owned(written.union(removed)) };
     managers.entries.retain_mut(|entry| {
         if entry.api_version == author.api_version {
-            return entry.subtract(&gone);
+            return entry.subtract(&changed);
         }
-        match elsewhere(typed, reset, &entry.api_version, live, new) {
+        match diff_in_version(typed, reset, &entry.api_version, live, new) {
             Some(difference) => {
                 let (written, removed) = difference.split();
-                entry.subtract(&written.join(removed))
+                entry.subtract(&written.into_union(removed))
             }
             // Drop entries whose version is no longer served.
             None => false,
@@ -79,14 +79,14 @@ fn disown(
 }
 
 /// Compares two objects after converting them to `api_version`.
-pub(super) fn elsewhere(
+pub(super) fn diff_in_version(
     typed: Typed<'_>,
-    reset: Reset,
+    reset: ResetFields,
     api_version: &str,
     live: &Value,
     new: &Value,
 ) -> Option<Difference> {
     let (live, root) = typed.versions.convert(live, api_version)?;
     let (new, _) = typed.versions.convert(new, api_version)?;
-    Some(differs(Typed { root, ..typed }, reset, &live, &new))
+    Some(diff(Typed { root, ..typed }, reset, &live, &new))
 }

@@ -3,19 +3,19 @@
 use serde_json::Value;
 
 use super::Element;
-use super::set::show;
+use super::set::format_path;
 use super::shape::{Index, Node, Shape};
 use crate::schema::{Scalar, Type};
 
 /// Maximum number of reported errors, which bounds the size of the response.
-const MOST_MISTAKES: usize = 100;
+const MAX_ERRORS: usize = 100;
 
 /// Validates a configuration. The error lists unknown fields, wrong types, and list items with missing or duplicate
 /// keys.
 pub(super) fn validate(node: Node<'_>, config: &Value) -> Result<(), String> {
-    let mut mistakes = Vec::new();
-    Walk { mistakes: &mut mistakes, path: Vec::new() }.value(node, config);
-    match mistakes.as_slice() {
+    let mut errors = Vec::new();
+    Walk { errors: &mut errors, path: Vec::new() }.value(node, config);
+    match errors.as_slice() {
         [] => Ok(()),
         [one] => Err(one.clone()),
         many => Err(format!("errors:\n  {}", many.join("\n  "))),
@@ -23,16 +23,16 @@ pub(super) fn validate(node: Node<'_>, config: &Value) -> Result<(), String> {
 }
 
 struct Walk<'a> {
-    mistakes: &'a mut Vec<String>,
+    errors: &'a mut Vec<String>,
     path: Vec<Element>,
 }
 
 impl Walk<'_> {
-    fn mistake(&mut self, what: impl AsRef<str>) {
-        if self.mistakes.len() < MOST_MISTAKES {
-            let path = show(&self.path);
+    fn report(&mut self, message: impl AsRef<str>) {
+        if self.errors.len() < MAX_ERRORS {
+            let path = format_path(&self.path);
             let separator = if path.is_empty() { "" } else { ": " };
-            self.mistakes.push(format!("{path}{separator}{}", what.as_ref()));
+            self.errors.push(format!("{path}{separator}{}", message.as_ref()));
         }
     }
 
@@ -43,7 +43,7 @@ impl Walk<'_> {
     }
 
     fn value(&mut self, node: Node<'_>, value: &Value) {
-        if value.is_null() || self.mistakes.len() >= MOST_MISTAKES {
+        if value.is_null() || self.errors.len() >= MAX_ERRORS {
             return;
         }
         match node.schema.get(node.ty) {
@@ -51,7 +51,7 @@ impl Walk<'_> {
             Type::Scalar(scalar) => self.scalar(*scalar, value),
             Type::List(item) => {
                 let Value::Array(items) = value else {
-                    return self.mistake(format!("expected list, got {}", describe(value)));
+                    return self.report(format!("expected list, got {}", describe(value)));
                 };
                 let shape = node.shape(Some(value));
                 if matches!(shape, Shape::Leaf) {
@@ -65,7 +65,7 @@ impl Walk<'_> {
             }
             Type::Map(inner) => {
                 let Value::Object(map) = value else {
-                    return self.mistake(format!("expected map, got {}", describe(value)));
+                    return self.report(format!("expected map, got {}", describe(value)));
                 };
                 for (key, entry) in map {
                     self.within(Element::field(key), |walk| walk.value(node.inner(*inner), entry));
@@ -73,12 +73,12 @@ impl Walk<'_> {
             }
             Type::Object(object) => {
                 let Value::Object(map) = value else {
-                    return self.mistake(format!("expected map, got {}", describe(value)));
+                    return self.report(format!("expected map, got {}", describe(value)));
                 };
                 for (key, entry) in map {
                     self.within(Element::field(key), |walk| match object.field(key) {
                         Some(field) => walk.value(node.field(field), entry),
-                        None => walk.mistake("field not declared in schema"),
+                        None => walk.report("field not declared in schema"),
                     });
                 }
             }
@@ -89,12 +89,12 @@ impl Walk<'_> {
         for (index, item) in items.iter().enumerate() {
             match node.element(shape, item) {
                 Ok(element) => self.within(element, |walk| walk.value(inner, item)),
-                Err(why) => self.mistake(format!("element {index}: {why}")),
+                Err(why) => self.report(format!("element {index}: {why}")),
             }
         }
         let index = Index::new(node, shape, items);
         for element in index.order().iter().filter(|element| index.get(element).len() > 1) {
-            self.mistake(format!("duplicate entries for key {element}"));
+            self.report(format!("duplicate entries for key {element}"));
         }
     }
 
@@ -106,7 +106,7 @@ impl Walk<'_> {
             Scalar::IntOrString | Scalar::Quantity => (value.is_string() || value.is_number(), "scalar"),
         };
         if !fits {
-            self.mistake(format!("expected {expected}, got {}", describe(value)));
+            self.report(format!("expected {expected}, got {}", describe(value)));
         }
     }
 }

@@ -8,21 +8,21 @@ use std::vec::IntoIter;
 use base64::Engine;
 use serde_json::{Map, Number, Value};
 
-use super::{DecodeError, Findings, Twice};
+use super::{DecodeError, DuplicateKey, StrictErrors};
 use crate::quantity;
 use crate::schema::{Field, Object, Scalar, Schema, Type, TypeRef};
 
 /// Maximum nesting depth of an object. Client parsers accept 128 levels, and lists and watch events add a few.
-const MOST_LEVELS: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// Go's zero time, meaning unset.
-const NO_TIME: &str = "0001-01-01T00:00:00Z";
-const NO_MICRO_TIME: &str = "0001-01-01T00:00:00.000000Z";
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+const ZERO_MICRO_TIME: &str = "0001-01-01T00:00:00.000000Z";
 
-fn is_within(value: &Value, levels: usize) -> bool {
+fn is_within_depth(value: &Value, levels: usize) -> bool {
     match value {
-        Value::Array(list) => levels > 0 && list.iter().all(|item| is_within(item, levels - 1)),
-        Value::Object(map) => levels > 0 && map.values().all(|item| is_within(item, levels - 1)),
+        Value::Array(list) => levels > 0 && list.iter().all(|item| is_within_depth(item, levels - 1)),
+        Value::Object(map) => levels > 0 && map.values().all(|item| is_within_depth(item, levels - 1)),
         _ => true,
     }
 }
@@ -31,43 +31,48 @@ fn is_within(value: &Value, levels: usize) -> bool {
 /// (`json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`). Null fields are
 /// removed, as Go's zero values would be; quantities and times are canonicalized. A missing required time, such as that
 /// of a condition, becomes Go's zero time. Values nested deeper than [`MAX_DEPTH`] are rejected.
-pub fn conform(schema: &Schema, root: TypeRef, value: &mut Value, findings: &mut Findings) -> Result<(), DecodeError> {
-    walk(schema, root, value, findings, true)
-}
-
-/// Like [`conform`], for a partial object: missing required times are not added.
-pub(crate) fn conform_part(
+pub fn conform(
     schema: &Schema,
     root: TypeRef,
     value: &mut Value,
-    findings: &mut Findings,
+    errors: &mut StrictErrors,
 ) -> Result<(), DecodeError> {
-    walk(schema, root, value, findings, false)
+    walk(schema, root, value, errors, true)
+}
+
+/// Like [`conform`], for a partial object: missing required times are not added.
+pub(crate) fn conform_partial(
+    schema: &Schema,
+    root: TypeRef,
+    value: &mut Value,
+    errors: &mut StrictErrors,
+) -> Result<(), DecodeError> {
+    walk(schema, root, value, errors, false)
 }
 
 fn walk(
     schema: &Schema,
     root: TypeRef,
     value: &mut Value,
-    findings: &mut Findings,
+    errors: &mut StrictErrors,
     is_whole: bool,
 ) -> Result<(), DecodeError> {
-    if !is_within(value, MOST_LEVELS) {
-        return Err(DecodeError(format!("json: the value nests deeper than {MOST_LEVELS} levels")));
+    if !is_within_depth(value, MAX_DEPTH) {
+        return Err(DecodeError(format!("json: the value nests deeper than {MAX_DEPTH} levels")));
     }
     let (path, go_path, holder) = (String::new(), String::new(), String::new());
-    let mut twice: HashMap<String, Vec<Twice>> = HashMap::new();
-    for own in std::mem::take(&mut findings.twice) {
-        twice.entry(own.object.clone()).or_default().push(own);
+    let mut duplicates: HashMap<String, Vec<DuplicateKey>> = HashMap::new();
+    for duplicate in std::mem::take(&mut errors.duplicates) {
+        duplicates.entry(duplicate.object.clone()).or_default().push(duplicate);
     }
-    Walk { schema, findings, twice, is_whole, path, go_path, holder }.value(root, value)
+    Walk { schema, errors, duplicates, is_whole, path, go_path, holder }.value(root, value)
 }
 
 struct Walk<'a> {
     schema: &'a Schema,
-    findings: &'a mut Findings,
+    errors: &'a mut StrictErrors,
     /// Duplicate keys by object path. Those in untyped JSON and in unknown fields are not reported.
-    twice: HashMap<String, Vec<Twice>>,
+    duplicates: HashMap<String, Vec<DuplicateKey>>,
     /// Whether the value is a complete object, so that missing required times are added.
     is_whole: bool,
     /// With indexes, as strict decoding reports it: `spec.containers[0].image`.
@@ -99,27 +104,27 @@ impl Walk<'_> {
             }
             Type::Map(inner) => {
                 let Value::Object(map) = value else { return Err(self.wrong_type(ty, value)) };
-                let mut twice = self.twice(|_| true);
+                let mut duplicates = self.take_duplicates(|_| true);
                 for (index, (key, entry)) in map.iter_mut().enumerate() {
-                    self.duplicates(&mut twice, index);
+                    self.report_duplicates(&mut duplicates, index);
                     if entry.is_null() {
                         *entry = self.zero(*inner);
                     }
                     self.within(key, |walk| walk.value(*inner, entry))?;
                 }
-                self.duplicates(&mut twice, usize::MAX);
+                self.report_duplicates(&mut duplicates, usize::MAX);
                 Ok(())
             }
             Type::Object(object) => {
                 let Value::Object(map) = value else { return Err(self.wrong_type(ty, value)) };
                 let holder = std::mem::replace(&mut self.holder, object.go_name().to_owned());
-                let mut twice = self.twice(|key| object.field(key).is_some());
+                let mut duplicates = self.take_duplicates(|key| object.field(key).is_some());
                 let (mut failure, mut index) = (None, 0);
                 map.retain(|key, entry| {
                     if failure.is_some() {
                         return true;
                     }
-                    self.duplicates(&mut twice, index);
+                    self.report_duplicates(&mut duplicates, index);
                     index += 1;
                     let Some(field) = object.field(key) else {
                         self.unknown(key);
@@ -131,7 +136,7 @@ impl Walk<'_> {
                     failure = self.within(key, |walk| walk.value(field.ty, entry)).err();
                     true
                 });
-                self.duplicates(&mut twice, usize::MAX);
+                self.report_duplicates(&mut duplicates, usize::MAX);
                 self.holder = holder;
                 if self.is_whole {
                     self.add_times(object, map);
@@ -143,16 +148,16 @@ impl Walk<'_> {
 
     /// Sets missing required times to Go's zero time.
     fn add_times(&self, object: &Object, map: &mut Map<String, Value>) {
-        let none = |field: &Field| match self.schema.get(field.ty) {
-            Type::Scalar(Scalar::Time) => Some(NO_TIME),
-            Type::Scalar(Scalar::MicroTime) => Some(NO_MICRO_TIME),
+        let zero_time = |field: &Field| match self.schema.get(field.ty) {
+            Type::Scalar(Scalar::Time) => Some(ZERO_TIME),
+            Type::Scalar(Scalar::MicroTime) => Some(ZERO_MICRO_TIME),
             _ => None,
         };
         for field in object.fields().iter().filter(|field| field.required) {
-            if let Some(none) = none(field)
+            if let Some(zero) = zero_time(field)
                 && !map.contains_key(&*field.name)
             {
-                map.insert(field.name.to_string(), none.into());
+                map.insert(field.name.to_string(), zero.into());
             }
         }
     }
@@ -249,21 +254,21 @@ impl Walk<'_> {
     }
 
     fn unknown(&mut self, key: &str) {
-        self.findings.add("unknown", &self.path, key);
+        self.errors.add("unknown", &self.path, key);
     }
 
     /// Takes the duplicate keys of the object at the current path that `counts` accepts.
-    fn twice(&mut self, counts: impl Fn(&str) -> bool) -> Peekable<IntoIter<Twice>> {
-        let own = if self.twice.is_empty() { None } else { self.twice.remove(&self.path) };
-        let mut own = own.unwrap_or_default();
-        own.retain(|own| counts(&own.key));
-        own.into_iter().peekable()
+    fn take_duplicates(&mut self, counts: impl Fn(&str) -> bool) -> Peekable<IntoIter<DuplicateKey>> {
+        let keys = if self.duplicates.is_empty() { None } else { self.duplicates.remove(&self.path) };
+        let mut keys = keys.unwrap_or_default();
+        keys.retain(|duplicate| counts(&duplicate.key));
+        keys.into_iter().peekable()
     }
 
     /// Reports the duplicates that appeared before the key at `index`.
-    fn duplicates(&mut self, twice: &mut Peekable<IntoIter<Twice>>, index: usize) {
-        while let Some(own) = twice.next_if(|own| own.after <= index) {
-            self.findings.add("duplicate", &own.object, &own.key);
+    fn report_duplicates(&mut self, duplicates: &mut Peekable<IntoIter<DuplicateKey>>, index: usize) {
+        while let Some(duplicate) = duplicates.next_if(|duplicate| duplicate.after <= index) {
+            self.errors.add("duplicate", &duplicate.object, &duplicate.key);
         }
     }
 
@@ -271,12 +276,12 @@ impl Walk<'_> {
         self.mismatch(&describe(value), &self.schema.go_type(ty))
     }
 
-    fn mismatch(&self, found: &str, wanted: &str) -> DecodeError {
+    fn mismatch(&self, found: &str, expected: &str) -> DecodeError {
         if self.go_path.is_empty() {
-            return DecodeError(format!("json: cannot unmarshal {found} into Go value of type {wanted}"));
+            return DecodeError(format!("json: cannot unmarshal {found} into Go value of type {expected}"));
         }
         DecodeError(format!(
-            "json: cannot unmarshal {found} into Go struct field {}.{} of type {wanted}",
+            "json: cannot unmarshal {found} into Go struct field {}.{} of type {expected}",
             self.holder, self.go_path
         ))
     }
@@ -301,13 +306,13 @@ fn describe(value: &Value) -> String {
 fn illegal_base64(text: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\n' | b'\r'));
     loop {
-        for place in 0..4 {
+        for position in 0..4 {
             match bytes.next() {
-                None if place == 0 => return None,
-                None => return Some(text.len() - place),
+                None if position == 0 => return None,
+                None => return Some(text.len() - position),
                 Some((_, byte)) if byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/') => {}
-                Some((_, b'=')) if place == 3 => return bytes.next().map(|(offset, _)| offset),
-                Some((offset, b'=')) if place == 2 => {
+                Some((_, b'=')) if position == 3 => return bytes.next().map(|(offset, _)| offset),
+                Some((offset, b'=')) if position == 2 => {
                     return match bytes.next() {
                         None => Some(text.len()),
                         Some((_, b'=')) => bytes.next().map(|(offset, _)| offset),
@@ -332,7 +337,7 @@ mod tests {
 
     fn check(kind: (&str, &str), mut value: Value) -> Result<(Value, Vec<String>), String> {
         let root = SCHEMA.find(kind.0, "v1", kind.1).expect("a kind");
-        let mut findings = Findings::default();
+        let mut findings = StrictErrors::default();
         conform(&SCHEMA, root, &mut value, &mut findings).map_err(|error| error.0)?;
         Ok((value, findings.messages()))
     }
@@ -372,10 +377,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_in_the_order_of_the_text() {
+    fn strict_errors_are_reported_in_input_order() {
         let text = r#"{"a": 1, "metadata": {"name": "x", "name": "y", "b": {"c": 1, "c": 2}, "labels": {"d": "", "d": ""}},
             "a": 2, "spec": {"f": 1, "paused": true, "paused": true, "paused": false}}"#;
-        let told = |(mut value, mut findings): (Value, Findings)| {
+        let messages = |(mut value, mut findings): (Value, StrictErrors)| {
             let root = SCHEMA.find("apps", "v1", "Deployment").expect("a kind");
             conform(&SCHEMA, root, &mut value, &mut findings).expect("fits");
             findings.messages().join("\n")
@@ -387,16 +392,16 @@ mod tests {
             duplicate field "metadata.labels.d"
             unknown field "spec.f"
             duplicate field "spec.paused""#]]
-        .assert_eq(&told(crate::codec::json(text.as_bytes()).expect("JSON")));
+        .assert_eq(&messages(crate::codec::json(text.as_bytes()).expect("JSON")));
         let yaml = "a: 1\nspec: {paused: true, paused: false}\n";
         assert_eq!(
-            told(crate::codec::yaml(yaml.as_bytes()).expect("YAML")),
+            messages(crate::codec::yaml(yaml.as_bytes()).expect("YAML")),
             "duplicate field \"spec.paused\"\nunknown field \"a\""
         );
     }
 
     #[test]
-    fn deep_values_are_refused_wherever_they_hide() {
+    fn depth_limit_applies_to_untyped_fields() {
         let nested = |levels: usize| (0..levels).fold(json!({}), |below, _| json!({"f:a": below}));
         let pod = |levels| json!({"metadata": {"managedFields": [{"fieldsV1": nested(levels)}]}});
         assert!(check(POD, pod(95)).is_ok());
@@ -418,23 +423,23 @@ mod tests {
     }
 
     #[test]
-    fn a_series_of_events_has_a_time_even_if_nobody_set_it() {
+    fn event_series_time_defaults_to_zero() {
         let (value, _) = check(("events.k8s.io", "Event"), json!({"series": {"count": 2}})).expect("fits");
-        assert_eq!(value["series"]["lastObservedTime"], NO_MICRO_TIME);
+        assert_eq!(value["series"]["lastObservedTime"], ZERO_MICRO_TIME);
         assert_eq!(check(("events.k8s.io", "Event"), value.clone()), Ok((value, vec![])));
     }
 
     /// Go clients send `null` for an unset condition time.
     #[test]
-    fn a_condition_has_a_time_even_if_nobody_set_it() {
+    fn condition_time_defaults_to_zero() {
         for given in [json!({"type": "A"}), json!({"type": "A", "lastTransitionTime": null})] {
             let (value, _) = check(("", "Service"), json!({"status": {"conditions": [given]}})).expect("fits");
-            assert_eq!(value["status"]["conditions"][0], json!({"type": "A", "lastTransitionTime": NO_TIME}));
+            assert_eq!(value["status"]["conditions"][0], json!({"type": "A", "lastTransitionTime": ZERO_TIME}));
             assert_eq!(check(("", "Service"), value.clone()), Ok((value, vec![])));
         }
         let (mut part, root) = (json!({"status": {"conditions": [{"type": "A"}]}}), SCHEMA.find("", "v1", "Service"));
         let before = part.clone();
-        conform_part(&SCHEMA, root.expect("a kind"), &mut part, &mut Findings::default()).expect("fits");
+        conform_partial(&SCHEMA, root.expect("a kind"), &mut part, &mut StrictErrors::default()).expect("fits");
         assert_eq!(part, before);
     }
 }
@@ -444,7 +449,7 @@ mod base64_tests {
     use super::illegal_base64;
 
     #[test]
-    fn the_byte_at_which_base64_ends_is_that_of_go() {
+    fn base64_error_offset_matches_go() {
         for (text, expected) in [
             ("not base64!", Some(3)),
             ("YWJj", None),

@@ -4,24 +4,24 @@ mod conform;
 mod parse;
 
 pub use conform::conform;
-pub(crate) use conform::conform_part;
+pub(crate) use conform::conform_partial;
 pub use parse::{json, yaml};
 
 /// Maximum number of strict decoding errors, as upstream; bounds the size of the response.
-const MOST_FINDINGS: usize = 100;
+const MAX_STRICT_ERRORS: usize = 100;
 
 /// Strict decoding errors: unknown fields and duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct StrictErrors {
     /// Messages in upstream's wording, in input order.
-    found: Vec<String>,
+    messages: Vec<String>,
     /// Duplicate keys not yet in `messages`: the schema decides which of them are reported.
-    twice: Vec<Twice>,
+    duplicates: Vec<DuplicateKey>,
 }
 
 /// A repeated key of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Twice {
+struct DuplicateKey {
     /// Path of the containing object.
     object: String,
     key: String,
@@ -29,37 +29,37 @@ struct Twice {
     after: usize,
 }
 
-impl Findings {
+impl StrictErrors {
     /// Whether there are no errors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.found.is_empty() && self.twice.is_empty()
+        self.messages.is_empty() && self.duplicates.is_empty()
     }
 
     /// Returns one message per error, in upstream's wording: `unknown field "spec.replicaz"`.
     #[must_use]
     pub fn messages(&self) -> Vec<String> {
-        self.clone().settled().found
+        self.clone().flush_duplicates().messages
     }
 
     /// Reports all pending duplicate keys, ahead of any errors that the schema check adds. Upstream does this for YAML
     /// and patches.
     #[must_use]
-    pub fn settled(mut self) -> Self {
-        for own in std::mem::take(&mut self.twice) {
-            self.add("duplicate", &own.object, &own.key);
+    pub fn flush_duplicates(mut self) -> Self {
+        for duplicate in std::mem::take(&mut self.duplicates) {
+            self.add("duplicate", &duplicate.object, &duplicate.key);
         }
         self
     }
 
     fn add(&mut self, what: &str, object: &str, key: &str) {
-        if self.found.len() == MOST_FINDINGS {
+        if self.messages.len() == MAX_STRICT_ERRORS {
             return;
         }
         let dot = if object.is_empty() { "" } else { "." };
         let finding = format!("{what} field {:?}", format!("{object}{dot}{key}"));
-        if !self.found.contains(&finding) {
-            self.found.push(finding);
+        if !self.messages.contains(&finding) {
+            self.messages.push(finding);
         }
     }
 

@@ -7,22 +7,22 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-use super::{DecodeError, Findings, MOST_FINDINGS, Twice};
+use super::{DecodeError, DuplicateKey, MAX_STRICT_ERRORS, StrictErrors};
 
 /// Parses JSON and reports duplicate keys (the last one wins, as in Go). Nesting is limited to 128 levels; no input
 /// panics.
-pub fn json(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
+pub fn json(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
     let state = State::default();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let value = Node(&state)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(|error| DecodeError(format!("json parse error: {error}")))?;
-    Ok((value, state.findings.into_inner()))
+    Ok((value, state.errors.into_inner()))
 }
 
 /// Parses one YAML document. Keys are strings; duplicate keys are handled as in JSON. Aliases and nesting are bounded.
-pub fn yaml(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
+pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
     let state = State::default();
     // Pass all entries to the visitor, which reports duplicates.
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough };
@@ -30,7 +30,7 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, Findings), DecodeError> {
         Node(&state).deserialize(deserializer)
     })
     .map_err(|error| DecodeError(format!("yaml parse error: {}", one_line(&error.to_string()))))?;
-    Ok((value, state.findings.into_inner().settled()))
+    Ok((value, state.errors.into_inner().flush_duplicates()))
 }
 
 /// Returns the first line of a parser error, which has the message and position; the rest is a source snippet.
@@ -40,7 +40,7 @@ fn one_line(text: &str) -> &str {
 
 #[derive(Default)]
 struct State {
-    findings: RefCell<Findings>,
+    errors: RefCell<StrictErrors>,
     /// Path of the value that is being read.
     path: RefCell<String>,
 }
@@ -55,10 +55,10 @@ impl State {
         result
     }
 
-    fn twice(&self, key: &str, after: usize) {
-        let mut findings = self.findings.borrow_mut();
-        if findings.twice.len() < MOST_FINDINGS {
-            findings.twice.push(Twice { object: self.path.borrow().clone(), key: key.to_owned(), after });
+    fn record_duplicate(&self, key: &str, after: usize) {
+        let mut errors = self.errors.borrow_mut();
+        if errors.duplicates.len() < MAX_STRICT_ERRORS {
+            errors.duplicates.push(DuplicateKey { object: self.path.borrow().clone(), key: key.to_owned(), after });
         }
     }
 }
@@ -142,7 +142,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         while let Some(key) = entries.next_key::<String>()? {
             let value = self.0.within(|path| append(path, &key), || entries.next_value_seed(Node(self.0)))?;
             if map.contains_key(&key) {
-                self.0.twice(&key, map.len());
+                self.0.record_duplicate(&key, map.len());
             }
             map.insert(key, value);
         }
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_that_is_read_and_written_stays_what_it_is() {
+    fn numbers_round_trip() {
         for text in ["9.274074370956741e27", "0.1", "-0.0", "1.5e300", "18446744073709551615"] {
             let (value, _) = json(text.as_bytes()).expect("a number");
             let written = value.to_string();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_json_says_where() {
+    fn json_errors_include_the_position() {
         let error = json(b"{\"a\": }").expect_err("no JSON").to_string();
         assert!(error.starts_with("json parse error: ") && error.contains("line 1 column 7"), "{error}");
         assert!(json("[".repeat(100_000).as_bytes()).is_err(), "depth is bounded");

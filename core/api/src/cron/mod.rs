@@ -14,7 +14,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan, Zoned};
 
 /// Search horizon in years: leap days are at most eight years apart.
-const MOST_YEARS: i16 = 8;
+const MAX_SEARCH_YEARS: i16 = 8;
 const MINUTE: i64 = 60;
 
 /// A parsed cron schedule.
@@ -79,10 +79,10 @@ impl Schedule {
             let whole = passed - passed % i64::from(*seconds);
             return Timestamp::from_second(after.as_second() + whole).ok().filter(|last| *last > after);
         }
-        let mut reach = Duration::from_secs(120);
+        let mut lookback = Duration::from_secs(120);
         loop {
             // Widen the window until it contains an activation, then step forward to the last one.
-            let start = until.checked_sub(reach).ok().filter(|start| *start > after).unwrap_or(after);
+            let start = until.checked_sub(lookback).ok().filter(|start| *start > after).unwrap_or(after);
             let mut last = None;
             let mut time = self.next(start, zone);
             while let Some(due) = time.filter(|due| *due <= until) {
@@ -92,7 +92,7 @@ impl Schedule {
             if last.is_some() || start == after {
                 return last;
             }
-            reach = reach.saturating_mul(4);
+            lookback = lookback.saturating_mul(4);
         }
     }
 }
@@ -100,7 +100,7 @@ impl Schedule {
 impl Fields {
     fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let mut time = Timestamp::from_second((after.as_second().div_euclid(MINUTE) + 1) * MINUTE).ok()?;
-        let last_year = time.to_zoned(zone.clone()).year() + MOST_YEARS;
+        let last_year = time.to_zoned(zone.clone()).year() + MAX_SEARCH_YEARS;
         // Match on wall-clock time: a skipped hour has no activations, and a repeated hour has them twice.
         loop {
             let wall = time.to_zoned(zone.clone());

@@ -4,19 +4,19 @@ use super::{Fields, Schedule, Times, zone};
 
 /// A cron field: its minimum and maximum, and the names of its values starting at the minimum.
 struct Field {
-    least: u32,
-    most: u32,
+    min: u32,
+    max: u32,
     names: &'static [&'static str],
 }
 
 const MONTHS: &[&str] = &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const FIELDS: [Field; 5] = [
-    Field { least: 0, most: 59, names: &[] },
-    Field { least: 0, most: 23, names: &[] },
-    Field { least: 1, most: 31, names: &[] },
-    Field { least: 1, most: 12, names: MONTHS },
-    Field { least: 0, most: 6, names: DAYS },
+    Field { min: 0, max: 59, names: &[] },
+    Field { min: 0, max: 23, names: &[] },
+    Field { min: 1, max: 31, names: &[] },
+    Field { min: 1, max: 12, names: MONTHS },
+    Field { min: 0, max: 6, names: DAYS },
 ];
 /// Predefined schedules.
 const DESCRIPTORS: [(&str, &str); 7] = [
@@ -33,19 +33,20 @@ const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
 
 pub(super) fn schedule(text: &str) -> Result<Schedule, String> {
-    let (own, text) = match text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ=")) {
+    let (location, text) = match text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ=")) {
         None => (None, text),
         Some(rest) => {
             let (name, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-            let own = zone(name).ok_or_else(|| format!("provided bad location {name}: unknown time zone {name}"))?;
-            (Some(own), rest.trim())
+            let location =
+                zone(name).ok_or_else(|| format!("provided bad location {name}: unknown time zone {name}"))?;
+            (Some(location), rest.trim())
         }
     };
     if text.is_empty() {
         return Err("empty spec string".to_owned());
     }
     let times = if text.starts_with('@') { descriptor(text)? } else { Times::At(fields(text)?) };
-    Ok(Schedule { zone: own, times })
+    Ok(Schedule { zone: location, times })
 }
 
 fn fields(text: &str) -> Result<Fields, String> {
@@ -123,7 +124,7 @@ impl Field {
         let ends: Vec<&str> = range.split('-').collect();
         let any = matches!(ends.as_slice(), ["*" | "?", ..]);
         let (from, mut to) = match ends.as_slice() {
-            _ if any => (self.least, self.most),
+            _ if any => (self.min, self.max),
             [one] => {
                 let one = self.number(one)?;
                 (one, one)
@@ -133,14 +134,14 @@ impl Field {
         };
         let step = step.map(number).transpose()?;
         if step.is_some() && ends.len() == 1 {
-            to = self.most;
+            to = self.max;
         }
-        let (least, most) = (self.least, self.most);
-        if from < least {
-            return Err(format!("beginning of range ({from}) below minimum ({least}): {text}"));
+        let (min, max) = (self.min, self.max);
+        if from < min {
+            return Err(format!("beginning of range ({from}) below minimum ({min}): {text}"));
         }
-        if to > most {
-            return Err(format!("end of range ({to}) above maximum ({most}): {text}"));
+        if to > max {
+            return Err(format!("end of range ({to}) above maximum ({max}): {text}"));
         }
         if from > to {
             return Err(format!("beginning of range ({from}) beyond end of range ({to}): {text}"));
@@ -157,7 +158,7 @@ impl Field {
     fn number(&self, text: &str) -> Result<u32, String> {
         let lower = text.to_lowercase();
         match self.names.iter().position(|name| *name == lower).map(u32::try_from) {
-            Some(Ok(index)) => Ok(self.least + index),
+            Some(Ok(index)) => Ok(self.min + index),
             _ => number(text),
         }
     }

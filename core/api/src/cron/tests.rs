@@ -7,7 +7,7 @@ fn check(text: &str) -> Result<(), String> {
 }
 
 #[test]
-fn what_upstream_accepts_is_accepted() {
+fn accepts_upstream_syntax() {
     for text in [
         "* * * * *",
         "*/5 0-23/2 1,15 jan-DEC mon-fri",
@@ -24,7 +24,7 @@ fn what_upstream_accepts_is_accepted() {
 }
 
 #[test]
-fn mistakes_are_told_in_the_words_that_users_know() {
+fn error_messages_match_upstream() {
     let mut lines = Vec::new();
     for text in [
         "error",
@@ -91,7 +91,7 @@ fn times(schedule: &str, zone_name: &str, after: &str) -> String {
 }
 
 #[test]
-fn times_are_those_of_the_wall_clock() {
+fn activations_follow_wall_clock_time() {
     let lines = [
         times("* * * * *", "UTC", "2026-01-01T00:00:30Z"),
         times("*/20 * * * *", "UTC", "2026-12-31T23:20:00Z"),
@@ -131,7 +131,7 @@ fn times_are_those_of_the_wall_clock() {
 }
 
 #[test]
-fn the_last_time_is_the_last_of_all_next_ones() {
+fn last_agrees_with_repeated_next() {
     let zone = TimeZone::UTC;
     let start: Timestamp = "2026-01-01T00:00:10Z".parse().expect("a time");
     for text in ["* * * * *", "*/7 3-5 * * *", "0 0 1 * *", "@every 45s", "59 23 31 2 *"] {

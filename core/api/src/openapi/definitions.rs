@@ -38,12 +38,12 @@ const UNIONS: &[(&str, &str, &Members)] = &[
 
 /// The OpenAPI version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum SpecVersion {
     V2,
     V3,
 }
 
-impl Form {
+impl SpecVersion {
     /// Returns the prefix of `$ref` values.
     pub(super) fn prefix(self) -> &'static str {
         match self {
@@ -59,14 +59,14 @@ impl Form {
 }
 
 /// All schemars definitions, and the schema graph with the markers of their fields.
-pub(super) struct Library {
+pub(super) struct Definitions {
     definitions: Map<String, Value>,
     schema: Schema,
     /// All served group versions, for kinds that exist in every group.
     group_versions: Vec<(&'static str, &'static str)>,
 }
 
-impl Library {
+impl Definitions {
     pub(super) fn read(group_versions: Vec<(&'static str, &'static str)>) -> Self {
         Self { definitions: descriptions(), schema: Schema::build(), group_versions }
     }
@@ -78,14 +78,14 @@ impl Library {
     }
 
     /// The named definitions and everything they refer to.
-    pub(super) fn closure(&self, roots: impl IntoIterator<Item = String>, form: Form) -> Map<String, Value> {
-        let mut wanted: Vec<String> = roots.into_iter().collect();
+    pub(super) fn closure(&self, roots: impl IntoIterator<Item = String>, form: SpecVersion) -> Map<String, Value> {
+        let mut pending: Vec<String> = roots.into_iter().collect();
         let mut found = BTreeSet::new();
-        while let Some(name) = wanted.pop() {
+        while let Some(name) = pending.pop() {
             if let Some(definition) = self.definitions.get(&name)
                 && found.insert(name)
             {
-                references(definition, &mut wanted);
+                references(definition, &mut pending);
             }
         }
         found.into_iter().map(|name| (name.clone(), self.definition(&name, form))).collect()
@@ -99,8 +99,8 @@ impl Library {
             let everywhere = self.group_versions.iter().map(|(group, version)| (*group, kind, *version));
             everywhere.collect()
         } else {
-            let own = |ty| self.schema.object(ty).is_some_and(|object| *object.name == *name);
-            let kinds = self.schema.kinds().filter(|(group, _, _, ty)| *group != "*" && own(*ty));
+            let has_name = |ty| self.schema.object(ty).is_some_and(|object| *object.name == *name);
+            let kinds = self.schema.kinds().filter(|(group, _, _, ty)| *group != "*" && has_name(*ty));
             let discovery = DISCOVERY.iter().filter(|kind| name.strip_prefix(META) == Some(*kind));
             kinds
                 .map(|(group, version, kind, _)| (group, kind, version))
@@ -112,7 +112,7 @@ impl Library {
         kinds.into_iter().map(one).collect()
     }
 
-    fn definition(&self, name: &str, form: Form) -> Value {
+    fn definition(&self, name: &str, form: SpecVersion) -> Value {
         if let Some(special) = special(name, form) {
             return special;
         }
@@ -125,9 +125,15 @@ impl Library {
             let properties: Map<String, Value> = properties
                 .iter()
                 .map(|(field, property)| {
-                    let mut property = rewritten(property, form);
-                    if let (Some(map), Some(known)) = (property.as_object_mut(), object.and_then(|o| o.field(field))) {
-                        extend(map, known.facts(), matches!(self.schema.get(known.ty), Type::List(_)), form);
+                    let mut property = rewrite_property(property, form);
+                    if let (Some(map), Some(declared)) = (property.as_object_mut(), object.and_then(|o| o.field(field)))
+                    {
+                        add_extensions(
+                            map,
+                            declared.markers(),
+                            matches!(self.schema.get(declared.ty), Type::List(_)),
+                            form,
+                        );
                     }
                     (field.clone(), property)
                 })
@@ -135,7 +141,7 @@ impl Library {
             definition.insert("properties".to_owned(), properties.into());
         }
         if let Some(object) = object {
-            let is_required = |field: &&Field| field.required && field.facts().default != Some("\"\"");
+            let is_required = |field: &&Field| field.required && field.markers().default != Some("\"\"");
             let mut required: Vec<&str> =
                 object.fields().iter().filter(is_required).map(|field| &*field.name).collect();
             required.extend(REQUIRED.iter().filter(|(of, _)| *of == name).map(|(_, field)| *field));
@@ -185,9 +191,14 @@ fn union(discriminator: &str, fields: &Members) -> Value {
 }
 
 /// Adds the `x-kubernetes-*` extensions for strategic merge patch and server-side apply.
-fn extend(property: &mut Map<String, Value>, facts: &crate::schema::Facts, is_list: bool, form: Form) {
+fn add_extensions(
+    property: &mut Map<String, Value>,
+    markers: &crate::schema::Markers,
+    is_list: bool,
+    form: SpecVersion,
+) {
     let mut add = |name: &str, value: Value| property.insert(format!("x-kubernetes-{name}"), value);
-    match &facts.list {
+    match &markers.list {
         ListKind::Undeclared => {}
         ListKind::Atomic => drop(add("list-type", "atomic".into())),
         ListKind::Set => drop(add("list-type", "set".into())),
@@ -197,21 +208,21 @@ fn extend(property: &mut Map<String, Value>, facts: &crate::schema::Facts, is_li
             add("list-map-keys", keys.into());
         }
     }
-    match facts.map {
+    match markers.map {
         MapKind::Atomic if !is_list => drop(add("map-type", "atomic".into())),
         MapKind::Granular => drop(add("map-type", "granular".into())),
         _ => {}
     }
-    if form == Form::V3
-        && let Some(default) = facts.default.and_then(|text| serde_json::from_str(text).ok())
+    if form == SpecVersion::V3
+        && let Some(default) = markers.default.and_then(|text| serde_json::from_str(text).ok())
     {
         property.insert("default".to_owned(), default);
     }
     let mut add = |name: &str, value: Value| property.insert(format!("x-kubernetes-{name}"), value);
-    if let Some(key) = &facts.merge_key {
+    if let Some(key) = &markers.merge_key {
         add("patch-merge-key", key.as_ref().into());
     }
-    let strategies = [(facts.merge, "merge"), (facts.retain_keys, "retainKeys"), (facts.replace, "replace")];
+    let strategies = [(markers.merge, "merge"), (markers.retain_keys, "retainKeys"), (markers.replace, "replace")];
     let strategy: Vec<&str> = strategies.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
     if !strategy.is_empty() {
         add("patch-strategy", strategy.join(",").into());
@@ -219,17 +230,17 @@ fn extend(property: &mut Map<String, Value>, facts: &crate::schema::Facts, is_li
 }
 
 /// Rewrites a property's references for this document and drops keys that OpenAPI does not support.
-fn rewritten(property: &Value, form: Form) -> Value {
+fn rewrite_property(property: &Value, form: SpecVersion) -> Value {
     let mut new = Map::new();
     if let Some(name) = property.get("$ref").and_then(Value::as_str).and_then(|path| path.rsplit('/').next()) {
         copy(property, "description", &mut new);
         let reference = form.reference(name);
         match form {
             // Siblings of a reference are ignored in v3.
-            Form::V3 => {
+            SpecVersion::V3 => {
                 new.insert("allOf".to_owned(), json!([reference]));
             }
-            Form::V2 => {
+            SpecVersion::V2 => {
                 new.insert("$ref".to_owned(), reference["$ref"].clone());
             }
         }
@@ -240,14 +251,14 @@ fn rewritten(property: &Value, form: Form) -> Value {
     }
     for key in ["items", "additionalProperties"] {
         if let Some(inner) = property.get(key).filter(|inner| inner.is_object()) {
-            new.insert(key.to_owned(), plain(rewritten(inner, form)));
+            new.insert(key.to_owned(), unwrap_reference(rewrite_property(inner, form)));
         }
     }
     new.into()
 }
 
 /// Unwraps an `allOf` that holds only a reference.
-fn plain(schema: Value) -> Value {
+fn unwrap_reference(schema: Value) -> Value {
     match schema.get("allOf").and_then(|all| all.get(0)) {
         Some(reference) if schema.get("description").is_none() => reference.clone(),
         _ => schema,
@@ -275,18 +286,20 @@ pub(super) fn references(value: &Value, into: &mut Vec<String>) {
 }
 
 /// Returns the definitions of types with custom JSON serialization.
-fn special(name: &str, form: Form) -> Option<Value> {
+fn special(name: &str, form: SpecVersion) -> Option<Value> {
     let (_, short) = name.rsplit_once('.')?;
     Some(match (short, form) {
-        ("Quantity", Form::V2) => json!({"type": "string", "description": "A fixed-point number such as 100m or 1Gi."}),
-        ("Quantity", Form::V3) => json!({
+        ("Quantity", SpecVersion::V2) => {
+            json!({"type": "string", "description": "A fixed-point number such as 100m or 1Gi."})
+        }
+        ("Quantity", SpecVersion::V3) => json!({
             "description": "A fixed-point number such as 100m or 1Gi.",
             "oneOf": [{"type": "string"}, {"type": "number"}],
         }),
-        ("IntOrString", Form::V2) => {
+        ("IntOrString", SpecVersion::V2) => {
             json!({"type": "string", "format": "int-or-string", "description": "A 32-bit integer or a string."})
         }
-        ("IntOrString", Form::V3) => json!({
+        ("IntOrString", SpecVersion::V3) => json!({
             "description": "A 32-bit integer or a string.",
             "format": "int-or-string",
             "oneOf": [{"type": "integer"}, {"type": "string"}],

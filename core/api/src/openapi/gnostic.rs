@@ -24,13 +24,13 @@ impl Message {
     }
 
     /// Writes a string field, if present.
-    fn text(&mut self, field: u64, value: Option<&Value>) {
+    fn string(&mut self, field: u64, value: Option<&Value>) {
         if let Some(text) = value.and_then(Value::as_str) {
             self.bytes(field, text.as_bytes());
         }
     }
 
-    fn texts(&mut self, field: u64, value: Option<&Value>) {
+    fn strings(&mut self, field: u64, value: Option<&Value>) {
         for text in value.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
             self.bytes(field, text.as_bytes());
         }
@@ -72,10 +72,10 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// Encodes a document.
 pub(super) fn document(document: &Value) -> Vec<u8> {
     let mut message = Message::default();
-    message.text(1, document.get("swagger"));
+    message.string(1, document.get("swagger"));
     message.message(2, |info| {
-        info.text(1, document["info"].get("title"));
-        info.text(2, document["info"].get("version"));
+        info.string(1, document["info"].get("title"));
+        info.string(2, document["info"].get("version"));
     });
     message.message(8, |paths| {
         for (path, item) in entries(&document["paths"]) {
@@ -107,17 +107,17 @@ fn path_item(message: &mut Message, item: &Value) {
 }
 
 fn operation(message: &mut Message, operation: &Value) {
-    message.texts(1, operation.get("tags"));
-    message.text(3, operation.get("description"));
-    message.text(5, operation.get("operationId"));
-    message.texts(6, operation.get("produces"));
-    message.texts(7, operation.get("consumes"));
+    message.strings(1, operation.get("tags"));
+    message.string(3, operation.get("description"));
+    message.string(5, operation.get("operationId"));
+    message.strings(6, operation.get("produces"));
+    message.strings(7, operation.get("consumes"));
     parameters(message, 8, operation);
     message.message(9, |responses| {
         for (code, response) in entries(&operation["responses"]) {
             responses.named(1, code, |value| {
                 value.message(1, |message| {
-                    message.text(1, response.get("description"));
+                    message.string(1, response.get("description"));
                     if let Some(of) = response.get("schema") {
                         message.message(2, |item| item.message(1, |message| schema(message, of)));
                     }
@@ -125,14 +125,14 @@ fn operation(message: &mut Message, operation: &Value) {
             });
         }
     });
-    message.texts(10, operation.get("schemes"));
+    message.strings(10, operation.get("schemes"));
     message.extensions(13, operation);
 }
 
 fn parameters(message: &mut Message, field: u64, holder: &Value) {
     for item in holder.get("parameters").and_then(Value::as_array).into_iter().flatten() {
         message.message(field, |either| match item.get("$ref") {
-            Some(reference) => either.message(2, |message| message.text(1, Some(reference))),
+            Some(reference) => either.message(2, |message| message.string(1, Some(reference))),
             None => either.message(1, |message| parameter(message, item)),
         });
     }
@@ -141,21 +141,21 @@ fn parameters(message: &mut Message, field: u64, holder: &Value) {
 fn parameter(message: &mut Message, value: &Value) {
     match value["in"].as_str() {
         Some("body") => message.message(1, |body| {
-            body.text(2, value.get("name"));
-            body.text(3, value.get("in"));
+            body.string(2, value.get("name"));
+            body.string(3, value.get("in"));
             body.flag(4, value.get("required"));
             body.message(5, |message| schema(message, &value["schema"]));
         }),
-        place => message.message(2, |non_body| {
-            let is_path = place == Some("path");
+        location => message.message(2, |non_body| {
+            let is_path = location == Some("path");
             // Path parameters have one field fewer before their type.
             let (field, kind, unique) = if is_path { (4, 5, 19) } else { (3, 6, 20) };
             non_body.message(field, |message| {
                 message.flag(1, value.get("required"));
-                message.text(2, value.get("in"));
-                message.text(3, value.get("description"));
-                message.text(4, value.get("name"));
-                message.text(kind, value.get("type"));
+                message.string(2, value.get("in"));
+                message.string(3, value.get("description"));
+                message.string(4, value.get("name"));
+                message.string(kind, value.get("type"));
                 message.flag(unique, value.get("uniqueItems"));
             });
         }),
@@ -163,15 +163,15 @@ fn parameter(message: &mut Message, value: &Value) {
 }
 
 fn schema(message: &mut Message, value: &Value) {
-    message.text(1, value.get("$ref"));
-    message.text(2, value.get("format"));
-    message.text(4, value.get("description"));
-    message.texts(19, value.get("required"));
+    message.string(1, value.get("$ref"));
+    message.string(2, value.get("format"));
+    message.string(4, value.get("description"));
+    message.strings(19, value.get("required"));
     if let Some(inner) = value.get("additionalProperties") {
         message.message(21, |item| item.message(1, |message| schema(message, inner)));
     }
     if value.get("type").is_some() {
-        message.message(22, |item| item.text(1, value.get("type")));
+        message.message(22, |item| item.string(1, value.get("type")));
     }
     if let Some(items) = value.get("items") {
         message.message(23, |item| item.message(1, |message| schema(message, items)));

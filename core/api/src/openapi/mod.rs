@@ -5,20 +5,20 @@
 
 mod definitions;
 mod gnostic;
+mod non_resource;
 mod operations;
 mod parameters;
 mod paths;
-mod surroundings;
 
 use serde_json::{Map, Value, json};
 
 use crate::names::{Names, Scope};
-use definitions::{Form, Library, references};
+use definitions::{Definitions, SpecVersion, references};
 use operations::{DELETE_OPTIONS, Gvk, PATCH, STATUS, WATCH_EVENT};
 
 /// A served resource.
 #[derive(Clone, Debug)]
-pub struct Served {
+pub struct ServedResource {
     /// Its names.
     pub names: &'static Names,
     /// Kind of its lists.
@@ -28,14 +28,14 @@ pub struct Served {
     /// Its verbs.
     pub verbs: &'static [&'static str],
     /// Whether a delete responds with the deleted object.
-    pub shows_deleted: bool,
+    pub returns_deleted_object: bool,
     /// Its subresources.
-    pub subresources: &'static [ServedPart],
+    pub subresources: &'static [ServedSubresource],
 }
 
 /// A served subresource.
 #[derive(Clone, Copy, Debug)]
-pub struct ServedPart {
+pub struct ServedSubresource {
     /// Its name in paths.
     pub name: &'static str,
     /// The group, version and kind of its requests and responses.
@@ -46,39 +46,43 @@ pub struct ServedPart {
 
 /// OpenAPI document generator. Holds megabytes, so drop it after use.
 pub struct Documents<'a> {
-    served: &'a [Served],
+    served: &'a [ServedResource],
     group_versions: &'a [(&'static str, &'static str)],
-    library: Library,
+    library: Definitions,
     version: &'a str,
 }
 
 impl<'a> Documents<'a> {
     /// Reads all definitions. `version` is the server's, such as `v1.36.0`.
     #[must_use]
-    pub fn new(served: &'a [Served], group_versions: &'a [(&'static str, &'static str)], version: &'a str) -> Self {
-        Self { served, group_versions, library: Library::read(group_versions.to_vec()), version }
+    pub fn new(
+        served: &'a [ServedResource],
+        group_versions: &'a [(&'static str, &'static str)],
+        version: &'a str,
+    ) -> Self {
+        Self { served, group_versions, library: Definitions::read(group_versions.to_vec()), version }
     }
 
     /// Returns the names of the v3 documents: the path prefixes that they describe, such as `apis/apps/v1`.
     #[must_use]
     pub fn v3_names(&self) -> Vec<String> {
-        surroundings::all(self.group_versions, Form::V3).into_keys().collect()
+        non_resource::all(self.group_versions, SpecVersion::V3).into_keys().collect()
     }
 
     /// One v3 document.
     #[must_use]
     pub fn v3(&self, name: &str) -> Value {
         let (mut paths, mut roots) = (Map::new(), Vec::new());
-        if let Some((path, item)) = surroundings::all(self.group_versions, Form::V3).remove(name) {
+        if let Some((path, item)) = non_resource::all(self.group_versions, SpecVersion::V3).remove(name) {
             references(&item, &mut roots);
             paths.insert(path, item);
         }
-        let own = |kind: &&Served| match kind.names.group {
+        let in_document = |kind: &&ServedResource| match kind.names.group {
             "" => name == format!("api/{}", kind.names.version),
             group => name == format!("apis/{group}/{}", kind.names.version),
         };
-        for kind in self.served.iter().filter(own) {
-            paths::add(&mut paths, kind, Form::V3, &|gvk| self.library.find(gvk));
+        for kind in self.served.iter().filter(in_document) {
+            paths::add(&mut paths, kind, SpecVersion::V3, &|gvk| self.library.find(gvk));
             roots.extend(self.roots(kind));
         }
         paths.sort_keys();
@@ -87,7 +91,7 @@ impl<'a> Documents<'a> {
             "info": {"title": "Kubernetes", "version": self.version},
             "paths": paths,
             "components": {
-                "schemas": self.library.closure(roots, Form::V3),
+                "schemas": self.library.closure(roots, SpecVersion::V3),
                 "securitySchemes": {"BearerToken": {
                     "type": "apiKey", "description": "A bearer token.", "name": "authorization", "in": "header",
                 }},
@@ -100,10 +104,10 @@ impl<'a> Documents<'a> {
     #[must_use]
     pub fn v2(&self) -> Value {
         let (mut paths, mut roots) = (Map::new(), Vec::new());
-        paths.extend(surroundings::all(self.group_versions, Form::V2).into_values());
-        roots.extend(surroundings::DEFINITIONS.map(surroundings::definition));
+        paths.extend(non_resource::all(self.group_versions, SpecVersion::V2).into_values());
+        roots.extend(non_resource::DEFINITIONS.map(non_resource::definition));
         for kind in self.served {
-            paths::add(&mut paths, kind, Form::V2, &|gvk| self.library.find(gvk));
+            paths::add(&mut paths, kind, SpecVersion::V2, &|gvk| self.library.find(gvk));
             roots.extend(self.roots(kind));
         }
         paths.sort_keys();
@@ -111,7 +115,7 @@ impl<'a> Documents<'a> {
             "swagger": "2.0",
             "info": {"title": "Kubernetes", "version": self.version},
             "paths": paths,
-            "definitions": self.library.closure(roots, Form::V2),
+            "definitions": self.library.closure(roots, SpecVersion::V2),
             "parameters": parameters::shared(),
             "security": [{"BearerToken": []}],
             "securityDefinitions": {"BearerToken": {
@@ -121,11 +125,11 @@ impl<'a> Documents<'a> {
     }
 
     /// Returns the definitions that a kind's operations refer to.
-    fn roots(&self, kind: &Served) -> Vec<String> {
+    fn roots(&self, kind: &ServedResource) -> Vec<String> {
         let names = kind.names;
-        let own = [names.kind, kind.list_kind].map(|kind| (names.group, names.version, kind));
-        let parts = kind.subresources.iter().map(|part| part.gvk);
-        let gvks: Vec<Gvk> = own.into_iter().chain(parts).collect();
+        let kinds = [names.kind, kind.list_kind].map(|kind| (names.group, names.version, kind));
+        let subresources = kind.subresources.iter().map(|subresource| subresource.gvk);
+        let gvks: Vec<Gvk> = kinds.into_iter().chain(subresources).collect();
         let common = [DELETE_OPTIONS, PATCH, STATUS, WATCH_EVENT].map(str::to_owned);
         gvks.into_iter().map(|gvk| self.library.find(gvk)).chain(common).collect()
     }
@@ -151,15 +155,19 @@ mod tests {
         categories: &[],
     };
 
-    const SERVED: &[Served] = &[Served {
+    const SERVED: &[ServedResource] = &[ServedResource {
         names: &DEPLOYMENTS,
         list_kind: "DeploymentList",
         scope: Scope::Namespaced,
         verbs: &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        shows_deleted: false,
+        returns_deleted_object: false,
         subresources: &[
-            ServedPart { name: "status", gvk: ("apps", "v1", "Deployment"), verbs: &["get", "patch", "update"] },
-            ServedPart { name: "scale", gvk: ("autoscaling", "v1", "Scale"), verbs: &["get", "patch", "update"] },
+            ServedSubresource { name: "status", gvk: ("apps", "v1", "Deployment"), verbs: &["get", "patch", "update"] },
+            ServedSubresource {
+                name: "scale",
+                gvk: ("autoscaling", "v1", "Scale"),
+                verbs: &["get", "patch", "update"],
+            },
         ],
     }];
     const GROUPS: &[(&str, &str)] = &[("apps", "v1")];
@@ -187,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v3_document_of_discovery_has_what_it_answers() {
+    fn v3_discovery_document_includes_response_schemas() {
         let document = Documents::new(SERVED, GROUPS, "v1.36.0").v3("apis/apps");
         assert!(document["components"]["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup"].is_object());
         assert!(document["paths"]["/apis/apps/"]["get"].is_object());

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::definitions::Form;
+use super::definitions::SpecVersion;
 use super::parameters::{self, Parameter};
 
 /// Media types of requests and responses.
-const ANYTHING: &[&str] = &["*/*"];
+const ANY_MEDIA_TYPE: &[&str] = &["*/*"];
 const OBJECTS: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 const LISTS: &[&str] = &[
     "application/json",
@@ -39,7 +39,7 @@ pub(super) type Gvk = (&'static str, &'static str, &'static str);
 
 /// The response body of an operation.
 #[derive(Clone, Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// An object of this definition.
     Object(String),
     /// Text or a stream.
@@ -58,7 +58,7 @@ pub(super) struct Operation {
     pub(super) parameters: Vec<Parameter>,
     /// Definition of the request body, and whether it is required.
     pub(super) body: Option<(String, bool)>,
-    pub(super) answer: Answer,
+    pub(super) response: Response,
     pub(super) codes: &'static [(&'static str, &'static str)],
     pub(super) gvk: Option<Gvk>,
 }
@@ -72,43 +72,44 @@ impl Operation {
     fn consumes(&self) -> &'static [&'static str] {
         match self.action {
             "patch" => PATCHES,
-            "" => self.document(),
-            _ => ANYTHING,
+            "" => self.non_resource_media_types(),
+            _ => ANY_MEDIA_TYPE,
         }
     }
 
     fn produces(&self) -> &'static [&'static str] {
-        match (self.action, &self.answer) {
-            ("", Answer::Text) if self.tag == KEYS => KEY_SET,
-            ("", Answer::Text) => JSON,
-            ("", Answer::Object(_)) => self.document(),
-            ("connect", _) => ANYTHING,
-            (_, Answer::Text) => TEXT,
+        match (self.action, &self.response) {
+            ("", Response::Text) if self.tag == KEYS => KEY_SET,
+            ("", Response::Text) => JSON,
+            ("", Response::Object(_)) => self.non_resource_media_types(),
+            ("connect", _) => ANY_MEDIA_TYPE,
+            (_, Response::Text) => TEXT,
             ("list" | "watch" | "watchlist", _) => LISTS,
             _ => OBJECTS,
         }
     }
 
     /// Media types of non-resource paths: all object types for discovery, JSON for the version, none for text.
-    fn document(&self) -> &'static [&'static str] {
-        match &self.answer {
-            Answer::Text => &[],
-            Answer::Object(definition) if definition == VERSION => JSON,
-            Answer::Object(_) => OBJECTS,
+    fn non_resource_media_types(&self) -> &'static [&'static str] {
+        match &self.response {
+            Response::Text => &[],
+            Response::Object(definition) if definition == VERSION => JSON,
+            Response::Object(_) => OBJECTS,
         }
     }
 
-    fn schema(&self, form: Form) -> Value {
-        match &self.answer {
-            Answer::Object(definition) => form.reference(definition),
-            Answer::Text => json!({"type": "string"}),
+    fn schema(&self, form: SpecVersion) -> Value {
+        match &self.response {
+            Response::Object(definition) => form.reference(definition),
+            Response::Text => json!({"type": "string"}),
         }
     }
 
     /// Describes the operation, omitting the parameters declared on its path.
-    fn describe(&self, common: &[Parameter], form: Form) -> Value {
-        let own: Vec<Parameter> = self.parameters.iter().filter(|one| !common.contains(one)).copied().collect();
-        let mut parameters = parameters::list(&own, form);
+    fn describe(&self, common: &[Parameter], form: SpecVersion) -> Value {
+        let specific: Vec<Parameter> =
+            self.parameters.iter().filter(|parameter| !common.contains(parameter)).copied().collect();
+        let mut parameters = parameters::list(&specific, form);
         let mut operation = Map::new();
         operation.insert("description".to_owned(), self.description.as_str().into());
         operation.insert("operationId".to_owned(), self.id.as_str().into());
@@ -116,14 +117,16 @@ impl Operation {
         let mut responses = Map::new();
         for (code, meaning) in self.codes {
             let response = match form {
-                Form::V2 => json!({"description": meaning, "schema": self.schema(form)}),
-                Form::V3 => json!({"description": meaning, "content": content(self.produces(), &self.schema(form))}),
+                SpecVersion::V2 => json!({"description": meaning, "schema": self.schema(form)}),
+                SpecVersion::V3 => {
+                    json!({"description": meaning, "content": content(self.produces(), &self.schema(form))})
+                }
             };
             responses.insert((*code).to_owned(), response);
         }
         responses.insert("401".to_owned(), json!({"description": "Unauthorized"}));
         match form {
-            Form::V2 => {
+            SpecVersion::V2 => {
                 if let Some((definition, required)) = &self.body {
                     let mut body = json!({"name": "body", "in": "body", "schema": form.reference(definition)});
                     if *required {
@@ -137,7 +140,7 @@ impl Operation {
                 operation.insert("produces".to_owned(), self.produces().into());
                 operation.insert("schemes".to_owned(), json!(["https"]));
             }
-            Form::V3 => {
+            SpecVersion::V3 => {
                 if let Some((definition, required)) = &self.body {
                     let mut body = json!({"content": content(self.consumes(), &form.reference(definition))});
                     if *required {
@@ -167,10 +170,10 @@ fn content(kinds: &[&str], schema: &Value) -> Value {
 }
 
 /// Builds a path item. Parameters common to all operations are declared on the path.
-pub(super) fn item(operations: &[Operation], form: Form) -> Value {
+pub(super) fn item(operations: &[Operation], form: SpecVersion) -> Value {
     let Some((first, rest)) = operations.split_first() else { return json!({}) };
-    let everywhere = |one: &&Parameter| rest.iter().all(|operation| operation.parameters.contains(one));
-    let common: Vec<Parameter> = first.parameters.iter().filter(everywhere).copied().collect();
+    let is_common = |parameter: &&Parameter| rest.iter().all(|operation| operation.parameters.contains(parameter));
+    let common: Vec<Parameter> = first.parameters.iter().filter(is_common).copied().collect();
     let mut item: Map<String, Value> =
         operations.iter().map(|operation| (operation.method.to_owned(), operation.describe(&common, form))).collect();
     if !common.is_empty() {

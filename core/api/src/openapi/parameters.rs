@@ -2,29 +2,29 @@
 
 use serde_json::{Map, Value, json};
 
-use super::definitions::Form;
+use super::definitions::SpecVersion;
 
 /// A path or query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Parameter {
     pub(super) name: &'static str,
     kind: &'static str,
-    place: &'static str,
+    location: &'static str,
     description: &'static str,
 }
 
 const fn query(name: &'static str, kind: &'static str, description: &'static str) -> Parameter {
-    Parameter { name, kind, place: "query", description }
+    Parameter { name, kind, location: "query", description }
 }
 
 const fn path(name: &'static str, description: &'static str) -> Parameter {
-    Parameter { name, kind: "string", place: "path", description }
+    Parameter { name, kind: "string", location: "path", description }
 }
 
 pub(super) const NAME: Parameter = path("name", "Name of the object.");
 pub(super) const NAMESPACE: Parameter = path("namespace", "Namespace of the object.");
 /// The path suffix of a proxy request.
-pub(super) const BELOW: Parameter = path("path", "Path on the server behind the proxy.");
+pub(super) const PROXY_PATH: Parameter = path("path", "Path on the server behind the proxy.");
 pub(super) const PRETTY: Parameter = query("pretty", "string", "Whether to pretty-print the response.");
 
 const DRY_RUN: Parameter =
@@ -110,14 +110,8 @@ const STDOUT: Parameter = query("stdout", "boolean", "Whether to redirect the st
 const TTY: Parameter = query("tty", "boolean", "Whether to allocate a TTY.");
 
 pub(super) const ATTACH: &[Parameter] = &[CONTAINER, STDERR, STDIN, STDOUT, TTY];
-pub(super) const EXEC: &[Parameter] = &[
-    query("command", "string", "The command, one parameter per argument."),
-    CONTAINER,
-    STDERR,
-    STDIN,
-    STDOUT,
-    TTY,
-];
+pub(super) const EXEC: &[Parameter] =
+    &[query("command", "string", "The command, one parameter per argument."), CONTAINER, STDERR, STDIN, STDOUT, TTY];
 pub(super) const PORT_FORWARD: &[Parameter] = &[query("ports", "integer", "Ports of the pod to forward.")];
 pub(super) const PROXY: &[Parameter] = &[query("path", "string", "Path on the server behind the proxy.")];
 pub(super) const LOG: &[Parameter] = &[
@@ -139,18 +133,20 @@ impl Parameter {
         self != NAME && self != DRY_RUN && self != FIELD_VALIDATION
     }
 
-    fn describe(self, form: Form) -> Value {
-        let mut parameter = json!({"name": self.name, "in": self.place, "description": self.description});
+    fn describe(self, form: SpecVersion) -> Value {
+        let mut parameter = json!({"name": self.name, "in": self.location, "description": self.description});
         if let Some(map) = parameter.as_object_mut() {
-            if self.place == "path" {
+            if self.location == "path" {
                 map.insert("required".to_owned(), true.into());
             }
             match form {
-                Form::V2 => {
+                SpecVersion::V2 => {
                     map.insert("type".to_owned(), self.kind.into());
                     map.insert("uniqueItems".to_owned(), true.into());
                 }
-                Form::V3 => drop(map.insert("schema".to_owned(), json!({"type": self.kind, "uniqueItems": true}))),
+                SpecVersion::V3 => {
+                    drop(map.insert("schema".to_owned(), json!({"type": self.kind, "uniqueItems": true})))
+                }
             }
         }
         parameter
@@ -158,26 +154,27 @@ impl Parameter {
 
     /// Name of a shared parameter in a v2 document.
     fn key(self) -> String {
-        let place = if self.place == "path" { "-path" } else { "" };
-        format!("{}{place}", self.name)
+        let suffix = if self.location == "path" { "-path" } else { "" };
+        format!("{}{suffix}", self.name)
     }
 }
 
 /// The parameters of an operation or a path.
-pub(super) fn list(parameters: &[Parameter], form: Form) -> Vec<Value> {
-    let one = |parameter: &Parameter| match form {
-        Form::V2 if parameter.is_shared() => json!({"$ref": format!("#/parameters/{}", parameter.key())}),
+pub(super) fn list(parameters: &[Parameter], form: SpecVersion) -> Vec<Value> {
+    let describe = |parameter: &Parameter| match form {
+        SpecVersion::V2 if parameter.is_shared() => json!({"$ref": format!("#/parameters/{}", parameter.key())}),
         _ => parameter.describe(form),
     };
-    parameters.iter().map(one).collect()
+    parameters.iter().map(describe).collect()
 }
 
 /// All shared parameters of a v2 document.
 pub(super) fn shared() -> Map<String, Value> {
     let lists = [LIST, WRITE, PATCH, DELETE, DELETE_COLLECTION, ATTACH, EXEC, PORT_FORWARD, PROXY, LOG];
-    let singles = [NAMESPACE, BELOW, PRETTY];
+    let singles = [NAMESPACE, PROXY_PATH, PRETTY];
     let all = lists.into_iter().flatten().chain(&singles).filter(|parameter| parameter.is_shared());
-    let mut shared: Vec<(String, Value)> = all.map(|one| (one.key(), one.describe(Form::V2))).collect();
+    let mut shared: Vec<(String, Value)> =
+        all.map(|parameter| (parameter.key(), parameter.describe(SpecVersion::V2))).collect();
     shared.sort_by(|(a, _), (b, _)| a.cmp(b));
     shared.dedup_by(|(a, _), (b, _)| a == b);
     shared.into_iter().collect()

@@ -2,46 +2,46 @@
 
 use serde_json::{Map, Value};
 
-use super::definitions::Form;
+use super::definitions::SpecVersion;
 use super::operations::{
-    Answer, CREATED, DELETE_OPTIONS, DELETED, Gvk, OK, Operation, PATCH, REPLACED, STATUS, WATCH_EVENT, item,
+    CREATED, DELETE_OPTIONS, DELETED, Gvk, OK, Operation, PATCH, REPLACED, Response, STATUS, WATCH_EVENT, item,
 };
-use super::parameters::{self, BELOW, NAME, NAMESPACE, PRETTY, Parameter};
-use super::{Served, ServedPart};
+use super::parameters::{self, NAME, NAMESPACE, PRETTY, PROXY_PATH, Parameter};
+use super::{ServedResource, ServedSubresource};
 use crate::names::Scope;
 
 /// Finds the definition of a group, version and kind.
 pub(super) type Find<'a> = &'a dyn Fn(Gvk) -> String;
 
 /// Adds the paths of a kind and its subresources.
-pub(super) fn add(paths: &mut Map<String, Value>, kind: &Served, form: Form, find: Find<'_>) {
+pub(super) fn add(paths: &mut Map<String, Value>, kind: &ServedResource, form: SpecVersion, find: Find<'_>) {
     let writer = Writer { kind, find, namespaced: kind.scope == Scope::Namespaced };
     let names = kind.names;
     let root = match names.group {
         "" => format!("/api/{}", names.version),
         group => format!("/apis/{group}/{}", names.version),
     };
-    let place = if writer.namespaced { "/namespaces/{namespace}" } else { "" };
+    let scope = if writer.namespaced { "/namespaces/{namespace}" } else { "" };
     let mut put = |path: String, operations: &[Operation]| {
         if !operations.is_empty() {
             paths.insert(path, item(operations, form));
         }
     };
-    put(format!("{root}{place}/{}", names.plural), &writer.collection());
-    put(format!("{root}{place}/{}/{{name}}", names.plural), &writer.object());
-    for part in kind.subresources {
-        let path = format!("{root}{place}/{}/{{name}}/{}", names.plural, part.name);
-        put(path.clone(), &writer.part(part));
-        if part.name == "proxy" {
-            put(format!("{path}/{{path}}"), &writer.connections(part, true));
+    put(format!("{root}{scope}/{}", names.plural), &writer.collection());
+    put(format!("{root}{scope}/{}/{{name}}", names.plural), &writer.object());
+    for subresource in kind.subresources {
+        let path = format!("{root}{scope}/{}/{{name}}/{}", names.plural, subresource.name);
+        put(path.clone(), &writer.subresource(subresource));
+        if subresource.name == "proxy" {
+            put(format!("{path}/{{path}}"), &writer.connect_operations(subresource, true));
         }
     }
-    if writer.namespaced && writer.can("list") {
+    if writer.namespaced && writer.has_verb("list") {
         put(format!("{root}/{}", names.plural), &[writer.list(true)]);
     }
-    if writer.can("watch") {
-        put(format!("{root}/watch{place}/{}", names.plural), &[writer.watch_list(false)]);
-        put(format!("{root}/watch{place}/{}/{{name}}", names.plural), &[writer.watch()]);
+    if writer.has_verb("watch") {
+        put(format!("{root}/watch{scope}/{}", names.plural), &[writer.watch_list(false)]);
+        put(format!("{root}/watch{scope}/{}/{{name}}", names.plural), &[writer.watch()]);
         if writer.namespaced {
             put(format!("{root}/watch/{}", names.plural), &[writer.watch_list(true)]);
         }
@@ -49,24 +49,24 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Served, form: Form, fin
 }
 
 struct Writer<'a> {
-    kind: &'a Served,
+    kind: &'a ServedResource,
     find: Find<'a>,
     namespaced: bool,
 }
 
 impl Writer<'_> {
-    fn can(&self, verb: &str) -> bool {
+    fn has_verb(&self, verb: &str) -> bool {
         self.kind.verbs.contains(&verb)
     }
 
-    fn own(&self) -> Gvk {
+    fn gvk(&self) -> Gvk {
         let names = self.kind.names;
         (names.group, names.version, names.kind)
     }
 
     /// Returns the group and version part of an operation ID, such as `AppsV1`.
     fn stem(&self) -> String {
-        format!("{}{}", group_word(self.kind.names.group, true), capital(self.kind.names.version))
+        format!("{}{}", group_word(self.kind.names.group, true), capitalize(self.kind.names.version))
     }
 
     /// `NamespacedDeployment`.
@@ -90,9 +90,9 @@ impl Writer<'_> {
             description: String::new(),
             parameters,
             body: None,
-            answer: Answer::Object((self.find)(self.own())),
+            response: Response::Object((self.find)(self.gvk())),
             codes: OK,
-            gvk: Some(self.own()),
+            gvk: Some(self.gvk()),
         }
     }
 
@@ -104,40 +104,40 @@ impl Writer<'_> {
     }
 
     /// Returns the list operation, within one scope or across all namespaces.
-    fn list(&self, everywhere: bool) -> Operation {
+    fn list(&self, all_namespaces: bool) -> Operation {
         let names = self.kind.names;
         let list = (self.find)((names.group, names.version, self.kind.list_kind));
         let mut operation = self.base("get", "list");
         operation.parameters.extend_from_slice(parameters::LIST);
-        operation.answer = Answer::Object(list);
+        operation.response = Response::Object(list);
         operation.description = format!("List objects of kind {}, or watch them.", names.kind);
-        operation.id = self.listed("list", "", everywhere, &mut operation.parameters);
+        operation.id = self.collection_id("list", "", all_namespaces, &mut operation.parameters);
         operation
     }
 
     /// Returns the ID of a collection operation. With `all_namespaces`, also removes the namespace parameter.
-    fn listed(&self, verb: &str, suffix: &str, everywhere: bool, parameters: &mut Vec<Parameter>) -> String {
-        if everywhere {
-            parameters.retain(|one| *one != NAMESPACE);
+    fn collection_id(&self, verb: &str, suffix: &str, all_namespaces: bool, parameters: &mut Vec<Parameter>) -> String {
+        if all_namespaces {
+            parameters.retain(|parameter| *parameter != NAMESPACE);
             format!("{verb}{}{}{suffix}ForAllNamespaces", self.stem(), self.kind.names.kind)
         } else {
             format!("{verb}{}{}{suffix}", self.stem(), self.subject())
         }
     }
 
-    fn watch_list(&self, everywhere: bool) -> Operation {
+    fn watch_list(&self, all_namespaces: bool) -> Operation {
         let mut operation = self.base("get", "watchlist");
         operation.parameters.extend_from_slice(parameters::LIST);
-        operation.answer = Answer::Object(WATCH_EVENT.to_owned());
+        operation.response = Response::Object(WATCH_EVENT.to_owned());
         operation.description =
             format!("Deprecated: list with the parameter watch. Watch objects of kind {}.", self.kind.names.kind);
-        operation.id = self.listed("watch", "List", everywhere, &mut operation.parameters);
+        operation.id = self.collection_id("watch", "List", all_namespaces, &mut operation.parameters);
         operation
     }
 
     fn watch(&self) -> Operation {
         let mut operation = self.named("get", "watch", parameters::LIST);
-        operation.answer = Answer::Object(WATCH_EVENT.to_owned());
+        operation.response = Response::Object(WATCH_EVENT.to_owned());
         operation.description = format!(
             "Deprecated: list with the parameter watch and a field selector. Watch an object of kind {}.",
             self.kind.names.kind
@@ -149,28 +149,28 @@ impl Writer<'_> {
     fn collection(&self) -> Vec<Operation> {
         let mut operations = Vec::new();
         let kind = self.kind.names.kind;
-        if self.can("list") {
+        if self.has_verb("list") {
             operations.push(self.list(false));
         }
-        if self.can("create") {
+        if self.has_verb("create") {
             let mut operation = self.base("post", "post");
             operation.parameters.extend_from_slice(parameters::WRITE);
             operations.push(Operation {
                 id: format!("create{}{}", self.stem(), self.subject()),
                 description: format!("Create an object of kind {kind}."),
-                body: Some(((self.find)(self.own()), true)),
+                body: Some(((self.find)(self.gvk()), true)),
                 codes: CREATED,
                 ..operation
             });
         }
-        if self.can("deletecollection") {
+        if self.has_verb("deletecollection") {
             let mut operation = self.base("delete", "deletecollection");
             operation.parameters.extend_from_slice(parameters::DELETE_COLLECTION);
             operations.push(Operation {
                 id: format!("delete{}Collection{}", self.stem(), self.subject()),
                 description: format!("Delete all selected objects of kind {kind}."),
                 body: Some((DELETE_OPTIONS.to_owned(), false)),
-                answer: Answer::Object(STATUS.to_owned()),
+                response: Response::Object(STATUS.to_owned()),
                 ..operation
             });
         }
@@ -178,15 +178,15 @@ impl Writer<'_> {
     }
 
     fn object(&self) -> Vec<Operation> {
-        let own = self.own();
-        let mut operations = self.like_object("", own, self.kind.verbs);
-        if self.can("delete") {
-            let answer = if self.kind.shows_deleted { (self.find)(own) } else { STATUS.to_owned() };
+        let gvk = self.gvk();
+        let mut operations = self.read_write_operations("", gvk, self.kind.verbs);
+        if self.has_verb("delete") {
+            let response = if self.kind.returns_deleted_object { (self.find)(gvk) } else { STATUS.to_owned() };
             operations.push(Operation {
                 id: format!("delete{}{}", self.stem(), self.subject()),
                 description: format!("Delete an object of kind {}.", self.kind.names.kind),
                 body: Some((DELETE_OPTIONS.to_owned(), false)),
-                answer: Answer::Object(answer),
+                response: Response::Object(response),
                 codes: DELETED,
                 ..self.named("delete", "delete", parameters::DELETE)
             });
@@ -195,7 +195,7 @@ impl Writer<'_> {
     }
 
     /// Returns the read, replace and patch operations of an object or subresource.
-    fn like_object(&self, suffix: &str, gvk: Gvk, verbs: &[&str]) -> Vec<Operation> {
+    fn read_write_operations(&self, suffix: &str, gvk: Gvk, verbs: &[&str]) -> Vec<Operation> {
         let kind = self.kind.names.kind;
         let definition = (self.find)(gvk);
         let of =
@@ -229,20 +229,20 @@ impl Writer<'_> {
             });
         }
         for operation in &mut operations {
-            operation.answer = Answer::Object(definition.clone());
+            operation.response = Response::Object(definition.clone());
             operation.gvk = Some(gvk);
         }
         operations
     }
 
-    fn part(&self, part: &ServedPart) -> Vec<Operation> {
-        let suffix = capital(part.name);
+    fn subresource(&self, part: &ServedSubresource) -> Vec<Operation> {
+        let suffix = capitalize(part.name);
         match part.name {
-            "attach" | "exec" | "portforward" | "proxy" => self.connections(part, false),
+            "attach" | "exec" | "portforward" | "proxy" => self.connect_operations(part, false),
             "log" => vec![Operation {
                 id: format!("read{}{}{suffix}", self.stem(), self.subject()),
                 description: format!("Read the log of an object of kind {}.", self.kind.names.kind),
-                answer: Answer::Text,
+                response: Response::Text,
                 ..self.named("get", "get", parameters::LOG)
             }],
             _ if part.verbs.contains(&"create") => {
@@ -251,46 +251,52 @@ impl Writer<'_> {
                     id: format!("create{}{}{suffix}", self.stem(), self.subject()),
                     description: format!("Create the {} of an object of kind {}.", part.name, self.kind.names.kind),
                     body: Some((definition.clone(), true)),
-                    answer: Answer::Object(definition),
+                    response: Response::Object(definition),
                     codes: CREATED,
                     gvk: Some(part.gvk),
                     ..self.named("post", "post", parameters::WRITE)
                 }]
             }
-            _ => self.like_object(&suffix, part.gvk, part.verbs),
+            _ => self.read_write_operations(&suffix, part.gvk, part.verbs),
         }
     }
 
     /// Returns the connect operations of a streaming or proxy subresource.
-    fn connections(&self, part: &ServedPart, below: bool) -> Vec<Operation> {
+    fn connect_operations(&self, subresource: &ServedSubresource, with_path: bool) -> Vec<Operation> {
         const STREAM: &[&str] = &["get", "post"];
         const PROXY: &[&str] = &["get", "put", "post", "delete", "options", "head", "patch"];
-        let (methods, own) = match part.name {
+        let (methods, query) = match subresource.name {
             "attach" => (STREAM, parameters::ATTACH),
             "exec" => (STREAM, parameters::EXEC),
             "portforward" => (STREAM, parameters::PORT_FORWARD),
             _ => (PROXY, parameters::PROXY),
         };
-        let one = |method: &&'static str| {
-            let mut operation = self.named(method, "connect", own);
-            if below {
-                operation.parameters.push(BELOW);
+        let connect = |method: &&'static str| {
+            let mut operation = self.named(method, "connect", query);
+            if with_path {
+                operation.parameters.push(PROXY_PATH);
             }
-            let with = if below { "WithPath" } else { "" };
+            let with = if with_path { "WithPath" } else { "" };
             Operation {
-                id: format!("connect{}{}{}{}{with}", self.stem(), capital(method), self.subject(), capital(part.name)),
+                id: format!(
+                    "connect{}{}{}{}{with}",
+                    self.stem(),
+                    capitalize(method),
+                    self.subject(),
+                    capitalize(subresource.name)
+                ),
                 description: format!(
                     "Connect {} requests to the {} of an object of kind {}.",
                     method.to_uppercase(),
-                    part.name,
+                    subresource.name,
                     self.kind.names.kind
                 ),
-                answer: Answer::Text,
-                gvk: Some(part.gvk),
+                response: Response::Text,
+                gvk: Some(subresource.gvk),
                 ..operation
             }
         };
-        methods.iter().map(one).collect()
+        methods.iter().map(connect).collect()
     }
 }
 
@@ -302,11 +308,11 @@ pub(super) fn group_word(group: &str, capitalised: bool) -> String {
     };
     let mut words = stem.split('.');
     let first = words.next().unwrap_or_default();
-    let first = if capitalised { capital(first) } else { first.to_owned() };
-    words.fold(first, |all, word| all + &capital(word))
+    let first = if capitalised { capitalize(first) } else { first.to_owned() };
+    words.fold(first, |all, word| all + &capitalize(word))
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }

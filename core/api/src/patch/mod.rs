@@ -26,26 +26,26 @@ impl PatchError {
     }
 
     /// The patch cannot be applied to the object.
-    fn unfit(message: impl Into<String>) -> Self {
+    fn unprocessable(message: impl Into<String>) -> Self {
         Self { code: 422, message: message.into() }
     }
 }
 
 /// Maximum number of operations in a JSON patch, as upstream.
-const MOST_OPERATIONS: usize = 10_000;
+const MAX_OPERATIONS: usize = 10_000;
 
 /// Maximum total bytes added by the copy operations of a JSON patch, as upstream.
-const MOST_COPIED: usize = 3 << 20;
+const MAX_COPIED_BYTES: usize = 3 << 20;
 
 /// Maximum total number of values that a JSON patch may shift. Each insertion at the front of a list shifts the whole
 /// list.
-const MOST_WORK: usize = 20_000_000;
+const MAX_SHIFTED_VALUES: usize = 20_000_000;
 
 /// Applies a JSON patch atomically.
 pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let count = patch.as_array().map_or(0, Vec::len);
-    if count > MOST_OPERATIONS {
-        let message = format!("The allowed maximum operations in a JSON patch is {MOST_OPERATIONS}, got {count}");
+    if count > MAX_OPERATIONS {
+        let message = format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
         return Err(PatchError { code: 413, message });
     }
     let operations: json_patch::Patch = serde_json::from_value(patch.clone())
@@ -55,30 +55,30 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let (mut new, mut copied) = (target.clone(), 0);
     let mut work = 0;
     for operation in &operations.0 {
-        work += effort(&new, operation);
-        if work > MOST_WORK {
-            let message = format!("the JSON patch moves more than {MOST_WORK} values");
+        work += shift_cost(&new, operation);
+        if work > MAX_SHIFTED_VALUES {
+            let message = format!("the JSON patch moves more than {MAX_SHIFTED_VALUES} values");
             return Err(PatchError { code: 413, message });
         }
         if let PatchOperation::Copy(copy) = operation {
             copied += new.pointer(copy.from.as_str()).map_or(0, |value| value.to_string().len());
-            if copied > MOST_COPIED {
+            if copied > MAX_COPIED_BYTES {
                 let message = format!(
-                    "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MOST_COPIED}"
+                    "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MAX_COPIED_BYTES}"
                 );
-                return Err(PatchError::unfit(message));
+                return Err(PatchError::unprocessable(message));
             }
         }
         // On failure, `target` is left unchanged.
         json_patch::patch(&mut new, std::slice::from_ref(operation))
-            .map_err(|error| PatchError::unfit(describe(&new, operation, &error.kind)))?;
+            .map_err(|error| PatchError::unprocessable(describe(&new, operation, &error.kind)))?;
     }
     *target = new;
     Ok(())
 }
 
 /// Returns how many sibling values an operation may have to shift.
-fn effort(target: &Value, operation: &PatchOperation) -> usize {
+fn shift_cost(target: &Value, operation: &PatchOperation) -> usize {
     let siblings = |path: &str| {
         let parent = path.rsplit_once('/').and_then(|(parent, _)| target.pointer(parent));
         parent.map_or(0, |parent| parent.as_array().map_or_else(|| parent.as_object().map_or(0, Map::len), Vec::len))
@@ -105,27 +105,27 @@ fn describe(target: &Value, operation: &PatchOperation, kind: &PatchErrorKind) -
         };
         format!("error in {verb} for path: '{path}': {why}")
     };
-    let lost =
+    let missing =
         |verb: &str, what: &str| format!("{verb} operation does not apply: doc is missing {what}: missing value");
     match operation {
         PatchOperation::Test(_) if matches!(kind, PatchErrorKind::TestFailed) || parent.is_some() => {
             format!("testing value {path} failed: test failed")
         }
         PatchOperation::Test(_) => format!("test operation does not apply: is missing path: {path}: missing value"),
-        PatchOperation::Add(_) if parent.is_none() => lost("add", &format!("path: {path:?}")),
+        PatchOperation::Add(_) if parent.is_none() => missing("add", &format!("path: {path:?}")),
         PatchOperation::Add(_) => at("add", "Unable to add"),
-        PatchOperation::Remove(_) if parent.is_none() => lost("remove", &format!("path: {path}")),
+        PatchOperation::Remove(_) if parent.is_none() => missing("remove", &format!("path: {path}")),
         PatchOperation::Remove(_) => at("remove", "Unable to remove"),
-        PatchOperation::Replace(_) if parent.is_none() => lost("replace", &format!("path: {path}")),
-        PatchOperation::Replace(_) => lost("replace", &format!("key: {path}")),
+        PatchOperation::Replace(_) if parent.is_none() => missing("replace", &format!("path: {path}")),
+        PatchOperation::Replace(_) => missing("replace", &format!("key: {path}")),
         PatchOperation::Move(moved) if target.pointer(moved.from.as_str()).is_none() => {
-            lost("move", &format!("from path: {}", moved.from))
+            missing("move", &format!("from path: {}", moved.from))
         }
         PatchOperation::Copy(copied) if target.pointer(copied.from.as_str()).is_none() => {
-            lost("copy", &format!("from path: {}", copied.from))
+            missing("copy", &format!("from path: {}", copied.from))
         }
-        PatchOperation::Move(_) if parent.is_none() => lost("move", &format!("destination path: {path}")),
-        PatchOperation::Copy(_) if parent.is_none() => lost("copy", &format!("destination path: {path}")),
+        PatchOperation::Move(_) if parent.is_none() => missing("move", &format!("destination path: {path}")),
+        PatchOperation::Copy(_) if parent.is_none() => missing("copy", &format!("destination path: {path}")),
         PatchOperation::Move(_) => format!("error in move for path: '{path}': {kind}"),
         PatchOperation::Copy(_) => format!("error in copy for path: '{path}': {kind}"),
     }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_copies_stop_before_the_memory_is_full() {
+    fn exponential_copies_hit_the_size_limit() {
         let mut target = json!({"a": {"text": "x".repeat(1000)}});
         let operations: Vec<Value> =
             (0..100).map(|n| json!({"op": "copy", "from": "/a", "path": format!("/a/c{n}")})).collect();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_json_patch_is_applied_whole_or_not_at_all() {
+    fn json_patch_is_atomic() {
         let mut target = json!({"a": 1});
         let patch = json!([{"op": "replace", "path": "/a", "value": 2}, {"op": "test", "path": "/a", "value": 9}]);
         assert_eq!(json_patch(&mut target, &patch).expect_err("the test fails").code, 422);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_do_not_apply_say_why() {
+    fn failed_operations_have_upstream_messages() {
         for (operation, message) in [
             (json!({"op": "test", "path": "/a", "value": 2}), "testing value /a failed: test failed"),
             (
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn patches_that_move_too_much_are_refused() {
+    fn expensive_patches_are_rejected() {
         let mut target = json!({"l": vec![0; 100_000]});
         let operations = vec![json!({"op": "add", "path": "/l/0", "value": 1}); 5_000];
         assert_eq!(json_patch(&mut target, &json!(operations)).expect_err("too much").code, 413);

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 
 use super::PatchError;
-use crate::schema::{Facts, Schema, Type, TypeRef};
+use crate::schema::{Markers, Schema, Type, TypeRef};
 
 const DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
@@ -31,10 +31,10 @@ pub fn strategic_merge_patch(
 }
 
 /// Returns the type and markers of a field; `None` where the schema has none.
-fn field<'a>(schema: &'a Schema, ty: Option<TypeRef>, name: &str) -> (Option<TypeRef>, Option<&'a Facts>) {
+fn field<'a>(schema: &'a Schema, ty: Option<TypeRef>, name: &str) -> (Option<TypeRef>, Option<&'a Markers>) {
     match ty.map(|ty| schema.get(ty)) {
         Some(Type::Object(object)) => {
-            object.field(name).map_or((None, None), |field| (Some(field.ty), Some(field.facts())))
+            object.field(name).map_or((None, None), |field| (Some(field.ty), Some(field.markers())))
         }
         Some(Type::Map(inner)) => (Some(*inner), None),
         _ => (None, None),
@@ -76,20 +76,20 @@ fn merge_maps(
             return Err(PatchError::malformed("invalid patch format of primitive list"));
         };
         if let Some(Value::Array(list)) = target.get_mut(name) {
-            let gone: HashSet<String> = values.iter().map(Value::to_string).collect();
-            list.retain(|item| !gone.contains(&item.to_string()));
+            let deleted: HashSet<String> = values.iter().map(Value::to_string).collect();
+            list.retain(|item| !deleted.contains(&item.to_string()));
         }
     }
     // Remove in one pass, because each single removal would shift all later entries.
     let mut removed: HashSet<&str> = HashSet::new();
     for (key, change) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
-        let (field_type, facts) = field(schema, ty, key);
+        let (field_type, markers) = field(schema, ty, key);
         if change.is_null() {
             removed.insert(key);
             continue;
         }
         let merged = match (target.get_mut(key).map(Value::take), change) {
-            (Some(Value::Object(_)), Value::Object(change)) if facts.is_some_and(|facts| facts.replace) => {
+            (Some(Value::Object(_)), Value::Object(change)) if markers.is_some_and(|markers| markers.replace) => {
                 let mut new = change.clone();
                 new.shift_remove(DIRECTIVE);
                 Value::Object(new)
@@ -98,10 +98,10 @@ fn merge_maps(
                 Value::Object(merge_maps(schema, field_type, old, change)?)
             }
             (_, Value::Object(change)) => Value::Object(merge_maps(schema, field_type, Map::new(), change)?),
-            (old, Value::Array(change)) if facts.is_some_and(|facts| facts.merge) => {
+            (old, Value::Array(change)) if markers.is_some_and(|markers| markers.merge) => {
                 let old = if let Some(Value::Array(old)) = old { old } else { Vec::new() };
                 let order = patch.get(&format!("{SET_ORDER}{key}"));
-                Value::Array(merge_lists(schema, field_type, facts, old, change, order)?)
+                Value::Array(merge_lists(schema, field_type, markers, old, change, order)?)
             }
             (_, change) => change.clone(),
         };
@@ -114,10 +114,10 @@ fn merge_maps(
         if patch.contains_key(name) {
             continue;
         }
-        let (_, facts) = field(schema, ty, name);
-        if let (Some(Value::Array(list)), Some(facts)) = (target.get_mut(name), facts) {
+        let (_, markers) = field(schema, ty, name);
+        if let (Some(Value::Array(list)), Some(markers)) = (target.get_mut(name), markers) {
             let old = std::mem::take(list);
-            *list = ordered(&old.clone(), old, order, facts.merge_key.as_deref())?;
+            *list = apply_order(&old.clone(), old, order, markers.merge_key.as_deref())?;
         }
     }
     Ok(target)
@@ -133,7 +133,7 @@ fn unknown_directive(directive: &Value, patch: &Map<String, Value>) -> PatchErro
 }
 
 fn no_key(item: &Value, key: &str) -> PatchError {
-    PatchError::unfit(format!("map: {item} does not contain declared merge key: {key}"))
+    PatchError::unprocessable(format!("map: {item} does not contain declared merge key: {key}"))
 }
 
 /// Returns the identity of a list item: the value of its merge key, or the item itself.
@@ -147,7 +147,7 @@ fn identity(item: &Value, key: Option<&str>) -> Option<String> {
 fn merge_lists(
     schema: &Schema,
     ty: Option<TypeRef>,
-    facts: Option<&Facts>,
+    markers: Option<&Markers>,
     old: Vec<Value>,
     changes: &[Value],
     order: Option<&Value>,
@@ -156,24 +156,24 @@ fn merge_lists(
         Type::List(item) => Some(*item),
         _ => None,
     });
-    let key = facts.and_then(|facts| facts.merge_key.as_deref());
+    let key = markers.and_then(|markers| markers.merge_key.as_deref());
     if old.iter().chain(changes).any(Value::is_array) {
-        return Err(PatchError::unfit("lists of lists are not supported"));
+        return Err(PatchError::unprocessable("lists of lists are not supported"));
     }
     let order = order.map(|order| order.as_array().ok_or_else(bad_order)).transpose()?;
     if let Some(order) = order {
-        fits_order(changes, order, key)?;
+        validate_order(changes, order, key)?;
     }
     let Some(key) = key else {
-        let mut known: HashSet<String> = HashSet::new();
+        let mut seen: HashSet<String> = HashSet::new();
         let merged: Vec<Value> =
-            old.iter().chain(changes).filter(|item| known.insert(item.to_string())).cloned().collect();
-        return ordered(&old, merged, order.map_or(changes, Vec::as_slice), None);
+            old.iter().chain(changes).filter(|item| seen.insert(item.to_string())).cloned().collect();
+        return apply_order(&old, merged, order.map_or(changes, Vec::as_slice), None);
     };
     let is_directive = |item: &Value, name: &str| item.get(DIRECTIVE).and_then(Value::as_str) == Some(name);
     for change in changes {
         let Value::Object(fields) = change else {
-            return Err(PatchError::unfit(format!(
+            return Err(PatchError::unprocessable(format!(
                 "expected a map in the patch of a list by {key}, but received {change}"
             )));
         };
@@ -191,16 +191,16 @@ fn merge_lists(
     if changes.iter().any(|change| is_directive(change, "replace")) {
         return Ok(values);
     }
-    let gone: HashSet<String> = changes
+    let deleted: HashSet<String> = changes
         .iter()
         .filter(|change| is_directive(change, "delete"))
         .filter_map(|change| identity(change, Some(key)))
         .collect();
     let mut list = old;
-    list.retain(|item| identity(item, Some(key)).is_none_or(|identity| !gone.contains(&identity)));
+    list.retain(|item| identity(item, Some(key)).is_none_or(|identity| !deleted.contains(&identity)));
     let before = list.clone();
     let list = merge_by_key(schema, item_type, key, list, &values)?;
-    ordered(&before, list, order.map_or(values.as_slice(), Vec::as_slice), Some(key))
+    apply_order(&before, list, order.map_or(values.as_slice(), Vec::as_slice), Some(key))
 }
 
 fn merge_by_key(
@@ -210,25 +210,25 @@ fn merge_by_key(
     mut list: Vec<Value>,
     changes: &[Value],
 ) -> Result<Vec<Value>, PatchError> {
-    let mut places: HashMap<String, usize> = HashMap::with_capacity(list.len());
-    for (place, item) in list.iter().enumerate() {
+    let mut positions: HashMap<String, usize> = HashMap::with_capacity(list.len());
+    for (index, item) in list.iter().enumerate() {
         if let Some(identity) = identity(item, Some(key)) {
-            places.entry(identity).or_insert(place);
+            positions.entry(identity).or_insert(index);
         }
     }
     for change in changes {
         let Some(fields) = change.as_object() else { continue };
         let Some(identity) = identity(change, Some(key)) else { return Err(no_key(change, key)) };
-        let position = places.get(&identity).copied();
+        let position = positions.get(&identity).copied();
         let old = match position.and_then(|at| list.get_mut(at)).map(Value::take) {
             Some(Value::Object(old)) => old,
             _ => Map::new(),
         };
         let merged = Value::Object(merge_maps(schema, item_type, old, fields)?);
         match position.and_then(|at| list.get_mut(at)) {
-            Some(place) => *place = merged,
+            Some(slot) => *slot = merged,
             None => {
-                places.insert(identity, list.len());
+                positions.insert(identity, list.len());
                 list.push(merged);
             }
         }
@@ -237,15 +237,15 @@ fn merge_by_key(
 }
 
 /// Rejects a `$setElementOrder` list that disagrees with the order of the patch's items.
-fn fits_order(changes: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
+fn validate_order(changes: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     if order.is_empty() {
         return Ok(());
     }
-    let mut wanted = order.iter();
+    let mut remaining = order.iter();
     for change in changes.iter().filter(|change| change.get(DIRECTIVE).is_none()) {
-        let own = identity(change, key);
-        if !wanted.any(|entry| identity(entry, key) == own) {
-            return Err(PatchError::unfit(format!(
+        let id = identity(change, key);
+        if !remaining.any(|entry| identity(entry, key) == id) {
+            return Err(PatchError::unprocessable(format!(
                 "The order in patch list:\n{}\n doesn't match {SET_ORDER} list:\n{}\n",
                 Value::from(changes),
                 Value::from(order)
@@ -256,31 +256,36 @@ fn fits_order(changes: &[Value], order: &[Value], key: Option<&str>) -> Result<(
 }
 
 /// Sorts `list` by `order`. Items that `order` does not name keep their position in `before` relative to the others.
-fn ordered(before: &[Value], list: Vec<Value>, order: &[Value], key: Option<&str>) -> Result<Vec<Value>, PatchError> {
-    let places = |items: &[Value]| -> Result<HashMap<String, usize>, PatchError> {
-        let mut places = HashMap::with_capacity(items.len());
-        for (place, item) in items.iter().enumerate() {
+fn apply_order(
+    before: &[Value],
+    list: Vec<Value>,
+    order: &[Value],
+    key: Option<&str>,
+) -> Result<Vec<Value>, PatchError> {
+    let positions = |items: &[Value]| -> Result<HashMap<String, usize>, PatchError> {
+        let mut positions = HashMap::with_capacity(items.len());
+        for (position, item) in items.iter().enumerate() {
             let identity = identity(item, key).ok_or_else(|| no_key(item, key.unwrap_or_default()))?;
-            places.entry(identity).or_insert(place);
+            positions.entry(identity).or_insert(position);
         }
-        Ok(places)
+        Ok(positions)
     };
-    let (ranks, before) = (places(order)?, places(before)?);
+    let (ranks, before) = (positions(order)?, positions(before)?);
     let (mut named, mut others) = (Vec::new(), Vec::new());
     for item in list {
         let identity = identity(&item, key).ok_or_else(|| no_key(&item, key.unwrap_or_default()))?;
-        let place = before.get(&identity).copied();
+        let position = before.get(&identity).copied();
         match ranks.get(&identity) {
-            Some(&rank) => named.push((rank, place, item)),
-            None => others.push((place, item)),
+            Some(&rank) => named.push((rank, position, item)),
+            None => others.push((position, item)),
         }
     }
     named.sort_by_key(|(rank, ..)| *rank);
     let mut result = Vec::with_capacity(named.len() + others.len());
     let mut others = others.into_iter().peekable();
-    for (_, place, item) in named {
+    for (_, position, item) in named {
         while let Some((_, other)) =
-            others.next_if(|(other, _)| place.zip(*other).is_some_and(|(place, other)| other < place))
+            others.next_if(|(other, _)| position.zip(*other).is_some_and(|(position, other)| other < position))
         {
             result.push(other);
         }
@@ -322,7 +327,7 @@ mod tests {
 
     /// Each row: original items, patch items, `$setElementOrder`, expected result.
     #[test]
-    fn lists_come_in_the_order_that_patches_want() {
+    fn patches_determine_list_order() {
         let cases = [
             ("ab", "ba", "", "ba"),
             ("abc", "b", "", "abc"),
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn many_items_take_no_square_of_time() {
+    fn large_lists_do_not_take_quadratic_time() {
         let names = |from: usize| (from..from + 30_000).map(|n| json!({"name": format!("n{n}")})).collect::<Vec<_>>();
         let target = pod(&json!(names(0)));
         let patch = json!({"spec": {"containers": names(15_000)}});
@@ -442,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_patches_say_what_is_wrong() {
+    fn invalid_patches_have_descriptive_errors() {
         let containers = |items: Value| json!({"spec": {"containers": items}});
         let cases = [
             (

@@ -12,10 +12,10 @@ use crate::codec::DecodeError;
 use crate::{duration, quantity};
 
 /// Maximum message nesting depth, the same as for JSON.
-const MOST_DEPTH: usize = 100;
+const MAX_DEPTH: usize = 100;
 /// Maximum number of values in an object. Two bytes of protobuf can expand to a large empty message; this bounds the
 /// expansion.
-const MOST_VALUES: usize = 500_000;
+const MAX_VALUES: usize = 500_000;
 
 pub(super) struct Decoder<'a> {
     protobuf: &'a Protobuf,
@@ -44,7 +44,7 @@ impl<'a> Decoder<'a> {
 
     fn fields(&mut self, message: &Message, bytes: &[u8], into: &mut Map<String, Value>) -> Result<(), DecodeError> {
         self.depth += 1;
-        if self.depth > MOST_DEPTH {
+        if self.depth > MAX_DEPTH {
             return Err(DecodeError("proto: exceeded the maximum depth".to_owned()));
         }
         let mut reader = Reader::new(bytes);
@@ -54,7 +54,7 @@ impl<'a> Decoder<'a> {
                 continue;
             };
             if let Err(error) = self.field(field, wire, &mut reader, into) {
-                return Err(self.within(message, field, error));
+                return Err(self.locate_error(message, field, error));
             }
         }
         self.depth -= 1;
@@ -75,8 +75,8 @@ impl<'a> Decoder<'a> {
                     let inner = self.protobuf.message(inner);
                     return self.fields(inner, reader.bytes()?, into);
                 }
-                let known = into.get_mut(&*field.name).map(Value::take);
-                let value = self.element(field.kind, wire, reader, known)?;
+                let previous = into.get_mut(&*field.name).map(Value::take);
+                let value = self.element(field.kind, wire, reader, previous)?;
                 if field.omits_empty() && is_zero(&value) {
                     into.shift_remove(&*field.name);
                 } else {
@@ -143,7 +143,7 @@ impl<'a> Decoder<'a> {
         kind: Kind,
         wire: u8,
         reader: &mut Reader<'_>,
-        known: Option<Value>,
+        previous: Option<Value>,
     ) -> Result<Value, DecodeError> {
         self.count()?;
         expect(
@@ -171,7 +171,7 @@ impl<'a> Decoder<'a> {
                 let canonical = given.map_or(Ok("0".to_owned()), quantity::canonical);
                 Value::String(canonical.map_err(|error| DecodeError(error.to_string()))?)
             }
-            Kind::Duration => span(reader.bytes()?)?,
+            Kind::Duration => duration_string(reader.bytes()?)?,
             Kind::IntOrString => int_or_string(reader.bytes()?)?,
             Kind::Raw => self.raw(reader.bytes()?)?,
             Kind::Items => {
@@ -187,7 +187,7 @@ impl<'a> Decoder<'a> {
                 Value::Array(items)
             }
             Kind::Message(message) | Kind::Inline(message) => {
-                let mut map = match known {
+                let mut map = match previous {
                     Some(Value::Object(map)) => map,
                     _ => Map::new(),
                 };
@@ -213,7 +213,7 @@ impl<'a> Decoder<'a> {
         }
         if raw.starts_with(MAGIC) {
             self.depth += 1;
-            if self.depth > MOST_DEPTH {
+            if self.depth > MAX_DEPTH {
                 return Err(DecodeError("proto: exceeded the maximum depth".to_owned()));
             }
             let envelope = super::envelope::Envelope::read(raw)?;
@@ -262,7 +262,7 @@ impl<'a> Decoder<'a> {
 
     /// Adds the empty fields that Go's JSON always includes.
     pub(super) fn fill(&mut self, message: &Message, into: &mut Map<String, Value>) -> Result<(), DecodeError> {
-        for &index in &message.shown {
+        for &index in &message.always_in_json {
             let field = &message.slots[index].field;
             if into.contains_key(&*field.name) {
                 continue;
@@ -292,7 +292,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Adds the innermost field's name to an error.
-    fn within(&mut self, message: &Message, field: &Field, error: DecodeError) -> DecodeError {
+    fn locate_error(&mut self, message: &Message, field: &Field, error: DecodeError) -> DecodeError {
         if std::mem::replace(&mut self.located, true) {
             return error;
         }
@@ -302,15 +302,15 @@ impl<'a> Decoder<'a> {
 
     fn count(&mut self) -> Result<(), DecodeError> {
         self.values += 1;
-        if self.values > MOST_VALUES {
-            return Err(DecodeError(format!("proto: the object has more than {MOST_VALUES} values")));
+        if self.values > MAX_VALUES {
+            return Err(DecodeError(format!("proto: the object has more than {MAX_VALUES} values")));
         }
         Ok(())
     }
 }
 
-fn expect(wire: u8, wanted: u8) -> Result<(), DecodeError> {
-    if wire == wanted { Ok(()) } else { Err(DecodeError(format!("proto: wrong wireType = {wire}"))) }
+fn expect(wire: u8, expected: u8) -> Result<(), DecodeError> {
+    if wire == expected { Ok(()) } else { Err(DecodeError(format!("proto: wrong wireType = {wire}"))) }
 }
 
 fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
@@ -333,12 +333,12 @@ fn int32(wide: u64) -> i32 {
 }
 
 /// The last string under a tag.
-fn last_string(bytes: &[u8], wanted: u32) -> Result<Option<&str>, DecodeError> {
+fn last_string(bytes: &[u8], field_tag: u32) -> Result<Option<&str>, DecodeError> {
     let mut reader = Reader::new(bytes);
     let mut found = None;
     while let Some((tag, wire)) = reader.key()? {
         match (tag, wire) {
-            (tag, BYTES) if tag == wanted => found = Some(text(reader.bytes()?)?),
+            (tag, BYTES) if tag == field_tag => found = Some(text(reader.bytes()?)?),
             (_, wire) => reader.skip(wire)?,
         }
     }
@@ -346,7 +346,7 @@ fn last_string(bytes: &[u8], wanted: u32) -> Result<Option<&str>, DecodeError> {
 }
 
 /// Decodes a duration into Go's string format.
-fn span(bytes: &[u8]) -> Result<Value, DecodeError> {
+fn duration_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     let (mut reader, mut nanos) = (Reader::new(bytes), 0);
     while let Some((tag, wire)) = reader.key()? {
         match (tag, wire) {
@@ -391,7 +391,8 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
     }
     // `Time` has second precision in both JSON and protobuf.
     let time = Timestamp::new(seconds, if micro { nanos } else { 0 });
-    let time = time.map_err(|_| DecodeError(format!("proto: timestamp out of range: {seconds} seconds, {nanos} nanoseconds")))?;
+    let time = time
+        .map_err(|_| DecodeError(format!("proto: timestamp out of range: {seconds} seconds, {nanos} nanoseconds")))?;
     let printer = DateTimePrinter::new().precision(Some(if micro { 6 } else { 0 }));
     Ok(Value::String(printer.timestamp_to_string(&time)))
 }

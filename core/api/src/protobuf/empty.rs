@@ -18,7 +18,7 @@ impl EmptyFields<'_> {
     pub(crate) fn get(&self, field: &str) -> Option<&'static Value> {
         static EMPTY: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
         static NULL: Value = Value::Null;
-        let field = self.0.field(field).filter(|field| field.shown)?;
+        let field = self.0.field(field).filter(|field| field.always_in_json)?;
         match field.kind {
             _ if field.pointer || field.shape != Shape::One => Some(&NULL),
             Kind::Message(_) => Some(&EMPTY),
@@ -32,14 +32,14 @@ impl Protobuf {
     /// Removes the empty fields that Go omits. Map entries and list items are not fields and are kept.
     pub fn omit_empty(&self, api_version: &str, kind: &str, object: &mut Value) {
         if let Some(message) = self.find(api_version, kind) {
-            self.settle(message, object, false);
+            self.normalize(message, object, false);
         }
     }
 
     /// Like [`Self::omit_empty`], and also adds the empty fields that Go always writes.
-    pub fn settle_empty(&self, api_version: &str, kind: &str, object: &mut Value) {
+    pub fn normalize_empty(&self, api_version: &str, kind: &str, object: &mut Value) {
         if let Some(message) = self.find(api_version, kind) {
-            self.settle(message, object, true);
+            self.normalize(message, object, true);
         }
     }
 
@@ -48,7 +48,7 @@ impl Protobuf {
         self.names.get(definition).map(|message| EmptyFields(self.message(*message)))
     }
 
-    fn settle(&self, message: MessageRef, value: &mut Value, adds: bool) {
+    fn normalize(&self, message: MessageRef, value: &mut Value, fill: bool) {
         let Value::Object(map) = value else { return };
         let message = self.message(message);
         map.retain(|name, value| {
@@ -58,26 +58,26 @@ impl Protobuf {
                 return true;
             }
             let Some(field) = message.field(name) else { return true };
-            let stays = !(is_empty && field.omits_empty());
-            if stays {
-                self.settle_within(field, value, adds);
+            let keep = !(is_empty && field.omits_empty());
+            if keep {
+                self.normalize_field(field, value, fill);
             }
-            stays
+            keep
         });
-        if adds {
+        if fill {
             // This can fail only when decoding a whole body, on the value limit.
             let _ = Decoder::new(self).fill(message, map);
         }
     }
 
-    fn settle_within(&self, field: &Field, value: &mut Value, adds: bool) {
+    fn normalize_field(&self, field: &Field, value: &mut Value, fill: bool) {
         let (Kind::Message(message) | Kind::SchemaOr(_, message)) = field.kind else { return };
         match value {
-            Value::Array(items) => items.iter_mut().for_each(|item| self.settle(message, item, adds)),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(message, item, fill)),
             Value::Object(entries) if field.shape == Shape::Map => {
-                entries.values_mut().for_each(|entry| self.settle(message, entry, adds));
+                entries.values_mut().for_each(|entry| self.normalize(message, entry, fill));
             }
-            value => self.settle(message, value, adds),
+            value => self.normalize(message, value, fill),
         }
     }
 }

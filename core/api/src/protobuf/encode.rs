@@ -12,7 +12,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::value::RawValue;
 
 use super::wire::{FIXED64, VARINT, close, field, key, open, varint};
-use super::{Field, Kind, Message, MessageRef, Or, Place, Protobuf, Shape};
+use super::{Field, Kind, Message, MessageRef, Or, Protobuf, Shape, TagPath};
 use crate::duration;
 
 /// A protobuf encoding error.
@@ -57,7 +57,7 @@ pub(super) fn message(
 /// The byte range of one encoded field.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
-    place: Place,
+    tag_path: TagPath,
     start: usize,
     end: usize,
 }
@@ -125,11 +125,11 @@ impl<'p> Encoder<'p> {
     }
 
     /// Sorts the segments of a message by tag and nests those of inlined messages.
-    fn arrange(&mut self, first: usize, start: usize) {
-        let in_order = self.segments[first..].windows(2).all(|pair| pair[0].place <= pair[1].place);
-        let flat = self.segments[first..].iter().all(|segment| segment.place.depth == 0);
+    fn sort_segments(&mut self, first: usize, start: usize) {
+        let in_order = self.segments[first..].windows(2).all(|pair| pair[0].tag_path <= pair[1].tag_path);
+        let flat = self.segments[first..].iter().all(|segment| segment.tag_path.depth == 0);
         if !(in_order && flat) {
-            self.segments[first..].sort_by_key(|segment| segment.place);
+            self.segments[first..].sort_by_key(|segment| segment.tag_path);
             self.scratch.clear();
             self.scratch.extend_from_slice(&self.out[start..]);
             self.out.truncate(start);
@@ -145,13 +145,13 @@ impl<'p> Encoder<'p> {
 fn emit(out: &mut Vec<u8>, segments: &[Segment], level: u8, source: &[u8], base: usize) {
     let mut rest = segments;
     while let Some((segment, others)) = rest.split_first() {
-        if segment.place.depth <= level {
+        if segment.tag_path.depth <= level {
             out.extend_from_slice(&source[segment.start - base..segment.end - base]);
             rest = others;
             continue;
         }
-        let tag = segment.place.tag(level);
-        let inside = rest.iter().take_while(|other| other.place.tag(level) == tag).count();
+        let tag = segment.tag_path.tag(level);
+        let inside = rest.iter().take_while(|other| other.tag_path.tag(level) == tag).count();
         let (group, others) = rest.split_at(inside);
         let start = open(out, tag);
         emit(out, group, level + 1, source, base);
@@ -198,24 +198,24 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
             let at = encoder.out.len();
             if map.next_value_seed(FieldSeed { encoder, field: &slot.field })? {
                 seen |= 1 << index;
-                encoder.segments.push(Segment { place: slot.place, start: at, end: encoder.out.len() });
+                encoder.segments.push(Segment { tag_path: slot.tag_path, start: at, end: encoder.out.len() });
             } else {
                 encoder.out.truncate(at);
             }
         }
-        for &index in &message.always {
+        for &index in &message.always_encoded {
             if seen & (1 << index) == 0 {
                 let slot = &message.slots[index];
                 let at = encoder.out.len();
                 encoder.zero(slot.field.kind, slot.field.tag);
-                encoder.segments.push(Segment { place: slot.place, start: at, end: encoder.out.len() });
+                encoder.segments.push(Segment { tag_path: slot.tag_path, start: at, end: encoder.out.len() });
             }
         }
         let end = encoder.out.len();
-        for &place in &message.inlines {
-            encoder.segments.push(Segment { place, start: end, end });
+        for &tag_path in &message.inlines {
+            encoder.segments.push(Segment { tag_path, start: end, end });
         }
-        encoder.arrange(first, start);
+        encoder.sort_segments(first, start);
         Ok(true)
     }
 }
@@ -279,8 +279,8 @@ impl<'de> Visitor<'de> for FieldSeed<'_, '_> {
         if field.shape != Shape::List {
             return Err(A::Error::custom(format!("{} must be a map", field.name)));
         }
-        while let Some(there) = items.next_element_seed(Element { encoder, kind: field.kind, tag: field.tag })? {
-            if !there {
+        while let Some(present) = items.next_element_seed(Element { encoder, kind: field.kind, tag: field.tag })? {
+            if !present {
                 encoder.zero(field.kind, field.tag);
             }
         }
@@ -379,8 +379,8 @@ impl<'de> DeserializeSeed<'de> for Element<'_, '_> {
             Kind::Message(message) => {
                 let start = open(&mut self.encoder.out, self.tag);
                 let message = self.encoder.protobuf.message(message);
-                let there = MessageSeed { encoder: &mut *self.encoder, message }.deserialize(deserializer)?;
-                if there {
+                let present = MessageSeed { encoder: &mut *self.encoder, message }.deserialize(deserializer)?;
+                if present {
                     close(&mut self.encoder.out, start);
                 } else {
                     // Remove the key and length placeholder that `open` wrote.
@@ -388,7 +388,7 @@ impl<'de> DeserializeSeed<'de> for Element<'_, '_> {
                     let size = open(&mut opening, self.tag);
                     self.encoder.out.truncate(start - size);
                 }
-                Ok(there)
+                Ok(present)
             }
             _ => deserializer.deserialize_any(self),
         }
@@ -468,7 +468,7 @@ impl Element<'_, '_> {
                 close(out, start);
             }
             Kind::Duration => {
-                let given = duration::parse(text).and_then(|own| u64::try_from(own.as_nanos()).ok());
+                let given = duration::parse(text).and_then(|parsed| u64::try_from(parsed.as_nanos()).ok());
                 let nanos = given.ok_or_else(|| E::custom(format!("{text:?} is not a valid duration")))?;
                 let start = open(out, self.tag);
                 key(out, 1, VARINT);
@@ -541,8 +541,8 @@ impl<'de> Visitor<'de> for Element<'_, '_> {
             kind => return Err(A::Error::custom(format!("{kind:?} cannot be a list"))),
         };
         let start = open(&mut encoder.out, tag);
-        while let Some(there) = items.next_element_seed(Element { encoder, kind: inner, tag: inner_tag })? {
-            if !there {
+        while let Some(present) = items.next_element_seed(Element { encoder, kind: inner, tag: inner_tag })? {
+            if !present {
                 encoder.zero(inner, inner_tag);
             }
         }

@@ -116,11 +116,11 @@ pub(super) fn list<'a>(
     Ok([head, raw])
 }
 
-fn head(api_version: &str, kind: &str, length: usize, room: usize) -> Vec<u8> {
+fn head(api_version: &str, kind: &str, length: usize, extra_capacity: usize) -> Vec<u8> {
     let mut names = Vec::with_capacity(64);
     field(&mut names, 1, api_version.as_bytes());
     field(&mut names, 2, kind.as_bytes());
-    let mut out = Vec::with_capacity(names.len() + room + 32);
+    let mut out = Vec::with_capacity(names.len() + extra_capacity + 32);
     out.extend_from_slice(MAGIC);
     field(&mut out, 1, &names);
     key(&mut out, 2, BYTES);

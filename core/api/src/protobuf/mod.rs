@@ -51,10 +51,10 @@ struct Message {
     /// The JSON fields of this message, including those of inlined messages, sorted by name.
     slots: Vec<Slot>,
     /// Indexes of the slots that are always encoded in protobuf, and of those that are always present in Go's JSON.
-    always: Vec<usize>,
-    shown: Vec<usize>,
+    always_encoded: Vec<usize>,
+    always_in_json: Vec<usize>,
     /// Tag paths of the inlined messages, which are always encoded.
-    inlines: Vec<Place>,
+    inlines: Vec<TagPath>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,20 +67,20 @@ struct Field {
     /// A pointer in Go: may be absent.
     pointer: bool,
     /// Whether Go's JSON includes the field even when it is empty.
-    shown: bool,
+    always_in_json: bool,
 }
 
 /// A JSON field and its position in the protobuf message.
 #[derive(Clone, Debug)]
 struct Slot {
     field: Field,
-    place: Place,
+    tag_path: TagPath,
 }
 
 /// The position of a field: its tags from the outermost message inwards, packed 16 bits each from the most significant
 /// end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct TagPath {
     path: u64,
     /// Number of enclosing inlined messages.
     depth: u8,
@@ -167,14 +167,15 @@ impl Protobuf {
             first => format!("io.k8s.api.{first}"),
         };
         // Third-party groups may start like built-in ones: `batch.example.com`.
-        let is_ours = !group.contains('.') || group.ends_with(".k8s.io");
-        let own = self.names.get(format!("{package}.{version}.{kind}").as_str()).filter(|_| is_ours);
-        own.or_else(|| {
-            let shared = kind.ends_with("Options") || matches!(kind, "Status" | "WatchEvent" | "List");
-            let shared = shared || kind.starts_with("API");
-            self.names.get(format!("{META}.v1.{kind}").as_str()).filter(|_| shared)
-        })
-        .copied()
+        let is_builtin = !group.contains('.') || group.ends_with(".k8s.io");
+        let exact = self.names.get(format!("{package}.{version}.{kind}").as_str()).filter(|_| is_builtin);
+        exact
+            .or_else(|| {
+                let shared = kind.ends_with("Options") || matches!(kind, "Status" | "WatchEvent" | "List");
+                let shared = shared || kind.starts_with("API");
+                self.names.get(format!("{META}.v1.{kind}").as_str()).filter(|_| shared)
+            })
+            .copied()
     }
 
     /// Decodes a body. `default` supplies the apiVersion and kind if the envelope has none.
@@ -241,7 +242,7 @@ impl Message {
 impl Field {
     /// Whether Go's JSON omits the field when empty, making empty equivalent to absent.
     fn omits_empty(&self) -> bool {
-        !self.pointer && !self.shown
+        !self.pointer && !self.always_in_json
     }
 
     /// Whether Go writes the field even if it is empty.
@@ -250,7 +251,7 @@ impl Field {
     }
 }
 
-impl Place {
+impl TagPath {
     fn new(outer: Self, tag: u32) -> Self {
         Self { path: outer.path | (u64::from(tag) << (48 - 16 * u32::from(outer.depth))), depth: outer.depth }
     }

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{Field, Kind, Message, MessageRef, Or, Place, Protobuf, Shape, Slot};
+use super::{Field, Kind, Message, MessageRef, Or, Protobuf, Shape, Slot, TagPath};
 use crate::schema::{Object, Scalar, Schema, Type, TypeRef};
 
 const TABLE: &str = include_str!("table.txt");
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 /// Maximum nesting depth of inlined messages.
-const MOST_INLINED: u8 = 3;
+const MAX_INLINE_DEPTH: u8 = 3;
 
 /// A line of the table.
 struct Line {
@@ -35,37 +35,38 @@ pub(super) fn build(schema: &Schema) -> Protobuf {
         .zip(0..)
         .map(|(line, index)| (Arc::from(format!("{}.{}", line.package, line.name)), MessageRef(index)))
         .collect();
-    let mut builder = Builder { schema, names, holders: HashMap::new() };
+    let mut builder = Builder { schema, names, parents: HashMap::new() };
     for line in lines() {
         for (_, inner) in line.fields.split(' ').filter_map(|field| field.split_once('~')) {
-            builder.holders.insert(format!("{}.{inner}", line.package), format!("{}.{}", line.package, line.name));
+            builder.parents.insert(format!("{}.{inner}", line.package), format!("{}.{}", line.package, line.name));
         }
     }
     let mut messages: Vec<Message> = lines().map(|line| builder.message(&line)).collect();
     for index in 0..messages.len() {
         let (mut slots, mut inlines) = (Vec::new(), Vec::new());
-        flatten(&messages, index, Place::default(), &mut slots, &mut inlines);
+        flatten(&messages, index, TagPath::default(), &mut slots, &mut inlines);
         slots.sort_by(|left: &Slot, right| left.field.name.cmp(&right.field.name));
-        let chosen = |wanted: fn(&Field) -> bool| {
-            (0..).zip(&slots).filter(|(_, slot)| wanted(&slot.field)).map(|(index, _)| index).collect()
+        let select = |predicate: fn(&Field) -> bool| {
+            (0..).zip(&slots).filter(|(_, slot)| predicate(&slot.field)).map(|(index, _)| index).collect()
         };
-        let (always, shown) = (chosen(Field::always_written), chosen(|field| field.shown));
+        let (always_encoded, always_in_json) = (select(Field::always_written), select(|field| field.always_in_json));
         let message = &mut messages[index];
-        (message.slots, message.inlines, message.always, message.shown) = (slots, inlines, always, shown);
+        (message.slots, message.inlines, message.always_encoded, message.always_in_json) =
+            (slots, inlines, always_encoded, always_in_json);
     }
     Protobuf { messages, names: builder.names }
 }
 
 /// Collects the JSON fields of a message, including those of inlined messages.
-fn flatten(messages: &[Message], index: usize, outer: Place, slots: &mut Vec<Slot>, inlines: &mut Vec<Place>) {
+fn flatten(messages: &[Message], index: usize, outer: TagPath, slots: &mut Vec<Slot>, inlines: &mut Vec<TagPath>) {
     for field in &messages[index].fields {
-        let place = Place::new(outer, field.tag);
+        let tag_path = TagPath::new(outer, field.tag);
         match field.kind {
-            Kind::Inline(inner) if outer.depth < MOST_INLINED => {
-                inlines.push(place.inside());
-                flatten(messages, inner.0 as usize, place.inside(), slots, inlines);
+            Kind::Inline(inner) if outer.depth < MAX_INLINE_DEPTH => {
+                inlines.push(tag_path.inside());
+                flatten(messages, inner.0 as usize, tag_path.inside(), slots, inlines);
             }
-            _ => slots.push(Slot { field: field.clone(), place }),
+            _ => slots.push(Slot { field: field.clone(), tag_path }),
         }
     }
 }
@@ -74,7 +75,7 @@ struct Builder<'a> {
     schema: &'a Schema,
     names: HashMap<Arc<str>, MessageRef>,
     /// The parent of each inlined message; the schema graph lists its fields there.
-    holders: HashMap<String, String>,
+    parents: HashMap<String, String>,
 }
 
 impl Builder<'_> {
@@ -95,7 +96,7 @@ impl Builder<'_> {
                 kind,
                 shape: Shape::One,
                 pointer: false,
-                shown: false,
+                always_in_json: false,
             });
         }
         let (tag, rest) = text.split_once(':')?;
@@ -103,8 +104,8 @@ impl Builder<'_> {
         let bare = name.trim_end_matches(['*', '!', '0']);
         let flags = &name[bare.len()..];
         let (shape, kind) = match explicit {
-            Some(ty) => self.explicit(package, ty)?,
-            None => self.known(message, bare)?,
+            Some(ty) => self.explicit_type(package, ty)?,
+            None => self.schema_type(message, bare)?,
         };
         let pointer = flags.contains('*');
         // Go's `omitempty` never leaves out a struct.
@@ -112,17 +113,17 @@ impl Builder<'_> {
             && !pointer
             && !matches!(kind, Kind::String | Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double | Kind::Bytes)
             && kind != Kind::Items;
-        let shown = flags.contains('!') || (is_struct && !flags.contains('0'));
-        Some(Field { name: Arc::from(bare), tag: tag.parse().ok()?, kind, shape, pointer, shown })
+        let always_in_json = flags.contains('!') || (is_struct && !flags.contains('0'));
+        Some(Field { name: Arc::from(bare), tag: tag.parse().ok()?, kind, shape, pointer, always_in_json })
     }
 
     /// Parses a type given explicitly in the table.
-    fn explicit(&self, package: &str, text: &str) -> Option<(Shape, Kind)> {
+    fn explicit_type(&self, package: &str, text: &str) -> Option<(Shape, Kind)> {
         if let Some(item) = text.strip_prefix("[]") {
-            return Some((Shape::List, self.explicit(package, item)?.1));
+            return Some((Shape::List, self.explicit_type(package, item)?.1));
         }
         if let Some(value) = text.strip_prefix("{}") {
-            return Some((Shape::Map, self.explicit(package, value)?.1));
+            return Some((Shape::Map, self.explicit_type(package, value)?.1));
         }
         let message = |name: &str| {
             let (package, name) = name.strip_prefix("meta.").map_or((package, name), |name| (META, name));
@@ -151,21 +152,21 @@ impl Builder<'_> {
     }
 
     /// Looks up a field's type in the schema graph.
-    fn known(&self, message: &str, field: &str) -> Option<(Shape, Kind)> {
+    fn schema_type(&self, message: &str, field: &str) -> Option<(Shape, Kind)> {
         let mut name = message;
         loop {
             let object: Option<&Object> = self.schema.definition(name).and_then(|ty| self.schema.object(ty));
             if let Some(field) = object.and_then(|object| object.field(field)) {
-                return self.of(field.ty);
+                return self.wire_type(field.ty);
             }
-            name = self.holders.get(name)?;
+            name = self.parents.get(name)?;
         }
     }
 
-    fn of(&self, ty: TypeRef) -> Option<(Shape, Kind)> {
+    fn wire_type(&self, ty: TypeRef) -> Option<(Shape, Kind)> {
         Some(match self.schema.get(ty) {
-            Type::List(inner) => (Shape::List, self.of(*inner)?.1),
-            Type::Map(inner) => match self.of(*inner)? {
+            Type::List(inner) => (Shape::List, self.wire_type(*inner)?.1),
+            Type::Map(inner) => match self.wire_type(*inner)? {
                 (Shape::List, Kind::String) => (Shape::Map, Kind::Items),
                 (_, kind) => (Shape::Map, kind),
             },
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_and_field_of_the_graph_has_its_place() {
+    fn table_covers_every_kind_and_field_of_the_schema() {
         let schema = Schema::build();
         let protobuf = build(&schema);
         for (group, version, kind, ty) in schema.kinds() {

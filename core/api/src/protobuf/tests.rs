@@ -21,13 +21,13 @@ fn golden() -> Option<BTreeMap<String, (Value, Vec<u8>)>> {
     const FILE: &str = "shared/data/kubernetes-1.36-golden-objects.tar.xz";
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let archive = here.ancestors().map(|at| at.join(FILE)).find(|path| path.is_file())?;
-    let place = tempfile::tempdir().ok()?;
-    let unpacked = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(place.path()).status().ok()?;
+    let dir = tempfile::tempdir().ok()?;
+    let unpacked = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(dir.path()).status().ok()?;
     if !unpacked.success() {
         return None;
     }
     let mut found = BTreeMap::new();
-    for file in std::fs::read_dir(place.path().join("HEAD")).ok()?.flatten() {
+    for file in std::fs::read_dir(dir.path().join("HEAD")).ok()?.flatten() {
         let path = file.path();
         if path.extension().is_some_and(|extension| extension == "pb") {
             let json = std::fs::read(path.with_extension("json")).expect("JSON of the same object");
@@ -45,7 +45,7 @@ fn names(object: &Value) -> (&str, &str) {
 }
 
 #[test]
-fn golden_objects_go_both_ways() {
+fn golden_objects_round_trip() {
     if GOLDEN.is_empty() {
         eprintln!("skipped: the golden objects are not available");
         return;
@@ -66,7 +66,7 @@ fn golden_objects_go_both_ways() {
             map.retain(|key, _| !["kind", "apiVersion"].contains(&key.as_str()));
         }
         assert_eq!(&decoded, json, "{name} from protobuf");
-        PROTOBUF.settle_empty(api_version, kind, &mut decoded);
+        PROTOBUF.normalize_empty(api_version, kind, &mut decoded);
         assert_eq!(&decoded, json, "{name} is already normalized");
         let message = PROTOBUF.find(api_version, kind).expect("found before");
         let text = json.to_string();
@@ -74,8 +74,8 @@ fn golden_objects_go_both_ways() {
         let encoded = encoded.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         assert!(&encoded == bytes, "{name} to protobuf:\n{encoded:x?}\n{bytes:x?}");
         // The order of keys does not matter.
-        let turned = turned(json).to_string();
-        let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, turned.as_bytes());
+        let reversed = reverse_keys(json).to_string();
+        let encoded = envelope::encode(&PROTOBUF, message, given_version, given_kind, reversed.as_bytes());
         if !name.ends_with("WatchEvent") && !text.contains("fieldsV1") && !text.contains("apiVersion\":\"example.com") {
             assert!(&encoded.expect("encodes") == bytes, "{name} with reversed keys");
         }
@@ -94,17 +94,17 @@ fn golden_objects_go_both_ways() {
 }
 
 /// Reverses the key order of all objects.
-fn turned(value: &Value) -> Value {
+fn reverse_keys(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
-            Value::Object(map.iter().rev().map(|(key, value)| (key.clone(), turned(value))).collect())
+            Value::Object(map.iter().rev().map(|(key, value)| (key.clone(), reverse_keys(value))).collect())
         }
-        Value::Array(items) => Value::Array(items.iter().map(turned).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(reverse_keys).collect()),
         other => other.clone(),
     }
 }
 
-fn round(api_version: &str, kind: &str, object: &Value) -> Value {
+fn round_trip(api_version: &str, kind: &str, object: &Value) -> Value {
     let bytes = PROTOBUF.encode(api_version, kind, object.to_string().as_bytes()).expect("encodes");
     PROTOBUF.decode(&bytes, None).expect("decodes").value
 }
@@ -118,9 +118,9 @@ fn empty_fields_appear_as_go_writes_them() {
         "template": {"metadata": {}, "spec": {"containers": [
             {"name": "a", "ports": [{"containerPort": -1}], "resources": {}}]}},
         "strategy": {}}, "status": {}});
-    assert_eq!(round("apps/v1", "Deployment", &sparse), full);
+    assert_eq!(round_trip("apps/v1", "Deployment", &sparse), full);
     let empty = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {}, "spec": {"containers": null}, "status": {}});
-    assert_eq!(round("v1", "Pod", &json!({})), empty);
+    assert_eq!(round_trip("v1", "Pod", &json!({})), empty);
 }
 
 #[test]
@@ -157,10 +157,10 @@ fn fields_that_go_leaves_out_are_left_out() {
 #[test]
 fn fields_that_go_always_writes_are_added() {
     let check = |api_version: &str, kind: &str, mut given: Value, expected: Value| {
-        let mut seen_by_go = round(api_version, kind, &given);
-        PROTOBUF.settle_empty(api_version, kind, &mut given);
+        let mut seen_by_go = round_trip(api_version, kind, &given);
+        PROTOBUF.normalize_empty(api_version, kind, &mut given);
         assert_eq!(given, expected);
-        PROTOBUF.settle_empty(api_version, kind, &mut given);
+        PROTOBUF.normalize_empty(api_version, kind, &mut given);
         assert_eq!(given, expected, "idempotent");
         seen_by_go.as_object_mut().expect("an object").retain(|key, _| !["kind", "apiVersion"].contains(&key.as_str()));
         assert_eq!(given, seen_by_go);
@@ -189,7 +189,7 @@ fn fields_that_go_always_writes_are_added() {
 }
 
 #[test]
-fn schemas_of_custom_resources_go_both_ways() {
+fn crd_schemas_round_trip() {
     let definition = json!({"kind": "CustomResourceDefinition", "apiVersion": "apiextensions.k8s.io/v1",
         "metadata": {"name": "gizmos.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced",
@@ -202,23 +202,23 @@ fn schemas_of_custom_resources_go_both_ways() {
                     "enum": ["x", 1, {"y": 2}], "x-kubernetes-preserve-unknown-fields": false}}}]},
         "status": {"conditions": null, "acceptedNames": {"plural": "gizmos", "kind": "Gizmo"},
             "storedVersions": ["v1"]}});
-    assert_eq!(round("apiextensions.k8s.io/v1", "CustomResourceDefinition", &definition), definition);
+    assert_eq!(round_trip("apiextensions.k8s.io/v1", "CustomResourceDefinition", &definition), definition);
 }
 
 #[test]
-fn lists_are_what_their_kind_encodes_to() {
+fn encode_list_matches_encode() {
     let items: Vec<String> = (0..200).map(|n| json!({"metadata": {"name": format!("a{n}")}}).to_string()).collect();
     let list = format!(r#"{{"metadata":{{"resourceVersion":"7"}},"items":[{}]}}"#, items.join(","));
     for (api_version, kind) in [("v1", "PodList"), ("meta.k8s.io/v1beta1", "PartialObjectMetadataList")] {
         let metadata = br#"{"resourceVersion":"7"}"#;
         let items = items.iter().map(String::as_bytes);
-        let pieces = PROTOBUF.encode_list(api_version, kind, metadata, items).expect("encodes").concat();
-        assert!(pieces == PROTOBUF.encode(api_version, kind, list.as_bytes()).expect("encodes"), "{kind}");
+        let chunked = PROTOBUF.encode_list(api_version, kind, metadata, items).expect("encodes").concat();
+        assert!(chunked == PROTOBUF.encode(api_version, kind, list.as_bytes()).expect("encodes"), "{kind}");
     }
 }
 
 #[test]
-fn a_frame_of_a_watch_has_its_length_before_it() {
+fn watch_frames_are_length_prefixed() {
     let object = vec![1; 300];
     let frame = Protobuf::watch_frame("ADDED", &object);
     let (length, event) = frame.split_at(4);
@@ -228,7 +228,7 @@ fn a_frame_of_a_watch_has_its_length_before_it() {
 }
 
 #[test]
-fn bad_bytes_say_what_is_wrong() {
+fn malformed_input_has_descriptive_errors() {
     let pod = |raw: &[u8]| {
         let mut body = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod".to_vec();
         wire::field(&mut body, 2, raw);
@@ -262,7 +262,7 @@ fn bad_bytes_say_what_is_wrong() {
 }
 
 #[test]
-fn an_entry_without_bytes_holds_none() {
+fn map_entry_without_value_decodes_as_empty_bytes() {
     let mut data = Vec::new();
     wire::field(&mut data, 1, b"key");
     let (mut object, mut body) = (Vec::new(), b"k8s\0".to_vec());

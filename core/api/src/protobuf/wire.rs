@@ -56,8 +56,8 @@ pub(super) fn close(out: &mut Vec<u8>, start: usize) {
         out.copy_within(start..start + length, start + more);
     }
     let mut rest = length as u64;
-    for place in &mut out[start - 1..start + more] {
-        *place = low(rest) | 0x80;
+    for byte in &mut out[start - 1..start + more] {
+        *byte = low(rest) | 0x80;
         rest >>= 7;
     }
     out[start - 1 + more] &= 0x7f;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::facts::{Facts, ListKind, MapKind, Table};
+use super::markers::{ListKind, MapKind, Markers, Table};
 use super::{Field, Object, Scalar, Schema, Type, TypeRef, roots};
 
 pub(super) fn schema() -> Schema {
@@ -46,7 +46,7 @@ impl Builder {
         TypeRef(index)
     }
 
-    fn string(&mut self, text: &str) -> Arc<str> {
+    fn intern(&mut self, text: &str) -> Arc<str> {
         if let Some(known) = self.strings.get(text) {
             return Arc::clone(known);
         }
@@ -62,7 +62,7 @@ impl Builder {
             Some(_) => self.any(),
             None => self.add(Type::Any),
         };
-        let name = self.string(name);
+        let name = self.intern(name);
         self.schema.definitions.insert(name, ty);
     }
 
@@ -71,39 +71,39 @@ impl Builder {
             return;
         }
         let Some(&ty) = self.schema.definitions.get(name) else { return };
-        let facts = table.of(name);
+        let markers = table.get(name);
         let no_fields = Map::new();
         let properties = definition.get("properties").and_then(Value::as_object).unwrap_or(&no_fields);
         let mut fields: Vec<Field> = properties
             .iter()
             .map(|(field, property)| {
                 let ty = self.type_of(property);
-                let facts = facts.and_then(|facts| facts.get(field.as_str())).cloned();
+                let markers = markers.and_then(|markers| markers.get(field.as_str())).cloned();
                 Field {
-                    name: self.string(field),
+                    name: self.intern(field),
                     ty,
                     required: is_required(definition, field),
-                    facts: facts.map(|facts| Box::new(self.settle(facts, ty))),
+                    markers: markers.map(|markers| Box::new(self.resolve_atomic(markers, ty))),
                 }
             })
             .collect();
         fields.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-        let map = facts.and_then(|facts| facts.get("")).map_or(MapKind::Undeclared, |facts| facts.map);
-        let object = Object { name: self.string(name), map, fields: fields.into() };
-        if let Some(place) = self.schema.types.get_mut(ty.0 as usize) {
-            *place = Type::Object(object);
+        let map = markers.and_then(|markers| markers.get("")).map_or(MapKind::Undeclared, |markers| markers.map);
+        let object = Object { name: self.intern(name), map, fields: fields.into() };
+        if let Some(slot) = self.schema.types.get_mut(ty.0 as usize) {
+            *slot = Type::Object(object);
         }
     }
 
     /// Resolves `atomic` to the list type or the map type, depending on the field's type.
-    fn settle(&self, mut facts: Facts, ty: TypeRef) -> Facts {
+    fn resolve_atomic(&self, mut markers: Markers, ty: TypeRef) -> Markers {
         // In Go, bytes are a slice.
         let is_list = matches!(self.schema.get(ty), Type::List(_) | Type::Scalar(Scalar::Bytes));
-        if facts.list == ListKind::Atomic && !is_list {
-            facts.list = ListKind::Undeclared;
-            facts.map = MapKind::Atomic;
+        if markers.list == ListKind::Atomic && !is_list {
+            markers.list = ListKind::Undeclared;
+            markers.map = MapKind::Atomic;
         }
-        facts
+        markers
     }
 
     fn type_of(&mut self, property: &Value) -> TypeRef {

@@ -27,8 +27,8 @@ pub(super) fn kinds() -> [(&'static str, &'static str, Value); 2] {
         "items": {"$ref": format!("#/$defs/{PACKAGE}.ContainerMetrics")}}),
     );
     [
-        ("NodeMetrics", "NodeMetricsList", measured("Resource usage of a node.", usage)),
-        ("PodMetrics", "PodMetricsList", measured("Resource usage of a pod's containers.", containers)),
+        ("NodeMetrics", "NodeMetricsList", metrics_definition("Resource usage of a node.", usage)),
+        ("PodMetrics", "PodMetricsList", metrics_definition("Resource usage of a pod's containers.", containers)),
     ]
 }
 
@@ -46,7 +46,7 @@ pub(super) fn container() -> Value {
     })
 }
 
-fn measured(description: &str, (name, what): (&str, Value)) -> Value {
+fn metrics_definition(description: &str, (name, property): (&str, Value)) -> Value {
     let mut definition = json!({
         "description": description,
         "type": "object",
@@ -62,6 +62,6 @@ fn measured(description: &str, (name, what): (&str, Value)) -> Value {
         },
         "required": ["timestamp", "window", name],
     });
-    definition["properties"][name] = what;
+    definition["properties"][name] = property;
     definition
 }

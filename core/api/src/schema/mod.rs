@@ -6,7 +6,7 @@
 //! Architecture invariant: descriptions are not held in memory; OpenAPI regenerates them from schemars.
 
 mod build;
-mod facts;
+mod markers;
 mod metrics;
 mod roots;
 
@@ -15,7 +15,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::{Map, Value};
 
-pub use facts::{Facts, ListKind, MapKind};
+pub use markers::{ListKind, MapKind, Markers};
 
 /// A type in the graph, by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -91,7 +91,7 @@ pub struct Field {
     pub ty: TypeRef,
     /// Whether the OpenAPI document requires it.
     pub required: bool,
-    facts: Option<Box<Facts>>,
+    markers: Option<Box<Markers>>,
 }
 
 impl Schema {
@@ -181,8 +181,8 @@ impl Schema {
 impl Type {
     fn memory(&self) -> usize {
         let Self::Object(object) = self else { return 0 };
-        let facts = object.fields.iter().filter(|field| field.facts.is_some()).count();
-        object.name.len() + object.fields.len() * size_of::<Field>() + facts * size_of::<Facts>()
+        let markers = object.fields.iter().filter(|field| field.markers.is_some()).count();
+        object.name.len() + object.fields.len() * size_of::<Field>() + markers * size_of::<Markers>()
     }
 }
 
@@ -217,8 +217,8 @@ impl Object {
 impl Field {
     /// Returns the field's markers.
     #[must_use]
-    pub fn facts(&self) -> &Facts {
-        static NONE: Facts = Facts {
+    pub fn markers(&self) -> &Markers {
+        static NONE: Markers = Markers {
             list: ListKind::Undeclared,
             map: MapKind::Undeclared,
             merge: false,
@@ -228,7 +228,7 @@ impl Field {
             go: None,
             default: None,
         };
-        self.facts.as_deref().unwrap_or(&NONE)
+        self.markers.as_deref().unwrap_or(&NONE)
     }
 }
 
@@ -254,7 +254,7 @@ impl Scalar {
 /// Returns all schemars definitions, with descriptions; references have the form `#/$defs/NAME`. Takes milliseconds and
 /// megabytes: use only for OpenAPI documents, and do not cache.
 pub(crate) fn descriptions() -> Map<String, Value> {
-    roots::documented()
+    roots::openapi_definitions()
 }
 
 #[cfg(test)]
@@ -267,7 +267,7 @@ mod tests {
         let deployment = schema.find("apps", "v1", "Deployment").unwrap();
         assert_eq!(schema.definition("io.k8s.api.apps.v1.Deployment"), Some(deployment));
         let containers = schema.walk(deployment, "spec.template.spec.containers").unwrap();
-        assert_eq!(containers.facts().merge_key.as_deref(), Some("name"));
+        assert_eq!(containers.markers().merge_key.as_deref(), Some("name"));
         assert_eq!(schema.go_type(containers.ty), "[]v1.Container");
         let image = schema.walk(deployment, "spec.template.spec.containers.image").unwrap();
         assert_eq!(schema.get(image.ty), &Type::Scalar(Scalar::String));
@@ -281,7 +281,7 @@ mod tests {
             assert_eq!(schema.get(schema.walk(deployment, path).unwrap().ty), &Type::Scalar(scalar), "{path}");
         }
         let limits = schema.walk(deployment, "spec.template.spec.containers.resources.limits").unwrap();
-        assert_eq!(limits.facts().go, Some("v1.ResourceList"));
+        assert_eq!(limits.markers().go, Some("v1.ResourceList"));
         assert_eq!(schema.go_type(limits.ty), "map[string]resource.Quantity");
         assert!(schema.find("apps", "v1", "DeleteOptions").is_some());
         assert!(schema.find("", "v1", "PodList").is_some());

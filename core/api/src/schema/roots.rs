@@ -86,17 +86,17 @@ fn register(roots: &mut Roots) {
     roots.single::<meta::Status>();
     roots.metrics();
     roots.every_group::<meta::DeleteOptions>("DeleteOptions");
-    roots.part::<meta::ListMeta>();
+    roots.add_type::<meta::ListMeta>();
 }
 
 /// Registers the types that appear only in OpenAPI documents.
-fn document(roots: &mut Roots) {
-    roots.part::<meta::APIGroupList>();
-    roots.part::<meta::APIResourceList>();
-    roots.part::<meta::APIVersions>();
-    roots.part::<meta::Patch>();
-    roots.part::<meta::WatchEvent<core::v1::Pod>>();
-    roots.part::<crate::k8s_openapi::apimachinery::pkg::version::Info>();
+fn register_openapi_only(roots: &mut Roots) {
+    roots.add_type::<meta::APIGroupList>();
+    roots.add_type::<meta::APIResourceList>();
+    roots.add_type::<meta::APIVersions>();
+    roots.add_type::<meta::Patch>();
+    roots.add_type::<meta::WatchEvent<core::v1::Pod>>();
+    roots.add_type::<crate::k8s_openapi::apimachinery::pkg::version::Info>();
 }
 
 /// A kind, and the definition that describes it.
@@ -110,20 +110,20 @@ pub(super) struct Root {
 
 /// Returns the schemars definitions, with descriptions and added list kinds, and the kind that each describes.
 pub(super) fn definitions() -> (Map<String, Value>, Vec<Root>) {
-    let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), written: Vec::new() };
+    let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), extra: Vec::new() };
     register(&mut roots);
     let mut definitions = roots.generator.take_definitions(false);
-    definitions.extend(roots.written);
+    definitions.extend(roots.extra);
     (definitions, roots.roots)
 }
 
 /// Returns all definitions, including those that appear only in OpenAPI documents.
-pub(super) fn documented() -> Map<String, Value> {
-    let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), written: Vec::new() };
+pub(super) fn openapi_definitions() -> Map<String, Value> {
+    let mut roots = Roots { generator: SchemaGenerator::default(), roots: Vec::new(), extra: Vec::new() };
     register(&mut roots);
-    document(&mut roots);
+    register_openapi_only(&mut roots);
     let mut definitions = roots.generator.take_definitions(false);
-    definitions.extend(roots.written);
+    definitions.extend(roots.extra);
     definitions
 }
 
@@ -131,7 +131,7 @@ struct Roots {
     generator: SchemaGenerator,
     roots: Vec<Root>,
     /// Definitions that do not come from schemars.
-    written: Vec<(String, Value)>,
+    extra: Vec<(String, Value)>,
 }
 
 impl Roots {
@@ -140,18 +140,18 @@ impl Roots {
         self.single::<T>();
         let item = T::schema_name();
         let definition = format!("{}.{}", item.rsplit_once('.').map_or("", |(package, _)| package), T::LIST_KIND);
-        self.written.push((definition.clone(), list_definition(T::LIST_KIND, T::KIND, &item)));
+        self.extra.push((definition.clone(), list_definition(T::LIST_KIND, T::KIND, &item)));
         self.roots.push(Root { gvk: (T::GROUP, T::VERSION, T::LIST_KIND), definition });
     }
 
     /// The kinds of metrics.k8s.io.
     fn metrics(&mut self) {
         let (group, version) = metrics::GROUP;
-        self.written.push((metrics::name("ContainerMetrics"), metrics::container()));
+        self.extra.push((metrics::name("ContainerMetrics"), metrics::container()));
         for (kind, list_kind, definition) in metrics::kinds() {
             let (item, list) = (metrics::name(kind), metrics::name(list_kind));
-            self.written.push((item.clone(), definition));
-            self.written.push((list.clone(), list_definition(list_kind, kind, &item)));
+            self.extra.push((item.clone(), definition));
+            self.extra.push((list.clone(), list_definition(list_kind, kind, &item)));
             self.roots.push(Root { gvk: (group, version, kind), definition: item });
             self.roots.push(Root { gvk: (group, version, list_kind), definition: list });
         }
@@ -159,18 +159,18 @@ impl Roots {
 
     /// A kind that is never listed.
     fn single<T: JsonSchema + Resource>(&mut self) {
-        self.part::<T>();
+        self.add_type::<T>();
         self.roots.push(Root { gvk: (T::GROUP, T::VERSION, T::KIND), definition: T::schema_name().into_owned() });
     }
 
     /// A kind of v1 that every group accepts.
     fn every_group<T: JsonSchema>(&mut self, kind: &'static str) {
-        self.part::<T>();
+        self.add_type::<T>();
         self.roots.push(Root { gvk: ("*", "v1", kind), definition: T::schema_name().into_owned() });
     }
 
     /// Registers a type that is not a kind.
-    fn part<T: JsonSchema>(&mut self) {
+    fn add_type<T: JsonSchema>(&mut self) {
         self.generator.subschema_for::<T>();
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_terms_say_why() {
+    fn invalid_terms_have_upstream_errors() {
         for (text, want) in [
             ("metadata.name", "invalid selector: 'metadata.name'; can't understand 'metadata.name'"),
             (r"a=b\c", r"invalid field selector: invalid escape sequence: \c"),

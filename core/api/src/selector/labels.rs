@@ -120,7 +120,7 @@ impl Labels {
     /// Whether the selector matches the labels returned by `lookup`.
     #[must_use]
     pub fn matches_by<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
-        !self.nothing && self.requirements.iter().all(|requirement| requirement.holds(lookup(&requirement.key)))
+        !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(lookup(&requirement.key)))
     }
 }
 
@@ -174,7 +174,7 @@ impl Requirement {
         }
     }
 
-    fn holds(&self, label: Option<&str>) -> bool {
+    fn matches(&self, label: Option<&str>) -> bool {
         let Some(label) = label else {
             return matches!(self.operator, Operator::NotIn | Operator::NotEquals | Operator::DoesNotExist);
         };
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_select() {
+    fn requirements_match_labels() {
         for (selector, have, want) in [
             ("", "a=b", true),
             ("a=b", "a=b", true),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_put_in_order() {
+    fn display_is_sorted() {
         let text = "x in (b, a) ,!y, a=1,z notin (q),b!=2,c==3,n>1,m<2,e";
         let parsed = Labels::parse(text).unwrap();
         assert_eq!(parsed.to_string(), "a=1,b!=2,c==3,e,m<2,n>1,x in (a,b),!y,z notin (q)");
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_of_objects_select() {
+    fn converts_api_label_selectors() {
         let selector: LabelSelector = serde_json::from_value(json!({
             "matchLabels": {"app": "web"},
             "matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["db"]}],

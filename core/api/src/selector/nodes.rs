@@ -15,13 +15,17 @@ fn matches(term: &NodeSelectorTerm, name: &str, labels: &BTreeMap<String, String
     let fields = term.match_fields.as_deref().unwrap_or_default();
     // A term without requirements selects nothing.
     !(expressions.is_empty() && fields.is_empty())
-        && expressions.iter().all(|requirement| holds(requirement, labels.get(&requirement.key).map(String::as_str)))
-        && fields.iter().all(|requirement| requirement.key == "metadata.name" && holds(requirement, Some(name)))
+        && expressions
+            .iter()
+            .all(|requirement| requirement_matches(requirement, labels.get(&requirement.key).map(String::as_str)))
+        && fields
+            .iter()
+            .all(|requirement| requirement.key == "metadata.name" && requirement_matches(requirement, Some(name)))
 }
 
-fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+fn requirement_matches(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let is_in = || value.is_some_and(|value| values.iter().any(|own| own == value));
+    let is_in = || value.is_some_and(|value| values.iter().any(|candidate| candidate == value));
     let number = |text: Option<&str>| text.and_then(|text| text.parse::<i64>().ok());
     let bound = || number(values.first().map(String::as_str));
     match requirement.operator.as_str() {
@@ -29,8 +33,8 @@ fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
         "NotIn" => !is_in(),
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
-        "Gt" => number(value).zip(bound()).is_some_and(|(own, bound)| own > bound),
-        "Lt" => number(value).zip(bound()).is_some_and(|(own, bound)| own < bound),
+        "Gt" => number(value).zip(bound()).is_some_and(|(actual, bound)| actual > bound),
+        "Lt" => number(value).zip(bound()).is_some_and(|(actual, bound)| actual < bound),
         _ => false,
     }
 }

@@ -20,12 +20,12 @@ pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, ParseSelector
                     Token::End => return Ok(requirements),
                     Token::Symbol(",") => match parser.peek() {
                         Token::Word(_) | Token::Symbol("!") => {}
-                        other => return Err(found(other, ", expected: identifier after ','")),
+                        other => return Err(unexpected_token(other, ", expected: identifier after ','")),
                     },
-                    other => return Err(found(other, ", expected: ',' or 'end of string'")),
+                    other => return Err(unexpected_token(other, ", expected: ',' or 'end of string'")),
                 }
             }
-            other => return Err(found(other, ", expected: !, identifier, or 'end of string'")),
+            other => return Err(unexpected_token(other, ", expected: !, identifier, or 'end of string'")),
         }
     }
 }
@@ -40,7 +40,7 @@ enum Token<'a> {
     End,
 }
 
-fn found(token: Token<'_>, rest: &str) -> ParseSelectorError {
+fn unexpected_token(token: Token<'_>, rest: &str) -> ParseSelectorError {
     let text = match token {
         Token::Word(text) | Token::Symbol(text) => text,
         Token::End => "",
@@ -93,7 +93,7 @@ impl<'a> Parser<'a> {
         }
         let key = match self.next() {
             Token::Word(key) => key,
-            other => return Err(found(other, ", expected: identifier")),
+            other => return Err(unexpected_token(other, ", expected: identifier")),
         };
         let problems = label::key_problems(key);
         if !problems.is_empty() {
@@ -123,7 +123,7 @@ impl<'a> Parser<'a> {
             Token::Symbol("!=") => Operator::NotEquals,
             Token::Symbol(">") => Operator::GreaterThan,
             Token::Symbol("<") => Operator::LessThan,
-            other => return Err(found(other, ", expected: in, notin, =, ==, !=, gt, lt")),
+            other => return Err(unexpected_token(other, ", expected: in, notin, =, ==, !=, gt, lt")),
         })
     }
 
@@ -135,7 +135,7 @@ impl<'a> Parser<'a> {
                 self.next();
                 Ok(word.to_owned())
             }
-            other => Err(found(other, ", expected: identifier")),
+            other => Err(unexpected_token(other, ", expected: identifier")),
         }
     }
 
@@ -143,7 +143,7 @@ impl<'a> Parser<'a> {
     fn values(&mut self) -> Result<Vec<String>, ParseSelectorError> {
         match self.next() {
             Token::Symbol("(") => {}
-            other => return Err(found(other, " expected: '('")),
+            other => return Err(unexpected_token(other, " expected: '('")),
         }
         let mut values: Vec<String> = Vec::new();
         loop {
@@ -153,8 +153,10 @@ impl<'a> Parser<'a> {
                     word
                 }
                 Token::Symbol("," | ")") => "",
-                other if values.is_empty() => return Err(found(other, ", expected: ',', ')' or identifier")),
-                other => return Err(found(other, ", expected: ',', or identifier")),
+                other if values.is_empty() => {
+                    return Err(unexpected_token(other, ", expected: ',', ')' or identifier"));
+                }
+                other => return Err(unexpected_token(other, ", expected: ',', or identifier")),
             };
             if !values.iter().any(|known| known == value) {
                 values.push(value.to_owned());
@@ -162,7 +164,7 @@ impl<'a> Parser<'a> {
             match self.next() {
                 Token::Symbol(",") => {}
                 Token::Symbol(")") => return Ok(values),
-                other => return Err(found(other, ", expected: ',' or ')'")),
+                other => return Err(unexpected_token(other, ", expected: ',' or ')'")),
             }
         }
     }
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_text_says_why() {
+    fn syntax_errors_match_upstream() {
         let texts =
             ["a b", "a,", ",a", "a in", "a in (b", "a in (", "=b", "a=(", "!", "a=b c", "a!b", "a>x", "a in (b c)"];
         let lines: Vec<String> =

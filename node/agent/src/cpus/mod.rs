@@ -15,45 +15,45 @@ use corten_api::api::core::v1::Pod;
 use corten_api::quantity::Quantity;
 use tokio::sync::watch;
 
-use crate::devices::Lack;
+use crate::checkpoint::Checkpoint;
+use crate::devices::AllocationError;
 use crate::lookup::Lookup;
 use crate::node::machine::Processor;
 use crate::pods::model::container_named;
 use crate::ports::Resources;
-use crate::record::Record;
 use crate::resources;
 use crate::settings::{CpuPolicy, NodeSettings};
-use pool::{Claim, Pool, exclusive};
+use pool::{Assignment, Pool, exclusive_count};
 pub use set::CpuSet;
 
 /// Retry interval for failed cpuset updates, as upstream.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The CPU manager of a node.
-pub(crate) struct Cpus {
+pub(crate) struct CpuManager {
     /// `None` under the `none` policy, where all containers run on all CPUs.
     pool: Option<Mutex<Pool>>,
     all: CpuSet,
-    record: Record,
+    checkpoint: Checkpoint,
     changed: watch::Sender<()>,
 }
 
-impl Cpus {
+impl CpuManager {
     /// Creates the manager and restores assignments from the checkpoint.
     pub(crate) fn new(settings: &NodeSettings, processors: &[Processor], data_dir: &Path) -> Self {
-        let record = Record::new(data_dir, "cpus.json");
+        let checkpoint = Checkpoint::new(data_dir, "cpus.json");
         let pool = match &settings.cpu_policy {
             CpuPolicy::None => None,
             CpuPolicy::Static => {
                 // Round up: a partly reserved CPU cannot be exclusive.
                 let count = settings.reserved("cpu").millis().unsigned_abs().div_ceil(1000);
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                let claims: Vec<Claim> = record.load();
+                let claims: Vec<Assignment> = checkpoint.load();
                 Some(Mutex::new(Pool::new(processors.to_vec(), &settings.reserved_cpus, count, claims)))
             }
         };
-        let all = CpuSet(processors.iter().map(|own| own.id).collect());
-        Self { pool, all, record, changed: watch::Sender::new(()) }
+        let all = CpuSet(processors.iter().map(|cpu| cpu.id).collect());
+        Self { pool, all, checkpoint, changed: watch::Sender::new(()) }
     }
 
     fn pool(&self) -> Option<MutexGuard<'_, Pool>> {
@@ -61,25 +61,25 @@ impl Cpus {
     }
 
     /// Assigns a pod's exclusive CPUs. Idempotent. `is_finished` reports whether another pod no longer needs its CPUs.
-    pub(crate) fn allocate(&self, pod: &Pod, is_over: impl Fn(&str) -> bool) -> Result<(), Lack> {
+    pub(crate) fn allocate(&self, pod: &Pod, is_finished: impl Fn(&str) -> bool) -> Result<(), AllocationError> {
         let Some(mut pool) = self.pool() else { return Ok(()) };
-        let before = pool.claims.len();
+        let before = pool.assignments.len();
         let result = pool.allocate(pod).map_err(|shortage| {
-            if pool.claims.iter().any(|claim| is_over(&claim.pod)) {
-                return Lack::Passing;
+            if pool.assignments.iter().any(|claim| is_finished(&claim.pod)) {
+                return AllocationError::Transient;
             }
             let pool::Shortage { requested, available } = shortage;
-            Lack::Processors(format!(
+            AllocationError::Cpus(format!(
                 "not enough cpus available to satisfy request: requested={requested}, available={available}"
             ))
         });
-        self.keep(&pool, before);
+        self.save_if_changed(&pool, before);
         result
     }
 
-    fn keep(&self, pool: &Pool, before: usize) {
-        if pool.claims.len() != before {
-            self.record.save(&pool.claims);
+    fn save_if_changed(&self, pool: &Pool, before: usize) {
+        if pool.assignments.len() != before {
+            self.checkpoint.save(&pool.assignments);
             self.changed.send_replace(());
         }
     }
@@ -87,20 +87,20 @@ impl Cpus {
     /// Releases the CPUs of all pods for which `keeps` is false.
     pub(crate) fn retain(&self, keeps: impl Fn(&str) -> bool) {
         let Some(mut pool) = self.pool() else { return };
-        let before = pool.claims.len();
-        pool.claims.retain(|claim| keeps(&claim.pod));
-        self.keep(&pool, before);
+        let before = pool.assignments.len();
+        pool.assignments.retain(|claim| keeps(&claim.pod));
+        self.save_if_changed(&pool, before);
     }
 
     /// Returns a container's cpuset; `None` means all CPUs.
-    fn of(&self, uid: &str, container: &str) -> Option<String> {
-        self.pool().map(|pool| pool.of(uid, container).to_string())
+    fn cpuset(&self, uid: &str, container: &str) -> Option<String> {
+        self.pool().map(|pool| pool.cpuset(uid, container).to_string())
     }
 
     /// Returns a container's exclusive CPUs.
-    pub(crate) fn own(&self, uid: &str, container: &str) -> CpuSet {
-        let pool = self.pool().filter(|pool| pool.has_own(uid, Some(container)));
-        pool.map(|pool| pool.of(uid, container)).unwrap_or_default()
+    pub(crate) fn exclusive_cpus(&self, uid: &str, container: &str) -> CpuSet {
+        let pool = self.pool().filter(|pool| pool.has_exclusive(uid, Some(container)));
+        pool.map(|pool| pool.cpuset(uid, container)).unwrap_or_default()
     }
 
     /// Returns the CPUs eligible for exclusive use, including those already assigned.
@@ -110,57 +110,57 @@ impl Cpus {
 
     /// Sets the cpuset in a container's limits, or adjusts the pod's if `container` is `None`. Exclusive CPUs disable
     /// the CFS quota, which would only cause throttling.
-    pub(crate) fn fit(&self, limits: &mut Resources, uid: &str, container: Option<&str>) {
-        limits.cpuset = container.and_then(|name| self.of(uid, name));
-        if self.pool().is_some_and(|pool| pool.has_own(uid, container)) {
+    pub(crate) fn apply_to(&self, limits: &mut Resources, uid: &str, container: Option<&str>) {
+        limits.cpuset = container.and_then(|name| self.cpuset(uid, name));
+        if self.pool().is_some_and(|pool| pool.has_exclusive(uid, container)) {
             limits.cpu_quota = None;
         }
     }
 
     /// Whether a container of the pod has exclusive CPUs, whose number cannot be resized.
-    pub(crate) fn are_fixed(&self, pod: &Pod) -> bool {
+    pub(crate) fn uses_exclusive_cpus(&self, pod: &Pod) -> bool {
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-        self.pool.is_some() && containers.into_iter().any(|container| exclusive(pod, container) > 0)
+        self.pool.is_some() && containers.into_iter().any(|container| exclusive_count(pod, container) > 0)
     }
 
     /// Reconciles the cpusets of running containers until dropped.
     pub(crate) async fn run(&self, lookup: &Lookup) {
         if self.pool.is_none() {
-            while self.record.exists() && !self.release(lookup).await {
-                tokio::time::sleep(AGAIN).await;
+            while self.checkpoint.exists() && !self.release(lookup).await {
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             return std::future::pending().await;
         }
         let (mut changed, mut pods) = (self.changed.subscribe(), lookup.changes());
-        let mut moved: HashMap<String, String> = HashMap::new();
+        let mut applied: HashMap<String, String> = HashMap::new();
         loop {
             changed.mark_unchanged();
             pods.mark_unchanged();
-            let is_done = self.place(lookup, &mut moved).await;
+            let is_done = self.reconcile(lookup, &mut applied).await;
             tokio::select! {
                 Ok(()) = changed.changed() => {}
                 Ok(()) = pods.changed() => {}
-                () = tokio::time::sleep(AGAIN), if !is_done => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !is_done => {}
             }
         }
     }
 
     /// Updates cpusets and returns whether all updates succeeded. `applied` holds each container's current cpuset, by
     /// ID.
-    async fn place(&self, lookup: &Lookup, moved: &mut HashMap<String, String>) -> bool {
+    async fn reconcile(&self, lookup: &Lookup, applied: &mut HashMap<String, String>) -> bool {
         let (mut is_done, mut running) = (true, HashMap::new());
         for view in lookup.pods() {
             for container in view.containers.iter().filter(|container| container.running) {
-                let (Some(id), Some(cpus)) = (&container.id, self.of(&view.uid, &container.name)) else { continue };
+                let (Some(id), Some(cpus)) = (&container.id, self.cpuset(&view.uid, &container.name)) else { continue };
                 let limits = || Resources { cpuset: Some(cpus.clone()), ..Resources::default() };
-                if moved.get(id) != Some(&cpus) && !change(lookup, &view.uid, Some(id), limits()).await {
+                if applied.get(id) != Some(&cpus) && !update_limits(lookup, &view.uid, Some(id), limits()).await {
                     is_done = false;
                     continue;
                 }
                 running.insert(id.clone(), cpus);
             }
         }
-        *moved = running;
+        *applied = running;
         is_done
     }
 
@@ -176,24 +176,24 @@ impl Cpus {
                 continue;
             };
             // Pods with exclusive CPUs had no quota.
-            let whole = Resources { cpu_quota: resources::pod(&view.pod).cpu_quota, ..Resources::default() };
-            is_done &= change(lookup, &pod.uid, None, whole).await;
-            for own in pod.containers.iter().filter(|own| own.exit.is_none()) {
-                let spec = container_named(&view.pod, &own.name);
+            let pod_limits = Resources { cpu_quota: resources::pod(&view.pod).cpu_quota, ..Resources::default() };
+            is_done &= update_limits(lookup, &pod.uid, None, pod_limits).await;
+            for container in pod.containers.iter().filter(|container| container.exit.is_none()) {
+                let spec = container_named(&view.pod, &container.name);
                 let cpu_quota = spec.and_then(|(_, spec)| resources::container(&spec).cpu_quota);
                 let limits = Resources { cpuset: Some(all.clone()), cpu_quota, ..Resources::default() };
-                is_done &= change(lookup, &pod.uid, Some(&own.id), limits).await;
+                is_done &= update_limits(lookup, &pod.uid, Some(&container.id), limits).await;
             }
         }
         if is_done {
-            self.record.remove();
+            self.checkpoint.remove();
         }
         is_done
     }
 }
 
 /// Updates the limits of a running container or of a pod. Returns whether it succeeded.
-async fn change(lookup: &Lookup, uid: &str, container: Option<&str>, limits: Resources) -> bool {
+async fn update_limits(lookup: &Lookup, uid: &str, container: Option<&str>, limits: Resources) -> bool {
     let cpus = limits.cpuset.clone();
     let result = lookup.runtime().update(uid, container, limits).await;
     if let Err(error) = &result {
@@ -203,14 +203,12 @@ async fn change(lookup: &Lookup, uid: &str, container: Option<&str>, limits: Res
 }
 
 /// Validates that the static policy has reserved CPUs, so that the shared pool is never empty.
-pub(crate) fn check(settings: &NodeSettings) -> Result<(), String> {
-    let has_rest = settings.reserved("cpu") > Quantity::ZERO || !settings.reserved_cpus.0.is_empty();
-    if settings.cpu_policy == CpuPolicy::Static && !has_rest {
-        return Err(
-            "the static CPU manager policy requires reserved CPUs: set --reserved-cpus, or reserve \
+pub(crate) fn validate_policy(settings: &NodeSettings) -> Result<(), String> {
+    let has_reserved = settings.reserved("cpu") > Quantity::ZERO || !settings.reserved_cpus.0.is_empty();
+    if settings.cpu_policy == CpuPolicy::Static && !has_reserved {
+        return Err("the static CPU manager policy requires reserved CPUs: set --reserved-cpus, or reserve \
                     cpu in --kube-reserved or --system-reserved"
-                .to_owned(),
-        );
+            .to_owned());
     }
     Ok(())
 }

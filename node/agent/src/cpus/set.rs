@@ -12,22 +12,22 @@ use serde::{Deserialize, Serialize};
 pub struct CpuSet(pub(crate) BTreeSet<u32>);
 
 /// More CPUs than any kernel supports. A larger range is a mistake and would exhaust memory.
-const MOST: u32 = 1 << 16;
+const MAX_CPUS: u32 = 1 << 16;
 
 impl FromStr for CpuSet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |part: &str| format!("{part:?} is not a CPU number or range; expected a list such as 0-3,7");
-        let number = |own: &str, part: &str| {
-            own.trim().parse::<u32>().ok().filter(|number| *number < MOST).ok_or_else(|| wrong(part))
+        let invalid = |part: &str| format!("{part:?} is not a CPU number or range; expected a list such as 0-3,7");
+        let number = |digits: &str, part: &str| {
+            digits.trim().parse::<u32>().ok().filter(|number| *number < MAX_CPUS).ok_or_else(|| invalid(part))
         };
         let mut all = BTreeSet::new();
         for part in text.trim().split(',').filter(|_| !text.trim().is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let (first, last) = (number(first, part)?, number(last, part)?);
             if first > last {
-                return Err(wrong(part));
+                return Err(invalid(part));
             }
             all.extend(first..=last);
         }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_read_and_written_as_the_kernel_does() {
+    fn parses_and_formats_the_kernel_list_format() {
         for (text, written) in [("0", "0"), ("0-3,7", "0-3,7"), ("2,1,0", "0-2"), ("", ""), (" 5 - 6 \n", "5-6")] {
             assert_eq!(text.parse::<CpuSet>().map(|set| set.to_string()).as_deref(), Ok(written), "{text:?}");
         }

@@ -11,10 +11,10 @@
 //!
 //! Behaviour: pkg/kubelet/cm/devicemanager of Kubernetes v1.36.
 
-mod equipment;
-mod ledger;
-mod monitors;
 mod plugin;
+mod pod_resources;
+mod run_options;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -35,118 +35,119 @@ use kube::ResourceExt;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::checkpoint::Checkpoint;
 use crate::plugins::{self, DEVICE_PLUGINS, Handler};
-use crate::record::Record;
-pub(crate) use equipment::Equipment;
-use ledger::{Ledger, Shortage, Step, Wishes};
-pub(crate) use monitors::Monitors;
 use plugin::Plugin;
+pub(crate) use pod_resources::PodResourcesService;
+pub(crate) use run_options::RunOptions;
+use state::{DeviceState, PluginOptions, Shortage, Step};
 
 /// The plugin registration socket, named as upstream.
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 /// How long after startup plugins may take to re-register before pods that need them are rejected.
-const RETURN: Duration = Duration::from_secs(60);
+const REREGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity and allocatable device count, by resource.
-pub(crate) type Amounts = BTreeMap<String, (usize, usize)>;
+pub(crate) type DeviceCounts = BTreeMap<String, (usize, usize)>;
 
 /// Why devices or exclusive CPUs cannot be allocated to a pod.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Lack {
+pub(crate) enum AllocationError {
     /// They are about to be released or registered; retry.
-    Passing,
+    Transient,
     /// Devices are unavailable.
     Devices(String),
     /// Previously allocated devices no longer exist on this node.
-    Loss(String),
+    DevicesLost(String),
     /// Not enough free CPUs.
-    Processors(String),
+    Cpus(String),
 }
 
 /// The device manager of a node.
-pub(crate) struct Devices {
+pub(crate) struct DeviceManager {
     /// For tasks and connections that may outlive the manager.
-    own: Weak<Self>,
+    weak_self: Weak<Self>,
     /// Socket directory; `None` if plugins are disabled.
-    folder: Option<PathBuf>,
-    record: Record,
-    ledger: Mutex<Ledger>,
+    dir: Option<PathBuf>,
+    checkpoint: Checkpoint,
+    state: Mutex<DeviceState>,
     /// Plugins by resource, each with its ListAndWatch task.
     plugins: Mutex<BTreeMap<String, (Plugin, AbortOnDropHandle<()>)>>,
-    amounts: watch::Sender<Amounts>,
+    counts: watch::Sender<DeviceCounts>,
     clock: Clock,
-    began: Timestamp,
+    started_at: Timestamp,
 }
 
-impl Devices {
+impl DeviceManager {
     /// Creates the manager and restores allocations from the checkpoint. `plugins` enables device plugins.
     pub(crate) fn new(plugins: bool, data_dir: &Path, clock: Clock) -> Arc<Self> {
-        let folder = plugins.then(|| data_dir.join(DEVICE_PLUGINS));
-        let record = Record::new(data_dir, "devices.json");
-        let ledger: Ledger = if folder.is_some() { record.load() } else { Ledger::default() };
-        Arc::new_cyclic(|own| Self {
-            own: Weak::clone(own),
-            folder,
-            record,
-            amounts: watch::Sender::new(ledger.amounts()),
-            ledger: Mutex::new(ledger),
+        let dir = plugins.then(|| data_dir.join(DEVICE_PLUGINS));
+        let checkpoint = Checkpoint::new(data_dir, "devices.json");
+        let state: DeviceState = if dir.is_some() { checkpoint.load() } else { DeviceState::default() };
+        Arc::new_cyclic(|weak_self| Self {
+            weak_self: Weak::clone(weak_self),
+            dir,
+            checkpoint,
+            counts: watch::Sender::new(state.counts()),
+            state: Mutex::new(state),
             plugins: Mutex::default(),
-            began: clock.now(),
+            started_at: clock.now(),
             clock,
         })
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, DeviceState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to the device counts for the node status.
-    pub(crate) fn amounts(&self) -> watch::Receiver<Amounts> {
-        self.amounts.subscribe()
+    pub(crate) fn counts(&self) -> watch::Receiver<DeviceCounts> {
+        self.counts.subscribe()
     }
 
     /// Updates the device state and notifies subscribers if the counts changed.
-    fn change(&self, change: impl FnOnce(&mut Ledger)) {
-        let mut ledger = self.ledger();
-        change(&mut ledger);
-        let amounts = ledger.amounts();
+    fn change(&self, change: impl FnOnce(&mut DeviceState)) {
+        let mut state = self.state();
+        change(&mut state);
+        let counts = state.counts();
         // Publish under the lock, so that updates cannot be reordered.
-        self.amounts.send_if_modified(|old| std::mem::replace(old, amounts.clone()) != amounts);
+        self.counts.send_if_modified(|old| std::mem::replace(old, counts.clone()) != counts);
     }
 
-    fn meet(&self, resource: &str, wishes: Wishes) {
-        let mut ledger = self.ledger();
-        if ledger.meet(resource, wishes) {
-            self.record.save(&*ledger);
+    fn set_options(&self, resource: &str, options: PluginOptions) {
+        let mut state = self.state();
+        if state.set_options(resource, options) {
+            self.checkpoint.save(&*state);
         }
     }
 
     /// Serves plugin registration until dropped.
     pub(crate) async fn run(&self) {
-        let Some(folder) = &self.folder else { return std::future::pending().await };
-        if let Err(error) = self.serve(folder).await {
-            tracing::error!(folder = %folder.display(), error, "cannot serve device plugin registration");
+        let Some(dir) = &self.dir else { return std::future::pending().await };
+        if let Err(error) = self.serve(dir).await {
+            tracing::error!(dir = %dir.display(), error, "cannot serve device plugin registration");
         }
         std::future::pending::<()>().await;
     }
 
-    async fn serve(&self, folder: &Path) -> Result<(), String> {
+    async fn serve(&self, dir: &Path) -> Result<(), String> {
         let failed = |error: std::io::Error| error.to_string();
-        fs::create_dir_all(folder).map_err(failed)?;
+        fs::create_dir_all(dir).map_err(failed)?;
         // Removing their sockets makes plugins register again.
-        for entry in fs::read_dir(folder).map_err(failed)?.flatten() {
+        for entry in fs::read_dir(dir).map_err(failed)?.flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
                 let _ = fs::remove_file(entry.path());
             }
         }
-        let incoming = corten_grpc::listen(&folder.join(SOCKET)).map_err(failed)?;
-        let service = RegistrationServer::new(Front { devices: Weak::clone(&self.own), folder: folder.to_owned() });
+        let incoming = corten_grpc::listen(&dir.join(SOCKET)).map_err(failed)?;
+        let service =
+            RegistrationServer::new(RegistrationService { devices: Weak::clone(&self.weak_self), dir: dir.to_owned() });
         Server::builder().add_service(service).serve_with_incoming(incoming).await.map_err(|error| chain(&error))
     }
 
     /// Validates and registers a plugin. The newest registration for a resource wins: it is a restart or a replacement.
-    fn take_on(&self, resource: &str, versions: &[String], channel: Channel) -> Result<(), String> {
+    fn add_plugin(&self, resource: &str, versions: &[String], channel: Channel) -> Result<(), String> {
         if !versions.iter().any(|version| version == VERSION) {
             return Err(format!("unsupported device plugin API versions {versions:?}; expected {VERSION}"));
         }
@@ -155,8 +156,8 @@ impl Devices {
         }
         tracing::info!(resource, "registering device plugin");
         let plugin = Plugin::new(channel);
-        let follow = plugin::follow(Weak::clone(&self.own), resource.to_owned(), plugin.clone());
-        let task = AbortOnDropHandle::new(tokio::spawn(follow));
+        let watch_devices = plugin::watch_devices(Weak::clone(&self.weak_self), resource.to_owned(), plugin.clone());
+        let task = AbortOnDropHandle::new(tokio::spawn(watch_devices));
         let mut plugins = self.plugins.lock().unwrap_or_else(PoisonError::into_inner);
         plugins.insert(resource.to_owned(), (plugin, task));
         Ok(())
@@ -169,87 +170,93 @@ impl Devices {
 
     /// Allocates a pod's devices. Idempotent. `is_running` is whether any of its containers runs; `is_finished` reports
     /// whether another pod no longer needs its devices.
-    pub(crate) async fn allocate(&self, pod: &Pod, runs: bool, is_over: impl Fn(&str) -> bool) -> Result<(), Lack> {
+    pub(crate) async fn allocate(
+        &self,
+        pod: &Pod,
+        is_running: bool,
+        is_finished: impl Fn(&str) -> bool,
+    ) -> Result<(), AllocationError> {
         let uid = pod.uid().unwrap_or_default();
         loop {
-            let step = self.ledger().next(pod, runs);
+            let step = self.state().next_step(pod, is_running);
             match step {
                 Ok(None) => return Ok(()),
                 Ok(Some(Step::Choose(choice))) => {
-                    let prefers = self.ledger().wishes(&choice.resource).prefers;
+                    let prefers = self.state().options(&choice.resource).prefers;
                     let preferred = match self.plugin(&choice.resource).filter(|_| prefers) {
                         Some(plugin) => plugin.preferred(&choice).await,
                         None => Vec::new(),
                     };
-                    self.ledger().claim(&uid, &choice, &preferred);
+                    self.state().reserve(&uid, &choice, &preferred);
                 }
-                Ok(Some(Step::Ask(claim))) => {
-                    let asked = match self.plugin(&claim.resource) {
+                Ok(Some(Step::Allocate(claim))) => {
+                    let response = match self.plugin(&claim.resource) {
                         Some(plugin) => plugin.allocate(&claim.devices).await,
                         None => Err("plugin is not registered".to_owned()),
                     };
-                    let mut ledger = self.ledger();
-                    match asked {
-                        Ok(equipment) => ledger.equip(&claim, equipment),
+                    let mut state = self.state();
+                    match response {
+                        Ok(options) => state.set_run_options(&claim, options),
                         Err(why) => {
-                            ledger.cancel(&claim);
+                            state.cancel(&claim);
                             let why = format!("device plugin for {} failed to allocate devices: {why}", claim.resource);
-                            return Err(Lack::Devices(why));
+                            return Err(AllocationError::Devices(why));
                         }
                     }
-                    self.record.save(&*ledger);
+                    self.checkpoint.save(&*state);
                 }
-                Err(shortage) => return Err(self.judge(&shortage, is_over)),
+                Err(shortage) => return Err(self.classify_shortage(&shortage, is_finished)),
             }
         }
     }
 
-    fn judge(&self, shortage: &Shortage, is_over: impl Fn(&str) -> bool) -> Lack {
-        let Shortage { resource, requested, available, holders, is_expected, is_loss } = shortage;
-        let may_return = *is_expected && self.clock.since(self.began) < RETURN;
-        if may_return || holders.iter().any(|holder| is_over(holder)) {
-            return Lack::Passing;
+    fn classify_shortage(&self, shortage: &Shortage, is_finished: impl Fn(&str) -> bool) -> AllocationError {
+        let Shortage { resource, requested, available, holders, awaits_plugin: is_expected, is_loss } = shortage;
+        let may_return = *is_expected && self.clock.since(self.started_at) < REREGISTRATION_TIMEOUT;
+        if may_return || holders.iter().any(|holder| is_finished(holder)) {
+            return AllocationError::Transient;
         }
         let why = format!(
             "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
         );
-        if *is_loss && !is_expected { Lack::Loss(why) } else { Lack::Devices(why) }
+        if *is_loss && !is_expected { AllocationError::DevicesLost(why) } else { AllocationError::Devices(why) }
     }
 
     /// Returns the run options for a container's devices, calling PreStartContainer where the plugin requires it.
-    pub(crate) async fn equipment(&self, uid: &str, container: &str) -> Result<Equipment, String> {
-        let claims = self.ledger().of(uid, container);
-        let mut all = Equipment::default();
+    pub(crate) async fn run_options(&self, uid: &str, container: &str) -> Result<RunOptions, String> {
+        let claims = self.state().allocations(uid, container);
+        let mut all = RunOptions::default();
         for claim in claims {
             let resource = &claim.resource;
-            let prepares = self.ledger().wishes(resource).prepares;
+            let prepares = self.state().options(resource).prepares;
             if prepares {
-                let plugin = self.plugin(resource).ok_or_else(|| format!("device plugin for {resource} is not registered"))?;
-                plugin.prepare(&claim.devices).await.map_err(|why| format!("{resource}: {why}"))?;
+                let plugin =
+                    self.plugin(resource).ok_or_else(|| format!("device plugin for {resource} is not registered"))?;
+                plugin.pre_start(&claim.devices).await.map_err(|why| format!("{resource}: {why}"))?;
             }
-            all.join(claim.equipment.unwrap_or_default());
+            all.merge(claim.equipment.unwrap_or_default());
         }
         Ok(all)
     }
 
     /// Releases the devices of all pods for which `keeps` is false.
     pub(crate) fn retain(&self, keeps: impl Fn(&str) -> bool) {
-        let mut ledger = self.ledger();
-        if ledger.retain(keeps) {
-            self.record.save(&*ledger);
+        let mut state = self.state();
+        if state.retain(keeps) {
+            self.checkpoint.save(&*state);
         }
     }
 }
 
 #[async_trait]
-impl Handler for Devices {
+impl Handler for DeviceManager {
     fn kind(&self) -> &'static str {
         "DevicePlugin"
     }
 
     /// A device plugin's name is its resource name.
     async fn register(&self, plugin: &plugins::Plugin) -> Result<(), String> {
-        self.take_on(&plugin.name, &plugin.versions, plugin.connect())
+        self.add_plugin(&plugin.name, &plugin.versions, plugin.connect())
     }
 
     /// Nothing to do: the end of its ListAndWatch stream marks its devices unhealthy.
@@ -257,10 +264,10 @@ impl Handler for Devices {
 }
 
 /// The gRPC registration service.
-struct Front {
+struct RegistrationService {
     /// Connections may outlive the agent.
-    devices: Weak<Devices>,
-    folder: PathBuf,
+    devices: Weak<DeviceManager>,
+    dir: PathBuf,
 }
 
 /// Whether a name is a valid extended resource name, such as `example.com/gpu`.
@@ -270,16 +277,18 @@ fn is_extended(name: &str) -> bool {
 }
 
 #[async_trait]
-impl Registration for Front {
+impl Registration for RegistrationService {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
         // Options in the request are ignored, as upstream; they come from GetDevicePluginOptions.
         let RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
         if endpoint.is_empty() || endpoint.contains(['/', '\0']) || [".", "..", SOCKET].contains(&&*endpoint) {
-            return Err(Status::invalid_argument(format!("{endpoint:?} is not a valid socket name in the device plugin directory")));
+            return Err(Status::invalid_argument(format!(
+                "{endpoint:?} is not a valid socket name in the device plugin directory"
+            )));
         }
         let Some(devices) = self.devices.upgrade() else { return Err(Status::unavailable("the node has stopped")) };
-        let channel = plugins::connect(&self.folder, Path::new(&endpoint));
-        devices.take_on(&resource_name, &[version], channel).map_err(Status::invalid_argument)?;
+        let channel = plugins::connect(&self.dir, Path::new(&endpoint));
+        devices.add_plugin(&resource_name, &[version], channel).map_err(Status::invalid_argument)?;
         Ok(Response::new(Empty {}))
     }
 }

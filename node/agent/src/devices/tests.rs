@@ -11,7 +11,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use serde_json::json;
 
 use super::*;
-use crate::cpus::Cpus;
+use crate::cpus::CpuManager;
 use crate::plugins::Registry;
 use crate::settings::{CpuPolicy, NodeSettings};
 use crate::{Processor, testing};
@@ -19,7 +19,7 @@ use crate::{Processor, testing};
 const WIDGET: &str = "example.com/widget";
 
 #[test]
-fn resources_of_vendors_have_their_names() {
+fn extended_resource_names_are_validated() {
     assert!(["example.com/gpu", "a.b/c-d"].into_iter().all(is_extended));
     for wrong in ["", "gpu", "cpu", "kubernetes.io/gpu", "x.kubernetes.io/gpu", "requests.a/b", "a b/c", "a/b/c"] {
         assert!(!is_extended(wrong), "{wrong:?}");
@@ -27,10 +27,10 @@ fn resources_of_vendors_have_their_names() {
 }
 
 /// A plugin with two widgets that requires PreStartContainer.
-struct Vendor;
+struct FakePlugin;
 
 #[async_trait]
-impl DevicePlugin for Vendor {
+impl DevicePlugin for FakePlugin {
     type ListAndWatchStream = BoxStream<'static, Result<ListAndWatchResponse, Status>>;
 
     async fn get_device_plugin_options(&self, _: Request<Empty>) -> Result<Response<DevicePluginOptions>, Status> {
@@ -65,7 +65,7 @@ impl DevicePlugin for Vendor {
 }
 
 #[async_trait]
-impl Introduction for Vendor {
+impl Introduction for FakePlugin {
     async fn get_info(&self, _: Request<InfoRequest>) -> Result<Response<PluginInfo>, Status> {
         Ok(Response::new(PluginInfo {
             r#type: "DevicePlugin".to_owned(),
@@ -85,26 +85,27 @@ impl Introduction for Vendor {
 
 /// Starts a plugin, which accepts connections until the handle is dropped.
 fn plugin(data_dir: &Path) -> AbortOnDropHandle<()> {
-    let folder = data_dir.join("plugins_registry");
-    fs::create_dir_all(&folder).expect("a folder");
-    let incoming = corten_grpc::listen(&folder.join("widgets.sock")).expect("a socket");
-    let server = Server::builder().add_service(DevicePluginServer::new(Vendor)).add_service(Introducer::new(Vendor));
+    let dir = data_dir.join("plugins_registry");
+    fs::create_dir_all(&dir).expect("a directory");
+    let incoming = corten_grpc::listen(&dir.join("widgets.sock")).expect("a socket");
+    let server =
+        Server::builder().add_service(DevicePluginServer::new(FakePlugin)).add_service(Introducer::new(FakePlugin));
     AbortOnDropHandle::new(tokio::spawn(async move {
         server.serve_with_incoming(incoming).await.expect("it serves");
     }))
 }
 
 /// Starts a device manager, which watches for plugins until the handle is dropped.
-fn node(data_dir: &Path) -> (Arc<Devices>, AbortOnDropHandle<()>) {
-    let devices = Devices::new(true, data_dir, Clock::system());
+fn node(data_dir: &Path) -> (Arc<DeviceManager>, AbortOnDropHandle<()>) {
+    let devices = DeviceManager::new(true, data_dir, Clock::system());
     let registry = Registry::new(data_dir, vec![Arc::clone(&devices) as _]);
     (devices, AbortOnDropHandle::new(tokio::spawn(async move { registry.run().await })))
 }
 
-async fn know_of_two(devices: &Devices) {
-    let mut amounts = devices.amounts();
-    let told = amounts.wait_for(|amounts| amounts.get(WIDGET) == Some(&(2, 2)));
-    tokio::time::timeout(Duration::from_secs(30), told).await.expect("in time").expect("it lives");
+async fn wait_for_two_devices(devices: &DeviceManager) {
+    let mut amounts = devices.counts();
+    let listed = amounts.wait_for(|amounts| amounts.get(WIDGET) == Some(&(2, 2)));
+    tokio::time::timeout(Duration::from_secs(30), listed).await.expect("in time").expect("it lives");
 }
 
 fn pod(uid: &str, count: &str) -> Pod {
@@ -113,40 +114,44 @@ fn pod(uid: &str, count: &str) -> Pod {
 }
 
 #[tokio::test]
-async fn devices_have_one_user_who_keeps_them_over_restarts() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn allocations_are_exclusive_and_survive_restarts() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (one, two) = (pod("1", "2"), pod("2", "1"));
     let (serving, (devices, looking)) = (plugin(dir.path()), node(dir.path()));
-    know_of_two(&devices).await;
+    wait_for_two_devices(&devices).await;
     assert_eq!(devices.allocate(&one, false, |_| false).await, Ok(()));
-    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(Lack::Devices(_))));
-    assert_eq!(devices.allocate(&two, false, |uid| uid == "1").await, Err(Lack::Passing), "the holder is terminating");
-    assert_eq!(devices.equipment("1", "c").await, Ok(Equipment::default()));
+    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_))));
+    assert_eq!(
+        devices.allocate(&two, false, |uid| uid == "1").await,
+        Err(AllocationError::Transient),
+        "the holder is terminating"
+    );
+    assert_eq!(devices.run_options("1", "c").await, Ok(RunOptions::default()));
 
     drop((serving, looking, devices));
     let (devices, _looking) = node(dir.path());
     assert_eq!(devices.allocate(&one, true, |_| false).await, Ok(()), "a running pod needs no plugin");
-    assert_eq!(devices.allocate(&one, false, |_| false).await, Err(Lack::Passing), "after a boot it does");
-    assert!(devices.equipment("1", "c").await.is_err(), "nothing starts unprepared");
+    assert_eq!(devices.allocate(&one, false, |_| false).await, Err(AllocationError::Transient), "after a boot it does");
+    assert!(devices.run_options("1", "c").await.is_err(), "nothing starts unprepared");
 
     let _serving = plugin(dir.path());
-    know_of_two(&devices).await;
+    wait_for_two_devices(&devices).await;
     assert_eq!(devices.allocate(&one, false, |_| false).await, Ok(()));
-    assert_eq!(devices.equipment("1", "c").await, Ok(Equipment::default()));
-    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(Lack::Devices(_))));
+    assert_eq!(devices.run_options("1", "c").await, Ok(RunOptions::default()));
+    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_))));
     devices.retain(|uid| uid != "1");
     assert_eq!(devices.allocate(&two, false, |_| false).await, Ok(()));
 }
 
 #[tokio::test]
-async fn monitors_hear_who_has_what() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn pod_resources_api_reports_allocations() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (_serving, (devices, _looking)) = (plugin(dir.path()), node(dir.path()));
-    know_of_two(&devices).await;
+    wait_for_two_devices(&devices).await;
     let processors = [0, 1, 2].map(|id| Processor { id, core: id, socket: 0 });
     let reserved_cpus = "0".parse().expect("a set");
     let settings = NodeSettings { cpu_policy: CpuPolicy::Static, reserved_cpus, ..NodeSettings::default() };
-    let cpus = Cpus::new(&settings, &processors, dir.path());
+    let cpus = CpuManager::new(&settings, &processors, dir.path());
     let amounts = json!({"cpu": "1", "memory": "1Mi", WIDGET: "1"});
     let container = |name: &str, amounts: &serde_json::Value| {
         let resources = json!({"limits": amounts, "requests": amounts});
@@ -160,15 +165,16 @@ async fn monitors_hear_who_has_what() {
     devices.allocate(&pod, false, |_| false).await.expect("there are devices");
     cpus.allocate(&pod, |_| false).expect("there are processors");
 
-    let told = monitors::of_pod(&pod, &devices, &cpus);
-    assert_eq!((&*told.namespace, &*told.name), ("demo", "web"));
-    let own = |container: &corten_grpc::pod_resources::ContainerResources| {
-        let devices = container.devices.iter().map(|own| format!("{}={}", own.resource_name, own.device_ids.join("+")));
+    let reported = pod_resources::resources_of(&pod, &devices, &cpus);
+    assert_eq!((&*reported.namespace, &*reported.name), ("demo", "web"));
+    let summarize = |container: &corten_grpc::pod_resources::ContainerResources| {
+        let devices =
+            container.devices.iter().map(|device| format!("{}={}", device.resource_name, device.device_ids.join("+")));
         (container.name.clone(), devices.collect::<Vec<_>>(), container.cpu_ids.clone())
     };
     let [main, plain] = ["main", "plain"].map(str::to_owned);
     let expected = [(main, vec![format!("{WIDGET}=a")], vec![1]), (plain, Vec::new(), Vec::new())];
-    assert_eq!(told.containers.iter().map(own).collect::<Vec<_>>(), expected);
+    assert_eq!(reported.containers.iter().map(summarize).collect::<Vec<_>>(), expected);
     assert_eq!(cpus.allocatable().to_string(), "1-2");
-    assert_eq!(devices.ledger().healthy().collect::<Vec<_>>(), [(WIDGET, "a"), (WIDGET, "b")]);
+    assert_eq!(devices.state().healthy().collect::<Vec<_>>(), [(WIDGET, "a"), (WIDGET, "b")]);
 }

@@ -7,14 +7,14 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
-        let mut letters = rest.chars();
-        match letters.next() {
+        let mut chars = rest.chars();
+        match chars.next() {
             None => out.push('$'),
             Some('$') => {
                 out.push('$');
-                rest = letters.as_str();
+                rest = chars.as_str();
             }
-            Some('(') => match letters.as_str().split_once(')') {
+            Some('(') => match chars.as_str().split_once(')') {
                 Some((name, after)) => {
                     match value(name) {
                         Some(value) => out.push_str(&value),
@@ -24,13 +24,13 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
                 }
                 None => {
                     out.push_str("$(");
-                    rest = letters.as_str();
+                    rest = chars.as_str();
                 }
             },
             Some(letter) => {
                 out.push('$');
                 out.push(letter);
-                rest = letters.as_str();
+                rest = chars.as_str();
             }
         }
     }

@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use corten_api::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use corten_api::quantity::Quantity;
 
-use crate::facts::{Allocatable, NodeFacts};
+use crate::node_info::{Allocatable, NodeInfo};
 use crate::resources::amount;
 
 /// Returns a pod field as text. `ips` are the pod's addresses.
-pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeFacts) -> Result<String, String> {
+pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeInfo) -> Result<String, String> {
     let spec = pod.spec.as_ref();
     let first = |ips: &[IpAddr]| ips.first().map(ToString::to_string).unwrap_or_default();
     let all = |ips: &[IpAddr]| ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -84,11 +84,11 @@ fn quoted(text: &str) -> String {
 pub(crate) fn resource(
     selector: &ResourceFieldSelector,
     pod: &Pod,
-    own: Option<&Container>,
+    default_container: Option<&Container>,
     allocatable: &Allocatable,
 ) -> Result<String, String> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
-        None => own.ok_or_else(|| "the container must be named".to_owned())?,
+        None => default_container.ok_or_else(|| "the container must be named".to_owned())?,
         Some(name) => container_named(pod, name).ok_or_else(|| format!("container {name} not found"))?,
     };
     let unsupported = || format!("unsupported container resource : {}", selector.resource);
@@ -107,7 +107,7 @@ pub(crate) fn resource(
         }
         _ => return Err(unsupported()),
     };
-    let divisor = selector.divisor.as_ref().and_then(|divisor| Quantity::of(divisor).ok());
+    let divisor = selector.divisor.as_ref().and_then(|divisor| Quantity::from_api(divisor).ok());
     let divisor = divisor.filter(|divisor| !divisor.is_zero()).unwrap_or(Quantity::from_units(1));
     let (value, divisor) = match name {
         "cpu" => (value.millis(), divisor.millis()),
@@ -158,7 +158,7 @@ mod tests {
             assert_eq!(field(path, &pod, &ips, &node).as_deref(), Ok(expected), "{path}");
         }
         assert!(field("spec.nonsense", &pod, &ips, &node).is_err());
-        let own = pod.spec.as_ref().map(|spec| &spec.containers[0]);
+        let container = pod.spec.as_ref().map(|spec| &spec.containers[0]);
         for (name, divisor, expected) in [
             ("requests.cpu", "0", "1"),
             ("requests.cpu", "1m", "250"),
@@ -169,7 +169,11 @@ mod tests {
             ("requests.ephemeral-storage", "1", "0"),
         ] {
             let selector = serde_json::from_value(json!({"resource": name, "divisor": divisor})).expect("a selector");
-            assert_eq!(resource(&selector, &pod, own, &node.allocatable).as_deref(), Ok(expected), "{name} {divisor}");
+            assert_eq!(
+                resource(&selector, &pod, container, &node.allocatable).as_deref(),
+                Ok(expected),
+                "{name} {divisor}"
+            );
         }
     }
 }

@@ -16,32 +16,32 @@ pub(super) fn value(text: &str, key: &str) -> Result<Option<String>, String> {
     let mut rest = text;
     while !rest.is_empty() {
         let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
-        let wrong = |what: &str| format!("invalid environment variable format at line {number}: {what}");
+        let invalid = |what: &str| format!("invalid environment variable format at line {number}: {what}");
         rest = rest.trim_start_matches(BLANK);
         let line = line_of(rest);
         if line.is_empty() || line.starts_with('#') {
             rest = after_line(rest);
             continue;
         }
-        let (name, _) = line.split_once('=').ok_or_else(|| wrong("missing '='"))?;
+        let (name, _) = line.split_once('=').ok_or_else(|| invalid("missing '='"))?;
         if name.is_empty() || name.ends_with(BLANK) {
-            return Err(wrong("'=' must follow the name of a variable"));
+            return Err(invalid("'=' must follow the name of a variable"));
         }
-        let given = &rest[name.len() + 1..];
-        let (value, behind) = match given.strip_prefix('\'') {
-            Some(quoted) => quoted.split_once('\'').ok_or_else(|| wrong("a single quote is not closed"))?,
-            None if given.starts_with(BLANK) => ("", given),
-            None => return Err(wrong("the value must be in single quotes")),
+        let raw = &rest[name.len() + 1..];
+        let (value, after) = match raw.strip_prefix('\'') {
+            Some(quoted) => quoted.split_once('\'').ok_or_else(|| invalid("a single quote is not closed"))?,
+            None if raw.starts_with(BLANK) => ("", raw),
+            None => return Err(invalid("the value must be in single quotes")),
         };
-        let tail = line_of(behind);
-        let said = tail.trim_start_matches(BLANK);
-        if !said.is_empty() && (said.len() == tail.len() || !said.starts_with('#')) {
-            return Err(wrong("only a comment may follow the value"));
+        let tail = line_of(after);
+        let trailing = tail.trim_start_matches(BLANK);
+        if !trailing.is_empty() && (trailing.len() == tail.len() || !trailing.starts_with('#')) {
+            return Err(invalid("only a comment may follow the value"));
         }
         if name == key {
             return Ok(Some(value.to_owned()));
         }
-        rest = after_line(behind);
+        rest = after_line(after);
     }
     Ok(None)
 }
@@ -59,7 +59,7 @@ mod tests {
     use super::value;
 
     #[test]
-    fn a_file_gives_the_value_of_a_key() {
+    fn values_are_parsed_by_key() {
         let text = "# A='0'\n\n  A='1' # said\nB='two words\nand #lines'\nC= \t# nothing\nD='x=y'\nA='2'";
         for (key, expected) in
             [("A", Some("1")), ("B", Some("two words\nand #lines")), ("C", Some("")), ("D", Some("x=y")), ("E", None)]
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_before_the_key_must_be_right() {
+    fn lines_before_the_key_must_be_valid() {
         for line in ["A", "='x'", "A ='x'", "A=x", "A=", "A=\"x\"", "A= 'x'", "A='x", "A='x''y'", "A='x'#"] {
             let text = format!("B='1'\n{line}\n");
             assert_eq!(value(&text, "B"), Ok(Some("1".to_owned())), "{line}");

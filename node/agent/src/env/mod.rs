@@ -17,18 +17,18 @@ use indexed::Variables;
 pub(crate) use expand::expand;
 pub(crate) use files::Files;
 
-use crate::facts::NodeFacts;
+use crate::node_info::NodeInfo;
 use crate::ports::PortError;
 use crate::sources::Objects;
 
 /// Inputs for resolving environment variables.
-pub(crate) struct Given<'a> {
+pub(crate) struct EnvInputs<'a> {
     /// The pod.
     pub(crate) pod: &'a Pod,
     /// Its addresses.
     pub(crate) ips: &'a [IpAddr],
     /// Its node.
-    pub(crate) node: &'a NodeFacts,
+    pub(crate) node: &'a NodeInfo,
     /// The referenced ConfigMaps and Secrets that exist.
     pub(crate) objects: &'a Objects,
     /// All services.
@@ -38,17 +38,17 @@ pub(crate) struct Given<'a> {
 }
 
 /// Resolves a container's environment variables, excluding those of its image.
-pub(crate) fn environment(container: &Container, given: &Given<'_>) -> Result<Vec<(String, String)>, PortError> {
-    let namespace = given.pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = given.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
-    let services = services::variables(given.services, namespace, links);
+pub(crate) fn environment(container: &Container, inputs: &EnvInputs<'_>) -> Result<Vec<(String, String)>, PortError> {
+    let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
+    let links = inputs.pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
+    let services = services::variables(inputs.services, namespace, links);
     let mut variables = Variables::default();
-    sets(container, given, &mut variables)?;
+    add_env_from(container, inputs, &mut variables)?;
     for variable in container.env.iter().flatten() {
         let literal = variable.value.as_deref().filter(|value| !value.is_empty());
         let value = match (literal, &variable.value_from) {
             (Some(value), _) => expand(value, |name| variables.get(name).or_else(|| services.get(name)).cloned()),
-            (None, Some(from)) => match referenced(from, container, given).map_err(config_error)? {
+            (None, Some(from)) => match resolve_value_from(from, container, inputs).map_err(config_error)? {
                 Some(value) => value,
                 // Optional and missing.
                 None => continue,
@@ -71,17 +71,17 @@ pub(crate) fn config_error(message: impl Into<String>) -> PortError {
 }
 
 /// Adds the variables from `envFrom`.
-fn sets(container: &Container, given: &Given<'_>, variables: &mut Variables) -> Result<(), PortError> {
+fn add_env_from(container: &Container, inputs: &EnvInputs<'_>, variables: &mut Variables) -> Result<(), PortError> {
     for set in container.env_from.iter().flatten() {
         let prefix = set.prefix.as_deref().unwrap_or_default();
         let found: BTreeMap<&String, String> = if let Some(source) = &set.config_map_ref {
-            match given.objects.config_map(&source.name) {
+            match inputs.objects.config_map(&source.name) {
                 Ok(map) => map.data.iter().flatten().map(|(key, value)| (key, value.clone())).collect(),
                 Err(_) if source.optional == Some(true) => continue,
                 Err(error) => return Err(config_error(error)),
             }
         } else if let Some(source) = &set.secret_ref {
-            match given.objects.secret(&source.name) {
+            match inputs.objects.secret(&source.name) {
                 Ok(secret) => secret.data.iter().flatten().map(|(key, value)| (key, text(&value.0))).collect(),
                 Err(_) if source.optional == Some(true) => continue,
                 Err(error) => return Err(config_error(error)),
@@ -105,30 +105,34 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Resolves `valueFrom`; `None` if the source is optional and missing.
-fn referenced(from: &EnvVarSource, container: &Container, given: &Given<'_>) -> Result<Option<String>, String> {
-    let namespace = given.pod.metadata.namespace.as_deref().unwrap_or_default();
+fn resolve_value_from(
+    from: &EnvVarSource,
+    container: &Container,
+    inputs: &EnvInputs<'_>,
+) -> Result<Option<String>, String> {
+    let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(selector) = &from.field_ref {
-        return fields::field(&selector.field_path, given.pod, given.ips, given.node).map(Some);
+        return fields::field(&selector.field_path, inputs.pod, inputs.ips, inputs.node).map(Some);
     }
     if let Some(selector) = &from.resource_field_ref {
-        return fields::resource(selector, given.pod, Some(container), &given.node.allocatable).map(Some);
+        return fields::resource(selector, inputs.pod, Some(container), &inputs.node.allocatable).map(Some);
     }
     let found = if let Some(selector) = &from.config_map_key_ref {
-        let value = given.objects.config_map(&selector.name).and_then(|map| {
+        let value = inputs.objects.config_map(&selector.name).and_then(|map| {
             let value = map.data.as_ref().and_then(|data| data.get(&selector.key)).cloned();
             value
                 .ok_or_else(|| format!("couldn't find key {} in ConfigMap {namespace}/{}", selector.key, selector.name))
         });
         (value, selector.optional)
     } else if let Some(selector) = &from.secret_key_ref {
-        let value = given.objects.secret(&selector.name).and_then(|secret| {
+        let value = inputs.objects.secret(&selector.name).and_then(|secret| {
             let value = secret.data.as_ref().and_then(|data| data.get(&selector.key)).map(|value| text(&value.0));
             value.ok_or_else(|| format!("couldn't find key {} in Secret {namespace}/{}", selector.key, selector.name))
         });
         (value, selector.optional)
     } else if let Some(selector) = &from.file_key_ref {
         let (volume, path, key) = (&selector.volume_name, &selector.path, &selector.key);
-        let text = given.files.get(&(volume.clone(), path.clone()));
+        let text = inputs.files.get(&(volume.clone(), path.clone()));
         let value = match text {
             None => Err(format!("file {path:?} not found in volume {volume:?}")),
             Some(text) => files::value(text, key)?
@@ -152,19 +156,19 @@ mod indexed {
     #[derive(Default)]
     pub(super) struct Variables {
         list: Vec<(String, String)>,
-        places: HashMap<String, usize>,
+        indices: HashMap<String, usize>,
     }
 
     impl Variables {
         pub(super) fn get(&self, name: &str) -> Option<&String> {
-            self.places.get(name).map(|place| &self.list[*place].1)
+            self.indices.get(name).map(|index| &self.list[*index].1)
         }
 
         pub(super) fn set(&mut self, name: String, value: String) {
-            if let Some(place) = self.places.get(&name) {
-                self.list[*place].1 = value;
+            if let Some(index) = self.indices.get(&name) {
+                self.list[*index].1 = value;
             } else {
-                self.places.insert(name.clone(), self.list.len());
+                self.indices.insert(name.clone(), self.list.len());
                 self.list.push((name, value));
             }
         }
@@ -187,7 +191,7 @@ mod tests {
             "metadata": {"name": "web", "namespace": "demo", "uid": "u1"},
             "spec": {"enableServiceLinks": false, "containers": [container]},
         }));
-        let objects = Objects::of_test(
+        let objects = Objects::from_json(
             &[json!({"metadata": {"name": "cfg"}, "data": {"mode": "fast", "my-key.x": "1"}})],
             // "tiger"
             &[json!({"metadata": {"name": "login"}, "data": {"password": "dGlnZXI="}})],
@@ -195,9 +199,9 @@ mod tests {
         let node = testing::node();
         let ips = ["10.42.0.5".parse().expect("an address")];
         let files = Files::from([(("v".to_owned(), "a.env".to_owned()), "MODE='slow'".to_owned())]);
-        let given = Given { pod: &pod, ips: &ips, node: &node, objects: &objects, services: &[], files: &files };
+        let inputs = EnvInputs { pod: &pod, ips: &ips, node: &node, objects: &objects, services: &[], files: &files };
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
-        let shown = match environment(container, &given) {
+        let shown = match environment(container, &inputs) {
             Ok(list) => list.iter().map(|(name, value)| format!("{name}={value}\n")).collect(),
             Err(error) => format!("{}: {}\n", error.reason, error.message),
         };
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn errors_name_the_missing_object_or_key() {
         let variable = |from: Value| json!({"name": "a", "env": [{"name": "X", "valueFrom": from}]});
         check(
             &variable(json!({"configMapKeyRef": {"name": "none", "key": "k"}})),

@@ -13,19 +13,20 @@ pub(crate) fn variables(services: &[Arc<Service>], namespace: &str, links: bool)
     let mut seen: BTreeMap<&str, &Service> = BTreeMap::new();
     for service in services {
         let meta = &service.metadata;
-        let (own, name) = (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
+        let (service_namespace, name) =
+            (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
         if address(service).is_none() {
             continue;
         }
-        if links && own == namespace {
+        if links && service_namespace == namespace {
             seen.insert(name, service);
-        } else if (own, name) == MASTER {
+        } else if (service_namespace, name) == MASTER {
             seen.entry(name).or_insert(service);
         }
     }
     let mut variables = BTreeMap::new();
     for (name, service) in seen {
-        of_service(name, service, &mut variables);
+        add_service(name, service, &mut variables);
     }
     variables
 }
@@ -34,7 +35,7 @@ fn address(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.cluster_ip.as_deref().filter(|address| !address.is_empty() && *address != "None")
 }
 
-fn of_service(name: &str, service: &Service, variables: &mut BTreeMap<String, String>) {
+fn add_service(name: &str, service: &Service, variables: &mut BTreeMap<String, String>) {
     let Some(address) = address(service) else { return };
     let prefix = variable_name(name);
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();

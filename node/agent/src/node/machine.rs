@@ -54,18 +54,18 @@ pub struct Processor {
 fn processors(status: &str) -> Vec<Processor> {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
     let allowed: CpuSet = allowed.and_then(|list| list.parse().ok()).unwrap_or_default();
-    let look = |id: u32| {
+    let topology = |id: u32| {
         let read = |file: &str| fs::read_to_string(format!("/sys/devices/system/cpu/cpu{id}/topology/{file}")).ok();
         let number = |file: &str| read(file).and_then(|text| text.trim().parse().ok());
         // Without topology information, each CPU counts as a core.
         Processor { id, core: number("core_id").unwrap_or(id), socket: number("physical_package_id").unwrap_or(0) }
     };
-    allowed.0.into_iter().map(look).collect()
+    allowed.0.into_iter().map(topology).collect()
 }
 
 impl Machine {
     /// Inspects the machine. Values that cannot be read stay empty.
-    pub fn look(data_dir: &Path) -> Self {
+    pub fn detect(data_dir: &Path) -> Self {
         let line = |path: &str| fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
         let machine_id = line("/etc/machine-id");
         let system_uuid = Some(line("/sys/class/dmi/id/product_uuid")).filter(|uuid| !uuid.is_empty());
@@ -92,8 +92,8 @@ impl Machine {
 }
 
 /// Returns the size in bytes of the file system that holds a directory, which need not exist yet.
-fn size_of_disk(folder: &Path) -> i64 {
-    let stat = folder.ancestors().find_map(|place| rustix::fs::statvfs(place).ok());
+fn size_of_disk(dir: &Path) -> i64 {
+    let stat = dir.ancestors().find_map(|ancestor| rustix::fs::statvfs(ancestor).ok());
     stat.map_or(0, |stat| i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX))
 }
 
@@ -105,14 +105,14 @@ fn total_memory(meminfo: &str) -> i64 {
 }
 
 /// Returns the bytes in huge pages by page size, from `hugepages-2048kB/nr_hugepages` and the like.
-fn huge_pages(folder: &Path) -> BTreeMap<String, i64> {
-    let of = |entry: fs::DirEntry| {
+fn huge_pages(dir: &Path) -> BTreeMap<String, i64> {
+    let parse = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
         let kib: i64 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
         let count: i64 = fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?;
         Some((Quantity::from_bytes(kib * 1024).to_string(), count * kib * 1024))
     };
-    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(of).collect()
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
 /// `PRETTY_NAME` of `/etc/os-release`.
@@ -126,10 +126,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_the_system_are_read() {
+    fn system_files_are_parsed() {
         assert_eq!(total_memory("MemFree: 3 kB\nMemTotal:       24 kB"), 24 * 1024);
         assert_eq!(pretty_name("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 12\""), "Debian GNU/Linux 12");
-        let machine = Machine::look(Path::new("/a/folder/that/is/made/later"));
+        let machine = Machine::detect(Path::new("/a/directory/that/is/made/later"));
         assert!(!machine.processors.is_empty(), "{machine:?}");
         assert!(machine.cpus > 0 && machine.memory > 0 && machine.storage > 0, "{machine:?}");
         assert!(machine.processes > 0, "{machine:?}");
@@ -137,14 +137,14 @@ mod tests {
 
     #[test]
     fn huge_pages_are_counted_by_their_size() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         for (size, count) in [("2048kB", "3\n"), ("1048576kB", "0\n")] {
-            let folder = dir.path().join(format!("hugepages-{size}"));
-            fs::create_dir(&folder).expect("made");
-            fs::write(folder.join("nr_hugepages"), count).expect("written");
+            let dir = dir.path().join(format!("hugepages-{size}"));
+            fs::create_dir(&dir).expect("created");
+            fs::write(dir.join("nr_hugepages"), count).expect("written");
         }
-        let wanted = [("1Gi", 0), ("2Mi", 6 << 20)].map(|(size, bytes)| (size.to_owned(), bytes));
-        assert_eq!(huge_pages(dir.path()), BTreeMap::from(wanted));
+        let expected = [("1Gi", 0), ("2Mi", 6 << 20)].map(|(size, bytes)| (size.to_owned(), bytes));
+        assert_eq!(huge_pages(dir.path()), BTreeMap::from(expected));
         assert!(huge_pages(&dir.path().join("nothing")).is_empty());
     }
 }

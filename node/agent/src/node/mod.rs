@@ -19,91 +19,91 @@ use serde_json::json;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
-use crate::devices::Amounts;
-use crate::pressure::Pressure;
-use crate::shutdown::Ending;
+use crate::devices::DeviceCounts;
+use crate::eviction::Pressure;
+use crate::shutdown::NodeShutdown;
 use machine::Machine;
 
 /// Lease duration and renewal, as upstream's defaults.
 const LEASE_SECONDS: i32 = 40;
-const RENEWAL: Duration = Duration::from_secs(10);
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// An unchanged status is still reported this often, as upstream's default.
-const REPORT: Duration = Duration::from_secs(300);
+const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay between renewing the lease and reporting the status of a node marked Unknown. The control plane may lag, and
 /// the two must not overwrite each other in a busy loop.
-const PATIENCE: Duration = Duration::from_millis(100);
+const UNKNOWN_STATUS_DELAY: Duration = Duration::from_millis(100);
 /// How often an unhealthy runtime is checked for recovery.
-const RECOVERY: Duration = Duration::from_secs(1);
+const RUNTIME_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before restoring status fields that another writer overwrote, so that two agents with the same node name do
 /// not correct each other in a busy loop.
-const TOLERANCE: Duration = Duration::from_secs(1);
-const LEASES: &str = "kube-node-lease";
+const OVERWRITE_DELAY: Duration = Duration::from_secs(1);
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The parts of the Node object that the agent reacts to.
 #[derive(Clone, Debug, PartialEq)]
-struct View {
+struct NodeView {
     /// The pod CIDR; `Err` if it is invalid.
-    range: Result<Option<(std::net::Ipv4Addr, u8)>, String>,
+    pod_cidr: Result<Option<(std::net::Ipv4Addr, u8)>, String>,
     /// The Node was deleted.
     missing: bool,
     /// The control plane missed the node's heartbeats and set its conditions to Unknown.
-    doubted: bool,
+    marked_unknown: bool,
     /// Extended resources whose allocatable amount does not match their capacity yet.
     extended: BTreeMap<String, Option<Quantity>>,
     /// Another writer overwrote fields that the agent owns.
     overwritten: bool,
 }
 
-impl View {
+impl NodeView {
     /// `fixed` holds the status fields that are constant while the agent runs.
-    fn of(node: &Node, fixed: &NodeStatus, devices: &Amounts) -> Self {
+    fn from_node(node: &Node, fixed: &NodeStatus, devices: &DeviceCounts) -> Self {
         let text = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()).filter(|text| !text.is_empty());
-        let range = text.map(|text| parse_range(&text)).transpose();
+        let pod_cidr = text.map(|text| parse_range(&text)).transpose();
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let doubted = conditions.into_iter().flatten().any(|condition| condition.status == "Unknown");
-        let extended = object::extended(node.status.as_ref(), devices);
+        let marked_unknown = conditions.into_iter().flatten().any(|condition| condition.status == "Unknown");
+        let extended = object::extended_resource_changes(node.status.as_ref(), devices);
         let overwritten = object::is_overwritten(node.status.as_ref(), fixed);
-        Self { range, missing: false, doubted, extended, overwritten }
+        Self { pod_cidr, missing: false, marked_unknown, extended, overwritten }
     }
 }
 
 /// Changing inputs of the node status.
-pub(crate) struct Changes {
+pub(crate) struct StatusInputs {
     /// Resource pressure conditions.
     pub(crate) pressure: watch::Receiver<Pressure>,
-    pub(crate) devices: watch::Receiver<Amounts>,
+    pub(crate) devices: watch::Receiver<DeviceCounts>,
 }
 
 /// Registers a node and maintains its lease and status.
-pub(crate) struct Keeper {
+pub(crate) struct NodeStatusManager {
     config: Arc<Config>,
     machine: Machine,
     recorder: Arc<Recorder>,
     /// This node, from the API server.
     nodes: Informer<Node>,
-    changes: Changes,
+    inputs: StatusInputs,
     /// Notified when the API server is reachable again.
-    returned: Notify,
+    reconnected: Notify,
     /// Graceful node shutdown state.
-    ending: Ending,
+    shutdown: NodeShutdown,
 }
 
-impl Keeper {
+impl NodeStatusManager {
     pub(crate) fn new(
         config: Arc<Config>,
         machine: Machine,
         recorder: Arc<Recorder>,
         nodes: Informer<Node>,
-        changes: Changes,
-        ending: Ending,
+        inputs: StatusInputs,
+        shutdown: NodeShutdown,
     ) -> Self {
-        Self { config, machine, recorder, nodes, changes, returned: Notify::new(), ending }
+        Self { config, machine, recorder, nodes, inputs, reconnected: Notify::new(), shutdown }
     }
 
     /// Runs until it is dropped. `ready` becomes true once the API server has accepted the node as Ready.
     pub(crate) async fn run(&self, ready: &watch::Sender<bool>) {
         self.register().await;
-        tokio::join!(self.keep_lease(), self.keep_status(ready));
+        tokio::join!(self.lease_loop(), self.status_loop(ready));
     }
 
     fn api(&self) -> Api<Node> {
@@ -127,19 +127,19 @@ impl Keeper {
     }
 
     /// Renews the node lease (the heartbeat) periodically.
-    async fn keep_lease(&self) {
+    async fn lease_loop(&self) {
         loop {
             if self.renew_lease().await > 0 {
                 // The node may have been marked Unknown meanwhile, and the watches take a while to report that.
-                self.returned.notify_one();
+                self.reconnected.notify_one();
             }
-            tokio::time::sleep(RENEWAL).await;
+            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
         }
     }
 
     /// Renews the lease, retrying until it succeeds. Returns the number of failed attempts.
     async fn renew_lease(&self) -> u32 {
-        let api: Api<Lease> = Api::namespaced(self.config.client.clone(), LEASES);
+        let api: Api<Lease> = Api::namespaced(self.config.client.clone(), LEASE_NAMESPACE);
         let name = &self.config.node_name;
         retry("renew the node's lease", || async {
             let spec = LeaseSpec {
@@ -159,7 +159,7 @@ impl Keeper {
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     let metadata = ObjectMeta {
                         name: Some(name.clone()),
-                        namespace: Some(LEASES.to_owned()),
+                        namespace: Some(LEASE_NAMESPACE.to_owned()),
                         owner_references: owners,
                         ..ObjectMeta::default()
                     };
@@ -172,53 +172,51 @@ impl Keeper {
     }
 
     /// Reports the node status when it changes, and every few minutes.
-    async fn keep_status(&self, ready: &watch::Sender<bool>) {
+    async fn status_loop(&self, ready: &watch::Sender<bool>) {
         // An empty cache has no pod range. Reporting that would make a restarted node NotReady and close its load balancers.
         self.nodes.synced().await;
-        let mut said = false;
-        let (mut views, mut ending) = (self.views(), self.ending.changes());
-        let (mut pressure, mut devices) = (self.changes.pressure.clone(), self.changes.devices.clone());
+        let mut reported_ready = false;
+        let (mut views, mut shutdown) = (self.views(), self.shutdown.changes());
+        let (mut pressure, mut devices) = (self.inputs.pressure.clone(), self.inputs.devices.clone());
         let node = || reference_to(&self.config.node_name);
         self.recorder.normal(&self.config.clock, node(), "Starting", "Starting kubelet.");
         loop {
             let view = views.borrow_and_update().clone();
             pressure.mark_unchanged();
             devices.mark_unchanged();
-            ending.mark_unchanged();
-            let problem = match view.range.clone() {
+            shutdown.mark_unchanged();
+            let problem = match view.pod_cidr.clone() {
                 Ok(Some(range)) => self.config.network.set_pod_range(range).await.err().map(|error| error.message),
-                Ok(None) => {
-                    Some("container runtime network not ready: the node has no pod CIDR yet".to_owned())
-                }
+                Ok(None) => Some("container runtime network not ready: the node has no pod CIDR yet".to_owned()),
                 Err(why) => Some(why),
             };
-            let trouble = self.config.runtime.check().await.err().map(|error| error.message);
-            let runs = trouble.is_none();
-            let problem = trouble.or(problem);
-            let problem = if self.ending.has_begun() { Some("node is shutting down".to_owned()) } else { problem };
-            if view.doubted {
+            let runtime_error = self.config.runtime.check().await.err().map(|error| error.message);
+            let runtime_healthy = runtime_error.is_none();
+            let problem = runtime_error.or(problem);
+            let problem = if self.shutdown.has_begun() { Some("node is shutting down".to_owned()) } else { problem };
+            if view.marked_unknown {
                 // The node lifecycle controller checks the lease: without a renewal it would mark the node Unknown
                 // again.
                 self.renew_lease().await;
-                tokio::time::sleep(PATIENCE).await;
+                tokio::time::sleep(UNKNOWN_STATUS_DELAY).await;
             }
             self.report(problem.as_deref()).await;
-            if problem.is_none() && !said {
-                said = true;
+            if problem.is_none() && !reported_ready {
+                reported_ready = true;
                 let message = format!("Node {} status is now: NodeReady", self.config.node_name);
                 self.recorder.normal(&self.config.clock, node(), "NodeReady", message);
             }
             ready.send_replace(problem.is_none());
-            let news = async {
+            let node_changed = async {
                 while views.changed().await.is_ok() {
                     let next = views.borrow_and_update().clone();
                     // Ignore changes caused by the report itself.
                     let extended = !next.extended.is_empty() && next.extended != view.extended;
-                    if next.range != view.range || next.missing || next.doubted || extended {
+                    if next.pod_cidr != view.pod_cidr || next.missing || next.marked_unknown || extended {
                         return;
                     }
                     if next.overwritten {
-                        tokio::time::sleep(TOLERANCE).await;
+                        tokio::time::sleep(OVERWRITE_DELAY).await;
                         if views.borrow().overwritten {
                             return;
                         }
@@ -227,30 +225,30 @@ impl Keeper {
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                () = news => {}
-                () = self.runtime_changed(runs) => {}
-                () = self.returned.notified() => {}
+                () = node_changed => {}
+                () = self.runtime_changed(runtime_healthy) => {}
+                () = self.reconnected.notified() => {}
                 Ok(()) = pressure.changed() => {}
                 Ok(()) = devices.changed() => {}
-                Ok(()) = ending.changed() => {}
-                () = tokio::time::sleep(REPORT) => {}
+                Ok(()) = shutdown.changed() => {}
+                () = tokio::time::sleep(STATUS_REPORT_INTERVAL) => {}
             }
         }
     }
 
     /// Returns when the runtime's health changes. Only an external runtime needs this polling.
-    async fn runtime_changed(&self, runs: bool) {
-        let pause = if runs { RENEWAL } else { RECOVERY };
+    async fn runtime_changed(&self, was_healthy: bool) {
+        let pause = if was_healthy { LEASE_RENEW_INTERVAL } else { RUNTIME_RECHECK_INTERVAL };
         loop {
             tokio::time::sleep(pause).await;
-            if self.config.runtime.check().await.is_ok() != runs {
+            if self.config.runtime.check().await.is_ok() != was_healthy {
                 return;
             }
         }
     }
 
     async fn report(&self, problem: Option<&str>) {
-        let change = self.status(problem).await;
+        let change = self.status_patch(problem).await;
         let name = &self.config.node_name;
         retry("update node status", || async {
             match self.api().patch_status(name, &PatchParams::default(), &change).await {
@@ -267,44 +265,49 @@ impl Keeper {
     }
 
     /// Builds the status patch.
-    async fn status(&self, problem: Option<&str>) -> Patch<serde_json::Value> {
+    async fn status_patch(&self, problem: Option<&str>) -> Patch<serde_json::Value> {
         let images = self.config.images.list().await.unwrap_or_default();
         // Bypass the cache: after a disconnect it may lack what others wrote to this Node.
         let before = self.api().get_opt(&self.config.node_name).await.ok().flatten();
         let before = before.and_then(|node| node.status);
-        let devices = self.changes.devices.borrow().clone();
-        let extended = object::extended(before.as_ref(), &devices);
+        let devices = self.inputs.devices.borrow().clone();
+        let extended = object::extended_resource_changes(before.as_ref(), &devices);
         let before = before.and_then(|status| status.conditions).unwrap_or_default();
         let state = object::State {
             not_ready: problem,
             images: &images,
-            pressure: *self.changes.pressure.borrow(),
+            pressure: *self.inputs.pressure.borrow(),
             now: self.config.clock.now(),
         };
         let mut change = json!({"status": object::status(&self.config, &self.machine, &before, &state)});
         for (name, amount) in extended {
             change["status"]["allocatable"][name] = json!(amount);
         }
-        for (name, (all, well)) in devices {
-            change["status"]["capacity"][&name] = json!(all.to_string());
-            change["status"]["allocatable"][name] = json!(well.to_string());
+        for (name, (capacity, healthy)) in devices {
+            change["status"]["capacity"][&name] = json!(capacity.to_string());
+            change["status"]["allocatable"][name] = json!(healthy.to_string());
         }
         Patch::Strategic(change)
     }
 
     /// Watches the Node object.
-    fn views(&self) -> watch::Receiver<View> {
-        let unknown =
-            View { range: Ok(None), missing: false, doubted: false, extended: BTreeMap::new(), overwritten: false };
+    fn views(&self) -> watch::Receiver<NodeView> {
+        let unknown = NodeView {
+            pod_cidr: Ok(None),
+            missing: false,
+            marked_unknown: false,
+            extended: BTreeMap::new(),
+            overwritten: false,
+        };
         let (sender, receiver) = watch::channel(unknown);
-        let fixed = object::fixed(&self.config, &self.machine);
-        let (name, devices) = (self.config.node_name.clone(), self.changes.devices.clone());
+        let fixed = object::fixed_status(&self.config, &self.machine);
+        let (name, devices) = (self.config.node_name.clone(), self.inputs.devices.clone());
         self.nodes.on_change(move |before, after| {
-            let view = |node: &Node| View::of(node, &fixed, &devices.borrow());
-            let own = |node: Option<&Node>| node.filter(|node| node.name_any() == name).map(view);
-            let view = match (own(before), own(after)) {
+            let view = |node: &Node| NodeView::from_node(node, &fixed, &devices.borrow());
+            let view_of = |node: Option<&Node>| node.filter(|node| node.name_any() == name).map(view);
+            let view = match (view_of(before), view_of(after)) {
                 (_, Some(view)) => view,
-                (Some(before), None) => View { missing: true, ..before },
+                (Some(before), None) => NodeView { missing: true, ..before },
                 (None, None) => return,
             };
             sender.send_if_modified(|old| std::mem::replace(old, view.clone()) != view);

@@ -13,15 +13,15 @@ use corten_base::Timestamp;
 
 use super::machine::Machine;
 use crate::config::Config;
-use crate::devices::Amounts;
-use crate::facts::Allocatable;
+use crate::devices::DeviceCounts;
+use crate::eviction::Pressure;
+use crate::node_info::Allocatable;
 use crate::ports::{HANDLERS, Image};
-use crate::pressure::Pressure;
 use crate::resources::HUGE_PAGES;
-use crate::volumes::local_folder;
+use crate::volumes::local_path_dir;
 
 /// Maximum number of images listed in the node status, as upstream.
-const MOST_IMAGES: usize = 50;
+const MAX_IMAGES: usize = 50;
 
 /// Returns the Node to register.
 pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
@@ -33,7 +33,7 @@ pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
             ..ObjectMeta::default()
         },
         spec: None,
-        status: Some(fixed(config, machine)),
+        status: Some(fixed_status(config, machine)),
     }
 }
 
@@ -47,14 +47,14 @@ pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
         ("beta.kubernetes.io/os", os),
         ("beta.kubernetes.io/arch", arch),
     ];
-    let own = config.labels.iter().map(|(key, value)| (key.clone(), value.clone()));
-    own.chain(well_known.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
+    let configured = config.labels.iter().map(|(key, value)| (key.clone(), value.clone()));
+    configured.chain(well_known.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
 }
 
 /// Returns the node annotations: the local volume directory, for the built-in provisioner.
 pub(crate) fn annotations(config: &Config) -> BTreeMap<String, String> {
-    let folder = local_folder(&config.data_dir).to_string_lossy().into_owned();
-    BTreeMap::from([("corten.dev/local-path".to_owned(), folder)])
+    let dir = local_path_dir(&config.data_dir).to_string_lossy().into_owned();
+    BTreeMap::from([("corten.dev/local-path".to_owned(), dir)])
 }
 
 /// Go's name of the processor architecture, as Kubernetes uses it.
@@ -67,9 +67,9 @@ fn architecture() -> &'static str {
 }
 
 /// Returns the status fields that are constant while the agent runs.
-pub(crate) fn fixed(config: &Config, machine: &Machine) -> NodeStatus {
+pub(crate) fn fixed_status(config: &Config, machine: &Machine) -> NodeStatus {
     let amounts = |cpu: i64, memory: i64, storage: i64| {
-        let own = [
+        let native = [
             ("cpu".to_owned(), Quantity(Amount::from_millis(cpu).to_string())),
             ("memory".to_owned(), Quantity(format!("{}Ki", memory / 1024))),
             ("ephemeral-storage".to_owned(), Quantity(format!("{}Ki", storage / 1024))),
@@ -78,7 +78,7 @@ pub(crate) fn fixed(config: &Config, machine: &Machine) -> NodeStatus {
         let huge = machine.huge_pages.iter();
         let huge =
             huge.map(|(size, bytes)| (format!("{HUGE_PAGES}{size}"), Quantity(Amount::from_bytes(*bytes).to_string())));
-        own.into_iter().chain(huge).collect()
+        native.into_iter().chain(huge).collect()
     };
     let Allocatable { cpu_millis, memory_bytes, ephemeral_bytes, .. } = config.node.allocatable(machine);
     let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
@@ -118,27 +118,36 @@ fn handler(name: &str) -> NodeRuntimeHandler {
 }
 
 /// Native node resources, besides huge pages.
-const OWN: &[&str] = &["cpu", "memory", "ephemeral-storage", "pods"];
+const NATIVE_RESOURCES: &[&str] = &["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Returns the extended resources that others added to the node, excluding `devices`, which the agent reports itself.
-pub(crate) fn of_others(amounts: Option<&BTreeMap<String, Quantity>>, devices: &Amounts) -> BTreeMap<String, Quantity> {
-    let is_own = |name: &str| OWN.contains(&name) || name.starts_with(HUGE_PAGES) || devices.contains_key(name);
-    let others = amounts.into_iter().flatten().filter(|(name, _)| !is_own(name));
+pub(crate) fn external_resources(
+    amounts: Option<&BTreeMap<String, Quantity>>,
+    devices: &DeviceCounts,
+) -> BTreeMap<String, Quantity> {
+    let is_managed =
+        |name: &str| NATIVE_RESOURCES.contains(&name) || name.starts_with(HUGE_PAGES) || devices.contains_key(name);
+    let others = amounts.into_iter().flatten().filter(|(name, _)| !is_managed(name));
     others.map(|(name, amount)| (name.clone(), amount.clone())).collect()
 }
 
 /// Returns the changes that make allocatable match capacity for extended resources; `None` removes an entry.
-pub(crate) fn extended(status: Option<&NodeStatus>, devices: &Amounts) -> BTreeMap<String, Option<Quantity>> {
-    let has = of_others(status.and_then(|status| status.capacity.as_ref()), devices);
-    let gives = of_others(status.and_then(|status| status.allocatable.as_ref()), devices);
-    let gone = gives.keys().filter(|name| !has.contains_key(*name)).map(|name| (name.clone(), None));
-    let new = has.iter().filter(|(name, amount)| gives.get(*name) != Some(*amount));
-    gone.chain(new.map(|(name, amount)| (name.clone(), Some(amount.clone())))).collect()
+pub(crate) fn extended_resource_changes(
+    status: Option<&NodeStatus>,
+    devices: &DeviceCounts,
+) -> BTreeMap<String, Option<Quantity>> {
+    let capacity = external_resources(status.and_then(|status| status.capacity.as_ref()), devices);
+    let allocatable = external_resources(status.and_then(|status| status.allocatable.as_ref()), devices);
+    let removed = allocatable.keys().filter(|name| !capacity.contains_key(*name)).map(|name| (name.clone(), None));
+    let new = capacity.iter().filter(|(name, amount)| allocatable.get(*name) != Some(*amount));
+    removed.chain(new.map(|(name, amount)| (name.clone(), Some(amount.clone())))).collect()
 }
 
 /// Whether another writer overwrote fields that the agent owns: `daemonEndpoints` and `nodeInfo`.
-pub(crate) fn is_overwritten(status: Option<&NodeStatus>, own: &NodeStatus) -> bool {
-    status.is_some_and(|status| status.daemon_endpoints != own.daemon_endpoints || status.node_info != own.node_info)
+pub(crate) fn is_overwritten(status: Option<&NodeStatus>, expected: &NodeStatus) -> bool {
+    status.is_some_and(|status| {
+        status.daemon_endpoints != expected.daemon_endpoints || status.node_info != expected.node_info
+    })
 }
 
 /// The current state of the node.
@@ -154,14 +163,16 @@ pub(crate) struct State<'a> {
 pub(crate) fn status(config: &Config, machine: &Machine, before: &[NodeCondition], state: &State<'_>) -> NodeStatus {
     let now = Time(whole_second(state.now));
     let condition = |type_: &str, status: &str, reason: &str, message: &str| {
-        let same = before.iter().find(|own| own.type_ == type_ && own.status == status);
+        let same = before.iter().find(|existing| existing.type_ == type_ && existing.status == status);
         NodeCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_heartbeat_time: Some(now.clone()),
-            last_transition_time: same.and_then(|own| own.last_transition_time.clone()).or_else(|| Some(now.clone())),
+            last_transition_time: same
+                .and_then(|existing| existing.last_transition_time.clone())
+                .or_else(|| Some(now.clone())),
         }
     };
     let stated = |what: &str, status: &str, reason: &str, message: &str| {
@@ -195,8 +206,8 @@ pub(crate) fn status(config: &Config, machine: &Machine, before: &[NodeCondition
             },
             ready,
         ]),
-        images: Some(images.into_iter().take(MOST_IMAGES).map(image).collect()),
-        ..fixed(config, machine)
+        images: Some(images.into_iter().take(MAX_IMAGES).map(image).collect()),
+        ..fixed_status(config, machine)
     }
 }
 
@@ -210,19 +221,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allocatable_follows_what_others_write_into_capacity() {
+    fn allocatable_follows_capacity_of_extended_resources() {
         let status: NodeStatus = serde_json::from_value(serde_json::json!({
             "capacity": {"cpu": "4", "example.com/new": "5", "example.com/same": "1", "example.com/device": "2"},
             "allocatable": {"cpu": "3", "example.com/same": "1", "example.com/old": "2", "example.com/device": "1"},
         }))
         .expect("a status");
-        let devices = Amounts::from([("example.com/device".to_owned(), (2, 1))]);
-        let changes: Vec<_> = extended(Some(&status), &devices)
+        let devices = DeviceCounts::from([("example.com/device".to_owned(), (2, 1))]);
+        let changes: Vec<_> = extended_resource_changes(Some(&status), &devices)
             .into_iter()
-            .map(|(name, amount)| (name, amount.map(|own| own.0)))
+            .map(|(name, amount)| (name, amount.map(|quantity| quantity.0)))
             .collect();
-        let wanted = [("example.com/new", Some("5")), ("example.com/old", None)];
-        assert_eq!(changes, wanted.map(|(name, amount)| (name.to_owned(), amount.map(str::to_owned))));
-        assert!(extended(None, &devices).is_empty());
+        let expected = [("example.com/new", Some("5")), ("example.com/old", None)];
+        assert_eq!(changes, expected.map(|(name, amount)| (name.to_owned(), amount.map(str::to_owned))));
+        assert!(extended_resource_changes(None, &devices).is_empty());
     }
 }

@@ -8,7 +8,7 @@
 //! Invariant: the agent connects only to sockets under the plugin directories, whatever a plugin or a symlink points
 //! to.
 
-mod kubelet_folder;
+mod kubelet_dir;
 mod sockets;
 #[cfg(test)]
 mod tests;
@@ -28,18 +28,18 @@ use corten_grpc::tonic::transport::Channel;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::folder_watch::Watch;
-pub(crate) use kubelet_folder::{DEVICE_PLUGINS, KUBELET, POD_RESOURCES, as_plugins_see, on_machine};
+use crate::dir_watch::Watch;
+pub(crate) use kubelet_dir::{DEVICE_PLUGINS, KUBELET_ROOT, POD_RESOURCES, to_host_path, to_plugin_path};
 use sockets::{REGISTRY, Socket};
 
 /// Timeout of registration calls.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a registration response.
-const MOST_BYTES: usize = 16 << 10;
+const MAX_MESSAGE_BYTES: usize = 16 << 10;
 /// Maximum backoff between registration attempts, as upstream.
-const MOST_DELAY: Duration = Duration::from_secs(122);
+const MAX_BACKOFF: Duration = Duration::from_secs(122);
 /// Polling interval when inotify is unavailable.
-const LOOK: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A plugin, as described by its GetInfo response.
 #[derive(Clone, Debug)]
@@ -62,15 +62,15 @@ impl Plugin {
     }
 
     /// Whether both are the same registration. Two plugins can share a name while one replaces the other.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_registration(&self, other: &Self) -> bool {
         self.socket == other.socket
     }
 }
 
 /// Connects to a socket under a directory. Symlinks cannot escape that directory.
-pub(crate) fn connect(folder: &Path, socket: &Path) -> Channel {
-    let (folder, socket) = (folder.to_owned(), socket.to_owned());
-    corten_grpc::connect_to(move || sockets::open(&folder, &socket))
+pub(crate) fn connect(dir: &Path, socket: &Path) -> Channel {
+    let (dir, socket) = (dir.to_owned(), socket.to_owned());
+    corten_grpc::connect_to(move || sockets::open(&dir, &socket))
 }
 
 /// Handles the plugins of one type.
@@ -95,7 +95,7 @@ pub(crate) struct Registry {
 struct Registration {
     socket: Socket,
     task: JoinHandle<()>,
-    _there: DropGuard,
+    _removed: DropGuard,
 }
 
 impl Registry {
@@ -106,33 +106,33 @@ impl Registry {
 
     /// Runs until dropped. Dropping it does not deregister plugins.
     pub(crate) async fn run(&self) {
-        let folder = self.data_dir.join(REGISTRY);
-        let mut known: HashMap<String, Registration> = HashMap::new();
+        let dir = self.data_dir.join(REGISTRY);
+        let mut registrations: HashMap<String, Registration> = HashMap::new();
         // Dropped before `registrations`, so that stopping the node deregisters no plugin.
         let end = CancellationToken::new();
         let _end = end.clone().drop_guard();
-        let mut ending: HashMap<String, JoinHandle<()>> = HashMap::new();
+        let mut deregistering: HashMap<String, JoinHandle<()>> = HashMap::new();
         loop {
-            let watch = kubelet_folder::make(&self.data_dir).and_then(|()| Watch::on(&folder));
-            let enter = |below: &Path| {
+            let watch = kubelet_dir::create_dirs(&self.data_dir).and_then(|()| Watch::new(&dir));
+            let enter = |subdir: &Path| {
                 if let Ok(watch) = &watch
-                    && let Err(error) = watch.also_on(below)
+                    && let Err(error) = watch.add(subdir)
                 {
-                    tracing::warn!(%error, folder = %below.display(), "cannot watch for plugins");
+                    tracing::warn!(%error, dir = %subdir.display(), "cannot watch for plugins");
                 }
             };
-            let found = sockets::list(&folder, enter).unwrap_or_default();
-            let gone = known.extract_if(|_, own| !found.contains(&own.socket));
-            ending.retain(|_, task| !task.is_finished());
-            ending.extend(gone.map(|(name, own)| (name, own.task)));
+            let found = sockets::list(&dir, enter).unwrap_or_default();
+            let stale = registrations.extract_if(|_, registration| !found.contains(&registration.socket));
+            deregistering.retain(|_, task| !task.is_finished());
+            deregistering.extend(stale.map(|(name, registration)| (name, registration.task)));
             for socket in found {
-                if known.contains_key(&socket.name) {
+                if registrations.contains_key(&socket.name) {
                     continue;
                 }
                 // A replacement waits until its predecessor is deregistered.
-                let before = ending.remove(&socket.name);
-                let there = CancellationToken::new();
-                let (work, end) = (self.clone().follow(socket.clone(), there.clone(), before), end.clone());
+                let before = deregistering.remove(&socket.name);
+                let removed = CancellationToken::new();
+                let (work, end) = (self.clone().run_registration(socket.clone(), removed.clone(), before), end.clone());
                 let task = tokio::spawn(async move {
                     tokio::select! {
                         // Checked first, because `removed` is cancelled on stop as well.
@@ -141,37 +141,38 @@ impl Registry {
                         () = work => {}
                     }
                 });
-                known.insert(socket.name.clone(), Registration { socket, task, _there: there.drop_guard() });
+                registrations
+                    .insert(socket.name.clone(), Registration { socket, task, _removed: removed.drop_guard() });
             }
             match watch {
                 Ok(watch) => watch.changed().await,
                 Err(error) => {
-                    tracing::warn!(%error, folder = %folder.display(), "cannot watch for plugins");
-                    tokio::time::sleep(LOOK).await;
+                    tracing::warn!(%error, dir = %dir.display(), "cannot watch for plugins");
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
     }
 
     /// Registers a plugin, and deregisters it when `removed` fires.
-    async fn follow(self, socket: Socket, there: CancellationToken, before: Option<JoinHandle<()>>) {
+    async fn run_registration(self, socket: Socket, removed: CancellationToken, before: Option<JoinHandle<()>>) {
         if let Some(before) = before {
             let _ = before.await;
         }
-        let mut backoff = Backoff::new(Duration::from_millis(50), 2, MOST_DELAY);
-        while !there.is_cancelled() {
-            match self.meet(&socket).await {
+        let mut backoff = Backoff::new(Duration::from_millis(50), 2, MAX_BACKOFF);
+        while !removed.is_cancelled() {
+            match self.register(&socket).await {
                 Ok((handler, plugin)) => {
                     tracing::info!(plugin = plugin.name, kind = handler.kind(), "plugin registered");
-                    there.cancelled().await;
+                    removed.cancelled().await;
                     tracing::info!(plugin = plugin.name, kind = handler.kind(), "plugin deregistered");
                     return handler.deregister(&plugin).await;
                 }
-                Err((half, why)) => {
+                Err((partial, why)) => {
                     let delay = backoff.next_delay();
                     tracing::warn!(socket = socket.name, why, ?delay, "cannot register plugin");
-                    there.run_until_cancelled(tokio::time::sleep(delay)).await;
-                    if let Some((handler, plugin)) = half.filter(|_| there.is_cancelled()) {
+                    removed.run_until_cancelled(tokio::time::sleep(delay)).await;
+                    if let Some((handler, plugin)) = partial.filter(|_| removed.is_cancelled()) {
                         handler.deregister(&plugin).await;
                     }
                 }
@@ -180,11 +181,11 @@ impl Registry {
     }
 
     /// Calls GetInfo and passes the plugin to its handler. An error includes the plugin, if it was identified.
-    async fn meet(&self, socket: &Socket) -> Result<Known, (Option<Known>, String)> {
-        let mut client =
-            RegistrationClient::new(connect(&self.data_dir, &socket.path())).max_decoding_message_size(MOST_BYTES);
-        let info = answer(client.get_info(InfoRequest {})).await.map_err(|why| (None, why))?;
-        let (known, result) = match self.known(info, socket) {
+    async fn register(&self, socket: &Socket) -> Result<ResolvedPlugin, (Option<ResolvedPlugin>, String)> {
+        let mut client = RegistrationClient::new(connect(&self.data_dir, &socket.path()))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let info = with_timeout(client.get_info(InfoRequest {})).await.map_err(|why| (None, why))?;
+        let (resolved, result) = match self.resolve_plugin(info, socket) {
             Ok((handler, plugin)) => {
                 let result = handler.register(&plugin).await;
                 (Some((handler, plugin)), result)
@@ -193,16 +194,16 @@ impl Registry {
         };
         let error = result.as_ref().err().cloned().unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
-        if let Err(why) = answer(client.notify_registration_status(status)).await {
+        if let Err(why) = with_timeout(client.notify_registration_status(status)).await {
             tracing::debug!(socket = socket.name, why, "NotifyRegistrationStatus failed");
         }
-        match (result, known) {
-            (Ok(()), Some(known)) => Ok(known),
-            (result, known) => Err((known, result.err().unwrap_or_default())),
+        match (result, resolved) {
+            (Ok(()), Some(resolved)) => Ok(resolved),
+            (result, resolved) => Err((resolved, result.err().unwrap_or_default())),
         }
     }
 
-    fn known(&self, info: PluginInfo, socket: &Socket) -> Result<Known, String> {
+    fn resolve_plugin(&self, info: PluginInfo, socket: &Socket) -> Result<ResolvedPlugin, String> {
         let PluginInfo { r#type: kind, name, endpoint, supported_versions: versions } = info;
         let handler = self.handlers.iter().find(|handler| handler.kind() == kind);
         let handler = handler
@@ -214,17 +215,17 @@ impl Registry {
 }
 
 /// A plugin and its handler.
-type Known = (Arc<dyn Handler>, Plugin);
+type ResolvedPlugin = (Arc<dyn Handler>, Plugin);
 
-async fn answer<T>(asked: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
-    match tokio::time::timeout(PATIENCE, asked).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+async fn with_timeout<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
+    match tokio::time::timeout(RPC_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no response within {PATIENCE:?}")),
+        Err(_) => Err(format!("no response within {RPC_TIMEOUT:?}")),
     }
 }
 
 /// Creates a `PermissionDenied` error with this message.
-fn refused(why: String) -> io::Error {
+fn permission_denied(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }

@@ -8,8 +8,8 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
 
-use super::{KUBELET, refused};
-use crate::volumes::beneath;
+use super::{KUBELET_ROOT, permission_denied};
+use crate::volumes::open_beneath;
 
 /// Directory of registration sockets, under the data directory.
 pub(super) const REGISTRY: &str = "plugins_registry";
@@ -21,7 +21,7 @@ pub(super) struct Socket {
     pub(super) name: String,
     inode: u64,
     /// Modification time: seconds and nanoseconds.
-    made: (i64, i64),
+    mtime: (i64, i64),
 }
 
 impl Socket {
@@ -32,10 +32,10 @@ impl Socket {
 }
 
 /// Lists the sockets in a directory tree, ignoring symlinks. Calls `enter` for each subdirectory before reading it.
-pub(super) fn list(folder: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socket>> {
+pub(super) fn list(dir: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socket>> {
     let (mut sockets, mut left) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(inner) = left.pop() {
-        let entries = match fs::read_dir(folder.join(&inner)) {
+        let entries = match fs::read_dir(dir.join(&inner)) {
             Ok(entries) => entries,
             Err(error) if inner.as_os_str().is_empty() => return Err(error),
             // The directory was removed in the meantime.
@@ -48,11 +48,11 @@ pub(super) fn list(folder: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socke
                 continue;
             }
             if metadata.is_dir() {
-                enter(&folder.join(&path));
+                enter(&dir.join(&path));
                 left.push(path);
             } else if metadata.file_type().is_socket() {
-                let (name, made) = (path.to_string_lossy().into_owned(), (metadata.mtime(), metadata.mtime_nsec()));
-                sockets.push(Socket { name, inode: metadata.ino(), made });
+                let (name, mtime) = (path.to_string_lossy().into_owned(), (metadata.mtime(), metadata.mtime_nsec()));
+                sockets.push(Socket { name, inode: metadata.ino(), mtime });
             }
         }
     }
@@ -63,21 +63,21 @@ pub(super) fn list(folder: &Path, enter: impl Fn(&Path)) -> io::Result<Vec<Socke
 /// that it cannot be a pod's or another program's socket.
 pub(super) fn endpoint(named: &str, data_dir: &Path) -> Result<PathBuf, String> {
     let path = Path::new(named);
-    let inside = path.strip_prefix(KUBELET).or_else(|_| path.strip_prefix(data_dir)).unwrap_or(Path::new(""));
+    let inside = path.strip_prefix(KUBELET_ROOT).or_else(|_| path.strip_prefix(data_dir)).unwrap_or(Path::new(""));
     let plain = inside.components().all(|part| matches!(part, Component::Normal(_)));
     let first = inside.components().next().map(|part| part.as_os_str().to_string_lossy().into_owned());
     if plain && first.is_some_and(|first| first.contains("plugins")) {
         return Ok(inside.to_owned());
     }
-    Err(format!("endpoint {named:?} is not in a plugin directory: it must be below {KUBELET}/plugins"))
+    Err(format!("endpoint {named:?} is not in a plugin directory: it must be below {KUBELET_ROOT}/plugins"))
 }
 
 /// Opens a socket under a directory, for connecting to it. Symlinks cannot escape the directory.
-pub(super) fn open(folder: &Path, path: &Path) -> io::Result<OwnedFd> {
-    let root = openat(CWD, folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    let socket = beneath(&root, path)?;
+pub(super) fn open(dir: &Path, path: &Path) -> io::Result<OwnedFd> {
+    let root = openat(CWD, dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let socket = open_beneath(&root, path)?;
     if FileType::from_raw_mode(fstat(&socket)?.st_mode) != FileType::Socket {
-        return Err(refused(format!("{} is not a socket", path.display())));
+        return Err(permission_denied(format!("{} is not a socket", path.display())));
     }
     Ok(socket)
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_cannot_name_the_sockets_of_others() {
+    fn endpoints_outside_plugin_directories_are_rejected() {
         let data = Path::new("/data/agent");
         for (named, expected) in [
             ("/var/lib/kubelet/plugins/x.example/csi.sock", Some("plugins/x.example/csi.sock")),
@@ -110,30 +110,30 @@ mod tests {
     }
 
     #[test]
-    fn no_link_leads_to_the_sockets_of_others() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn symlinks_cannot_escape_the_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
         let (data, outside) = (dir.path().join("data"), dir.path().join("outside.sock"));
-        let folder = data.join("plugins/x");
-        fs::create_dir_all(&folder).expect("made");
+        let dir = data.join("plugins/x");
+        fs::create_dir_all(&dir).expect("created");
         let _other = UnixListener::bind(&outside).expect("bound");
-        let _own = UnixListener::bind(folder.join("own.sock")).expect("bound");
-        fs::write(folder.join("file"), "").expect("written");
-        symlink("own.sock", folder.join("near")).expect("linked");
-        symlink(&outside, folder.join("far")).expect("linked");
-        symlink("../../../outside.sock", folder.join("up")).expect("linked");
+        let _inside = UnixListener::bind(dir.join("own.sock")).expect("bound");
+        fs::write(dir.join("file"), "").expect("written");
+        symlink("own.sock", dir.join("near")).expect("linked");
+        symlink(&outside, dir.join("far")).expect("linked");
+        symlink("../../../outside.sock", dir.join("up")).expect("linked");
         for (name, works) in
             [("own.sock", true), ("near", true), ("far", false), ("up", false), ("file", false), ("none", false)]
         {
             assert_eq!(open(&data, &Path::new("plugins/x").join(name)).is_ok(), works, "{name}");
         }
         // Symlinks are never registrations, even if their target is valid.
-        let names: Vec<String> = list(&folder, |_| ()).expect("listed").into_iter().map(|socket| socket.name).collect();
+        let names: Vec<String> = list(&dir, |_| ()).expect("listed").into_iter().map(|socket| socket.name).collect();
         assert_eq!(names, ["own.sock"]);
     }
 
     #[test]
-    fn a_socket_that_was_made_anew_is_another() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn a_recreated_socket_is_a_new_registration() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("x.sock");
         let first = UnixListener::bind(&path).expect("bound");
         let before = list(dir.path(), |_| ()).expect("listed");

@@ -9,14 +9,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 
-struct Own {
+struct FakePlugin {
     kind: &'static str,
     name: &'static str,
-    told: UnboundedSender<String>,
+    statuses: UnboundedSender<String>,
 }
 
 #[async_trait]
-impl Registration for Own {
+impl Registration for FakePlugin {
     async fn get_info(&self, _: Request<InfoRequest>) -> Result<Response<PluginInfo>, Status> {
         let (kind, name) = (self.kind.to_owned(), self.name.to_owned());
         Ok(Response::new(PluginInfo { r#type: kind, name, ..PluginInfo::default() }))
@@ -26,16 +26,16 @@ impl Registration for Own {
         &self,
         status: Request<RegistrationStatus>,
     ) -> Result<Response<RegistrationStatusResponse>, Status> {
-        let _ = self.told.send(status.into_inner().error);
+        let _ = self.statuses.send(status.into_inner().error);
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }
 
 /// Records registrations and deregistrations.
-struct Book(UnboundedSender<String>);
+struct RecordingHandler(UnboundedSender<String>);
 
 #[async_trait]
-impl Handler for Book {
+impl Handler for RecordingHandler {
     fn kind(&self) -> &'static str {
         "Test"
     }
@@ -56,38 +56,38 @@ async fn next(lines: &mut UnboundedReceiver<String>) -> String {
 }
 
 #[tokio::test]
-async fn plugins_come_go_and_take_each_others_place() {
-    let dir = tempfile::tempdir().expect("a folder");
-    kubelet_folder::make(dir.path()).expect("made");
-    let folder = dir.path().join(REGISTRY);
-    let (told, mut answers) = unbounded_channel();
+async fn plugins_are_registered_replaced_and_deregistered() {
+    let dir = tempfile::tempdir().expect("a directory");
+    kubelet_dir::create_dirs(dir.path()).expect("created");
+    let directory = dir.path().join(REGISTRY);
+    let (statuses, mut errors) = unbounded_channel();
     let serve = |file: &str, kind, name| {
-        let incoming = corten_grpc::listen(&folder.join(file)).expect("a socket");
-        let service = RegistrationServer::new(Own { kind, name, told: told.clone() });
+        let incoming = corten_grpc::listen(&directory.join(file)).expect("a socket");
+        let service = RegistrationServer::new(FakePlugin { kind, name, statuses: statuses.clone() });
         let serving = Server::builder().add_service(service).serve_with_incoming(incoming);
         AbortOnDropHandle::new(tokio::spawn(serving))
     };
-    let (sender, mut book) = unbounded_channel();
-    let registry = Registry::new(dir.path(), vec![Arc::new(Book(sender))]);
+    let (sender, mut calls) = unbounded_channel();
+    let registry = Registry::new(dir.path(), vec![Arc::new(RecordingHandler(sender))]);
     let running = AbortOnDropHandle::new(tokio::spawn(async move { registry.run().await }));
 
     let _first = serve("a.sock", "Test", "first");
-    assert_eq!([next(&mut book).await, next(&mut answers).await], ["+first", ""]);
+    assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+first", ""]);
     let _second = serve("a.sock", "Test", "second");
-    assert_eq!([next(&mut book).await, next(&mut book).await], ["-first", "+second"], "one after the other");
-    assert_eq!(next(&mut answers).await, "");
-    std::fs::remove_file(folder.join("a.sock")).expect("removed");
-    assert_eq!(next(&mut book).await, "-second");
+    assert_eq!([next(&mut calls).await, next(&mut calls).await], ["-first", "+second"], "one after the other");
+    assert_eq!(next(&mut errors).await, "");
+    std::fs::remove_file(directory.join("a.sock")).expect("removed");
+    assert_eq!(next(&mut calls).await, "-second");
 
     let _strange = serve("b.sock", "Other", "strange");
-    let why = next(&mut answers).await;
+    let why = next(&mut errors).await;
     assert!(why.contains("no handler registered for plugin type: Other"), "{why}");
 
     let _last = serve("c.sock", "Test", "last");
-    assert_eq!([next(&mut book).await, next(&mut answers).await], ["+last", ""]);
-    std::fs::create_dir_all(folder.join("of/its")).expect("made");
-    let _own = serve("of/its/own.sock", "Test", "inner");
-    assert_eq!([next(&mut book).await, next(&mut answers).await], ["+inner", ""]);
+    assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+last", ""]);
+    std::fs::create_dir_all(directory.join("of/its")).expect("created");
+    let _nested = serve("of/its/own.sock", "Test", "inner");
+    assert_eq!([next(&mut calls).await, next(&mut errors).await], ["+inner", ""]);
     drop(running);
-    assert_eq!(book.recv().await, None, "stopping the node deregisters no plugin");
+    assert_eq!(calls.recv().await, None, "stopping the node deregisters no plugin");
 }

@@ -14,16 +14,16 @@ use corten_api::placement::tolerates;
 
 use super::model::containers;
 use super::sysctls;
-use crate::facts::{Allocatable, NodeFacts};
+use crate::eviction::{Pressure, is_critical};
+use crate::node_info::{Allocatable, NodeInfo};
 use crate::ports::AppArmor;
 use crate::ports::HostPort;
-use crate::pressure::{Pressure, is_critical};
 use crate::resources::{HUGE_PAGES, qos, requested};
 use crate::security::app_armor;
 
 /// Why a pod is rejected: a well-known reason and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     pub(crate) reason: String,
     pub(crate) message: String,
 }
@@ -37,7 +37,7 @@ struct Port<'a> {
 }
 
 impl Port<'_> {
-    fn is_same(&self, other: &Port<'_>) -> bool {
+    fn conflicts_with(&self, other: &Port<'_>) -> bool {
         const ANY: &str = "0.0.0.0";
         let address = self.address == other.address || self.address == ANY || other.address == ANY;
         address && self.protocol == other.protocol && self.number == other.number
@@ -70,7 +70,7 @@ pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
 
 /// The changing node state that admission depends on.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Now {
+pub(crate) struct NodeState {
     /// Resource pressure conditions.
     pub(crate) pressure: Pressure,
     /// Extended resources that others added to the node status.
@@ -103,22 +103,22 @@ pub(crate) fn shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable) -> Ve
 }
 
 fn shortage_of(resource: &str, pod: &Pod, others: &[Arc<Pod>], capacity: i64) -> Option<Shortage> {
-    let asks = |pod: &Pod| match resource {
+    let request_of = |pod: &Pod| match resource {
         "pods" => 1,
         "cpu" => requested(pod, resource).millis(),
         _ => requested(pod, resource).units(),
     };
-    let requested = asks(pod);
+    let requested = request_of(pod);
     if requested <= 0 {
         return None;
     }
-    let used = others.iter().map(|other| asks(other)).fold(0, i64::saturating_add);
+    let used = others.iter().map(|other| request_of(other)).fold(0, i64::saturating_add);
     let is_short = requested.saturating_add(used) > capacity;
     is_short.then(|| Shortage { resource: resource.to_owned(), requested, used, capacity })
 }
 
 /// Returns the first request that does not fit. Resources that the node does not advertise here are checked elsewhere.
-fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, now: &Now) -> Option<Shortage> {
+fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, state: &NodeState) -> Option<Shortage> {
     let capacity = |resource: &str| match resource {
         "pods" => Some(node.pods),
         "cpu" => Some(node.cpu_millis),
@@ -126,7 +126,7 @@ fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, now: &Now)
         "ephemeral-storage" => Some(node.ephemeral_bytes),
         _ => match resource.strip_prefix(HUGE_PAGES) {
             Some(size) => Some(node.huge_pages.get(size).copied().unwrap_or(0)),
-            None => now.extended.get(resource).copied(),
+            None => state.extended.get(resource).copied(),
         },
     };
     let parts = pod.spec.iter().flat_map(|spec| {
@@ -140,7 +140,7 @@ fn first_shortage(pod: &Pod, others: &[Arc<Pod>], node: &Allocatable, now: &Now)
 
 /// Rejects a pod under node pressure. Memory pressure rejects only BestEffort pods without a toleration; disk and PID
 /// pressure reject all non-critical pods.
-fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
+fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Rejection> {
     let Pressure { memory, disk, processes } = pressure;
     if pressure == Pressure::default() || is_critical(pod) {
         return None;
@@ -155,33 +155,33 @@ fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
     let all = [(memory, "MemoryPressure"), (disk, "DiskPressure"), (processes, "PIDPressure")];
     let conditions: Vec<&str> = all.into_iter().filter(|(is_true, _)| *is_true).map(|(_, name)| name).collect();
     let message = format!("The node had condition: [{}]. ", conditions.join(" "));
-    Some(Refusal { reason: "Evicted".to_owned(), message })
+    Some(Rejection { reason: "Evicted".to_owned(), message })
 }
 
 /// Rejects a pod that names an AppArmor profile on a host without AppArmor.
-fn without_app_armor(pod: &Pod, node: &NodeFacts) -> Option<Refusal> {
+fn without_app_armor(pod: &Pod, node: &NodeInfo) -> Option<Rejection> {
     let spec = pod.spec.as_ref().filter(|_| !node.app_armor)?;
     containers(spec).find(|(_, container)| matches!(app_armor(pod, container), AppArmor::Profile(_)))?;
     let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host".to_owned();
-    Some(Refusal { reason: "AppArmor".to_owned(), message })
+    Some(Rejection { reason: "AppArmor".to_owned(), message })
 }
 
 /// Runs admission for a pod that has not started here. `others` are the admitted, non-terminal pods.
-pub(crate) fn refusal(pod: &Pod, others: &[Arc<Pod>], node: &NodeFacts, now: &Now) -> Option<Refusal> {
-    let refusal = under_pressure(pod, now.pressure).or_else(|| without_app_armor(pod, node));
-    let refusal = refusal.or_else(|| sysctls::refusal(pod, &node.unsafe_sysctls));
-    if refusal.is_some() {
-        return refusal;
+pub(crate) fn rejection(pod: &Pod, others: &[Arc<Pod>], node: &NodeInfo, state: &NodeState) -> Option<Rejection> {
+    let rejection = under_pressure(pod, state.pressure).or_else(|| without_app_armor(pod, node));
+    let rejection = rejection.or_else(|| sysctls::rejection(pod, &node.unsafe_sysctls));
+    if rejection.is_some() {
+        return rejection;
     }
-    let taken = |port: &Port<'_>| others.iter().any(|other| ports(other).any(|(own, _)| own.is_same(port)));
+    let taken = |port: &Port<'_>| others.iter().any(|other| ports(other).any(|(used, _)| used.conflicts_with(port)));
     if ports(pod).any(|(port, _)| taken(&port)) {
         let message =
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports".to_owned();
-        return Some(Refusal { reason: "NodePorts".to_owned(), message });
+        return Some(Rejection { reason: "NodePorts".to_owned(), message });
     }
     // Critical pods are always admitted; other pods are evicted if resources run out.
-    let shortage = if is_critical(pod) { None } else { first_shortage(pod, others, &node.allocatable, now) }?;
-    Some(Refusal { reason: format!("OutOf{}", shortage.resource), message: shortage.to_string() })
+    let shortage = if is_critical(pod) { None } else { first_shortage(pod, others, &node.allocatable, state) }?;
+    Some(Rejection { reason: format!("OutOf{}", shortage.resource), message: shortage.to_string() })
 }
 
 #[cfg(test)]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_the_host_has_one_user() {
+    fn conflicting_host_ports_are_rejected() {
         let other = [Arc::new(pod(json!({"containerPort": 80, "hostPort": 8080, "hostIP": "10.0.0.1"})))];
         let node = crate::testing::node();
         for (port, refused) in [
@@ -207,39 +207,47 @@ mod tests {
             (json!({"containerPort": 80, "hostPort": 8081}), false),
             (json!({"containerPort": 8080}), false),
         ] {
-            assert_eq!(refusal(&pod(port.clone()), &other, &node, &Now::default()).is_some(), refused, "{port}");
+            assert_eq!(
+                rejection(&pod(port.clone()), &other, &node, &NodeState::default()).is_some(),
+                refused,
+                "{port}"
+            );
         }
-        assert_eq!(refusal(&pod(json!({"containerPort": 80, "hostPort": 8080})), &[], &node, &Now::default()), None);
+        assert_eq!(
+            rejection(&pod(json!({"containerPort": 80, "hostPort": 8080})), &[], &node, &NodeState::default()),
+            None
+        );
     }
 
     #[test]
-    fn nobody_runs_without_the_profile_that_he_names() {
+    fn app_armor_profile_is_rejected_without_host_support() {
         let refused = |kind: &str, app_armor| {
             let profile = json!({"type": kind, "localhostProfile": "strict"});
             let container = json!({"name": "c", "securityContext": {"appArmorProfile": profile}});
-            let node = NodeFacts { app_armor, ..crate::testing::node() };
+            let node = NodeInfo { app_armor, ..crate::testing::node() };
             let pod = crate::testing::pod(json!({"metadata": {}, "spec": {"containers": [container]}}));
-            refusal(&pod, &[], &node, &Now::default()).map(|own| own.reason)
+            rejection(&pod, &[], &node, &NodeState::default()).map(|rejected| rejected.reason)
         };
         assert_eq!(refused("Localhost", false).as_deref(), Some("AppArmor"));
         assert_eq!((refused("Localhost", true), refused("RuntimeDefault", false)), (None, None));
     }
 
     #[test]
-    fn a_pod_that_asks_for_more_than_is_left_is_refused() {
+    fn a_pod_that_does_not_fit_is_rejected() {
         let mut node = crate::testing::node();
         node.allocatable.pods = 2;
         node.allocatable.huge_pages = [("2Mi".to_owned(), 4 << 20)].into();
-        let now = Now { extended: [("example.com/seat".to_owned(), 3)].into(), ..Now::default() };
+        let state = NodeState { extended: [("example.com/seat".to_owned(), 3)].into(), ..NodeState::default() };
         let all = json!({"cpu": "1500m", "hugepages-2Mi": "2Mi", "example.com/seat": "2", "ephemeral-storage": "9Gi"});
-        let others = [Arc::new(asks(all))];
+        let others = [Arc::new(pod_requesting(all))];
         let check = |requests: Value, others: &[Arc<Pod>], reason: &str, numbers: &str| {
-            let said = refusal(&asks(requests.clone()), others, &node, &now).map(|own| (own.reason, own.message));
-            let wanted = (!reason.is_empty()).then(|| {
+            let actual = rejection(&pod_requesting(requests.clone()), others, &node, &state)
+                .map(|rejected| (rejected.reason, rejected.message));
+            let expected = (!reason.is_empty()).then(|| {
                 let message = format!("Node didn't have enough resource: {reason}, {numbers}");
                 (format!("OutOf{reason}"), message)
             });
-            assert_eq!(said, wanted, "{requests}");
+            assert_eq!(actual, expected, "{requests}");
         };
         check(json!({"cpu": "500m", "example.com/seat": "1", "hugepages-2Mi": "2Mi"}), &others, "", "");
         check(json!({"cpu": "1"}), &others, "cpu", "requested: 1000, used: 1500, capacity: 2000");
@@ -250,39 +258,43 @@ mod tests {
         check(json!({"hugepages-1Gi": "1Gi"}), &[], "hugepages-1Gi", "requested: 1073741824, used: 0, capacity: 0");
         check(json!({"example.com/seat": "2"}), &others, "example.com/seat", "requested: 2, used: 2, capacity: 3");
         check(json!({"example.com/elsewhere": "2"}), &others, "", "");
-        let two = [Arc::clone(&others[0]), Arc::new(asks(json!({})))];
+        let two = [Arc::clone(&others[0]), Arc::new(pod_requesting(json!({})))];
         check(json!({}), &two, "pods", "requested: 1, used: 2, capacity: 2");
     }
 
-    fn asks(requests: Value) -> Pod {
+    fn pod_requesting(requests: Value) -> Pod {
         let container = json!({"name": "c", "resources": {"requests": requests}});
         crate::testing::pod(json!({"metadata": {}, "spec": {"containers": [container]}}))
     }
 
     #[test]
-    fn a_node_that_runs_out_of_something_takes_only_some_pods() {
+    fn node_pressure_rejects_pods_by_qos_and_priority() {
         let with = |change: Value| {
-            let mut pod = asks(json!({}));
+            let mut pod = pod_requesting(json!({}));
             let spec = pod.spec.as_mut().expect("a spec");
             spec.priority = change["priority"].as_i64().and_then(|priority| priority.try_into().ok());
             spec.tolerations = serde_json::from_value(change["tolerations"].clone()).expect("tolerations");
             pod
         };
         let tolerant = json!({"tolerations": [{"key": "node.kubernetes.io/memory-pressure", "operator": "Exists"}]});
-        let pods =
-            [with(json!({})), with(tolerant), asks(json!({"cpu": "1"})), with(json!({"priority": 2_000_000_000}))];
+        let pods = [
+            with(json!({})),
+            with(tolerant),
+            pod_requesting(json!({"cpu": "1"})),
+            with(json!({"priority": 2_000_000_000})),
+        ];
         let node = crate::testing::node();
         let refused = |memory, disk, processes| {
-            let now = Now { pressure: Pressure { memory, disk, processes }, ..Now::default() };
-            pods.each_ref().map(|pod| refusal(pod, &[], &node, &now).is_some())
+            let state = NodeState { pressure: Pressure { memory, disk, processes }, ..NodeState::default() };
+            pods.each_ref().map(|pod| rejection(pod, &[], &node, &state).is_some())
         };
         assert_eq!(refused(false, false, false), [false; 4]);
         assert_eq!(refused(true, false, false), [true, false, false, false]);
         assert_eq!(refused(false, true, false), [true, true, true, false]);
         assert_eq!(refused(true, false, true), [true, true, true, false]);
         let pressure = Pressure { memory: true, disk: true, processes: false };
-        let said = under_pressure(&pods[0], pressure).expect("refused");
+        let rejected = under_pressure(&pods[0], pressure).expect("refused");
         let message = "The node had condition: [MemoryPressure DiskPressure]. ";
-        assert_eq!((said.reason.as_str(), said.message.as_str()), ("Evicted", message));
+        assert_eq!((rejected.reason.as_str(), rejected.message.as_str()), ("Evicted", message));
     }
 }

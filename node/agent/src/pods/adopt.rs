@@ -8,9 +8,9 @@ use corten_api::api::core::v1::{
 };
 use corten_base::Timestamp;
 
-use super::model::{End, Observed, Sandbox, Slot, containers, starts_all_over};
-use super::status::{ENDED, STARTS_OVER};
-use super::worker::{SIGKILL, UNKNOWN_CODE};
+use super::model::{ContainerSlot, Observed, Sandbox, TerminationInfo, containers, restarts_all};
+use super::status::{ALL_RESTARTING, CONTAINERS_STARTING};
+use super::worker::{SIGKILL, UNKNOWN_EXIT_CODE};
 use crate::lookup::ContainerKind;
 use crate::ports::{ContainerState, Exit, Identity, PodState};
 use crate::resources;
@@ -19,19 +19,25 @@ use crate::resources;
 /// runtime.
 pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Observed {
     let status = pod.status.clone().unwrap_or_default();
-    let over = status.conditions.iter().flatten().find(|own| own.type_ == STARTS_OVER && own.status == "True").cloned();
-    let all_ended = over.as_ref().is_some_and(|own| own.reason.as_deref() == Some(ENDED));
+    let restarting = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == ALL_RESTARTING && condition.status == "True")
+        .cloned();
+    let all_ended =
+        restarting.as_ref().is_some_and(|condition| condition.reason.as_deref() == Some(CONTAINERS_STARTING));
     let mut observed = Observed {
         seen_at: status.start_time.as_ref().map(|time| time.0).or(Some(now)),
-        starts_over: over.is_some() && !all_ended,
+        restarting_all: restarting.is_some() && !all_ended,
         final_phase: status.phase.filter(|phase| phase == "Succeeded" || phase == "Failed"),
-        ips: status.pod_ips.iter().flatten().filter_map(|own| own.ip.parse().ok()).collect(),
+        ips: status.pod_ips.iter().flatten().filter_map(|pod_ip| pod_ip.ip.parse().ok()).collect(),
         ..Observed::default()
     };
     let lists = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
-    let known: Vec<_> = lists.into_iter().flatten().flatten().collect();
-    for status in &known {
-        observed.slots.insert(status.name.clone(), remembered(status, now));
+    let statuses: Vec<_> = lists.into_iter().flatten().flatten().collect();
+    for status in &statuses {
+        observed.slots.insert(status.name.clone(), slot_from_status(status, now));
     }
     let Some(mut found) = found else { return observed };
     // The sandbox is either recreated idempotently or removed; in both cases the planner must know that it exists.
@@ -48,23 +54,23 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
     let broken = found.broken;
     for (kind, container) in pod.spec.iter().flat_map(containers) {
         let attempts: Vec<ContainerState> =
-            found.containers.iter().filter(|own| own.name == container.name).cloned().collect();
-        let status = known.iter().find(|status| status.name == container.name);
+            found.containers.iter().filter(|state| state.name == container.name).cloned().collect();
+        let status = statuses.iter().find(|status| status.name == container.name);
         let slot = observed.slots.entry(container.name.clone()).or_default();
         let newest = slot.newest.as_ref().map(|newest| newest.attempt);
         // For containers of a lost shim, only the status remains.
         if attempts.last().is_none_or(|last| newest.is_some_and(|newest| newest > last.attempt)) {
             continue;
         }
-        *slot = living(&container, attempts, status, broken, now);
+        *slot = slot_from_runtime(&container, attempts, status, broken, now);
         let Some(newest) = slot.newest.as_ref().filter(|_| kind != ContainerKind::Ephemeral) else { continue };
         let ran = status.and_then(|status| status.state.as_ref()).is_some_and(|state| state.running.is_some());
-        let since = over.as_ref().and_then(|own| own.last_transition_time.as_ref());
+        let since = restarting.as_ref().and_then(|condition| condition.last_transition_time.as_ref());
         if all_ended && newest.exit.is_some() && since.is_some_and(|since| newest.started_at < since.0) {
-            (slot.stale, slot.anew) = (true, true);
-        } else if ran && newest.exit.as_ref().is_some_and(|exit| starts_all_over(&container, exit.code)) {
+            (slot.stale, slot.force_restart) = (true, true);
+        } else if ran && newest.exit.as_ref().is_some_and(|exit| restarts_all(&container, exit.code)) {
             // It exited while no agent was running.
-            observed.starts_over = true;
+            observed.restarting_all = true;
         }
     }
     observed
@@ -82,24 +88,25 @@ pub(super) fn adopt_missed(observed: &mut Observed, pod: &Pod, found: &PodState,
 }
 
 /// Builds the slot of a container that the runtime knows.
-fn living(
+fn slot_from_runtime(
     container: &Container,
     mut attempts: Vec<ContainerState>,
     status: Option<&ContainerStatus>,
     broken: bool,
     now: Timestamp,
-) -> Slot {
+) -> ContainerSlot {
     let newest = attempts.pop();
-    let mut slot = Slot { previous: attempts.pop(), stale: broken, ..Slot::default() };
+    let mut slot = ContainerSlot { previous: attempts.pop(), stale: broken, ..ContainerSlot::default() };
     let Some(newest) = newest else { return slot };
-    let told = |id: &str| {
+    let reported = |id: &str| {
         let status = status?;
         let ends = [&status.state, &status.last_state].into_iter().flatten();
-        ends.filter_map(|state| state.terminated.as_ref()).find(|end| plain(end.container_id.as_ref()) == id)
+        ends.filter_map(|state| state.terminated.as_ref()).find(|end| strip_scheme(end.container_id.as_ref()) == id)
     };
-    slot.end = told(&newest.id).map(end_of).unwrap_or_default();
-    slot.previous_end = slot.previous.as_ref().and_then(|own| told(&own.id)).map(end_of).unwrap_or_default();
-    let same = status.filter(|status| plain(status.container_id.as_ref()) == newest.id);
+    slot.termination = reported(&newest.id).map(termination_info).unwrap_or_default();
+    slot.previous_termination =
+        slot.previous.as_ref().and_then(|previous| reported(&previous.id)).map(termination_info).unwrap_or_default();
+    let same = status.filter(|status| strip_scheme(status.container_id.as_ref()) == newest.id);
     // Without a probe, nothing would set these later.
     slot.started = container.startup_probe.is_none() || same.is_some_and(|status| status.started == Some(true));
     slot.ready = container.readiness_probe.is_none() || same.is_some_and(|status| status.ready);
@@ -108,16 +115,16 @@ fn living(
     let exit = newest.exit.clone();
     slot.newest = Some(newest);
     if let Some(exit) = exit {
-        slot.ended(exit);
+        slot.record_exit(exit);
     } else if broken {
-        slot.ended(Exit { code: UNKNOWN_CODE, signal: SIGKILL, oom_killed: false, at: now });
+        slot.record_exit(Exit { code: UNKNOWN_EXIT_CODE, signal: SIGKILL, oom_killed: false, at: now });
     }
     slot
 }
 
 /// Builds a slot from the status alone. A container reported as running is treated as terminated with an unknown
 /// status.
-fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
+fn slot_from_status(status: &ContainerStatus, now: Timestamp) -> ContainerSlot {
     let attempt = u32::try_from(status.restart_count).unwrap_or(0);
     let state = status.state.clone().unwrap_or_default();
     let last = status.last_state.as_ref().and_then(|state| state.terminated.clone());
@@ -126,7 +133,7 @@ fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
         ApiState { terminated: Some(end), .. } => (Some(end), last),
         ApiState { running: Some(running), .. } => {
             let end = ContainerStateTerminated {
-                exit_code: UNKNOWN_CODE,
+                exit_code: UNKNOWN_EXIT_CODE,
                 reason: Some("ContainerStatusUnknown".to_owned()),
                 message: Some("The container could not be located when the pod was started again".to_owned()),
                 started_at: running.started_at,
@@ -140,7 +147,7 @@ fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
         _ => (last, None),
     };
     let state = |end: &ContainerStateTerminated, attempt: u32| ContainerState {
-        id: plain(end.container_id.as_ref()).to_owned(),
+        id: strip_scheme(end.container_id.as_ref()).to_owned(),
         name: status.name.clone(),
         attempt,
         image: status.image_id.clone(),
@@ -155,14 +162,14 @@ fn remembered(status: &ContainerStatus, now: Timestamp) -> Slot {
             at: end.finished_at.as_ref().map_or(now, |time| time.0),
         }),
     };
-    Slot {
+    ContainerSlot {
         stale: true,
         reference: newest.is_some().then(|| status.image.clone()),
-        end: newest.as_ref().map(end_of).unwrap_or_default(),
-        previous_end: previous.as_ref().map(end_of).unwrap_or_default(),
+        termination: newest.as_ref().map(termination_info).unwrap_or_default(),
+        previous_termination: previous.as_ref().map(termination_info).unwrap_or_default(),
         newest: newest.map(|end| state(&end, attempt)),
         previous: previous.map(|end| state(&end, attempt.saturating_sub(1))),
-        ..Slot::default()
+        ..ContainerSlot::default()
     }
 }
 
@@ -172,24 +179,26 @@ fn identity(user: &LinuxContainerUser) -> Identity {
     Identity { uid: number(user.uid), gid: number(user.gid), groups }
 }
 
-fn end_of(end: &ContainerStateTerminated) -> End {
-    End { reason: end.reason.clone(), message: end.message.clone() }
+fn termination_info(end: &ContainerStateTerminated) -> TerminationInfo {
+    TerminationInfo { reason: end.reason.clone(), message: end.message.clone() }
 }
 
 /// Restores the probe results of running containers from a status that became available only after adoption.
-pub(super) fn recall(observed: &mut Observed, status: &PodStatus) {
-    let told = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    for own in told {
-        let Some(slot) = observed.slots.get_mut(&own.name) else { continue };
-        let goes_on = |newest: &ContainerState| newest.exit.is_none() && newest.id == plain(own.container_id.as_ref());
-        if slot.newest.as_ref().is_some_and(goes_on) {
-            slot.ready |= own.ready;
-            slot.started |= own.started == Some(true);
+pub(super) fn restore_probe_results(observed: &mut Observed, status: &PodStatus) {
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    for reported in statuses {
+        let Some(slot) = observed.slots.get_mut(&reported.name) else { continue };
+        let still_runs = |newest: &ContainerState| {
+            newest.exit.is_none() && newest.id == strip_scheme(reported.container_id.as_ref())
+        };
+        if slot.newest.as_ref().is_some_and(still_runs) {
+            slot.ready |= reported.ready;
+            slot.started |= reported.started == Some(true);
         }
     }
 }
 
-fn plain(id: Option<&String>) -> &str {
+fn strip_scheme(id: Option<&String>) -> &str {
     let id = id.map(String::as_str).unwrap_or_default();
     id.split_once("://").map_or(id, |(_, id)| id)
 }

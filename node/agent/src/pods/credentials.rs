@@ -24,7 +24,7 @@ pub(crate) struct Credential {
 #[cfg(test)]
 impl Credential {
     /// Creates a credential with one Secret per user.
-    pub(super) fn of_test(user: &str, password: &str) -> Self {
+    pub(super) fn for_test(user: &str, password: &str) -> Self {
         Self { login: (user.to_owned(), password.to_owned()), secret: format!("demo/{user}/1") }
     }
 }
@@ -50,10 +50,12 @@ pub(crate) async fn pull_secrets(sources: &Sources, pod: &Pod, image: &str) -> P
     for name in names {
         let problem = match sources.secret(namespace, name).await {
             Ok(Some(secret)) => {
-                let place = format!("{namespace}/{name}/{}", secret.metadata.uid.as_deref().unwrap_or_default());
-                let logins = of_secret(&secret, image);
+                let secret_id = format!("{namespace}/{name}/{}", secret.metadata.uid.as_deref().unwrap_or_default());
+                let logins = logins_from_secret(&secret, image);
                 let problem = logins.is_empty().then(|| format!("has no Docker credentials for {}", repository(image)));
-                found.credentials.extend(logins.into_iter().map(|login| Credential { login, secret: place.clone() }));
+                found
+                    .credentials
+                    .extend(logins.into_iter().map(|login| Credential { login, secret: secret_id.clone() }));
                 problem
             }
             failed => {
@@ -83,27 +85,28 @@ pub(super) fn repository(image: &str) -> String {
     // A colon followed by a path belongs to a port, not a tag.
     let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
     let host = registry(name);
-    let path = name.split_once('/').filter(|(own, _)| *own == host).map_or(name, |(_, path)| path);
+    let path = name.split_once('/').filter(|(first, _)| *first == host).map_or(name, |(_, path)| path);
     let library = if host == "docker.io" && !path.contains('/') { "library/" } else { "" };
     format!("{host}/{library}{path}")
 }
 
 /// Whether a key such as `https://index.docker.io/v1/`, `*.example.com` or `registry.example.com/team` matches an
 /// image.
-fn serves(key: &str, image: &str) -> bool {
+fn key_matches(key: &str, image: &str) -> bool {
     let rest = key.split_once("://").map_or(key, |(_, rest)| rest).trim_end_matches('/');
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let wanted = registry(image);
-    let of_hub = DOCKER_HUB.contains(&host) && DOCKER_HUB.contains(&wanted);
+    let image_host = registry(image);
+    let is_docker_hub = DOCKER_HUB.contains(&host) && DOCKER_HUB.contains(&image_host);
     let labels = |host: &str| host.split('.').map(str::to_owned).collect::<Vec<_>>();
-    let (own, theirs) = (labels(host), labels(wanted));
-    let same = own.len() == theirs.len() && own.iter().zip(&theirs).all(|(own, label)| fits(own, label));
-    let repository = image.strip_prefix(wanted).map_or(image, |rest| rest.trim_start_matches('/'));
-    (of_hub || same) && (["", "v1", "v2"].contains(&path) || repository.starts_with(path))
+    let (key_labels, image_labels) = (labels(host), labels(image_host));
+    let same = key_labels.len() == image_labels.len()
+        && key_labels.iter().zip(&image_labels).all(|(key_labels, label)| label_matches(key_labels, label));
+    let repository = image.strip_prefix(image_host).map_or(image, |rest| rest.trim_start_matches('/'));
+    (is_docker_hub || same) && (["", "v1", "v2"].contains(&path) || repository.starts_with(path))
 }
 
 /// Whether a host name label matches a pattern in which `*` matches any characters.
-fn fits(pattern: &str, label: &str) -> bool {
+fn label_matches(pattern: &str, label: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(rest) = parts.next().and_then(|first| label.strip_prefix(first)) else { return false };
     let Some(last) = parts.next_back() else { return rest.is_empty() };
@@ -112,14 +115,15 @@ fn fits(pattern: &str, label: &str) -> bool {
     rest.is_some_and(|rest| rest.ends_with(last))
 }
 
-fn of_secret(secret: &Secret, image: &str) -> Vec<(String, String)> {
+fn logins_from_secret(secret: &Secret, image: &str) -> Vec<(String, String)> {
     let data = |name: &str| secret.data.as_ref()?.get(name).and_then(|bytes| serde_json::from_slice(&bytes.0).ok());
     let auths: Value = match (data(".dockerconfigjson"), data(".dockercfg")) {
         (Some::<Value>(config), _) => config["auths"].clone(),
         (None, Some(auths)) => auths,
         (None, None) => return Vec::new(),
     };
-    let mut entries: Vec<_> = auths.as_object().into_iter().flatten().filter(|(key, _)| serves(key, image)).collect();
+    let mut entries: Vec<_> =
+        auths.as_object().into_iter().flatten().filter(|(key, _)| key_matches(key, image)).collect();
     // The most specific key comes first.
     entries.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
     entries.into_iter().filter_map(|(_, entry)| pair(entry)).collect()
@@ -141,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_images_registry_sees_a_password() {
+    fn credentials_are_used_only_for_their_registry() {
         let config = json!({"auths": {
             "https://index.docker.io/v1/": {"auth": STANDARD.encode("hub:one:two")},
             "registry.example:5000": {"username": "me", "password": "three"},
@@ -149,13 +153,13 @@ mod tests {
         let data = STANDARD.encode(config.to_string());
         let secret: Secret = serde_json::from_value(json!({"data": {".dockerconfigjson": data}})).expect("a secret");
         let pair = |user: &str, password: &str| vec![(user.to_owned(), password.to_owned())];
-        assert_eq!(of_secret(&secret, "nginx"), pair("hub", "one:two"));
-        assert_eq!(of_secret(&secret, "registry.example:5000/a/b:1"), pair("me", "three"));
-        assert_eq!(of_secret(&secret, "other.example/a"), []);
+        assert_eq!(logins_from_secret(&secret, "nginx"), pair("hub", "one:two"));
+        assert_eq!(logins_from_secret(&secret, "registry.example:5000/a/b:1"), pair("me", "three"));
+        assert_eq!(logins_from_secret(&secret, "other.example/a"), []);
     }
 
     #[test]
-    fn an_image_has_one_name_in_full() {
+    fn repository_names_are_normalized() {
         for (image, expected) in [
             ("web", "docker.io/library/web"),
             ("docker.io/library/web:1", "docker.io/library/web"),
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_may_name_many_hosts_or_a_part_of_one() {
+    fn keys_match_wildcard_hosts_and_path_prefixes() {
         for (key, image, expected) in [
             ("*.example.com", "a.example.com/x", true),
             ("*.example.com", "example.com/x", false),
@@ -183,9 +187,9 @@ mod tests {
             ("example.com/team", "example.com/others/x", false),
             ("https://example.com/v2/", "example.com/x", true),
         ] {
-            assert_eq!(serves(key, image), expected, "{key} {image}");
+            assert_eq!(key_matches(key, image), expected, "{key} {image}");
         }
         // Keys are user input: matching must not take exponential time.
-        assert!(!serves(&format!("{}b.io", "*a".repeat(30)), &format!("{}.io/x", "a".repeat(63))));
+        assert!(!key_matches(&format!("{}b.io", "*a".repeat(30)), &format!("{}.io/x", "a".repeat(63))));
     }
 }

@@ -9,22 +9,22 @@ use corten_api::api::core::v1::{Container, Pod};
 
 use crate::pods::credentials::{Credential, PullSecrets, pull_secrets};
 use crate::pods::events::Events;
-use crate::pods::pulls::Pulls;
+use crate::pods::puller::ImagePuller;
 use crate::ports::{Image, PortError};
 use crate::sources::Sources;
 
 /// Initial and maximum backoff after a failed pull.
-const FIRST_DELAY: Duration = Duration::from_secs(10);
-const MOST_DELAY: Duration = Duration::from_secs(300);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// Returns the next pull backoff.
 pub(crate) fn next_delay(before: Option<Duration>) -> Duration {
-    before.map_or(FIRST_DELAY, |delay| (delay * 2).min(MOST_DELAY))
+    before.map_or(INITIAL_BACKOFF, |delay| (delay * 2).min(MAX_BACKOFF))
 }
 
 /// The images of a container, all present on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fetched {
+pub(crate) struct ContainerImages {
     /// The container image.
     pub(crate) image: Image,
     /// Image IDs of its image volumes, by volume name.
@@ -33,7 +33,7 @@ pub(crate) struct Fetched {
 
 /// Why an image is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Missing {
+pub(crate) struct ImageFailure {
     /// Image reference.
     pub(crate) reference: String,
     pub(crate) reason: &'static str,
@@ -41,15 +41,15 @@ pub(crate) struct Missing {
 }
 
 /// An image reference and its pull policy.
-struct Wanted<'a> {
+struct ImageRequest<'a> {
     reference: &'a str,
     policy: &'a str,
     /// The container that events refer to; `None` for an image volume, whose events refer to the pod.
     container: Option<&'a str>,
 }
 
-impl<'a> Wanted<'a> {
-    fn own(container: &'a Container) -> Self {
+impl<'a> ImageRequest<'a> {
+    fn for_container(container: &'a Container) -> Self {
         Self {
             reference: container.image.as_deref().unwrap_or_default(),
             policy: container.image_pull_policy.as_deref().unwrap_or("IfNotPresent"),
@@ -72,37 +72,37 @@ impl<'a> Wanted<'a> {
 
 /// Finds or pulls a container's images and records events.
 pub(crate) async fn fetch(
-    pulls: &Pulls,
+    puller: &ImagePuller,
     sources: &Sources,
     pod: &Pod,
     container: &Container,
     events: &Events,
-) -> Result<Fetched, Missing> {
+) -> Result<ContainerImages, ImageFailure> {
     let mut volumes = BTreeMap::new();
-    for (name, wanted) in Wanted::mounted(pod, container) {
-        volumes.insert(name.to_owned(), fetch_one(pulls, sources, pod, &wanted, events).await?.id);
+    for (name, request) in ImageRequest::mounted(pod, container) {
+        volumes.insert(name.to_owned(), fetch_one(puller, sources, pod, &request, events).await?.id);
     }
-    let image = fetch_one(pulls, sources, pod, &Wanted::own(container), events).await?;
-    Ok(Fetched { image, volumes })
+    let image = fetch_one(puller, sources, pod, &ImageRequest::for_container(container), events).await?;
+    Ok(ContainerImages { image, volumes })
 }
 
 async fn fetch_one(
-    pulls: &Pulls,
+    puller: &ImagePuller,
     sources: &Sources,
     pod: &Pod,
-    wanted: &Wanted<'_>,
+    request: &ImageRequest<'_>,
     events: &Events,
-) -> Result<Image, Missing> {
-    let Wanted { reference, policy, container } = *wanted;
-    let missing = |PortError { reason, message }| Missing { reference: reference.to_owned(), reason, message };
-    let found = pulls.images.find(reference).await.map_err(|error| {
+) -> Result<Image, ImageFailure> {
+    let ImageRequest { reference, policy, container } = *request;
+    let missing = |PortError { reason, message }| ImageFailure { reference: reference.to_owned(), reason, message };
+    let found = puller.images.find(reference).await.map_err(|error| {
         let message = format!("Failed to apply default image tag \"{reference}\": {}", error.message);
         events.warning(container, "InspectFailed", message);
         missing(error)
     })?;
-    let may_use = |passwords: &[Credential]| {
+    let may_use = |credentials: &[Credential]| {
         let image = found.as_ref().filter(|_| policy != "Always");
-        image.is_some_and(|image| pulls.permits.allows(reference, &image.id, passwords))
+        image.is_some_and(|image| puller.records.allows(reference, &image.id, credentials))
     };
     let (mut secrets, mut is_usable) = (PullSecrets::default(), may_use(&[]));
     if !is_usable {
@@ -111,7 +111,7 @@ async fn fetch_one(
     }
     match found {
         Some(image) if is_usable => {
-            events.normal(container, "Pulled", here(reference));
+            events.normal(container, "Pulled", already_present_message(reference));
             Ok(image)
         }
         _ if policy == "Never" => {
@@ -120,37 +120,47 @@ async fn fetch_one(
             events.warning(container, "Failed", "Error: ErrImageNeverPull");
             Err(missing(PortError { reason: "ErrImageNeverPull", message }))
         }
-        _ => pull(pulls, wanted, &secrets, events).await.map_err(missing),
+        _ => pull(puller, request, &secrets, events).await.map_err(missing),
     }
 }
 
-fn here(reference: &str) -> String {
+fn already_present_message(reference: &str) -> String {
     format!("Container image \"{reference}\" already present on machine and can be accessed by the pod")
 }
 
 /// Returns a container's images if all are present and their policies allow it, and records an event. Images that need
 /// credentials are left to the next pull, because this is called often and blocks the pod worker.
-pub(crate) async fn look(pulls: &Pulls, pod: &Pod, container: &Container, events: &Events) -> Option<Fetched> {
+pub(crate) async fn find_present(
+    puller: &ImagePuller,
+    pod: &Pod,
+    container: &Container,
+    events: &Events,
+) -> Option<ContainerImages> {
     let mut volumes = BTreeMap::new();
-    for (name, wanted) in Wanted::mounted(pod, container) {
-        volumes.insert(name.to_owned(), look_for_one(pulls, &wanted).await?.id);
+    for (name, request) in ImageRequest::mounted(pod, container) {
+        volumes.insert(name.to_owned(), find_one(puller, &request).await?.id);
     }
-    let own = Wanted::own(container);
-    let image = look_for_one(pulls, &own).await?;
-    events.normal(own.container, "Pulled", here(own.reference));
-    Some(Fetched { image, volumes })
+    let request = ImageRequest::for_container(container);
+    let image = find_one(puller, &request).await?;
+    events.normal(request.container, "Pulled", already_present_message(request.reference));
+    Some(ContainerImages { image, volumes })
 }
 
-async fn look_for_one(pulls: &Pulls, wanted: &Wanted<'_>) -> Option<Image> {
-    if wanted.policy == "Always" {
+async fn find_one(puller: &ImagePuller, request: &ImageRequest<'_>) -> Option<Image> {
+    if request.policy == "Always" {
         return None;
     }
-    let image = pulls.images.find(wanted.reference).await.ok().flatten()?;
-    pulls.permits.allows(wanted.reference, &image.id, &[]).then_some(image)
+    let image = puller.images.find(request.reference).await.ok().flatten()?;
+    puller.records.allows(request.reference, &image.id, &[]).then_some(image)
 }
 
-async fn pull(pulls: &Pulls, wanted: &Wanted<'_>, secrets: &PullSecrets, events: &Events) -> Result<Image, PortError> {
-    let Wanted { reference, container, .. } = *wanted;
+async fn pull(
+    puller: &ImagePuller,
+    request: &ImageRequest<'_>,
+    secrets: &PullSecrets,
+    events: &Events,
+) -> Result<Image, PortError> {
+    let ImageRequest { reference, container, .. } = *request;
     if !secrets.missing.is_empty() {
         let message = format!(
             "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
@@ -160,7 +170,7 @@ async fn pull(pulls: &Pulls, wanted: &Wanted<'_>, secrets: &PullSecrets, events:
     }
     events.normal(container, "Pulling", format!("Pulling image \"{reference}\""));
     let start = tokio::time::Instant::now();
-    match pulls.pull(reference, &secrets.credentials).await {
+    match puller.pull(reference, &secrets.credentials).await {
         Ok(image) => {
             let took = start.elapsed();
             let message =

@@ -12,13 +12,13 @@ mod admission;
 mod adopt;
 mod credentials;
 pub(crate) mod events;
-mod grants;
 pub(crate) mod images;
 pub(crate) mod model;
-pub(crate) mod permits;
 mod plan;
-mod pulls;
+pub(crate) mod pull_records;
+mod puller;
 mod resize;
+mod resize_allocations;
 pub(crate) mod signals;
 mod status;
 pub(crate) mod sysctls;
@@ -44,23 +44,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
-use crate::cpus::Cpus;
-use crate::devices::Devices;
-use crate::facts::NodeFacts;
+use crate::cpus::CpuManager;
+use crate::devices::DeviceManager;
+use crate::eviction::Pressure;
 use crate::lookup::Lookup;
-use crate::node::object::of_others;
+use crate::node::object::external_resources;
+use crate::node_info::NodeInfo;
 use crate::ports::{PodState, RuntimeEvent};
-use crate::pressure::Pressure;
-use crate::shutdown::Ending;
+use crate::shutdown::NodeShutdown;
 use crate::sources::Sources;
-use crate::static_pods::{StaticPods, is_own, is_static, shown_by};
+use crate::static_pods::{StaticPods, is_static, is_static_pod, mirrored_uid};
 use crate::suspend::Suspension;
 use crate::volumes::Volumes;
-use admission::{Now, Refusal};
-pub(crate) use grants::Grants;
-pub(crate) use permits::Permits;
+use admission::{NodeState, Rejection};
 pub(crate) use plan::grace_of;
-pub(crate) use pulls::Pulls;
+pub(crate) use pull_records::PullRecords;
+pub(crate) use puller::ImagePuller;
+pub(crate) use resize_allocations::ResizeAllocations;
 use worker::{Message, Worker};
 
 /// State shared by all pod workers.
@@ -69,9 +69,9 @@ pub(crate) struct Shared {
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) lookup: Lookup,
     pub(crate) sources: Arc<Sources>,
-    pub(crate) pulls: Pulls,
+    pub(crate) puller: ImagePuller,
     pub(crate) volumes: Volumes,
-    pub(crate) node: Arc<NodeFacts>,
+    pub(crate) node: Arc<NodeInfo>,
     /// Informer for the pods bound to this node, including mirror pods.
     pub(crate) pods: Informer<Pod>,
     pub(crate) statics: Arc<StaticPods>,
@@ -80,25 +80,25 @@ pub(crate) struct Shared {
     /// Resource pressure conditions.
     pub(crate) pressure: watch::Receiver<Pressure>,
     /// Graceful node shutdown state.
-    pub(crate) ending: Ending,
+    pub(crate) shutdown: NodeShutdown,
     pub(crate) suspension: Suspension,
-    pub(crate) grants: Grants,
-    pub(crate) devices: Arc<Devices>,
-    pub(crate) cpus: Arc<Cpus>,
+    pub(crate) allocations: ResizeAllocations,
+    pub(crate) devices: Arc<DeviceManager>,
+    pub(crate) cpus: Arc<CpuManager>,
     /// Notified when a pod releases its resources.
-    pub(crate) room: watch::Sender<()>,
+    pub(crate) resources_freed: watch::Sender<()>,
 }
 
 impl Shared {
     /// Removes a pod's sandbox and unmounts its volumes, retrying indefinitely because volume content may not belong to
     /// the pod. Stops once `should_remove` returns false.
-    async fn clear(&self, uid: &str, is_over: impl Fn() -> bool) {
+    async fn clean_up_pod(&self, uid: &str, should_remove: impl Fn() -> bool) {
         let remove = async || {
             self.config.runtime.remove_pod(uid).await.map_err(|error| error.message)?;
             self.volumes.unmount(uid).await.map_err(|error| chain(&error))
         };
         let mut backoff = Backoff::new(Duration::from_millis(500), 2, Duration::from_secs(60));
-        while is_over()
+        while should_remove()
             && let Err(error) = remove().await
         {
             let delay = backoff.next_delay();
@@ -108,18 +108,18 @@ impl Shared {
     }
 
     /// Returns the node state that admission depends on.
-    fn now(&self) -> Now {
+    fn node_state(&self) -> NodeState {
         let node = self.nodes.get("", &self.config.node_name);
         let allocatable = node.as_ref().and_then(|node| node.status.as_ref()?.allocatable.as_ref());
-        let extended = of_others(allocatable, &self.devices.amounts().borrow());
-        let units = |(name, amount)| Some((name, Quantity::of(&amount).ok()?.units()));
-        Now { pressure: *self.pressure.borrow(), extended: extended.into_iter().filter_map(units).collect() }
+        let extended = external_resources(allocatable, &self.devices.counts().borrow());
+        let units = |(name, amount)| Some((name, Quantity::from_api(&amount).ok()?.units()));
+        NodeState { pressure: *self.pressure.borrow(), extended: extended.into_iter().filter_map(units).collect() }
     }
 
     /// Returns the pods that this node should run: static and bound pods, without mirror pods.
-    pub(crate) fn bound(&self) -> Vec<Arc<Pod>> {
+    pub(crate) fn desired_pods(&self) -> Vec<Arc<Pod>> {
         let mut pods = self.statics.list();
-        pods.extend(self.pods.find(|pod| shown_by(pod).is_none()));
+        pods.extend(self.pods.find(|pod| mirrored_uid(pod).is_none()));
         pods
     }
 }
@@ -128,72 +128,72 @@ impl Shared {
 type Change = (Option<Arc<Pod>>, Option<Arc<Pod>>);
 
 /// Delay before a panicked worker is replaced.
-const REVIVAL: Duration = Duration::from_secs(1);
+const WORKER_RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// How a worker task ended, with the pod's UID.
-enum Ended {
+enum WorkerExit {
     /// The pod is fully cleaned up.
-    Gone(String),
+    Finished(String),
     /// The worker panicked; its containers may still run.
-    Died(String),
+    Panicked(String),
     /// A cleanup task for an orphaned pod finished.
-    Cleared,
+    OrphanRemoved,
 }
 
 /// Starts a worker per pod and dispatches messages to the workers.
-pub(crate) struct Pods {
+pub(crate) struct PodManager {
     shared: Arc<Shared>,
     workers: HashMap<String, mpsc::UnboundedSender<Message>>,
-    tasks: JoinSet<Ended>,
+    tasks: JoinSet<WorkerExit>,
     /// Pods left in the runtime by an earlier agent, by UID, until a worker adopts them.
-    found: HashMap<String, PodState>,
+    unadopted: HashMap<String, PodState>,
     /// UIDs of pods rejected by admission; they hold no resources.
-    refused: HashSet<String>,
+    rejected: HashSet<String>,
     /// Static pods that have a worker, by UID. A new version of a static pod waits until the previous one has
     /// terminated.
     statics: HashMap<String, Key>,
 }
 
-impl Pods {
+impl PodManager {
     /// Runs until dropped; containers keep running afterwards.
     pub(crate) async fn run(shared: Arc<Shared>) {
         let mut events = shared.config.runtime.events();
-        let (mut statics, mut ending) = (shared.statics.changes(), shared.ending.changes());
+        let (mut statics, mut shutdown) = (shared.statics.changes(), shared.shutdown.changes());
         let mut pods = Self {
-            found: found(&shared).await,
+            unadopted: list_runtime_pods(&shared).await,
             shared: Arc::clone(&shared),
             workers: HashMap::new(),
             tasks: JoinSet::new(),
-            refused: HashSet::new(),
+            rejected: HashSet::new(),
             statics: HashMap::new(),
         };
         // Static pods do not wait for the API server.
-        pods.remove_predecessors().await;
-        pods.follow_statics();
+        pods.remove_outdated_static_pods().await;
+        pods.sync_static_pods();
         let mut synced = std::pin::pin!(shared.pods.synced());
         let mut changes = None;
         loop {
             tokio::select! {
                 biased;
                 () = &mut synced, if changes.is_none() => changes = Some(pods.take_over().await),
-                Some((before, after)) = next(&mut changes) => pods.changed(before, after),
-                Ok(()) = statics.changed() => pods.follow_statics(),
-                Ok(()) = ending.changed() => {
-                    for (uid, grace) in ending.borrow_and_update().iter().flatten() {
+                Some((before, after)) = next(&mut changes) => pods.on_pod_change(before, after),
+                Ok(()) = statics.changed() => pods.sync_static_pods(),
+                Ok(()) = shutdown.changed() => {
+                    for (uid, grace) in shutdown.borrow_and_update().iter().flatten() {
                         pods.send(uid, Message::Shutdown(*grace));
                     }
                 }
-                Some(event) = events.recv() => pods.happened(event),
+                Some(event) = events.recv() => pods.on_runtime_event(event),
                 Some(Ok(ended)) = pods.tasks.join_next() => match ended {
-                    Ended::Gone(uid) => {
+                    WorkerExit::Finished(uid) => {
                         pods.workers.remove(&uid);
-                        pods.refused.remove(&uid);
+                        pods.rejected.remove(&uid);
                         if pods.statics.remove(&uid).is_some() {
-                            pods.follow_statics();
+                            pods.sync_static_pods();
                         }
                     }
-                    Ended::Died(uid) => pods.revive(&uid).await,
-                    Ended::Cleared => {}
+                    WorkerExit::Panicked(uid) => pods.restart_worker(&uid).await,
+                    WorkerExit::OrphanRemoved => {}
                 },
             }
         }
@@ -202,29 +202,29 @@ impl Pods {
     /// Takes over the pods bound to this node, once the informer has synced.
     async fn take_over(&mut self) -> mpsc::UnboundedReceiver<Change> {
         // List again: exit events so far had no worker to receive them.
-        self.found = found(&self.shared).await;
-        self.found.retain(|uid, _| !self.workers.contains_key(uid));
-        let known = self.shared.bound();
+        self.unadopted = list_runtime_pods(&self.shared).await;
+        self.unadopted.retain(|uid, _| !self.workers.contains_key(uid));
+        let desired = self.shared.desired_pods();
         // Every pod gets its worker before the next runtime event is handled.
-        let changes = follow(&self.shared.pods);
-        self.remove_orphans(&known).await;
-        self.open_ports(&known).await;
+        let changes = watch_changes(&self.shared.pods);
+        self.remove_orphans(&desired).await;
+        self.restore_host_ports(&desired).await;
         changes
     }
 
     /// Removes static pods left by an earlier agent whose manifests have since changed: only one version per name may
     /// run.
-    async fn remove_predecessors(&mut self) {
-        let own = self.shared.statics.list();
+    async fn remove_outdated_static_pods(&mut self) {
+        let static_pods = self.shared.statics.list();
         let is_outdated = |found: &PodState| {
-            let is_it = |pod: &Arc<Pod>| Key::of(&**pod) == Key::new(&*found.namespace, &*found.name);
+            let same_name = |pod: &Arc<Pod>| Key::from_object(&**pod) == Key::new(&*found.namespace, &*found.name);
             let other = |pod: &Arc<Pod>| pod.uid().as_ref() != Some(&found.uid);
-            is_static(&found.uid) && own.iter().any(|pod| is_it(pod) && other(pod))
+            is_static(&found.uid) && static_pods.iter().any(|pod| same_name(pod) && other(pod))
         };
         let outdated: Vec<String> =
-            self.found.values().filter(|found| is_outdated(found)).map(|found| found.uid.clone()).collect();
+            self.unadopted.values().filter(|found| is_outdated(found)).map(|found| found.uid.clone()).collect();
         for uid in outdated {
-            self.found.remove(&uid);
+            self.unadopted.remove(&uid);
             if let Err(error) = self.shared.config.runtime.remove_pod(&uid).await {
                 tracing::warn!(pod = uid, %error, "cannot remove an earlier version of a static pod");
             }
@@ -232,15 +232,15 @@ impl Pods {
     }
 
     /// Starts new static pods and terminates those whose manifests were removed.
-    fn follow_statics(&mut self) {
+    fn sync_static_pods(&mut self) {
         let pods = self.shared.statics.list();
         let stays = |uid: &String| pods.iter().any(|pod| pod.uid().as_ref() == Some(uid));
         for uid in self.statics.keys().filter(|uid| !stays(uid)) {
             self.send(uid, Message::Removed);
         }
         for pod in pods {
-            let (key, uid) = (Key::of(&*pod), pod.uid().unwrap_or_default());
-            if !self.statics.values().any(|known| *known == key) {
+            let (key, uid) = (Key::from_object(&*pod), pod.uid().unwrap_or_default());
+            if !self.statics.values().any(|existing| *existing == key) {
                 self.statics.insert(uid.clone(), key);
                 self.start(uid, pod);
             }
@@ -248,17 +248,18 @@ impl Pods {
     }
 
     /// Removes the sandboxes, network state, logs, allocations and volumes of pods that no longer exist.
-    async fn remove_orphans(&mut self, known: &[Arc<Pod>]) {
+    async fn remove_orphans(&mut self, desired: &[Arc<Pod>]) {
         // Pods that are still terminating have a worker.
-        let uids: Vec<String> = known.iter().filter_map(|pod| pod.uid()).chain(self.workers.keys().cloned()).collect();
-        let orphans: Vec<String> = self.found.keys().filter(|uid| !uids.contains(uid)).cloned().collect();
+        let uids: Vec<String> =
+            desired.iter().filter_map(|pod| pod.uid()).chain(self.workers.keys().cloned()).collect();
+        let orphans: Vec<String> = self.unadopted.keys().filter(|uid| !uids.contains(uid)).cloned().collect();
         let config = &self.shared.config;
         if let Err(error) = config.network.retain(&uids).await {
             tracing::warn!(%error, "cannot remove network links of orphaned pods");
         }
         let mut holders = uids.clone();
         for uid in orphans {
-            self.found.remove(&uid);
+            self.unadopted.remove(&uid);
             if let Err(error) = config.runtime.remove_pod(&uid).await {
                 tracing::warn!(pod = uid, %error, "cannot remove orphaned pod");
                 // It may still be using its resources.
@@ -268,32 +269,32 @@ impl Pods {
         if let Err(error) = crate::remove_pod_logs(&config.data_dir, &holders) {
             tracing::warn!(%error, "cannot remove logs of orphaned pods");
         }
-        self.shared.devices.retain(|uid| holders.iter().any(|own| own == uid));
-        self.shared.cpus.retain(|uid| holders.iter().any(|own| own == uid));
-        let left = self.shared.volumes.known().await.unwrap_or_default().into_iter().chain(holders);
+        self.shared.devices.retain(|uid| holders.iter().any(|holder| holder == uid));
+        self.shared.cpus.retain(|uid| holders.iter().any(|holder| holder == uid));
+        let left = self.shared.volumes.pod_uids_on_disk().await.unwrap_or_default().into_iter().chain(holders);
         let left: BTreeSet<String> = left.filter(|uid| !uids.contains(uid)).collect();
         for uid in left {
             let shared = Arc::clone(&self.shared);
             // In a task, because a volume driver may be slow or unavailable.
             self.tasks.spawn(async move {
                 // A static pod gets the same UID if its manifest is restored.
-                let is_over = || !shared.bound().iter().any(|pod| pod.metadata.uid.as_deref() == Some(&*uid));
-                shared.clear(&uid, is_over).await;
-                if is_over() {
-                    shared.devices.retain(|own| own != uid);
-                    shared.cpus.retain(|own| own != uid);
+                let is_orphan = || !shared.desired_pods().iter().any(|pod| pod.metadata.uid.as_deref() == Some(&*uid));
+                shared.clean_up_pod(&uid, is_orphan).await;
+                if is_orphan() {
+                    shared.devices.retain(|holder| holder != uid);
+                    shared.cpus.retain(|holder| holder != uid);
                 }
-                Ended::Cleared
+                WorkerExit::OrphanRemoved
             });
         }
     }
 
     /// Restores host ports, which exist only as kernel rules and are lost when the rules are rewritten. Includes those
     /// of terminating pods.
-    async fn open_ports(&self, known: &[Arc<Pod>]) {
+    async fn restore_host_ports(&self, desired: &[Arc<Pod>]) {
         let network = &self.shared.config.network;
-        for pod in known {
-            let runs = |uid: &String| self.found.get(uid).is_some_and(|found| found.netns.is_some());
+        for pod in desired {
+            let runs = |uid: &String| self.unadopted.get(uid).is_some_and(|found| found.netns.is_some());
             let (Some(uid), ports) = (pod.uid().filter(runs), admission::host_ports(pod)) else { continue };
             if !ports.is_empty()
                 && let Err(error) = network.expose(&uid, &ports).await
@@ -303,24 +304,24 @@ impl Pods {
         }
     }
 
-    fn changed(&mut self, before: Option<Arc<Pod>>, after: Option<Arc<Pod>>) {
+    fn on_pod_change(&mut self, before: Option<Arc<Pod>>, after: Option<Arc<Pod>>) {
         // Mirror pods are passed to their static pod's worker and never run. Any client can set the mirror annotation,
         // so the name must match too.
-        let shown = |pod: &Option<Arc<Pod>>| {
-            let (pod, uid) = (pod.as_deref()?, pod.as_deref().and_then(shown_by)?);
-            (self.statics.get(uid) == Some(&Key::of(pod))).then(|| uid.to_owned())
+        let mirror_uid = |pod: &Option<Arc<Pod>>| {
+            let (pod, uid) = (pod.as_deref()?, pod.as_deref().and_then(mirrored_uid)?);
+            (self.statics.get(uid) == Some(&Key::from_object(pod))).then(|| uid.to_owned())
         };
-        let (was, is) = (shown(&before), shown(&after));
+        let (was, is) = (mirror_uid(&before), mirror_uid(&after));
         if let Some(uid) = was.filter(|uid| is.as_ref() != Some(uid)) {
             self.send(&uid, Message::Mirror(None));
         }
         if let Some(uid) = is {
             self.send(&uid, Message::Mirror(after.clone()));
         }
-        let to_run = |pod: &Arc<Pod>| shown_by(pod).is_none();
+        let to_run = |pod: &Arc<Pod>| mirrored_uid(pod).is_none();
         let (before, after) = (before.filter(to_run), after.filter(to_run));
-        if before.as_deref().is_some_and(|before| !is_over(before)) && after.as_deref().is_none_or(is_over) {
-            self.shared.room.send_replace(());
+        if before.as_deref().is_some_and(|before| !is_terminal(before)) && after.as_deref().is_none_or(is_terminal) {
+            self.shared.resources_freed.send_replace(());
         }
         let uid_of = |pod: &Option<Arc<Pod>>| pod.as_ref().and_then(|pod| pod.uid());
         let (old, new) = (uid_of(&before), uid_of(&after));
@@ -337,69 +338,73 @@ impl Pods {
     }
 
     fn start(&mut self, uid: String, pod: Arc<Pod>) {
-        let found = self.found.remove(&uid);
+        let found = self.unadopted.remove(&uid);
         let (sender, inbox) = mpsc::unbounded_channel();
-        if is_own(&pod)
-            && let Some(mirror) = self.shared.pods.by_key(&Key::of(&*pod)).filter(|own| shown_by(own) == Some(&*uid))
+        if is_static_pod(&pod)
+            && let Some(mirror) = self
+                .shared
+                .pods
+                .by_key(&Key::from_object(&*pod))
+                .filter(|candidate| mirrored_uid(candidate) == Some(&*uid))
         {
             let _ = sender.send(Message::Mirror(Some(mirror)));
         }
-        let refusal = self.refusal(&uid, &pod, found.is_some());
-        if refusal.is_some() {
-            self.refused.insert(uid.clone());
+        let rejection = self.rejection(&uid, &pod, found.is_some());
+        if rejection.is_some() {
+            self.rejected.insert(uid.clone());
         }
-        let worker = Worker::new(Arc::clone(&self.shared), pod, (found, refusal), (sender.downgrade(), inbox));
+        let worker = Worker::new(Arc::clone(&self.shared), pod, (found, rejection), (sender.downgrade(), inbox));
         self.workers.insert(uid.clone(), sender);
         self.tasks.spawn(async move {
             if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
-                return Ended::Gone(uid);
+                return WorkerExit::Finished(uid);
             }
             tracing::error!(pod = uid, "pod worker panicked");
-            tokio::time::sleep(REVIVAL).await;
-            Ended::Died(uid)
+            tokio::time::sleep(WORKER_RESTART_DELAY).await;
+            WorkerExit::Panicked(uid)
         });
     }
 
     /// Runs admission for a pod. A pod that was admitted before is not checked again.
-    fn refusal(&self, uid: &str, pod: &Pod, is_here: bool) -> Option<Refusal> {
+    fn rejection(&self, uid: &str, pod: &Pod, in_runtime: bool) -> Option<Rejection> {
         let started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
-        if is_here || started || pod.metadata.deletion_timestamp.is_some() {
+        if in_runtime || started || pod.metadata.deletion_timestamp.is_some() {
             return None;
         }
         let runs = |other: &Arc<Pod>| {
-            let known = other.uid().filter(|own| own != uid && self.workers.contains_key(own));
-            known.is_some_and(|own| !self.refused.contains(&own)) && !is_over(other)
+            let known = other.uid().filter(|other_uid| other_uid != uid && self.workers.contains_key(other_uid));
+            known.is_some_and(|other_uid| !self.rejected.contains(&other_uid)) && !is_terminal(other)
         };
-        if self.shared.ending.has_begun() {
+        if self.shared.shutdown.has_begun() {
             let message = "Pod was rejected as the node is shutting down.".to_owned();
-            return Some(Refusal { reason: "NodeShutdown".to_owned(), message });
+            return Some(Rejection { reason: "NodeShutdown".to_owned(), message });
         }
-        let others = self.shared.bound();
-        let others = self.shared.grants.of(others.into_iter().filter(runs));
-        admission::refusal(pod, &others, &self.shared.node, &self.shared.now())
+        let others = self.shared.desired_pods();
+        let others = self.shared.allocations.apply_to(others.into_iter().filter(runs));
+        admission::rejection(pod, &others, &self.shared.node, &self.shared.node_state())
     }
 
     /// Replaces a panicked worker; the new one adopts the running containers.
-    async fn revive(&mut self, uid: &str) {
+    async fn restart_worker(&mut self, uid: &str) {
         self.workers.remove(uid);
-        self.found.extend(found(&self.shared).await.remove_entry(uid));
-        let known = self.shared.bound();
-        match known.iter().find(|pod| pod.uid().as_deref() == Some(uid)) {
+        self.unadopted.extend(list_runtime_pods(&self.shared).await.remove_entry(uid));
+        let desired = self.shared.desired_pods();
+        match desired.iter().find(|pod| pod.uid().as_deref() == Some(uid)) {
             Some(pod) => self.start(uid.to_owned(), Arc::clone(pod)),
             None => {
-                self.remove_orphans(&known).await;
+                self.remove_orphans(&desired).await;
                 // The next version of a static pod was waiting for this one.
                 if self.statics.remove(uid).is_some() {
-                    self.follow_statics();
+                    self.sync_static_pods();
                 }
             }
         }
     }
 
-    fn happened(&mut self, event: RuntimeEvent) {
+    fn on_runtime_event(&mut self, event: RuntimeEvent) {
         match event {
             RuntimeEvent::Exited { pod_uid, id, exit } => self.send(&pod_uid, Message::Exited { id, exit }),
-            RuntimeEvent::PodLost { pod_uid } => self.send(&pod_uid, Message::Lost),
+            RuntimeEvent::PodLost { pod_uid } => self.send(&pod_uid, Message::SandboxLost),
         }
     }
 
@@ -411,13 +416,13 @@ impl Pods {
 }
 
 /// Whether a pod is in a terminal phase and needs no resources.
-pub(crate) fn is_over(pod: &Pod) -> bool {
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
     ["Succeeded", "Failed"].contains(&phase)
 }
 
 /// Lists the pods in the runtime by UID, retrying until it succeeds.
-async fn found(shared: &Shared) -> HashMap<String, PodState> {
+async fn list_runtime_pods(shared: &Shared) -> HashMap<String, PodState> {
     loop {
         match shared.config.runtime.list().await {
             Ok(pods) => return pods.into_iter().map(|pod| (pod.uid.clone(), pod)).collect(),
@@ -437,7 +442,7 @@ async fn next(changes: &mut Option<mpsc::UnboundedReceiver<Change>>) -> Option<C
 }
 
 /// Streams an informer's changes, starting with its current content.
-fn follow(informer: &Informer<Pod>) -> mpsc::UnboundedReceiver<Change> {
+fn watch_changes(informer: &Informer<Pod>) -> mpsc::UnboundedReceiver<Change> {
     let (sender, receiver) = mpsc::unbounded_channel();
     informer.on_change(move |before, after| {
         let _ = sender.send((before.cloned().map(Arc::new), after.cloned().map(Arc::new)));

@@ -10,19 +10,19 @@ use corten_api::api::core::v1::{
 };
 use corten_base::Timestamp;
 
-use super::admission::Refusal;
-use super::images::{Fetched, Missing};
+use super::admission::Rejection;
+use super::images::{ContainerImages, ImageFailure};
 use super::resize::{self, Resize};
 use crate::lookup::ContainerKind;
 use crate::ports::{ContainerState, Exit, Resources};
 
 /// Initial and maximum CrashLoopBackOff delay.
-const FIRST_DELAY: Duration = Duration::from_secs(10);
-const MOST_DELAY: Duration = Duration::from_secs(300);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// The backoff resets once a container has run this long.
-const FORGIVEN: Duration = Duration::from_secs(600);
+const BACKOFF_RESET: Duration = Duration::from_secs(600);
 /// Minimum time between the stop signal and SIGKILL, as upstream.
-const LEAST_TO_END: Duration = Duration::from_secs(2);
+const MIN_TIME_BEFORE_KILL: Duration = Duration::from_secs(2);
 
 /// The observed state of a pod on this node.
 #[derive(Clone, Debug, Default)]
@@ -30,23 +30,23 @@ pub(crate) struct Observed {
     /// Namespaces, network and volumes.
     pub(crate) sandbox: Sandbox,
     /// By container name.
-    pub(crate) slots: BTreeMap<String, Slot>,
+    pub(crate) slots: BTreeMap<String, ContainerSlot>,
     /// The pod does not exist at the API server, so no status is written.
     pub(crate) removed: bool,
     /// Set when the pod is being deleted.
-    pub(crate) stop: Option<Stop>,
+    pub(crate) stop: Option<StopRequest>,
     /// Set when the pod is being terminated for node shutdown.
-    pub(crate) shutdown: Option<Stop>,
+    pub(crate) shutdown: Option<StopRequest>,
     /// The containers are being stopped with the cluster; the pod keeps its phase.
-    pub(crate) suspend: Option<Stop>,
+    pub(crate) suspend: Option<StopRequest>,
     /// Terminal phase recorded at the API server; no container starts after that.
     pub(crate) final_phase: Option<String>,
     /// The pod exceeded `activeDeadlineSeconds`.
     pub(crate) deadline_exceeded: bool,
     /// Set if admission rejected the pod.
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) rejection: Option<Rejection>,
     /// A container exit triggered `RestartAllContainers`; running containers are stopped first.
-    pub(crate) starts_over: bool,
+    pub(crate) restarting_all: bool,
     /// Limits of the pod's cgroup, once it exists.
     pub(crate) limits: Option<Resources>,
     /// State of an unfinished in-place resize.
@@ -59,12 +59,12 @@ pub(crate) struct Observed {
 
 /// A request to stop a pod: start time and grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stop {
+pub(crate) struct StopRequest {
     pub(crate) since: Timestamp,
     pub(crate) grace: Duration,
 }
 
-impl Stop {
+impl StopRequest {
     /// Returns the end of the grace period.
     pub(crate) fn until(self) -> Timestamp {
         self.since + self.grace
@@ -73,8 +73,8 @@ impl Stop {
 
 impl Observed {
     /// Returns the earliest deadline of all stop requests, if any.
-    pub(crate) fn ends_by(&self) -> Option<Timestamp> {
-        self.stop.into_iter().chain(self.shutdown).chain(self.suspend).map(Stop::until).min()
+    pub(crate) fn stop_deadline(&self) -> Option<Timestamp> {
+        self.stop.into_iter().chain(self.shutdown).chain(self.suspend).map(StopRequest::until).min()
     }
 }
 
@@ -92,13 +92,13 @@ pub(crate) enum Sandbox {
 
 /// The state of one container of the spec, across its attempts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Slot {
+pub(crate) struct ContainerSlot {
     pub(crate) newest: Option<ContainerState>,
     pub(crate) previous: Option<ContainerState>,
     /// The newest attempt belongs to an earlier sandbox, so init containers must run again.
     pub(crate) stale: bool,
     /// The agent stopped the newest attempt to replace it, so it restarts regardless of the restart policy.
-    pub(crate) anew: bool,
+    pub(crate) force_restart: bool,
     /// The image reference in the spec when the newest attempt started.
     pub(crate) reference: Option<String>,
     /// The resources that the newest attempt runs with.
@@ -107,7 +107,7 @@ pub(crate) struct Slot {
     /// Backoff after the last failed pull.
     pub(crate) pull_delay: Option<Duration>,
     /// Why the last start failed, and when to retry.
-    pub(crate) trouble: Option<Trouble>,
+    pub(crate) waiting_reason: Option<WaitingReason>,
     /// Restart backoff after the last exit, if any.
     pub(crate) delay: Option<Duration>,
     /// Set while the newest attempt is being stopped.
@@ -119,14 +119,14 @@ pub(crate) struct Slot {
     /// Its readiness probe succeeds, or it has none.
     pub(crate) ready: bool,
     /// Termination reason and message of the newest attempt.
-    pub(crate) end: End,
+    pub(crate) termination: TerminationInfo,
     /// Termination reason and message of the previous attempt.
-    pub(crate) previous_end: End,
+    pub(crate) previous_termination: TerminationInfo,
 }
 
 /// Termination details beyond those that the runtime reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct TerminationInfo {
     /// Overrides the reason derived from the exit code.
     pub(crate) reason: Option<String>,
     /// The termination message.
@@ -140,7 +140,7 @@ pub(crate) enum PostStart {
     #[default]
     Done,
     /// It is running.
-    Runs,
+    Running,
     /// It failed, and the container is being stopped.
     Failed(String),
 }
@@ -150,40 +150,40 @@ pub(crate) enum PostStart {
 pub(crate) struct Stopping {
     /// End of the grace period, which includes the preStop hook.
     pub(crate) deadline: Timestamp,
-    pub(crate) stage: Stage,
+    pub(crate) stage: StopStage,
 }
 
 /// The stage of stopping a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum StopStage {
     /// Its preStop hook runs.
     Hook,
     /// It waits for the stop signal; sidecars are signalled in reverse order.
-    Waits,
+    AwaitingSignal,
     /// It has received the stop signal and is killed at `kill_at`.
-    Asked { kill_at: Timestamp },
+    Signalled { kill_at: Timestamp },
     /// It has been killed.
     Killed,
 }
 
 impl Stopping {
     /// Records that the stop signal was sent.
-    pub(crate) fn asked(&mut self, now: Timestamp) {
-        self.stage = Stage::Asked { kill_at: self.deadline.max(now + LEAST_TO_END) };
+    pub(crate) fn mark_signalled(&mut self, now: Timestamp) {
+        self.stage = StopStage::Signalled { kill_at: self.deadline.max(now + MIN_TIME_BEFORE_KILL) };
     }
 
     /// Shortens the grace period.
-    pub(crate) fn hasten(&mut self, deadline: Timestamp, now: Timestamp) {
+    pub(crate) fn shorten(&mut self, deadline: Timestamp, now: Timestamp) {
         self.deadline = deadline;
-        if let Stage::Asked { .. } = self.stage {
-            self.asked(now);
+        if let StopStage::Signalled { .. } = self.stage {
+            self.mark_signalled(now);
         }
     }
 }
 
 /// Why a container failed to start, and when to retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct WaitingReason {
     pub(crate) reason: String,
     pub(crate) message: String,
     pub(crate) until: Timestamp,
@@ -199,13 +199,13 @@ pub(crate) enum ImageState {
     /// Being pulled.
     Pulling,
     /// The image and all image volumes are present.
-    Present(Box<Fetched>),
+    Present(Box<ContainerImages>),
     /// A pull failed and is retried at `until`. At `recheck_at`, the agent checks whether the image has arrived by
     /// other means. `backing_off` is set once the failure itself has been reported.
-    Failed { missing: Missing, until: Timestamp, look: Timestamp, backing_off: bool },
+    Failed { failure: ImageFailure, until: Timestamp, recheck_at: Timestamp, backing_off: bool },
 }
 
-impl Slot {
+impl ContainerSlot {
     /// Its process runs.
     pub(crate) fn is_running(&self) -> bool {
         self.newest.as_ref().is_some_and(|newest| newest.exit.is_none())
@@ -226,7 +226,7 @@ impl Slot {
     }
 
     /// Returns why the running attempt must be restarted to match the current spec, if it must.
-    pub(crate) fn outdated(&self, container: &Container) -> Option<String> {
+    pub(crate) fn restart_reason(&self, container: &Container) -> Option<String> {
         if !self.is_running() {
             return None;
         }
@@ -239,7 +239,7 @@ impl Slot {
     }
 
     /// Records an exit.
-    pub(crate) fn ended(&mut self, exit: Exit) {
+    pub(crate) fn record_exit(&mut self, exit: Exit) {
         let Some(newest) = &mut self.newest else { return };
         let ran = Duration::try_from(exit.at.duration_since(newest.started_at)).unwrap_or_default();
         newest.exit = Some(exit);
@@ -261,51 +261,51 @@ impl Slot {
 fn next_delay(before: Option<Duration>, ran: Duration) -> Duration {
     match before {
         None => Duration::ZERO,
-        Some(_) if ran >= FORGIVEN => Duration::ZERO,
-        Some(delay) => (delay * 2).clamp(FIRST_DELAY, MOST_DELAY),
+        Some(_) if ran >= BACKOFF_RESET => Duration::ZERO,
+        Some(delay) => (delay * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF),
     }
 }
 
 /// A container of the spec and which list it is from.
-pub(crate) type Listed<'a> = (ContainerKind, Cow<'a, Container>);
+pub(crate) type ListedContainer<'a> = (ContainerKind, Cow<'a, Container>);
 
 /// All containers: init containers first, ephemeral ones last, in the spec's order.
-pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = Listed<'_>> {
+pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = ListedContainer<'_>> {
     let init = spec.init_containers.iter().flatten().map(|container| {
         let sidecar = container.restart_policy.as_deref() == Some("Always");
         (if sidecar { ContainerKind::Sidecar } else { ContainerKind::Init }, Cow::Borrowed(container))
     });
     let main = spec.containers.iter().map(|container| (ContainerKind::Main, Cow::Borrowed(container)));
     let ephemeral = spec.ephemeral_containers.iter().flatten();
-    init.chain(main).chain(ephemeral.map(|own| (ContainerKind::Ephemeral, Cow::Owned(as_container(own)))))
+    init.chain(main).chain(ephemeral.map(|container| (ContainerKind::Ephemeral, Cow::Owned(as_container(container)))))
 }
 
 /// The container of this name.
-pub(crate) fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<Listed<'a>> {
+pub(crate) fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<ListedContainer<'a>> {
     containers(pod.spec.as_ref()?).find(|(_, container)| container.name == name)
 }
 
 /// Converts an ephemeral container, which has the same fields except those the API forbids: ports, probes, hooks,
 /// resources.
-fn as_container(own: &EphemeralContainer) -> Container {
-    let own = own.clone();
+fn as_container(ephemeral: &EphemeralContainer) -> Container {
+    let ephemeral = ephemeral.clone();
     Container {
-        name: own.name,
-        image: own.image,
-        image_pull_policy: own.image_pull_policy,
-        command: own.command,
-        args: own.args,
-        working_dir: own.working_dir,
-        env: own.env,
-        env_from: own.env_from,
-        security_context: own.security_context,
-        stdin: own.stdin,
-        stdin_once: own.stdin_once,
-        tty: own.tty,
-        termination_message_path: own.termination_message_path,
-        termination_message_policy: own.termination_message_policy,
-        volume_devices: own.volume_devices,
-        volume_mounts: own.volume_mounts,
+        name: ephemeral.name,
+        image: ephemeral.image,
+        image_pull_policy: ephemeral.image_pull_policy,
+        command: ephemeral.command,
+        args: ephemeral.args,
+        working_dir: ephemeral.working_dir,
+        env: ephemeral.env,
+        env_from: ephemeral.env_from,
+        security_context: ephemeral.security_context,
+        stdin: ephemeral.stdin,
+        stdin_once: ephemeral.stdin_once,
+        tty: ephemeral.tty,
+        termination_message_path: ephemeral.termination_message_path,
+        termination_message_policy: ephemeral.termination_message_policy,
+        volume_devices: ephemeral.volume_devices,
+        volume_mounts: ephemeral.volume_mounts,
         ..Container::default()
     }
 }
@@ -313,11 +313,11 @@ fn as_container(own: &EphemeralContainer) -> Container {
 /// Returns a container's exit if it will not be restarted.
 ///
 /// Behaviour: pkg/kubelet/container/helpers.go (ShouldContainerBeRestarted) of Kubernetes v1.36; the rules are KEP-5307.
-pub(crate) fn end_for_good<'a>(pod: &Pod, listed: &Listed<'_>, slot: &'a Slot) -> Option<&'a Exit> {
-    slot.exit().filter(|exit| !slot.anew && !restarts(pod, listed, exit.code))
+pub(crate) fn final_exit<'a>(pod: &Pod, listed: &ListedContainer<'_>, slot: &'a ContainerSlot) -> Option<&'a Exit> {
+    slot.exit().filter(|exit| !slot.force_restart && !should_restart(pod, listed, exit.code))
 }
 
-fn restarts(pod: &Pod, (kind, container): &Listed<'_>, code: i32) -> bool {
+fn should_restart(pod: &Pod, (kind, container): &ListedContainer<'_>, code: i32) -> bool {
     match kind {
         ContainerKind::Ephemeral => return false,
         ContainerKind::Sidecar => return true,
@@ -328,8 +328,8 @@ fn restarts(pod: &Pod, (kind, container): &Listed<'_>, code: i32) -> bool {
     if rule_for(container, code).is_some_and(|rule| rule.action == "Restart") {
         return true;
     }
-    let of_pod = || pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-    match container.restart_policy.as_deref().or_else(of_pod) {
+    let pod_policy = || pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+    match container.restart_policy.as_deref().or_else(pod_policy) {
         Some("Never") => false,
         Some("OnFailure") => code != 0,
         _ => true,
@@ -337,7 +337,7 @@ fn restarts(pod: &Pod, (kind, container): &Listed<'_>, code: i32) -> bool {
 }
 
 /// Whether this exit code restarts all containers of the pod, including init containers (KEP-5532).
-pub(crate) fn starts_all_over(container: &Container, code: i32) -> bool {
+pub(crate) fn restarts_all(container: &Container, code: i32) -> bool {
     rule_for(container, code).is_some_and(|rule| rule.action == "RestartAllContainers")
 }
 
@@ -345,7 +345,7 @@ pub(crate) fn starts_all_over(container: &Container, code: i32) -> bool {
 fn rule_for(container: &Container, code: i32) -> Option<&ContainerRestartRule> {
     container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
-            let listed = codes.values.iter().flatten().any(|own| *own == code);
+            let listed = codes.values.iter().flatten().any(|value| *value == code);
             listed == (codes.operator == "In")
         })
     })
@@ -353,7 +353,7 @@ fn rule_for(container: &Container, code: i32) -> Option<&ContainerRestartRule> {
 
 /// Returns the pod's terminal phase, if it has reached one: all containers have exited and none will restart.
 pub(crate) fn final_phase(pod: &Pod, observed: &Observed) -> Option<&'static str> {
-    if observed.deadline_exceeded || observed.refusal.is_some() {
+    if observed.deadline_exceeded || observed.rejection.is_some() {
         return Some("Failed");
     }
     match observed.final_phase.as_deref() {
@@ -362,21 +362,21 @@ pub(crate) fn final_phase(pod: &Pod, observed: &Observed) -> Option<&'static str
         None => {}
     }
     if observed.shutdown.is_some() {
-        return (!observed.slots.values().any(Slot::is_running)).then_some("Failed");
+        return (!observed.slots.values().any(ContainerSlot::is_running)).then_some("Failed");
     }
     let spec = pod.spec.as_ref()?;
-    if observed.stop.is_some() && !observed.slots.values().any(Slot::is_running) {
+    if observed.stop.is_some() && !observed.slots.values().any(ContainerSlot::is_running) {
         // Nothing restarts after a stop request.
-        let exit = |container: &Container| observed.slots.get(&container.name).and_then(Slot::exit);
-        let fine = spec.containers.iter().all(|container| exit(container).is_some_and(|exit| exit.code == 0));
-        return Some(if fine { "Succeeded" } else { "Failed" });
+        let exit = |container: &Container| observed.slots.get(&container.name).and_then(ContainerSlot::exit);
+        let succeeded = spec.containers.iter().all(|container| exit(container).is_some_and(|exit| exit.code == 0));
+        return Some(if succeeded { "Succeeded" } else { "Failed" });
     }
-    if observed.starts_over {
+    if observed.restarting_all {
         return None;
     }
     let mut failed = false;
     for listed in containers(spec) {
-        let end = observed.slots.get(&listed.1.name).and_then(|slot| end_for_good(pod, &listed, slot));
+        let end = observed.slots.get(&listed.1.name).and_then(|slot| final_exit(pod, &listed, slot));
         match (listed.0, end) {
             (ContainerKind::Sidecar | ContainerKind::Ephemeral, _) => {}
             (ContainerKind::Init, Some(exit)) if exit.code != 0 => return Some("Failed"),
@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_restart_comes_at_once_and_each_further_one_later() {
+    fn restart_backoff_starts_at_zero_and_doubles() {
         let mut delay = None;
         let delays: Vec<u64> = (0..8)
             .map(|_| {

@@ -10,7 +10,8 @@ use corten_api::api::core::v1::{Container, Pod, PodSpec};
 use corten_base::Timestamp;
 
 use super::model::{
-    ImageState, Listed, Observed, PostStart, Sandbox, Slot, Stage, Stopping, containers, end_for_good, final_phase,
+    ContainerSlot, ImageState, ListedContainer, Observed, PostStart, Sandbox, StopStage, Stopping, containers,
+    final_exit, final_phase,
 };
 use super::resize;
 use crate::lookup::ContainerKind;
@@ -51,7 +52,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     fn wake_at(&mut self, time: Timestamp) {
-        self.wake = Some(self.wake.map_or(time, |own| own.min(time)));
+        self.wake = Some(self.wake.map_or(time, |current| current.min(time)));
     }
 }
 
@@ -62,22 +63,22 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
     if let Some(deadline) = deadline(spec, observed) {
         plan.wake_at(deadline);
     }
-    let runs = observed.ends_by().is_none() && final_phase(pod, observed).is_none();
-    go_on_stopping(spec, observed, !runs || observed.starts_over, now, &mut plan);
-    if runs && observed.starts_over {
-        start_over(spec, observed, now, &mut plan);
+    let should_run = observed.stop_deadline().is_none() && final_phase(pod, observed).is_none();
+    continue_stopping(spec, observed, !should_run || observed.restarting_all, now, &mut plan);
+    if should_run && observed.restarting_all {
+        restart_all(spec, observed, now, &mut plan);
         return plan;
     }
-    if runs {
+    if should_run {
         run(pod, spec, observed, now, &mut plan);
         return plan;
     }
     stop(containers(spec), spec, observed, now, &mut plan);
-    let anything_runs = observed.slots.values().any(Slot::is_running);
+    let anything_runs = observed.slots.values().any(ContainerSlot::is_running);
     // Keep the sandbox until the API server has the terminal phase; otherwise a restarted agent would run the pod
     // again.
-    let told = observed.stop.is_some() || observed.final_phase.is_some();
-    if !anything_runs && told && plan.actions.is_empty() {
+    let may_clean_up = observed.stop.is_some() || observed.final_phase.is_some();
+    if !anything_runs && may_clean_up && plan.actions.is_empty() {
         if observed.sandbox != Sandbox::Absent {
             plan.actions.push(Action::RemoveSandbox);
         } else if observed.stop.is_some() {
@@ -101,10 +102,10 @@ pub(crate) fn grace_of(spec: &PodSpec) -> Duration {
 
 /// Advances the containers that are being stopped. If the `whole` pod is stopping, all preStop hooks run at once, but a
 /// sidecar is signalled only after all later containers have exited.
-fn go_on_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timestamp, plan: &mut Plan) {
+fn continue_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timestamp, plan: &mut Plan) {
     let mut running: Vec<(ContainerKind, String, Option<Stopping>)> = Vec::new();
     // Ephemeral containers keep running while the others restart, so nothing waits for them.
-    let stays = |kind| kind == ContainerKind::Ephemeral && observed.starts_over && observed.stop.is_none();
+    let stays = |kind| kind == ContainerKind::Ephemeral && observed.restarting_all && observed.stop.is_none();
     for (kind, container) in containers(spec).filter(|(kind, _)| !stays(*kind)) {
         if let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) {
             running.push((kind, container.name.clone(), slot.stopping));
@@ -113,41 +114,41 @@ fn go_on_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timesta
     let last = running.len().saturating_sub(1);
     for (index, (kind, name, stopping)) in running.into_iter().enumerate() {
         let Some(Stopping { deadline, stage }) = stopping else { continue };
-        let has_turn = !whole || kind != ContainerKind::Sidecar || index == last;
+        let may_signal = !whole || kind != ContainerKind::Sidecar || index == last;
         match stage {
-            Stage::Hook if deadline > now => plan.wake_at(deadline),
-            Stage::Hook | Stage::Waits if has_turn => plan.actions.push(Action::Signal(name)),
-            Stage::Asked { kill_at } if kill_at <= now => plan.actions.push(Action::Kill(name)),
-            Stage::Asked { kill_at } => plan.wake_at(kill_at),
-            Stage::Hook | Stage::Waits | Stage::Killed => {}
+            StopStage::Hook if deadline > now => plan.wake_at(deadline),
+            StopStage::Hook | StopStage::AwaitingSignal if may_signal => plan.actions.push(Action::Signal(name)),
+            StopStage::Signalled { kill_at } if kill_at <= now => plan.actions.push(Action::Kill(name)),
+            StopStage::Signalled { kill_at } => plan.wake_at(kill_at),
+            StopStage::Hook | StopStage::AwaitingSignal | StopStage::Killed => {}
         }
     }
 }
 
 /// Stops all running containers, then restarts them all. Ephemeral containers are not affected.
-fn start_over(spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mut Plan) {
-    let lasting = |(kind, _): &Listed<'_>| *kind != ContainerKind::Ephemeral;
-    stop(containers(spec).filter(lasting), spec, observed, now, plan);
-    let runs = |(_, container): Listed<'_>| slot(observed, &container.name).is_running();
-    if plan.actions.is_empty() && !containers(spec).filter(lasting).any(runs) {
+fn restart_all(spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mut Plan) {
+    let not_ephemeral = |(kind, _): &ListedContainer<'_>| *kind != ContainerKind::Ephemeral;
+    stop(containers(spec).filter(not_ephemeral), spec, observed, now, plan);
+    let runs = |(_, container): ListedContainer<'_>| slot(observed, &container.name).is_running();
+    if plan.actions.is_empty() && !containers(spec).filter(not_ephemeral).any(runs) {
         plan.actions.push(Action::StartOver);
     }
 }
 
 /// Stops these containers with one common deadline.
 fn stop<'a>(
-    containers: impl Iterator<Item = Listed<'a>>,
+    containers: impl Iterator<Item = ListedContainer<'a>>,
     spec: &PodSpec,
     observed: &Observed,
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    let asked = observed.ends_by();
-    let until = asked.unwrap_or_else(|| now + grace_of(spec));
+    let requested = observed.stop_deadline();
+    let until = requested.unwrap_or_else(|| now + grace_of(spec));
     for (_, container) in containers {
         let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) else { continue };
         // A shorter grace period replaces the current one.
-        if slot.stopping.is_none_or(|own| asked.is_some() && until < own.deadline) {
+        if slot.stopping.is_none_or(|stopping| requested.is_some() && until < stopping.deadline) {
             let why = format!("Stopping container {}", container.name);
             plan.actions.push(Action::Stop { container: container.name.clone(), until, why });
         }
@@ -161,18 +162,18 @@ fn run(pod: &Pod, spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mu
         Sandbox::Failed { until } => return plan.wake_at(until),
         Sandbox::Ready => {}
     }
-    if resize::is_to_be_done(pod, observed) {
-        match &observed.resize.trouble {
+    if resize::needs_update(pod, observed) {
+        match &observed.resize.error {
             Some((_, until, _)) if *until > now => plan.wake_at(*until),
             _ => plan.actions.push(Action::Resize),
         }
     }
-    let has_run = |slot: &Slot| slot.newest.is_some() && !slot.stale;
-    let mains_ran = spec.containers.iter().any(|own| has_run(&slot(observed, &own.name)));
+    let has_run = |slot: &ContainerSlot| slot.newest.is_some() && !slot.stale;
+    let mains_ran = spec.containers.iter().any(|container| has_run(&slot(observed, &container.name)));
     // Ephemeral containers are used to debug containers that do not start, so they wait for none.
     for listed in containers(spec).filter(|(kind, _)| *kind == ContainerKind::Ephemeral) {
         let slot = slot(observed, &listed.1.name);
-        keep_up(pod, &listed, &slot, now, plan);
+        ensure_running(pod, &listed, &slot, now, plan);
     }
     for listed in containers(spec).filter(|(kind, _)| *kind != ContainerKind::Ephemeral) {
         let (kind, container) = (listed.0, &listed.1);
@@ -181,7 +182,7 @@ fn run(pod: &Pod, spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mu
             // Init containers do not rerun once the main containers have run; sidecars are restarted.
             ContainerKind::Init if mains_ran => continue,
             ContainerKind::Init if !slot.stale && slot.exit().is_some_and(|exit| exit.code == 0) => continue,
-            _ => keep_up(pod, &listed, &slot, now, plan),
+            _ => ensure_running(pod, &listed, &slot, now, plan),
         }
         let blocks = match kind {
             ContainerKind::Init => true,
@@ -195,22 +196,22 @@ fn run(pod: &Pod, spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mu
 }
 
 /// Whether the next container has to wait for this one's postStart hook: containers start one by one.
-fn is_starting(container: &Container, slot: &Slot, plan: &Plan) -> bool {
+fn is_starting(container: &Container, slot: &ContainerSlot, plan: &Plan) -> bool {
     let has_hook = container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.post_start.is_some());
     let starts = matches!(plan.actions.last(), Some(Action::Start(name)) if *name == container.name);
-    (has_hook && starts) || (slot.is_running() && slot.post_start == PostStart::Runs)
+    (has_hook && starts) || (slot.is_running() && slot.post_start == PostStart::Running)
 }
 
-fn slot(observed: &Observed, name: &str) -> Slot {
+fn slot(observed: &Observed, name: &str) -> ContainerSlot {
     observed.slots.get(name).cloned().unwrap_or_default()
 }
 
 /// Starts a container that should be running, or stops an outdated one.
-fn keep_up(pod: &Pod, listed: &Listed<'_>, slot: &Slot, now: Timestamp, plan: &mut Plan) {
+fn ensure_running(pod: &Pod, listed: &ListedContainer<'_>, slot: &ContainerSlot, now: Timestamp, plan: &mut Plan) {
     let (kind, container) = (listed.0, &listed.1);
     let name = container.name.clone();
     if slot.is_running() {
-        let Some(why) = slot.outdated(container).filter(|_| slot.stopping.is_none()) else { return };
+        let Some(why) = slot.restart_reason(container).filter(|_| slot.stopping.is_none()) else { return };
         match slot.image {
             // Keep it running until the replacement's image is available.
             ImageState::Unknown => plan.actions.push(Action::FetchImage(name)),
@@ -222,20 +223,20 @@ fn keep_up(pod: &Pod, listed: &Listed<'_>, slot: &Slot, now: Timestamp, plan: &m
         }
         return;
     }
-    let prepares_again = slot.stale && kind == ContainerKind::Init;
-    if !prepares_again && end_for_good(pod, listed, slot).is_some() {
+    let reruns_init = slot.stale && kind == ContainerKind::Init;
+    if !reruns_init && final_exit(pod, listed, slot).is_some() {
         return;
     }
-    let trouble = slot.trouble.as_ref().map(|trouble| trouble.until);
-    if let Some(until) = slot.restart_at().into_iter().chain(trouble).max().filter(|until| *until > now) {
+    let waiting_reason = slot.waiting_reason.as_ref().map(|waiting_reason| waiting_reason.until);
+    if let Some(until) = slot.restart_at().into_iter().chain(waiting_reason).max().filter(|until| *until > now) {
         return plan.wake_at(until);
     }
     match &slot.image {
         ImageState::Unknown => plan.actions.push(Action::FetchImage(name)),
         ImageState::Pulling => {}
         ImageState::Failed { until, .. } if *until <= now => plan.actions.push(Action::FetchImage(name)),
-        ImageState::Failed { look, .. } if *look <= now => plan.actions.push(Action::LookForImage(name)),
-        ImageState::Failed { until, look, .. } => plan.wake_at(*until.min(look)),
+        ImageState::Failed { recheck_at, .. } if *recheck_at <= now => plan.actions.push(Action::LookForImage(name)),
+        ImageState::Failed { until, recheck_at, .. } => plan.wake_at(*until.min(recheck_at)),
         ImageState::Present(_) => plan.actions.push(Action::Start(name)),
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn number(name: &str) -> Option<i32> {
     let plain = NAMES.iter().zip(1..).chain(aliases.iter().map(|(name, number)| (name, *number)));
     plain
         .into_iter()
-        .find_map(|(own, number)| (*own == name).then_some(number))
+        .find_map(|(candidate, number)| (*candidate == name).then_some(number))
         .or_else(|| real_time("RTMIN", FIRST_REAL_TIME))
         .or_else(|| real_time("RTMAX", LAST_SIGNAL))
 }

@@ -12,7 +12,8 @@ use corten_api::meta::Time;
 use corten_base::Timestamp;
 
 use super::model::{
-    End, ImageState, Listed, Observed, PostStart, Sandbox, Slot, containers, end_for_good, final_phase,
+    ContainerSlot, ImageState, ListedContainer, Observed, PostStart, Sandbox, TerminationInfo, containers, final_exit,
+    final_phase,
 };
 use super::resize;
 use crate::lookup::ContainerKind;
@@ -20,22 +21,22 @@ use crate::ports::{ContainerState, Exit, Identity};
 use crate::volumes::is_recursive;
 
 /// Condition type set while all containers are being restarted.
-pub(crate) const STARTS_OVER: &str = "AllContainersRestarting";
+pub(crate) const ALL_RESTARTING: &str = "AllContainersRestarting";
 /// Its reason once all containers have exited.
-pub(crate) const ENDED: &str = "ContainersStarting";
+pub(crate) const CONTAINERS_STARTING: &str = "ContainersStarting";
 /// Conditions that are present only while they are true.
-pub(crate) const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+pub(crate) const TRANSIENT_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// Status message of a pod terminated by node shutdown.
-const SHUTDOWN: &str = "Pod was terminated in response to imminent node shutdown.";
+const SHUTDOWN_MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 /// Maximum total size in bytes of a pod's termination messages.
-const MOST_WORDS: usize = 12 << 10;
+const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
 
 /// Builds the pod status. `last_status` is the previously generated status, whether or not it has been written;
 /// conditions keep their transition times from it. `runtime` is the runtime version, such as `corten://0.1.0`.
 pub(crate) fn status(
     pod: &Pod,
     observed: &Observed,
-    said: Option<&PodStatus>,
+    last_status: Option<&PodStatus>,
     node_ip: IpAddr,
     runtime: &str,
     now: Timestamp,
@@ -43,8 +44,8 @@ pub(crate) fn status(
     let before = pod.status.clone().unwrap_or_default();
     let Some(spec) = &pod.spec else { return before };
     let end = final_phase(pod, observed);
-    let describe = |wanted: &[ContainerKind]| -> Vec<ContainerStatus> {
-        let listed = containers(spec).filter(|(kind, _)| wanted.contains(kind));
+    let describe = |kinds: &[ContainerKind]| -> Vec<ContainerStatus> {
+        let listed = containers(spec).filter(|(kind, _)| kinds.contains(kind));
         let statuses = listed.map(|listed| container(pod, &listed, observed, &before, end.is_some()));
         statuses.map(|status| with_scheme(status, runtime)).collect()
     };
@@ -56,23 +57,23 @@ pub(crate) fn status(
     let (reason, message) = if observed.deadline_exceeded {
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         (Some("DeadlineExceeded".to_owned()), Some(message))
-    } else if let Some(refusal) = &observed.refusal {
+    } else if let Some(refusal) = &observed.rejection {
         (Some(refusal.reason.clone()), Some(format!("Pod was rejected: {}", refusal.message)))
     } else if observed.shutdown.is_some() && end.is_some() {
-        (Some("Terminated".to_owned()), Some(SHUTDOWN.to_owned()))
+        (Some("Terminated".to_owned()), Some(SHUTDOWN_MESSAGE.to_owned()))
     } else {
         (before.reason.clone(), before.message.clone())
     };
     let mut ips: Vec<String> = observed.ips.iter().map(ToString::to_string).collect();
     if ips.is_empty() {
         // A terminated pod keeps its IPs.
-        ips = before.pod_ips.iter().flatten().map(|own| own.ip.clone()).collect();
+        ips = before.pod_ips.iter().flatten().map(|pod_ip| pod_ip.ip.clone()).collect();
     }
     PodStatus {
         phase: Some(phase.to_owned()),
         reason,
         message,
-        conditions: Some(conditions(pod, observed, said, (&init, &main), end, now)),
+        conditions: Some(conditions(pod, observed, last_status, (&init, &main), end, now)),
         host_ip: Some(node_ip.to_string()),
         host_ips: Some(vec![HostIP { ip: node_ip.to_string() }]),
         pod_ip: ips.first().cloned(),
@@ -83,7 +84,7 @@ pub(crate) fn status(
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
         observed_generation: pod.metadata.generation,
         resources: spec.resources.clone(),
-        allocated_resources: spec.resources.as_ref().and_then(|own| own.requests.clone()),
+        allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
         ..before
     }
 }
@@ -110,20 +111,26 @@ fn time(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }
 
-fn container(pod: &Pod, listed: &Listed<'_>, observed: &Observed, before: &PodStatus, over: bool) -> ContainerStatus {
+fn container(
+    pod: &Pod,
+    listed: &ListedContainer<'_>,
+    observed: &Observed,
+    before: &PodStatus,
+    pod_terminal: bool,
+) -> ContainerStatus {
     let (kind, container) = (listed.0, &listed.1);
     let lists = [&before.container_statuses, &before.init_container_statuses, &before.ephemeral_container_statuses];
-    let known = lists.into_iter().flatten().flatten().find(|status| status.name == container.name);
-    let default = Slot::default();
+    let reported = lists.into_iter().flatten().flatten().find(|status| status.name == container.name);
+    let default = ContainerSlot::default();
     let slot = observed.slots.get(&container.name).unwrap_or(&default);
     if (slot.newest.is_none() || slot.stale)
-        && let Some(known) = known.filter(|_| observed.final_phase.is_some())
+        && let Some(reported) = reported.filter(|_| observed.final_phase.is_some())
     {
-        return known.clone();
+        return reported.clone();
     }
     let waits_for_init = pod.spec.as_ref().is_some_and(|spec| spec.init_containers.iter().flatten().next().is_some());
     let waits_for_init = waits_for_init && kind != ContainerKind::Ephemeral;
-    let (state, last) = states(pod, listed, slot, waits_for_init, over);
+    let (state, last) = states(pod, listed, slot, waits_for_init, pod_terminal);
     let running = slot.is_up();
     let ready = match kind {
         // An init container is ready when it is done.
@@ -145,7 +152,7 @@ fn container(pod: &Pod, listed: &Listed<'_>, observed: &Observed, before: &PodSt
         container_id: slot.newest.as_ref().map(|newest| newest.id.clone()),
         started: Some(running && slot.started),
         resources: Some(runs_with.cloned().unwrap_or_default()),
-        allocated_resources: container.resources.as_ref().and_then(|own| own.requests.clone()),
+        allocated_resources: container.resources.as_ref().and_then(|resources| resources.requests.clone()),
         user: slot.newest.as_ref().and_then(|newest| newest.user.as_ref()).map(user),
         volume_mounts: volume_mounts(container),
         stop_signal: container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
@@ -162,7 +169,7 @@ fn user(identity: &Identity) -> ContainerUser {
 
 fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty())?;
-    let told = mounts.iter().map(|mount| {
+    let statuses = mounts.iter().map(|mount| {
         let read_only = mount.read_only == Some(true);
         let recursive = if is_recursive(mount) { "Enabled" } else { "Disabled" };
         VolumeMountStatus {
@@ -173,39 +180,39 @@ fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
             volume_status: None,
         }
     });
-    Some(told.collect())
+    Some(statuses.collect())
 }
 
 /// Returns a container's `state` and `lastState`.
 fn states(
     pod: &Pod,
-    listed: &Listed<'_>,
-    slot: &Slot,
+    listed: &ListedContainer<'_>,
+    slot: &ContainerSlot,
     waits_for_init: bool,
-    over: bool,
+    pod_terminal: bool,
 ) -> (ApiState, Option<ApiState>) {
     let count = pod.spec.iter().flat_map(containers).filter(|(kind, _)| *kind != ContainerKind::Ephemeral).count();
-    let most = MOST_WORDS / count.max(1);
-    let terminated = |state, end| terminated(state, end, most);
-    let previous = slot.previous.as_ref().and_then(|previous| terminated(previous, &slot.previous_end));
+    let max_bytes = MAX_POD_MESSAGE_BYTES / count.max(1);
+    let terminated = |state, end| terminated(state, end, max_bytes);
+    let previous = slot.previous.as_ref().and_then(|previous| terminated(previous, &slot.previous_termination));
     let Some(newest) = &slot.newest else {
         return (waiting(slot, waits_for_init), previous);
     };
     if newest.exit.is_none() {
         match &slot.post_start {
             PostStart::Done => {}
-            PostStart::Runs => return (waiting(slot, waits_for_init), previous),
+            PostStart::Running => return (waiting(slot, waits_for_init), previous),
             PostStart::Failed(why) => return (wait("PostStartHookError", Some(why.clone())), previous),
         }
         let running = ContainerStateRunning { started_at: Some(time(newest.started_at)) };
         return (ApiState { running: Some(running), ..ApiState::default() }, previous);
     }
-    let ended = terminated(newest, &slot.end);
-    if over || end_for_good(pod, listed, slot).is_some() {
+    let ended = terminated(newest, &slot.termination);
+    if pod_terminal || final_exit(pod, listed, slot).is_some() {
         return (ended.unwrap_or_default(), previous);
     }
     // It will restart: report it as waiting, with its exit in `lastState`.
-    if slot.trouble.is_some() || matches!(slot.image, ImageState::Failed { .. }) {
+    if slot.waiting_reason.is_some() || matches!(slot.image, ImageState::Failed { .. }) {
         return (waiting(slot, waits_for_init), ended);
     }
     match slot.delay.filter(|delay| !delay.is_zero()) {
@@ -223,7 +230,7 @@ fn states(
         }
         // If the restart policy forbids restarts, the API server would treat `terminated` as final and reject later
         // updates.
-        None if slot.anew => (waiting(slot, waits_for_init), ended),
+        None if slot.force_restart => (waiting(slot, waits_for_init), ended),
         None => (ended.unwrap_or_default(), previous),
     }
 }
@@ -241,24 +248,24 @@ fn wait(reason: &str, message: Option<String>) -> ApiState {
     ApiState { waiting: Some(waiting), ..ApiState::default() }
 }
 
-fn waiting(slot: &Slot, waits_for_init: bool) -> ApiState {
-    if let Some(trouble) = &slot.trouble {
-        return wait(&trouble.reason, Some(trouble.message.clone()));
+fn waiting(slot: &ContainerSlot, waits_for_init: bool) -> ApiState {
+    if let Some(waiting_reason) = &slot.waiting_reason {
+        return wait(&waiting_reason.reason, Some(waiting_reason.message.clone()));
     }
     match &slot.image {
-        ImageState::Failed { missing, .. } => wait(missing.reason, Some(missing.message.clone())),
+        ImageState::Failed { failure, .. } => wait(failure.reason, Some(failure.message.clone())),
         _ if waits_for_init => wait("PodInitializing", None),
         _ => wait("ContainerCreating", None),
     }
 }
 
-fn terminated(state: &ContainerState, end: &End, most_words: usize) -> Option<ApiState> {
+fn terminated(state: &ContainerState, end: &TerminationInfo, max_bytes: usize) -> Option<ApiState> {
     let exit = state.exit.as_ref()?;
     let terminated = ContainerStateTerminated {
         exit_code: exit.code,
         signal: (exit.signal != 0).then_some(exit.signal),
         reason: Some(end.reason.clone().unwrap_or_else(|| reason_of(exit).to_owned())),
-        message: end.message.as_ref().map(|words| words[..words.floor_char_boundary(most_words)].to_owned()),
+        message: end.message.as_ref().map(|text| text[..text.floor_char_boundary(max_bytes)].to_owned()),
         started_at: Some(time(state.started_at)),
         finished_at: Some(time(exit.at)),
         container_id: Some(state.id.clone()),
@@ -283,7 +290,7 @@ fn unmet(statuses: &[ContainerStatus], holds: impl Fn(&ContainerStatus) -> bool)
 fn conditions(
     pod: &Pod,
     observed: &Observed,
-    said: Option<&PodStatus>,
+    last_status: Option<&PodStatus>,
     (init, main): (&[ContainerStatus], &[ContainerStatus]),
     end: Option<&str>,
     now: Timestamp,
@@ -292,8 +299,11 @@ fn conditions(
         pod.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     let make = |type_: &str, verdict: Result<(), (&str, Option<String>)>| {
         let status = if verdict.is_ok() { "True" } else { "False" };
-        let said = said.and_then(|said| said.conditions.as_ref()).into_iter().flatten();
-        let same = said.chain(&before).find(|own| own.type_ == type_).filter(|own| own.status == status);
+        let last_status = last_status.and_then(|last_status| last_status.conditions.as_ref()).into_iter().flatten();
+        let same = last_status
+            .chain(&before)
+            .find(|existing| existing.type_ == type_)
+            .filter(|existing| existing.status == status);
         let (reason, message) = match verdict {
             Ok(()) => (None, None),
             Err((reason, message)) => (Some(reason.to_owned()), message),
@@ -303,7 +313,9 @@ fn conditions(
             status: status.to_owned(),
             reason,
             message,
-            last_transition_time: same.and_then(|own| own.last_transition_time.clone()).or_else(|| Some(time(now))),
+            last_transition_time: same
+                .and_then(|existing| existing.last_transition_time.clone())
+                .or_else(|| Some(time(now))),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         }
@@ -338,7 +350,7 @@ fn conditions(
     let closed: Vec<String> = gates
         .filter_map(|gate| {
             let name = &gate.condition_type;
-            match before.iter().find(|own| own.type_ == *name).map(|own| own.status.as_str()) {
+            match before.iter().find(|condition| condition.type_ == *name).map(|condition| condition.status.as_str()) {
                 Some("True") => None,
                 Some(other) => Some(format!("the status of pod readiness gate {name:?} is not \"True\", but {other}")),
                 None => Some(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
@@ -359,31 +371,31 @@ fn conditions(
     if succeeded {
         all[1].reason = Some("PodCompleted".to_owned());
     }
-    let passing = |type_: &str, reason: Option<&str>, message: Option<&String>| PodCondition {
+    let true_condition = |type_: &str, reason: Option<&str>, message: Option<&String>| PodCondition {
         reason: reason.map(str::to_owned),
         message: message.cloned(),
         ..make(type_, Ok(()))
     };
     if let Some((reason, why)) = &observed.resize.pending {
-        all.push(passing(PASSING[0], Some(reason), Some(why)));
+        all.push(true_condition(TRANSIENT_CONDITIONS[0], Some(reason), Some(why)));
     }
-    if end.is_none() && resize::is_under_way(pod, observed) {
-        let why = observed.resize.trouble.as_ref().map(|(why, _, _)| why);
-        all.push(passing(PASSING[1], why.map(|_| "Error"), why));
+    if end.is_none() && resize::is_in_progress(pod, observed) {
+        let why = observed.resize.error.as_ref().map(|(why, _, _)| why);
+        all.push(true_condition(TRANSIENT_CONDITIONS[1], why.map(|_| "Error"), why));
     }
     if observed.shutdown.is_some() && end.is_some() {
-        all.push(passing("DisruptionTarget", Some("TerminationByKubelet"), Some(&SHUTDOWN.to_owned())));
+        all.push(true_condition("DisruptionTarget", Some("TerminationByKubelet"), Some(&SHUTDOWN_MESSAGE.to_owned())));
     }
     // A restarted agent needs this condition, so it stays until all containers have started.
-    if observed.starts_over {
-        all.push(passing(STARTS_OVER, Some("ContainerExited"), None));
-    } else if observed.slots.values().any(|slot| slot.anew && slot.stale) {
-        all.push(passing(STARTS_OVER, Some(ENDED), None));
-    } else if before.iter().any(|own| own.type_ == STARTS_OVER) {
-        all.push(PodCondition { reason: None, ..make(STARTS_OVER, Err(("", None))) });
+    if observed.restarting_all {
+        all.push(true_condition(ALL_RESTARTING, Some("ContainerExited"), None));
+    } else if observed.slots.values().any(|slot| slot.force_restart && slot.stale) {
+        all.push(true_condition(ALL_RESTARTING, Some(CONTAINERS_STARTING), None));
+    } else if before.iter().any(|condition| condition.type_ == ALL_RESTARTING) {
+        all.push(PodCondition { reason: None, ..make(ALL_RESTARTING, Err(("", None))) });
     }
     // Whatever bound the pod to this node may not have set PodScheduled.
-    if !before.iter().any(|own| own.type_ == "PodScheduled" && own.status == "True") {
+    if !before.iter().any(|condition| condition.type_ == "PodScheduled" && condition.status == "True") {
         all.push(make("PodScheduled", Ok(())));
     }
     all

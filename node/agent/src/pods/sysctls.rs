@@ -7,7 +7,7 @@ use std::fmt;
 use corten_api::api::core::v1::Pod;
 use corten_api::sysctl::SAFE;
 
-use super::admission::Refusal;
+use super::admission::Rejection;
 
 /// The Linux namespace that a sysctl belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl fmt::Display for Namespace {
 
 impl Namespace {
     /// Returns `None` for a sysctl that is not namespaced.
-    fn of(name: &str) -> Option<Self> {
+    fn for_sysctl(name: &str) -> Option<Self> {
         let ipc = ["kernel.shm", "kernel.msg", "fs.mqueue."];
         if name == "kernel.sem" || ipc.iter().any(|prefix| name.starts_with(prefix)) {
             return Some(Self::Ipc);
@@ -38,10 +38,14 @@ impl Namespace {
 
 /// Normalizes a name to dot separators. The first separator determines the notation.
 fn dotted(name: &str) -> String {
-    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) { swapped(name) } else { name.to_owned() }
+    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
+        swap_separators(name)
+    } else {
+        name.to_owned()
+    }
 }
 
-fn swapped(name: &str) -> String {
+fn swap_separators(name: &str) -> String {
     let other = |letter| match letter {
         '.' => '/',
         '/' => '.',
@@ -53,40 +57,40 @@ fn swapped(name: &str) -> String {
 /// Validates an allowed unsafe sysctl: a name, or a prefix ending in `*`. Fails if it is not namespaced.
 pub fn sysctl_pattern(text: &str) -> Result<String, String> {
     let name = dotted(text);
-    match Namespace::of(name.trim_end_matches('*')) {
+    match Namespace::for_sysctl(name.trim_end_matches('*')) {
         Some(_) => Ok(name),
         None => Err(format!("the sysctls {text:?} are not known to be namespaced")),
     }
 }
 
 /// Rejects a pod that sets a forbidden sysctl. `allowed_unsafe` are the patterns allowed in addition to the safe set.
-pub(super) fn refusal(pod: &Pod, unsafe_ones: &[String]) -> Option<Refusal> {
+pub(super) fn rejection(pod: &Pod, allowed_unsafe: &[String]) -> Option<Rejection> {
     let spec = pod.spec.as_ref()?;
     let allowed = |name: &str| {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
         };
-        SAFE.contains(&name) || unsafe_ones.iter().any(matches)
+        SAFE.contains(&name) || allowed_unsafe.iter().any(matches)
     };
     let is_hosts = |namespace| match namespace {
         Namespace::Ipc => spec.host_ipc == Some(true),
         Namespace::Net => spec.host_network == Some(true),
     };
-    let why = wanted(pod).find_map(|(name, _)| match Namespace::of(&name).filter(|_| allowed(&name)) {
+    let why = requested(pod).find_map(|(name, _)| match Namespace::for_sysctl(&name).filter(|_| allowed(&name)) {
         None => Some(format!("{name:?} not allowlisted")),
-        Some(own) if is_hosts(own) => Some(format!("{name:?} not allowed with host {own} enabled")),
+        Some(namespace) if is_hosts(namespace) => Some(format!("{name:?} not allowed with host {namespace} enabled")),
         Some(_) => None,
     })?;
-    Some(Refusal { reason: "SysctlForbidden".to_owned(), message: format!("forbidden sysctl: {why}") })
+    Some(Rejection { reason: "SysctlForbidden".to_owned(), message: format!("forbidden sysctl: {why}") })
 }
 
 /// Returns a pod's sysctls as paths under `/proc/sys` and values.
 pub(crate) fn settings(pod: &Pod) -> Vec<(String, String)> {
-    wanted(pod).map(|(name, value)| (swapped(&name), value.to_owned())).collect()
+    requested(pod).map(|(name, value)| (swap_separators(&name), value.to_owned())).collect()
 }
 
-fn wanted(pod: &Pod) -> impl Iterator<Item = (String, &str)> {
+fn requested(pod: &Pod) -> impl Iterator<Item = (String, &str)> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let all = context.into_iter().flat_map(|context| context.sysctls.iter().flatten());
     all.map(|sysctl| (dotted(&sysctl.name), sysctl.value.as_str()))
@@ -105,9 +109,10 @@ mod tests {
     }
 
     #[test]
-    fn what_matters_to_others_is_refused_unless_it_is_allowed() {
-        let unsafe_ones = ["kernel.msg*", "net/core/somaxconn"].map(|text| sysctl_pattern(text).expect("namespaced"));
-        for (name, shared, wanted) in [
+    fn unsafe_sysctls_are_rejected_unless_allowed() {
+        let allowed_unsafe =
+            ["kernel.msg*", "net/core/somaxconn"].map(|text| sysctl_pattern(text).expect("namespaced"));
+        for (name, shared, expected) in [
             ("net.ipv4.tcp_syncookies", "hostPID", None),
             ("net/ipv4/tcp_syncookies", "hostPID", None),
             ("kernel.shm_rmid_forced", "hostNetwork", None),
@@ -123,15 +128,15 @@ mod tests {
             ),
             ("kernel/msgmax", "hostIPC", Some(r#""kernel.msgmax" not allowed with host IPC enabled"#)),
         ] {
-            let refusal = refusal(&pod(name, shared), &unsafe_ones);
-            let said = refusal.map(|refusal| (refusal.reason, refusal.message));
-            let wanted = wanted.map(|why| ("SysctlForbidden".to_owned(), format!("forbidden sysctl: {why}")));
-            assert_eq!(said, wanted, "{name} with {shared}");
+            let rejection = rejection(&pod(name, shared), &allowed_unsafe);
+            let actual = rejection.map(|rejection| (rejection.reason, rejection.message));
+            let expected = expected.map(|why| ("SysctlForbidden".to_owned(), format!("forbidden sysctl: {why}")));
+            assert_eq!(actual, expected, "{name} with {shared}");
         }
     }
 
     #[test]
-    fn only_what_is_a_pods_own_can_be_allowed() {
+    fn only_namespaced_sysctls_can_be_allowed() {
         assert_eq!(sysctl_pattern("net/ipv4/conf/eth0.1/*"), Ok("net.ipv4.conf.eth0/1.*".to_owned()));
         for name in ["vm.swappiness", "kernel.*", "*", "kernel.semaphore"] {
             assert!(sysctl_pattern(name).is_err(), "{name}");
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_to_write_a_name_lead_to_one_file() {
+    fn dot_and_slash_notation_give_the_same_path() {
         for name in ["net.ipv4.conf.eth0/1.forwarding", "net/ipv4/conf/eth0.1/forwarding"] {
             let path = "net/ipv4/conf/eth0.1/forwarding".to_owned();
             assert_eq!(settings(&pod(name, "hostPID")), [(path, "1".to_owned())]);

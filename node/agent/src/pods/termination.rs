@@ -11,46 +11,46 @@ use corten_api::api::core::v1::Container;
 use crate::ports::ContainerState;
 
 /// Maximum size in bytes of a message from the termination log, and of one taken from the container log.
-const MOST_FILE: u64 = 4096;
-const MOST_LOG: u64 = 2048;
-const MOST_LINES: usize = 80;
+const MAX_FILE_BYTES: u64 = 4096;
+const MAX_LOG_BYTES: u64 = 2048;
+const MAX_LOG_LINES: usize = 80;
 
 /// Returns the message in `file`. If a failed container wrote none, returns the end of its log under
 /// `FallbackToLogsOnError`.
 pub(crate) fn message(container: &Container, state: &ContainerState, file: &Path, log: &Path) -> Option<String> {
-    let text = tail(file, MOST_FILE).filter(|text| !text.is_empty());
+    let text = tail(file, MAX_FILE_BYTES).filter(|text| !text.is_empty());
     let failed = state.exit.as_ref().is_some_and(|exit| exit.code != 0);
     let falls_back = container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
     if text.is_some() || !(failed && falls_back) {
         return text;
     }
     // Read extra to allow for the CRI prefix of each line.
-    let log = tail(log, MOST_LOG * 4)?;
-    let lines: Vec<(&str, &str)> = log.lines().filter_map(said).collect();
-    let lines = &lines[lines.len().saturating_sub(MOST_LINES)..];
+    let log = tail(log, MAX_LOG_BYTES * 4)?;
+    let lines: Vec<(&str, &str)> = log.lines().filter_map(parse_line).collect();
+    let lines = &lines[lines.len().saturating_sub(MAX_LOG_LINES)..];
     let mut text: String = lines.iter().flat_map(|(text, end)| [*text, *end]).collect();
-    let most = usize::try_from(MOST_LOG).unwrap_or(usize::MAX);
-    if text.len() > most {
-        let start = (text.len() - most..=text.len()).find(|index| text.is_char_boundary(*index)).unwrap_or(0);
+    let max = usize::try_from(MAX_LOG_BYTES).unwrap_or(usize::MAX);
+    if text.len() > max {
+        let start = (text.len() - max..=text.len()).find(|index| text.is_char_boundary(*index)).unwrap_or(0);
         text.drain(..start);
     }
     Some(text)
 }
 
 /// Returns the text of a CRI log line and its line ending, which is empty for a partial line.
-fn said(line: &str) -> Option<(&str, &str)> {
+fn parse_line(line: &str) -> Option<(&str, &str)> {
     let mut fields = line.splitn(4, ' ').skip(2);
     let end = if fields.next()? == "P" { "" } else { "\n" };
     Some((fields.next()?, end))
 }
 
 /// The last bytes of a file, as text.
-fn tail(path: &Path, most: u64) -> Option<String> {
+fn tail(path: &Path, max: u64) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(most))).ok()?;
+    file.seek(SeekFrom::Start(length.saturating_sub(max))).ok()?;
     let mut bytes = Vec::new();
-    file.take(most).read_to_end(&mut bytes).ok()?;
+    file.take(max).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -62,8 +62,8 @@ mod tests {
     use crate::ports::Exit;
 
     #[test]
-    fn the_file_comes_before_the_log() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn the_file_takes_precedence_over_the_log() {
+        let dir = tempfile::tempdir().expect("a directory");
         let (file, log) = (dir.path().join("message"), dir.path().join("0.log"));
         let stamp = "2026-01-01T00:00:00.000000000Z stderr F";
         std::fs::write(&log, format!("{stamp} one\n{stamp} two words\n")).expect("written");

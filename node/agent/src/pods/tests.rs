@@ -7,9 +7,9 @@ use corten_base::Timestamp;
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
-use super::adopt::recall;
-use super::images::Missing;
-use super::model::{ImageState, Observed, PostStart, Sandbox, Slot, Stage, Stop, Stopping};
+use super::adopt::restore_probe_results;
+use super::images::ImageFailure;
+use super::model::{ContainerSlot, ImageState, Observed, PostStart, Sandbox, StopRequest, StopStage, Stopping};
 use super::plan::{Action, Plan, plan};
 use super::status::status;
 use crate::ports::{ContainerState, Exit, Identity};
@@ -31,15 +31,15 @@ fn one() -> Pod {
     pod(json!({"containers": [{"name": "c", "image": "web:1"}], "terminationGracePeriodSeconds": 30}))
 }
 
-fn missing(reason: &'static str, message: &str) -> Missing {
-    Missing { reference: "web:1".to_owned(), reason, message: message.to_owned() }
+fn missing(reason: &'static str, message: &str) -> ImageFailure {
+    ImageFailure { reference: "web:1".to_owned(), reason, message: message.to_owned() }
 }
 
 fn present() -> ImageState {
     ImageState::Present(Box::default())
 }
 
-fn running(attempt: u32) -> Slot {
+fn running(attempt: u32) -> ContainerSlot {
     let state = ContainerState {
         id: format!("id{attempt}"),
         name: "c".to_owned(),
@@ -51,29 +51,29 @@ fn running(attempt: u32) -> Slot {
         started_at: at(100),
         exit: None,
     };
-    Slot { newest: Some(state), image: present(), started: true, ready: true, ..Slot::default() }
+    ContainerSlot { newest: Some(state), image: present(), started: true, ready: true, ..ContainerSlot::default() }
 }
 
-fn ended(attempt: u32, code: i32, delay: u64) -> Slot {
+fn ended(attempt: u32, code: i32, delay: u64) -> ContainerSlot {
     let mut slot = running(attempt);
-    slot.ended(Exit { code, signal: 0, oom_killed: false, at: at(110) });
+    slot.record_exit(Exit { code, signal: 0, oom_killed: false, at: at(110) });
     slot.delay = Some(std::time::Duration::from_secs(delay));
     slot
 }
 
 /// A container being stopped, with this deadline.
-fn ending(stage: Stage, deadline: i64) -> Slot {
-    Slot { stopping: Some(Stopping { deadline: at(deadline), stage }), ..running(0) }
+fn ending(stage: StopStage, deadline: i64) -> ContainerSlot {
+    ContainerSlot { stopping: Some(Stopping { deadline: at(deadline), stage }), ..running(0) }
 }
 
-fn with(slots: impl IntoIterator<Item = (&'static str, Slot)>) -> Observed {
+fn with(slots: impl IntoIterator<Item = (&'static str, ContainerSlot)>) -> Observed {
     let slots = slots.into_iter().map(|(name, slot)| (name.to_owned(), slot)).collect();
     Observed { sandbox: Sandbox::Ready, slots, seen_at: Some(at(100)), ..Observed::default() }
 }
 
 fn stopping(observed: Observed, grace: u64) -> Observed {
     let grace = std::time::Duration::from_secs(grace);
-    Observed { stop: Some(Stop { since: at(120), grace }), ..observed }
+    Observed { stop: Some(StopRequest { since: at(120), grace }), ..observed }
 }
 
 fn check(pod: &Pod, observed: &Observed, expected: Expect) {
@@ -104,10 +104,14 @@ fn a_new_pod_gets_its_sandbox_then_its_image_then_its_container() {
         FetchImage("c")
     "#]],
     );
-    check(&one(), &with([("c", Slot { image: ImageState::Pulling, ..Slot::default() })]), expect![""]);
     check(
         &one(),
-        &with([("c", Slot { image: present(), ..Slot::default() })]),
+        &with([("c", ContainerSlot { image: ImageState::Pulling, ..ContainerSlot::default() })]),
+        expect![""],
+    );
+    check(
+        &one(),
+        &with([("c", ContainerSlot { image: present(), ..ContainerSlot::default() })]),
         expect![[r#"
         Start("c")
     "#]],
@@ -116,7 +120,7 @@ fn a_new_pod_gets_its_sandbox_then_its_image_then_its_container() {
 }
 
 #[test]
-fn what_failed_is_tried_again_in_time() {
+fn failures_are_retried_after_backoff() {
     let failed = |until| Observed { sandbox: Sandbox::Failed { until: at(until) }, ..Observed::default() };
     check(
         &one(),
@@ -134,8 +138,8 @@ fn what_failed_is_tried_again_in_time() {
     );
     let image = |until| {
         let (missing, until) = (missing("ErrImagePull", ""), at(until));
-        let image = ImageState::Failed { missing, until, look: until, backing_off: false };
-        with([("c", Slot { image, ..Slot::default() })])
+        let image = ImageState::Failed { failure: missing, until, recheck_at: until, backing_off: false };
+        with([("c", ContainerSlot { image, ..ContainerSlot::default() })])
     };
     check(
         &one(),
@@ -154,7 +158,7 @@ fn what_failed_is_tried_again_in_time() {
 }
 
 #[test]
-fn ended_containers_are_started_again_as_the_policy_says() {
+fn exited_containers_follow_the_restart_policy() {
     check(
         &one(),
         &with([("c", ended(0, 1, 0))]),
@@ -180,10 +184,10 @@ fn ended_containers_are_started_again_as_the_policy_says() {
     // The sandbox is kept until the API server has the terminal phase.
     check(&policy("OnFailure"), &with([("c", ended(0, 0, 0))]), expect![""]);
     check(&policy("Never"), &with([("c", ended(0, 1, 0))]), expect![""]);
-    let told = Observed { final_phase: Some("Failed".to_owned()), ..with([("c", ended(0, 1, 0))]) };
+    let reported = Observed { final_phase: Some("Failed".to_owned()), ..with([("c", ended(0, 1, 0))]) };
     check(
         &policy("Never"),
-        &told,
+        &reported,
         expect![[r#"
         RemoveSandbox
     "#]],
@@ -193,8 +197,8 @@ fn ended_containers_are_started_again_as_the_policy_says() {
 }
 
 #[test]
-fn a_container_makes_room_for_another_image_once_that_is_here() {
-    let outdated = |image| with([("c", Slot { reference: Some("web:0".to_owned()), image, ..running(0) })]);
+fn outdated_container_is_stopped_once_the_new_image_is_present() {
+    let outdated = |image| with([("c", ContainerSlot { reference: Some("web:0".to_owned()), image, ..running(0) })]);
     check(
         &one(),
         &outdated(ImageState::Unknown),
@@ -213,7 +217,7 @@ fn a_container_makes_room_for_another_image_once_that_is_here() {
 }
 
 #[test]
-fn a_deleted_pod_stops_within_its_grace_and_then_goes() {
+fn a_deleted_pod_stops_within_its_grace_period_and_is_removed() {
     check(
         &one(),
         &stopping(with([("c", running(0))]), 5),
@@ -224,22 +228,22 @@ fn a_deleted_pod_stops_within_its_grace_and_then_goes() {
     let going = |stage, deadline| stopping(with([("c", ending(stage, deadline))]), 5);
     check(
         &one(),
-        &going(Stage::Waits, 125),
+        &going(StopStage::AwaitingSignal, 125),
         expect![[r#"
         Signal("c")
     "#]],
     );
-    let asked = |kill_at| Stage::Asked { kill_at: at(kill_at) };
+    let signalled = |kill_at| StopStage::Signalled { kill_at: at(kill_at) };
     check(
         &one(),
-        &going(asked(125), 125),
+        &going(signalled(125), 125),
         expect![[r#"
         wake at 125
     "#]],
     );
     check(
         &one(),
-        &going(asked(150), 150),
+        &going(signalled(150), 150),
         expect![[r#"
         Stop { container: "c", until: 1970-01-01T00:02:05Z, why: "Stopping container c" }
         wake at 150
@@ -247,12 +251,12 @@ fn a_deleted_pod_stops_within_its_grace_and_then_goes() {
     );
     check(
         &one(),
-        &going(asked(120), 120),
+        &going(signalled(120), 120),
         expect![[r#"
         Kill("c")
     "#]],
     );
-    check(&one(), &going(Stage::Killed, 119), expect![""]);
+    check(&one(), &going(StopStage::Killed, 119), expect![""]);
     check(
         &one(),
         &stopping(with([("c", ended(0, 0, 0))]), 5),
@@ -276,7 +280,7 @@ fn init_containers_run_one_by_one_and_sidecars_stay() {
         "initContainers": [{"name": "side", "restartPolicy": "Always"}, {"name": "init"}],
         "containers": [{"name": "c"}],
     }));
-    let ready = || Slot { image: present(), ..Slot::default() };
+    let ready = || ContainerSlot { image: present(), ..ContainerSlot::default() };
     check(
         &pod,
         &with([("side", ready()), ("init", ready()), ("c", ready())]),
@@ -315,7 +319,7 @@ fn init_containers_run_one_by_one_and_sidecars_stay() {
     "#]],
     );
     // A sidecar is signalled after all later containers have exited.
-    let waits = || ending(Stage::Waits, 129);
+    let waits = || ending(StopStage::AwaitingSignal, 129);
     check(
         &pod,
         &stopping(with([("side", waits()), ("init", ended(0, 0, 0)), ("c", waits())]), 9),
@@ -336,7 +340,7 @@ fn init_containers_run_one_by_one_and_sidecars_stay() {
 fn containers_wait_for_the_post_start_hook_of_the_one_before() {
     let hook = json!({"postStart": {"sleep": {"seconds": 1}}});
     let pod = pod(json!({"containers": [{"name": "c", "lifecycle": hook}, {"name": "d"}]}));
-    let ready = || Slot { image: present(), ..Slot::default() };
+    let ready = || ContainerSlot { image: present(), ..ContainerSlot::default() };
     check(
         &pod,
         &with([("c", ready()), ("d", ready())]),
@@ -344,8 +348,8 @@ fn containers_wait_for_the_post_start_hook_of_the_one_before() {
         Start("c")
     "#]],
     );
-    let hooked = |post_start| Slot { post_start, ..running(0) };
-    check(&pod, &with([("c", hooked(PostStart::Runs)), ("d", ready())]), expect![""]);
+    let hooked = |post_start| ContainerSlot { post_start, ..running(0) };
+    check(&pod, &with([("c", hooked(PostStart::Running)), ("d", ready())]), expect![""]);
     check(
         &pod,
         &with([("c", hooked(PostStart::Done)), ("d", ready())]),
@@ -356,39 +360,39 @@ fn containers_wait_for_the_post_start_hook_of_the_one_before() {
 }
 
 #[test]
-fn a_pre_stop_hook_has_the_time_of_the_container() {
+fn a_pre_stop_hook_counts_against_the_grace_period() {
     check(
         &one(),
-        &stopping(with([("c", ending(Stage::Hook, 125))]), 5),
+        &stopping(with([("c", ending(StopStage::Hook, 125))]), 5),
         expect![[r#"
         wake at 125
     "#]],
     );
     check(
         &one(),
-        &stopping(with([("c", ending(Stage::Hook, 120))]), 0),
+        &stopping(with([("c", ending(StopStage::Hook, 120))]), 0),
         expect![[r#"
         Signal("c")
     "#]],
     );
     // The process always gets at least two seconds after the signal.
-    let mut late = Stopping { deadline: at(120), stage: Stage::Hook };
-    late.asked(at(120));
-    assert_eq!(late.stage, Stage::Asked { kill_at: at(122) });
-    let mut early = Stopping { deadline: at(150), stage: Stage::Waits };
-    early.asked(at(120));
-    assert_eq!(early.stage, Stage::Asked { kill_at: at(150) });
-    early.hasten(at(125), at(121));
-    assert_eq!(early.stage, Stage::Asked { kill_at: at(125) });
+    let mut late = Stopping { deadline: at(120), stage: StopStage::Hook };
+    late.mark_signalled(at(120));
+    assert_eq!(late.stage, StopStage::Signalled { kill_at: at(122) });
+    let mut early = Stopping { deadline: at(150), stage: StopStage::AwaitingSignal };
+    early.mark_signalled(at(120));
+    assert_eq!(early.stage, StopStage::Signalled { kill_at: at(150) });
+    early.shorten(at(125), at(121));
+    assert_eq!(early.stage, StopStage::Signalled { kill_at: at(125) });
 }
 
 #[test]
-fn ephemeral_containers_wait_for_nobody_and_run_once() {
+fn ephemeral_containers_start_immediately_and_run_once() {
     let pod = pod(json!({
         "initContainers": [{"name": "init"}], "containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}],
     }));
-    let ready = || Slot { image: present(), ..Slot::default() };
-    let init = Slot { image: ImageState::Pulling, ..Slot::default() };
+    let ready = || ContainerSlot { image: present(), ..ContainerSlot::default() };
+    let init = ContainerSlot { image: ImageState::Pulling, ..ContainerSlot::default() };
     check(
         &pod,
         &with([("init", init), ("debug", ready())]),
@@ -400,28 +404,28 @@ fn ephemeral_containers_wait_for_nobody_and_run_once() {
 }
 
 #[test]
-fn containers_may_have_rules_of_their_own() {
+fn container_restart_rules_override_the_pod_policy() {
     let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
-    let own = |policy: &str| {
+    let with_policy = |policy: &str| {
         let container = json!({"name": "c", "restartPolicy": policy, "restartPolicyRules": [rule]});
         pod(json!({"restartPolicy": "Never", "containers": [container]}))
     };
     let phase = |pod: &Pod, code| super::model::final_phase(pod, &with([("c", ended(0, code, 0))]));
-    assert_eq!(phase(&own("Never"), 42), None);
-    assert_eq!(phase(&own("Never"), 1), Some("Failed"));
-    assert_eq!(phase(&own("OnFailure"), 1), None);
-    assert_eq!(phase(&own("OnFailure"), 0), Some("Succeeded"));
+    assert_eq!(phase(&with_policy("Never"), 42), None);
+    assert_eq!(phase(&with_policy("Never"), 1), Some("Failed"));
+    assert_eq!(phase(&with_policy("OnFailure"), 1), None);
+    assert_eq!(phase(&with_policy("OnFailure"), 0), Some("Succeeded"));
 }
 
 #[test]
-fn asking_again_does_not_put_off_the_end() {
+fn replanning_does_not_extend_the_grace_period() {
     let observed = stopping(with([("c", running(0))]), 5);
     let Some(Action::Stop { until, .. }) = plan(&one(), &observed, at(121)).actions.pop() else {
         panic!("it is not stopped");
     };
-    let mut own = Stopping { deadline: until, stage: Stage::Waits };
-    own.asked(at(121));
-    let slot = Slot { stopping: Some(own), ..running(0) };
+    let mut progress = Stopping { deadline: until, stage: StopStage::AwaitingSignal };
+    progress.mark_signalled(at(121));
+    let slot = ContainerSlot { stopping: Some(progress), ..running(0) };
     let again = plan(&one(), &stopping(with([("c", slot)]), 5), at(122));
     assert_eq!(again, Plan { actions: vec![], wake: Some(at(125)) });
 }
@@ -430,7 +434,7 @@ fn asking_again_does_not_put_off_the_end() {
 fn describe(pod: &Pod, observed: &Observed) -> String {
     let status = status(pod, observed, None, [192, 0, 2, 1].into(), RUNTIME, at(120));
     let mut text = format!("{}\n", status.phase.unwrap_or_default());
-    for own in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+    for container in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
         let show = |state: &Option<corten_api::api::core::v1::ContainerState>| {
             let state = state.clone().unwrap_or_default();
             match (state.waiting, state.running, state.terminated) {
@@ -442,19 +446,23 @@ fn describe(pod: &Pod, observed: &Observed) -> String {
                 _ => "-".to_owned(),
             }
         };
-        let (ready, count) = (own.ready, own.restart_count);
-        let (state, last) = (show(&own.state), show(&own.last_state));
-        let _ = writeln!(text, "{} ready={ready} restarts={count} {} / {}", own.name, state.trim_end(), last);
+        let (ready, count) = (container.ready, container.restart_count);
+        let (state, last) = (show(&container.state), show(&container.last_state));
+        let _ = writeln!(text, "{} ready={ready} restarts={count} {} / {}", container.name, state.trim_end(), last);
     }
-    for own in status.conditions.iter().flatten() {
-        let why = [own.reason.as_deref(), own.message.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(": ");
-        let _ = writeln!(text, "{}={} {why}", own.type_, own.status);
+    for condition in status.conditions.iter().flatten() {
+        let why = [condition.reason.as_deref(), condition.message.as_deref()]
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join(": ");
+        let _ = writeln!(text, "{}={} {why}", condition.type_, condition.status);
     }
     text.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 #[test]
-fn a_status_tells_what_users_know() {
+fn status_reports_phase_container_states_and_conditions() {
     expect![[r#"
         Pending
         c ready=false restarts=0 ContainerCreating / -
@@ -486,9 +494,9 @@ fn a_status_tells_what_users_know() {
     "#]]
     .assert_eq(&describe(&one(), &with([("c", ended(2, 1, 20))])));
     let failed = ImageState::Failed {
-        missing: missing("ImagePullBackOff", "Back-off pulling image \"web:1\""),
+        failure: missing("ImagePullBackOff", "Back-off pulling image \"web:1\""),
         until: at(130),
-        look: at(130),
+        recheck_at: at(130),
         backing_off: true,
     };
     expect![[r#"
@@ -500,7 +508,7 @@ fn a_status_tells_what_users_know() {
         ContainersReady=False ContainersNotReady: containers with unready status: [c]
         PodScheduled=True
     "#]]
-    .assert_eq(&describe(&one(), &with([("c", Slot { image: failed, ..Slot::default() })])));
+    .assert_eq(&describe(&one(), &with([("c", ContainerSlot { image: failed, ..ContainerSlot::default() })])));
     let never = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
     expect![[r#"
         Succeeded
@@ -525,32 +533,32 @@ fn a_status_tells_what_users_know() {
 }
 
 #[test]
-fn a_container_that_makes_room_for_another_has_not_ended_for_good() {
+fn a_container_stopped_for_replacement_is_reported_as_waiting() {
     let never = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
-    let text = describe(&never, &with([("c", Slot { anew: true, ..ended(0, 0, 0) })]));
+    let text = describe(&never, &with([("c", ContainerSlot { force_restart: true, ..ended(0, 0, 0) })]));
     assert!(text.starts_with("Running\nc ready=false restarts=0 ContainerCreating / Completed 0\n"), "{text}");
 }
 
 #[test]
-fn a_pod_is_ready_once_its_gates_are_open() {
+fn a_pod_is_ready_once_its_readiness_gates_pass() {
     let gates = json!([{"conditionType": "one"}, {"conditionType": "two"}]);
     let mut pod = pod(json!({"containers": [{"name": "c"}], "readinessGates": gates}));
     let mut ready = |one: &str| {
         let conditions = json!([{"type": "one", "status": one}, {"type": "two", "status": "True"}]);
         pod.status = serde_json::from_value(json!({"conditions": conditions})).expect("a status");
-        let said = describe(&pod, &with([("c", running(0))]));
-        said.lines().filter(|line| line.contains("Ready=")).collect::<Vec<_>>().join("; ")
+        let text = describe(&pod, &with([("c", running(0))]));
+        text.lines().filter(|line| line.contains("Ready=")).collect::<Vec<_>>().join("; ")
     };
     assert_eq!(ready("True"), "Ready=True; ContainersReady=True");
     let why = "the status of pod readiness gate \"one\" is not \"True\", but False";
     assert_eq!(ready("False"), format!("Ready=False ReadinessGatesNotReady: {why}; ContainersReady=True"));
     pod.status = None;
-    let said = describe(&pod, &with([("c", running(0))]));
-    assert!(said.contains("corresponding condition of pod readiness gate \"two\" does not exist."), "{said}");
+    let text = describe(&pod, &with([("c", running(0))]));
+    assert!(text.contains("corresponding condition of pod readiness gate \"two\" does not exist."), "{text}");
 }
 
 #[test]
-fn a_status_tells_whom_a_container_runs_as_and_what_it_mounts() {
+fn status_reports_container_user_and_volume_mounts() {
     let mounts = json!([
         {"name": "a", "mountPath": "/a"},
         {"name": "a", "mountPath": "/b", "readOnly": true},
@@ -561,20 +569,20 @@ fn a_status_tells_whom_a_container_runs_as_and_what_it_mounts() {
     let user = Identity { uid: 7, gid: 8, groups: vec![8, 9] };
     slot.newest = slot.newest.map(|newest| ContainerState { user: Some(user), ..newest });
     let status = status(&pod, &with([("c", slot)]), None, [192, 0, 2, 1].into(), RUNTIME, at(120));
-    let told = json!(status.container_statuses.and_then(|all| all.into_iter().next()));
-    assert_eq!(told["user"], json!({"linux": {"uid": 7, "gid": 8, "supplementalGroups": [8, 9]}}));
-    assert_eq!(told["containerID"], "containerd://id0");
-    let wanted = json!([
+    let reported = json!(status.container_statuses.and_then(|all| all.into_iter().next()));
+    assert_eq!(reported["user"], json!({"linux": {"uid": 7, "gid": 8, "supplementalGroups": [8, 9]}}));
+    assert_eq!(reported["containerID"], "containerd://id0");
+    let expected = json!([
         {"name": "a", "mountPath": "/a"},
         {"name": "a", "mountPath": "/b", "readOnly": true, "recursiveReadOnly": "Disabled"},
         {"name": "a", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "Enabled"},
     ]);
-    assert_eq!(told["volumeMounts"], wanted);
+    assert_eq!(reported["volumeMounts"], expected);
 }
 
 #[test]
-fn with_its_node_a_pod_ends_for_good_and_stays_known() {
-    let shutdown = Some(Stop { since: at(120), grace: std::time::Duration::from_secs(5) });
+fn node_shutdown_fails_a_pod_without_deleting_it() {
+    let shutdown = Some(StopRequest { since: at(120), grace: std::time::Duration::from_secs(5) });
     let going = Observed { shutdown, ..with([("c", running(0))]) };
     check(
         &one(),
@@ -601,13 +609,13 @@ fn with_its_node_a_pod_ends_for_good_and_stays_known() {
 }
 
 #[test]
-fn what_probes_have_said_counts_for_what_still_runs() {
+fn probe_results_are_restored_only_for_running_containers() {
     for (slot, id, recalled) in [(running(1), "id1", true), (running(1), "id0", false), (ended(1, 0, 0), "id1", false)]
     {
-        let mut observed = with([("c", Slot { ready: false, started: false, ..slot })]);
-        let told = json!({"containerStatuses": [{"name": "c", "image": "i", "imageID": "", "restartCount": 1,
+        let mut observed = with([("c", ContainerSlot { ready: false, started: false, ..slot })]);
+        let reported = json!({"containerStatuses": [{"name": "c", "image": "i", "imageID": "", "restartCount": 1,
             "containerID": format!("containerd://{id}"), "ready": true, "started": true}]});
-        recall(&mut observed, &serde_json::from_value(told).expect("a status"));
+        restore_probe_results(&mut observed, &serde_json::from_value(reported).expect("a status"));
         let slot = &observed.slots["c"];
         assert_eq!((slot.ready, slot.started), (recalled, recalled), "{id}");
     }

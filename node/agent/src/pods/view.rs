@@ -17,16 +17,18 @@ pub(crate) fn view(pod: &Arc<Pod>, observed: &Observed, config: &Config) -> PodV
         let slot = observed.slots.get(name);
         let reason = match slot {
             Some(slot) if slot.is_running() => return None,
-            Some(slot) if slot.trouble.is_some() => slot.trouble.as_ref().map(|trouble| trouble.reason.clone()),
+            Some(slot) if slot.waiting_reason.is_some() => {
+                slot.waiting_reason.as_ref().map(|waiting_reason| waiting_reason.reason.clone())
+            }
             Some(slot) => match &slot.image {
-                super::model::ImageState::Failed { missing, .. } => Some(missing.reason.to_owned()),
+                super::model::ImageState::Failed { failure, .. } => Some(failure.reason.to_owned()),
                 _ => None,
             },
             None => None,
         };
         Some(reason.unwrap_or_else(|| "ContainerCreating".to_owned()))
     };
-    let container = |(kind, container): super::model::Listed<'_>| {
+    let container = |(kind, container): super::model::ListedContainer<'_>| {
         let newest = observed.slots.get(&container.name).and_then(|slot| slot.newest.as_ref());
         ContainerView {
             name: container.name.clone(),

@@ -11,18 +11,18 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::status::PASSING;
+use super::status::TRANSIENT_CONDITIONS;
 
 /// Writes one pod's status from a separate task, so that a slow API server does not block the worker.
-pub(crate) struct Writer {
+pub(crate) struct StatusWriter {
     uid: String,
-    wanted: watch::Sender<Option<Wanted>>,
-    seen: watch::Sender<Known>,
+    desired: watch::Sender<Option<Desired>>,
+    seen: watch::Sender<ServerStatus>,
     task: JoinHandle<()>,
 }
 
 #[derive(Clone, PartialEq)]
-struct Wanted {
+struct Desired {
     status: PodStatus,
     /// Delete the pod after writing the status.
     delete: bool,
@@ -30,35 +30,35 @@ struct Wanted {
 
 /// The status at the API server and its resource version.
 #[derive(Clone, Default)]
-struct Known {
+struct ServerStatus {
     version: u64,
     status: PodStatus,
     /// The phase at the API server, which may differ from the one last written.
     phase: Option<String>,
 }
 
-impl Known {
-    fn of(pod: &Pod) -> Self {
+impl ServerStatus {
+    fn from_pod(pod: &Pod) -> Self {
         let version = pod.metadata.resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0);
         let status = pod.status.clone().unwrap_or_default();
         Self { version, phase: status.phase.clone(), status }
     }
 
     /// Returns the state after writing `status`. `pod` is the response; `None` if the write was rejected.
-    fn after(&self, status: &PodStatus, pod: Option<&Pod>) -> Self {
-        let now = pod.map_or_else(|| self.clone(), Self::of);
+    fn after_write(&self, status: &PodStatus, pod: Option<&Pod>) -> Self {
+        let now = pod.map_or_else(|| self.clone(), Self::from_pod);
         Self { status: status.clone(), ..now }
     }
 }
 
-impl Writer {
+impl StatusWriter {
     pub(crate) fn new(client: Client, pod: &Pod) -> Self {
-        let (wanted, receiver) = watch::channel(None);
+        let (desired, receiver) = watch::channel(None);
         let api = Api::namespaced(client, &pod.namespace().unwrap_or_default());
-        let (seen, known) = watch::channel(Known::of(pod));
+        let (seen, server) = watch::channel(ServerStatus::from_pod(pod));
         let uid = pod.uid().unwrap_or_default();
         let target = Target { api, name: pod.name_any(), uid: uid.clone() };
-        Self { uid, wanted, seen, task: tokio::spawn(run(target, known, receiver)) }
+        Self { uid, desired, seen, task: tokio::spawn(run(target, server, receiver)) }
     }
 
     /// Whether it writes for this pod.
@@ -67,24 +67,24 @@ impl Writer {
     }
 
     /// Records the pod as seen at the API server, so that status changes by other writers are corrected.
-    pub(crate) fn saw(&self, pod: &Pod) {
-        self.seen.send_replace(Known::of(pod));
+    pub(crate) fn observe(&self, pod: &Pod) {
+        self.seen.send_replace(ServerStatus::from_pod(pod));
     }
 
     /// Queues this status, replacing any unwritten one.
-    pub(crate) fn status(&self, status: PodStatus) {
-        let wanted = Some(Wanted { status, delete: false });
-        self.wanted.send_if_modified(|old| std::mem::replace(old, wanted.clone()) != wanted);
+    pub(crate) fn set_status(&self, status: PodStatus) {
+        let desired = Some(Desired { status, delete: false });
+        self.desired.send_if_modified(|old| std::mem::replace(old, desired.clone()) != desired);
     }
 
     /// Writes this status, deletes the pod, and returns once it is deleted.
     pub(crate) async fn finish(mut self, status: PodStatus) {
-        self.wanted.send_replace(Some(Wanted { status, delete: true }));
+        self.desired.send_replace(Some(Desired { status, delete: true }));
         let _ = (&mut self.task).await;
     }
 }
 
-impl Drop for Writer {
+impl Drop for StatusWriter {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -97,17 +97,17 @@ struct Target {
     uid: String,
 }
 
-async fn run(target: Target, mut seen: watch::Receiver<Known>, mut wanted: watch::Receiver<Option<Wanted>>) {
+async fn run(target: Target, mut seen: watch::Receiver<ServerStatus>, mut desired: watch::Receiver<Option<Desired>>) {
     let mut backoff = Backoff::new(Duration::from_millis(20), 2, Duration::from_secs(10));
     let mut written = seen.borrow_and_update().clone();
     loop {
-        let now_wanted = wanted.borrow_and_update().clone();
+        let now_desired = desired.borrow_and_update().clone();
         let now_seen = seen.borrow_and_update().clone();
         if now_seen.version > written.version {
             written = now_seen;
         }
-        let Some(Wanted { status, delete }) = now_wanted else {
-            if wanted.changed().await.is_err() {
+        let Some(Desired { status, delete }) = now_desired else {
+            if desired.changed().await.is_err() {
                 return;
             }
             continue;
@@ -117,13 +117,13 @@ async fn run(target: Target, mut seen: watch::Receiver<Known>, mut wanted: watch
             Ok(()) => {
                 backoff.reset();
                 tokio::select! {
-                    changed = wanted.changed() => if changed.is_err() { return },
+                    changed = desired.changed() => if changed.is_err() { return },
                     changed = seen.changed() => if changed.is_err() { return },
                 }
             }
             Err(error) => {
                 // The pod was deleted or replaced by one of the same name.
-                if target.is_gone(&error).await {
+                if target.is_deleted(&error).await {
                     return;
                 }
                 let delay = backoff.next_delay();
@@ -135,33 +135,35 @@ async fn run(target: Target, mut seen: watch::Receiver<Known>, mut wanted: watch
 }
 
 impl Target {
-    async fn is_gone(&self, error: &kube::Error) -> bool {
+    async fn is_deleted(&self, error: &kube::Error) -> bool {
         match error {
-            kube::Error::Api(answer) if answer.code == 404 => true,
+            kube::Error::Api(response) if response.code == 404 => true,
             // A conflict with another writer, unless the name now belongs to another pod. A pod that the node may
             // neither write nor read is not on this node.
-            kube::Error::Api(answer) if [403, 409].contains(&answer.code) => match self.api.get_opt(&self.name).await {
-                Ok(pod) => pod.is_none_or(|pod| pod.uid().as_deref() != Some(&*self.uid)),
-                Err(kube::Error::Api(answer)) => answer.code == 403,
-                Err(_) => false,
-            },
+            kube::Error::Api(response) if [403, 409].contains(&response.code) => {
+                match self.api.get_opt(&self.name).await {
+                    Ok(pod) => pod.is_none_or(|pod| pod.uid().as_deref() != Some(&*self.uid)),
+                    Err(kube::Error::Api(response)) => response.code == 403,
+                    Err(_) => false,
+                }
+            }
             _ => false,
         }
     }
 
-    async fn write(&self, status: &PodStatus, written: &mut Known, delete: bool) -> Result<(), kube::Error> {
+    async fn write(&self, status: &PodStatus, written: &mut ServerStatus, delete: bool) -> Result<(), kube::Error> {
         if *status != written.status {
             let patch = Patch::Strategic(patch(&self.uid, status, written));
             let pod = match self.api.patch_status(&self.name, &PatchParams::default(), &patch).await {
                 Ok(pod) => Some(pod),
                 // Retrying would fail again; the next status may be valid.
-                Err(kube::Error::Api(answer)) if answer.code == 422 => {
-                    tracing::error!(pod = self.name, why = answer.message, "pod status rejected as invalid");
+                Err(kube::Error::Api(response)) if response.code == 422 => {
+                    tracing::error!(pod = self.name, why = response.message, "pod status rejected as invalid");
                     None
                 }
                 Err(error) => return Err(error),
             };
-            *written = written.after(status, pod.as_ref());
+            *written = written.after_write(status, pod.as_ref());
         }
         if delete {
             let preconditions = Preconditions { uid: Some(self.uid.clone()), resource_version: None };
@@ -175,7 +177,7 @@ impl Target {
 
 /// Builds the status patch. Conditions are merged by type, which preserves those of other writers; IP lists are
 /// replaced. `server` is the status at the API server.
-fn patch(uid: &str, status: &PodStatus, known: &Known) -> Value {
+fn patch(uid: &str, status: &PodStatus, server: &ServerStatus) -> Value {
     let mut body = json!({"metadata": {"uid": uid}, "status": status});
     for list in ["podIPs", "hostIPs"] {
         if let Some(items) = body["status"].get_mut(list).and_then(Value::as_array_mut) {
@@ -183,9 +185,9 @@ fn patch(uid: &str, status: &PodStatus, known: &Known) -> Value {
         }
     }
     // Another writer may have set a terminal phase, which is final.
-    let is_over = matches!(known.phase.as_deref(), Some("Succeeded" | "Failed"));
-    if let Some(said) = body["status"].as_object_mut().filter(|_| is_over || status.phase == known.phase) {
-        said.shift_remove("phase");
+    let is_terminal = matches!(server.phase.as_deref(), Some("Succeeded" | "Failed"));
+    if let Some(fields) = body["status"].as_object_mut().filter(|_| is_terminal || status.phase == server.phase) {
+        fields.shift_remove("phase");
     }
     // Only for conditions: the pod's own `reason` may record an eviction that this status does not reflect yet.
     let unset = |part: &mut Value| {
@@ -198,8 +200,11 @@ fn patch(uid: &str, status: &PodStatus, known: &Known) -> Value {
     let conditions = body["status"].get_mut("conditions").and_then(Value::as_array_mut);
     if let Some(conditions) = conditions {
         conditions.iter_mut().for_each(unset);
-        let has = |status: &PodStatus, type_| status.conditions.iter().flatten().any(|own| own.type_ == type_);
-        for type_ in PASSING.into_iter().filter(|type_| has(&known.status, *type_) && !has(status, *type_)) {
+        let has =
+            |status: &PodStatus, type_| status.conditions.iter().flatten().any(|condition| condition.type_ == type_);
+        for type_ in
+            TRANSIENT_CONDITIONS.into_iter().filter(|type_| has(&server.status, *type_) && !has(status, *type_))
+        {
             conditions.push(json!({"$patch": "delete", "type": type_}));
         }
     }
@@ -213,34 +218,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_longer_holds_is_removed_from_conditions() {
+    fn stale_fields_and_conditions_are_removed() {
         let ready = PodCondition { type_: "Ready".to_owned(), status: "True".to_owned(), ..PodCondition::default() };
         let status = PodStatus { conditions: Some(vec![ready]), ..PodStatus::default() };
         let condition = json!({"type": "Ready", "status": "True", "reason": null, "message": null});
-        let wanted = json!({"conditions": [condition]});
-        let known = Known::default();
-        assert_eq!(patch("u", &status, &known), json!({"metadata": {"uid": "u"}, "status": wanted}));
-        let passed =
-            PodCondition { type_: PASSING[0].to_owned(), status: "True".to_owned(), ..PodCondition::default() };
-        let known = PodStatus { conditions: Some(vec![passed]), ..PodStatus::default() };
-        let known = Known { status: known, ..Known::default() };
+        let expected = json!({"conditions": [condition]});
+        let server = ServerStatus::default();
+        assert_eq!(patch("u", &status, &server), json!({"metadata": {"uid": "u"}, "status": expected}));
+        let passed = PodCondition {
+            type_: TRANSIENT_CONDITIONS[0].to_owned(),
+            status: "True".to_owned(),
+            ..PodCondition::default()
+        };
+        let server = PodStatus { conditions: Some(vec![passed]), ..PodStatus::default() };
+        let server = ServerStatus { status: server, ..ServerStatus::default() };
         let removed = json!({"$patch": "delete", "type": "PodResizePending"});
-        assert_eq!(patch("u", &status, &known)["status"]["conditions"][1], removed);
+        assert_eq!(patch("u", &status, &server)["status"]["conditions"][1], removed);
     }
 
     #[test]
-    fn nobody_else_is_contradicted_about_the_end() {
-        let says = |phase: &str| PodStatus { phase: Some(phase.to_owned()), ..PodStatus::default() };
-        let at = |phase: &str| Known::of(&Pod { status: Some(says(phase)), ..Pod::default() });
-        let sent = |known: &Known| patch("u", &says("Running"), known)["status"]["phase"].clone();
+    fn a_terminal_phase_is_never_overwritten() {
+        let with_phase = |phase: &str| PodStatus { phase: Some(phase.to_owned()), ..PodStatus::default() };
+        let at = |phase: &str| ServerStatus::from_pod(&Pod { status: Some(with_phase(phase)), ..Pod::default() });
+        let sent = |server: &ServerStatus| patch("u", &with_phase("Running"), server)["status"]["phase"].clone();
         let seen = ["Pending", "Running", "Failed"].map(|phase| sent(&at(phase)));
         assert_eq!(seen, [json!("Running"), Value::Null, Value::Null]);
-        let ended = Pod { status: Some(says("Failed")), ..Pod::default() };
-        let answered = at("Pending").after(&says("Running"), Some(&ended));
-        let last = patch("u", &says("Succeeded"), &answered);
+        let ended = Pod { status: Some(with_phase("Failed")), ..Pod::default() };
+        let written = at("Pending").after_write(&with_phase("Running"), Some(&ended));
+        let last = patch("u", &with_phase("Succeeded"), &written);
         assert_eq!(last["status"]["phase"], Value::Null, "another writer set a terminal phase first");
         assert_eq!(last["status"].get("reason"), None, "its reason is preserved");
-        let refused = at("Pending").after(&says("Running"), None);
+        let refused = at("Pending").after_write(&with_phase("Running"), None);
         assert_eq!(sent(&refused), "Running", "the phase was never written");
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 
-use super::answer::Answer;
+use super::result::ProbeResult;
 use crate::ports::{ExecSpec, Runtime};
 use crate::serve::fds::AsyncFile;
 
 /// Maximum command output retained, in bytes.
 const OUTPUT_MAX: usize = 10 * 1024;
 /// Time to wait for remaining output after the command exits. Its child processes may hold the pipes open.
-const REST: Duration = Duration::from_millis(50);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(
     runtime: &Arc<dyn Runtime>,
@@ -21,12 +21,12 @@ pub(super) async fn run(
     id: &str,
     command: &[String],
     timeout: Duration,
-) -> Answer {
+) -> ProbeResult {
     let spec = ExecSpec { args: command.to_vec(), tty: false, stdin: false, live: false };
     let run = async {
         let session = match runtime.exec(pod_uid, id, spec).await {
             Ok(session) => session,
-            Err(error) => return Answer::Unknown(error.message),
+            Err(error) => return ProbeResult::Unknown(error.message),
         };
         let output = Arc::new(Mutex::new(Vec::new()));
         let streams = [session.stdout, session.stderr].into_iter().flatten();
@@ -34,24 +34,24 @@ pub(super) async fn run(
         let mut exit = session.exit;
         let code = tokio::select! {
             code = &mut exit => {
-                let _ = tokio::time::timeout(REST, reading).await;
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, reading).await;
                 code
             }
             _ = &mut reading => exit.await,
         };
         match code {
-            Ok(0) => Answer::Healthy,
-            Ok(_) => Answer::Unhealthy(text(&output)),
+            Ok(0) => ProbeResult::Healthy,
+            Ok(_) => ProbeResult::Unhealthy(text(&output)),
             // A runtime that returns all output at exit puts the exec error there.
-            Err(_) => Answer::Unknown(match text(&output) {
-                said if said.is_empty() => "the command's exit code was lost".to_owned(),
-                said => said,
+            Err(_) => ProbeResult::Unknown(match text(&output) {
+                message if message.is_empty() => "the command's exit code was lost".to_owned(),
+                message => message,
             }),
         }
     };
     match tokio::time::timeout(timeout, run).await {
-        Ok(answer) => answer,
-        Err(_) => Answer::Unhealthy(format!(
+        Ok(response) => response,
+        Err(_) => ProbeResult::Unhealthy(format!(
             "command timed out: {:?} timed out after {}s",
             command.join(" "),
             timeout.as_secs()
@@ -72,7 +72,7 @@ async fn read(stream: OwnedFd, output: &Mutex<Vec<u8>>) {
             return;
         }
         let mut output = output.lock().unwrap_or_else(PoisonError::into_inner);
-        let room = OUTPUT_MAX.saturating_sub(output.len());
-        output.extend_from_slice(&buffer[..count.min(room)]);
+        let remaining = OUTPUT_MAX.saturating_sub(output.len());
+        output.extend_from_slice(&buffer[..count.min(remaining)]);
     }
 }

@@ -12,18 +12,18 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::answer::Answer;
+use super::result::ProbeResult;
 use super::{http as web, tcp};
 
 /// `ServingStatus.SERVING`.
 const SERVING: u64 = 1;
 const UNIMPLEMENTED: &str = "12";
 
-pub(super) async fn run(host: &str, port: u16, service: &str, timeout: Duration) -> Answer {
-    match tokio::time::timeout(timeout, ask(host, port, service)).await {
-        Ok(Ok(())) => Answer::Healthy,
-        Ok(Err(error)) => Answer::Unhealthy(error),
-        Err(_) => Answer::Unhealthy(format!(
+pub(super) async fn run(host: &str, port: u16, service: &str, timeout: Duration) -> ProbeResult {
+    match tokio::time::timeout(timeout, check_health(host, port, service)).await {
+        Ok(Ok(())) => ProbeResult::Healthy,
+        Ok(Err(error)) => ProbeResult::Unhealthy(error),
+        Err(_) => ProbeResult::Unhealthy(format!(
             "timeout: failed to connect service {:?} within {}s: context deadline exceeded",
             tcp::address(host, port),
             timeout.as_secs()
@@ -31,7 +31,7 @@ pub(super) async fn run(host: &str, port: u16, service: &str, timeout: Duration)
     }
 }
 
-async fn ask(host: &str, port: u16, service: &str) -> Result<(), String> {
+async fn check_health(host: &str, port: u16, service: &str) -> Result<(), String> {
     let address = tcp::address(host, port);
     let failed = |error: hyper::Error| format!("error: health rpc probe failed: {error}");
     let stream = tcp::connect(host, port).await;
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_written_and_read() {
+    fn messages_are_encoded_and_decoded() {
         assert_eq!(request_message(""), [0; 5]);
         assert_eq!(request_message("db"), [0, 0, 0, 0, 4, 0x0a, 2, b'd', b'b']);
         assert_eq!(request_message(&"x".repeat(200))[5..8], [0x0a, 0xc8, 1]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::answer::Answer;
+use super::result::ProbeResult;
 use super::{exec, http, prober};
 use crate::ports::Runtime;
 
@@ -38,9 +38,9 @@ impl Hook {
             let failed =
                 |why: String| format!("Exec lifecycle hook ({command:?}) for Container {name:?} failed - {why}");
             return match exec::run(&self.runtime, uid, &self.id, &command, FOREVER).await {
-                Answer::Healthy | Answer::Warning(_) => Ok(()),
-                Answer::Unhealthy(output) => Err(failed(format!("message: {output:?}"))),
-                Answer::Unknown(error) => Err(failed(format!("error: {error}"))),
+                ProbeResult::Healthy | ProbeResult::Warning(_) => Ok(()),
+                ProbeResult::Unhealthy(output) => Err(failed(format!("message: {output:?}"))),
+                ProbeResult::Unknown(error) => Err(failed(format!("error: {error}"))),
             };
         }
         if let Some(action) = &self.handler.http_get {

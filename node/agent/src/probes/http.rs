@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::answer::Answer;
+use super::insecure_tls::NoVerification;
+use super::result::ProbeResult;
 use super::tcp;
-use super::trust::NoVerification;
 
 /// User-Agent of probes.
 pub(super) const AGENT: &str = "kube-probe/1.36";
@@ -59,30 +59,32 @@ impl Target {
         target.path = if path.starts_with('/') {
             path.to_owned()
         } else {
-            let folder =
-                self.path.split('?').next().and_then(|path| path.rsplit_once('/')).map_or("", |(folder, _)| folder);
-            format!("{folder}/{path}")
+            let dir = self.path.split('?').next().and_then(|path| path.rsplit_once('/')).map_or("", |(dir, _)| dir);
+            format!("{dir}/{path}")
         };
         Some(target)
     }
 }
 
-pub(super) async fn run(target: &Target, timeout: Duration) -> Answer {
+pub(super) async fn run(target: &Target, timeout: Duration) -> ProbeResult {
     let mut stage = Stage::Dial;
-    let answer = tokio::time::timeout(timeout, follow(target, &mut stage)).await;
-    match answer {
-        Ok(Ok(reached)) => reached.answer(),
-        Ok(Err(error)) => Answer::Unhealthy(error),
+    let result = tokio::time::timeout(timeout, follow_redirects(target, &mut stage)).await;
+    match result {
+        Ok(Ok(response)) => response.into_result(),
+        Ok(Err(error)) => ProbeResult::Unhealthy(error),
         Err(_) => {
             let why = match stage {
                 Stage::Dial => format!("dial tcp {}: i/o timeout", tcp::address(&target.host, target.port)),
                 Stage::Headers => "context deadline exceeded".to_owned(),
                 Stage::Body => {
                     let why = "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
-                    return Answer::Unhealthy(why.to_owned());
+                    return ProbeResult::Unhealthy(why.to_owned());
                 }
             };
-            Answer::Unhealthy(failed(target, format!("{why} (Client.Timeout exceeded while awaiting headers)")))
+            ProbeResult::Unhealthy(request_error(
+                target,
+                format!("{why} (Client.Timeout exceeded while awaiting headers)"),
+            ))
         }
     }
 }
@@ -95,66 +97,66 @@ enum Stage {
     Body,
 }
 
-fn failed(target: &Target, why: impl std::fmt::Display) -> String {
+fn request_error(target: &Target, why: impl std::fmt::Display) -> String {
     format!("Get {:?}: {why}", target.url())
 }
 
 /// Last response in a chain of redirects.
-struct Reached {
+struct FinalResponse {
     status: StatusCode,
     /// Whether it redirects to another host.
-    elsewhere: bool,
+    non_local_redirect: bool,
     body: String,
 }
 
-impl Reached {
-    fn answer(self) -> Answer {
-        if self.elsewhere {
+impl FinalResponse {
+    fn into_result(self) -> ProbeResult {
+        if self.non_local_redirect {
             // Redirects to other hosts are not followed, but the container did respond.
-            return Answer::Warning(format!("Probe terminated redirects, Response body: {}", self.body));
+            return ProbeResult::Warning(format!("Probe terminated redirects, Response body: {}", self.body));
         }
         if (200..400).contains(&self.status.as_u16()) {
-            return Answer::Healthy;
+            return ProbeResult::Healthy;
         }
-        Answer::Unhealthy(format!("HTTP probe failed with statuscode: {}", self.status.as_u16()))
+        ProbeResult::Unhealthy(format!("HTTP probe failed with statuscode: {}", self.status.as_u16()))
     }
 }
 
 /// Sends one request for a hook; any response counts as success. Falls back to plain HTTP if the server does not
 /// support TLS, as upstream does.
 pub(super) async fn notify(target: &Target) -> Result<(), String> {
-    match follow(target, &mut Stage::Dial).await {
+    match follow_redirects(target, &mut Stage::Dial).await {
         Err(error) if target.https && error.contains("invalidcontenttype") => {
             let mut plain = Target { https: false, ..target.clone() };
             plain.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
-            follow(&plain, &mut Stage::Dial).await.map(drop)
+            follow_redirects(&plain, &mut Stage::Dial).await.map(drop)
         }
         result => result.map(drop),
     }
 }
 
-async fn follow(first: &Target, stage: &mut Stage) -> Result<Reached, String> {
+async fn follow_redirects(first: &Target, stage: &mut Stage) -> Result<FinalResponse, String> {
     let mut target = first.clone();
     for _ in 0..=REDIRECTS_MAX {
         *stage = Stage::Dial;
-        let (response, connection) = ask(&target, stage).await.map_err(|why| failed(&target, why))?;
+        let (response, connection) = send(&target, stage).await.map_err(|why| request_error(&target, why))?;
         *stage = Stage::Body;
         let status = response.status();
         let next = is_redirect(status).then(|| response.headers().get(LOCATION)).flatten();
         let next = next.and_then(|location| location.to_str().ok()).and_then(|location| target.redirected(location));
-        let elsewhere = next.as_ref().is_some_and(|next| next.host != first.host);
+        let non_local_redirect = next.as_ref().is_some_and(|next| next.host != first.host);
         match next {
-            Some(next) if !elsewhere => {
+            Some(next) if !non_local_redirect => {
                 target = next;
                 continue;
             }
             _ => {}
         }
-        let body = body(response).await?;
+        let body = read_body(response).await?;
         drop(connection);
-        return Ok(Reached { status, elsewhere, body });
+        return Ok(FinalResponse { status, non_local_redirect, body });
     }
-    Err(failed(&target, "stopped after 10 redirects"))
+    Err(request_error(&target, "stopped after 10 redirects"))
 }
 
 fn is_redirect(status: StatusCode) -> bool {
@@ -162,11 +164,11 @@ fn is_redirect(status: StatusCode) -> bool {
 }
 
 /// Reads up to 10 KiB of the body.
-async fn body(response: Response<Incoming>) -> Result<String, String> {
+async fn read_body(response: Response<Incoming>) -> Result<String, String> {
     let mut body = response.into_body();
     let mut read = Vec::new();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|error| words(&error))?.into_data() else { continue };
+        let Ok(data) = frame.map_err(|error| error_text(&error))?.into_data() else { continue };
         read.extend_from_slice(&data);
         if read.len() >= BODY_MAX {
             read.truncate(BODY_MAX);
@@ -176,9 +178,9 @@ async fn body(response: Response<Incoming>) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&read).into_owned())
 }
 
-type Answered = (Response<Incoming>, AbortOnDropHandle<()>);
+type ResponseWithConnection = (Response<Incoming>, AbortOnDropHandle<()>);
 
-async fn ask(target: &Target, stage: &mut Stage) -> Result<Answered, String> {
+async fn send(target: &Target, stage: &mut Stage) -> Result<ResponseWithConnection, String> {
     let request = request(target)?;
     let stream = tcp::connect(&target.host, target.port).await?;
     *stage = Stage::Headers;
@@ -187,7 +189,7 @@ async fn ask(target: &Target, stage: &mut Stage) -> Result<Answered, String> {
     }
     let name = rustls_pki_types::ServerName::try_from(target.host.clone()).map_err(|error| error.to_string())?;
     let tls = connector()?.connect(name, stream).await;
-    let tls = tls.map_err(|error| format!("tls: {}", tcp::words(&error)))?;
+    let tls = tls.map_err(|error| format!("tls: {}", tcp::error_text(&error)))?;
     exchange(tls, request).await
 }
 
@@ -197,7 +199,7 @@ fn connector() -> Result<TlsConnector, String> {
     CONFIG.clone().map(TlsConnector::from)
 }
 
-async fn exchange<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<Answered, String>
+async fn exchange<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ResponseWithConnection, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -205,11 +207,11 @@ where
         .title_case_headers(true)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| words(&error))?;
+        .map_err(|error| error_text(&error))?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async move {
         let _ = connection.await;
     }));
-    let response = sender.send_request(request).await.map_err(|error| words(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| error_text(&error))?;
     Ok((response, connection))
 }
 
@@ -223,29 +225,29 @@ fn request(target: &Target) -> Result<Request<Empty<Bytes>>, String> {
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     // A header's first value replaces the default, and further values are appended. An empty User-Agent or Accept
     // removes the default.
-    let mut own = Vec::new();
+    let mut seen = Vec::new();
     for (name, value) in &target.headers {
         let invalid = |_| format!("invalid header {name:?}");
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| invalid(http::Error::from(error)))?;
         let value = HeaderValue::from_str(value).map_err(|error| invalid(http::Error::from(error)))?;
         if value.is_empty() && (name == USER_AGENT || name == ACCEPT) {
             headers.remove(name);
-        } else if own.contains(&name) && name != HOST {
+        } else if seen.contains(&name) && name != HOST {
             headers.append(name, value);
         } else {
             headers.insert(name.clone(), value);
-            own.push(name);
+            seen.push(name);
         }
     }
     Ok(request)
 }
 
 /// Formats a connection error as Go's client does.
-fn words(error: &hyper::Error) -> String {
+fn error_text(error: &hyper::Error) -> String {
     let mut cause = error.source();
     while let Some(inner) = cause {
         if let Some(error) = inner.downcast_ref::<io::Error>() {
-            return format!("read tcp: {}", tcp::words(error));
+            return format!("read tcp: {}", tcp::error_text(error));
         }
         cause = inner.source();
     }

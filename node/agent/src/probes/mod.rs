@@ -12,17 +12,17 @@
 //!
 //! Lifecycle hooks (`hooks`) use the same handlers, but run once.
 
-mod answer;
-mod counts;
 mod exec;
 mod grpc;
 pub(crate) mod hooks;
 mod http;
-mod names;
+mod insecure_tls;
+mod metrics;
 mod prober;
+mod resolver;
+mod result;
 mod tcp;
 mod thresholds;
-mod trust;
 
 #[cfg(test)]
 mod tests;
@@ -38,7 +38,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Runtime;
-pub(crate) use counts::Counts;
+pub(crate) use metrics::ProbeMetrics;
 use prober::Prober;
 
 /// Probe type.
@@ -55,7 +55,7 @@ pub(crate) enum ProbeKind {
 impl ProbeKind {
     const ALL: [Self; 3] = [Self::Startup, Self::Liveness, Self::Readiness];
 
-    fn of(self, container: &Container) -> Option<&Probe> {
+    fn probe_in(self, container: &Container) -> Option<&Probe> {
         match self {
             Self::Startup => container.startup_probe.as_ref(),
             Self::Liveness => container.liveness_probe.as_ref(),
@@ -75,7 +75,7 @@ impl ProbeKind {
 
 /// State of a probe after applying its thresholds. Sent when first known and on every change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct ProbeUpdate {
     /// Name of the container.
     pub(crate) container: String,
     /// Runtime container ID.
@@ -98,14 +98,14 @@ pub(crate) struct RunningContainer {
     /// Whether the startup probe is known to have succeeded, for example before an agent restart.
     pub(crate) started: bool,
     /// Whether the container is terminating.
-    pub(crate) ending: bool,
+    pub(crate) terminating: bool,
     /// Pod IP; the node's address for host-network pods.
     pub(crate) pod_ip: Option<IpAddr>,
 }
 
 /// Dependencies shared by all probers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Tools {
+pub(crate) struct ProbeContext {
     /// Runs commands in containers.
     pub(crate) runtime: Arc<dyn Runtime>,
     /// Event recorder.
@@ -115,27 +115,27 @@ pub(crate) struct Tools {
     /// Source of jitter for first runs.
     pub(crate) random: Random,
     /// Probe result counters.
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<ProbeMetrics>,
 }
 
 /// Probe manager of one pod.
 pub(crate) struct Probes {
-    tools: Tools,
-    verdicts: mpsc::UnboundedSender<Verdict>,
+    context: ProbeContext,
+    updates: mpsc::UnboundedSender<ProbeUpdate>,
     /// Keyed by container ID.
-    running: HashMap<String, Running>,
+    running: HashMap<String, ContainerProbes>,
 }
 
 /// Probe tasks of one container.
-struct Running {
+struct ContainerProbes {
     started: watch::Sender<bool>,
     tasks: HashMap<ProbeKind, AbortOnDropHandle<()>>,
 }
 
 impl Probes {
     /// Creates a manager with no running probes.
-    pub(crate) fn new(tools: Tools, verdicts: mpsc::UnboundedSender<Verdict>) -> Self {
-        Self { tools, verdicts, running: HashMap::new() }
+    pub(crate) fn new(context: ProbeContext, updates: mpsc::UnboundedSender<ProbeUpdate>) -> Self {
+        Self { context, updates, running: HashMap::new() }
     }
 
     /// Starts and stops probe tasks to match `running`. Terminating containers keep only their readiness probe.
@@ -143,18 +143,18 @@ impl Probes {
         self.running.retain(|id, _| running.iter().any(|container| container.id == *id));
         for container in running {
             let Some(spec) = container_named(pod, &container.name) else { continue };
-            let own = self.running.entry(container.id.clone()).or_insert_with(|| {
+            let probes = self.running.entry(container.id.clone()).or_insert_with(|| {
                 let started = container.started || spec.startup_probe.is_none();
                 let probers = |kind: ProbeKind| {
-                    let probe = kind.of(spec).filter(|_| !(kind == ProbeKind::Startup && started));
+                    let probe = kind.probe_in(spec).filter(|_| !(kind == ProbeKind::Startup && started));
                     probe.map(|probe| (kind, probe.clone()))
                 };
-                let wanted: Vec<(ProbeKind, Probe)> = ProbeKind::ALL.into_iter().filter_map(probers).collect();
+                let configured: Vec<(ProbeKind, Probe)> = ProbeKind::ALL.into_iter().filter_map(probers).collect();
                 let sender = watch::Sender::new(started);
-                let tasks = wanted.into_iter().map(|(kind, probe)| {
+                let tasks = configured.into_iter().map(|(kind, probe)| {
                     let prober = Prober {
-                        tools: self.tools.clone(),
-                        verdicts: self.verdicts.clone(),
+                        context: self.context.clone(),
+                        updates: self.updates.clone(),
                         pod: Arc::clone(pod),
                         spec: spec.clone(),
                         running: container.clone(),
@@ -164,14 +164,14 @@ impl Probes {
                     };
                     (kind, AbortOnDropHandle::new(tokio::spawn(prober.run())))
                 });
-                Running { tasks: tasks.collect(), started: sender }
+                ContainerProbes { tasks: tasks.collect(), started: sender }
             });
             if container.started {
-                own.started.send_if_modified(|started| !std::mem::replace(started, true));
-                own.tasks.remove(&ProbeKind::Startup);
+                probes.started.send_if_modified(|started| !std::mem::replace(started, true));
+                probes.tasks.remove(&ProbeKind::Startup);
             }
-            if container.ending {
-                own.tasks.retain(|kind, _| *kind == ProbeKind::Readiness);
+            if container.terminating {
+                probes.tasks.retain(|kind, _| *kind == ProbeKind::Readiness);
             }
         }
     }

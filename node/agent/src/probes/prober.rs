@@ -8,19 +8,19 @@ use corten_api::api::core::v1::{Container, HTTPGetAction, Pod, Probe};
 use corten_client::reference;
 use tokio::sync::{mpsc, watch};
 
-use super::answer::Answer;
-use super::thresholds::{INFANCY, Thresholds};
-use super::{ProbeKind, RunningContainer, Tools, Verdict, exec, grpc, http, tcp};
+use super::result::ProbeResult;
+use super::thresholds::{Thresholds, WARM_UP};
+use super::{ProbeContext, ProbeKind, ProbeUpdate, RunningContainer, exec, grpc, http, tcp};
 use crate::env::expand;
 
 /// Resolution of the jitter before the first run.
-const PARTS: u32 = 1000;
+const JITTER_STEPS: u32 = 1000;
 /// Maximum attempts for a probe that cannot be run, as upstream.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 pub(super) struct Prober {
-    pub(super) tools: Tools,
-    pub(super) verdicts: mpsc::UnboundedSender<Verdict>,
+    pub(super) context: ProbeContext,
+    pub(super) updates: mpsc::UnboundedSender<ProbeUpdate>,
     pub(super) pod: Arc<Pod>,
     pub(super) spec: Container,
     pub(super) running: RunningContainer,
@@ -35,37 +35,37 @@ impl Prober {
         if self.kind != ProbeKind::Startup && self.started.subscribe().wait_for(|started| *started).await.is_err() {
             return;
         }
-        let mut thresholds = Thresholds::of(&self.probe);
-        let part = u32::try_from(self.tools.random.below(PARTS as usize)).unwrap_or(0);
+        let mut thresholds = Thresholds::new(&self.probe);
+        let jitter = u32::try_from(self.context.random.below(JITTER_STEPS as usize)).unwrap_or(0);
         let waited_for_start = self.spec.startup_probe.is_some() && !self.running.started;
-        let first = thresholds.first_wait(self.age(), part, PARTS);
+        let first = thresholds.first_delay(self.age(), jitter, JITTER_STEPS);
         // No jitter after a startup probe: such containers do not all start probing at once.
         tokio::time::sleep(if waited_for_start && self.kind != ProbeKind::Startup { Duration::ZERO } else { first })
             .await;
         loop {
             // Take the age before probing, because a probe that times out adds to it.
             let age = self.age();
-            let answer = self.ask(thresholds.timeout).await;
-            self.tools.counts.note(&self.pod, &self.spec.name, self.kind, &answer);
-            let healthy = match &answer {
-                Answer::Healthy | Answer::Warning(_) => true,
-                Answer::Unhealthy(_) => false,
-                Answer::Unknown(_) => {
-                    if age >= INFANCY {
-                        self.tell(&answer);
+            let result = self.probe_with_retries(thresholds.timeout).await;
+            self.context.counts.record(&self.pod, &self.spec.name, self.kind, &result);
+            let healthy = match &result {
+                ProbeResult::Healthy | ProbeResult::Warning(_) => true,
+                ProbeResult::Unhealthy(_) => false,
+                ProbeResult::Unknown(_) => {
+                    if age >= WARM_UP {
+                        self.record_event(&result);
                     }
-                    tokio::time::sleep(thresholds.after_unknown(age)).await;
+                    tokio::time::sleep(thresholds.delay_after_unknown(age)).await;
                     continue;
                 }
             };
-            let outcome = thresholds.take(healthy, age);
-            if outcome.told {
-                self.tell(&answer);
+            let outcome = thresholds.record(healthy, age);
+            if outcome.record_event {
+                self.record_event(&result);
             }
-            if let Some(healthy) = outcome.verdict {
+            if let Some(healthy) = outcome.new_state {
                 let (container, id) = (self.running.name.clone(), self.running.id.clone());
-                let verdict = Verdict { container, id, kind: self.kind, healthy };
-                if self.verdicts.send(verdict).is_err() {
+                let update = ProbeUpdate { container, id, kind: self.kind, healthy };
+                if self.updates.send(update).is_err() {
                     return;
                 }
                 match (self.kind, healthy) {
@@ -82,45 +82,46 @@ impl Prober {
     }
 
     fn age(&self) -> Duration {
-        self.tools.clock.since(self.running.started_at)
+        self.context.clock.since(self.running.started_at)
     }
 
-    async fn ask(&self, timeout: Duration) -> Answer {
-        let mut answer = self.ask_once(timeout).await;
-        for _ in 1..TRIES {
-            if !matches!(answer, Answer::Unknown(_)) {
+    async fn probe_with_retries(&self, timeout: Duration) -> ProbeResult {
+        let mut result = self.probe_once(timeout).await;
+        for _ in 1..MAX_ATTEMPTS {
+            if !matches!(result, ProbeResult::Unknown(_)) {
                 break;
             }
-            answer = self.ask_once(timeout).await;
+            result = self.probe_once(timeout).await;
         }
-        answer
+        result
     }
 
-    async fn ask_once(&self, timeout: Duration) -> Answer {
+    async fn probe_once(&self, timeout: Duration) -> ProbeResult {
         let pod_ip = || self.running.pod_ip.map(|ip| ip.to_string()).unwrap_or_default();
-        let host = |own: Option<&String>| own.filter(|host| !host.is_empty()).cloned().unwrap_or_else(pod_ip);
+        let host =
+            |configured: Option<&String>| configured.filter(|host| !host.is_empty()).cloned().unwrap_or_else(pod_ip);
         if let Some(action) = &self.probe.exec {
             let command = self.command(action.command.as_deref().unwrap_or_default());
             let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
-            exec::run(&self.tools.runtime, uid, &self.running.id, &command, timeout).await
+            exec::run(&self.context.runtime, uid, &self.running.id, &command, timeout).await
         } else if let Some(action) = &self.probe.http_get {
             match target(action, &self.spec, host(action.host.as_ref())) {
                 Ok(target) => http::run(&target, timeout).await,
-                Err(error) => Answer::Unknown(error),
+                Err(error) => ProbeResult::Unknown(error),
             }
         } else if let Some(action) = &self.probe.tcp_socket {
-            match port(&action.port, &self.spec) {
+            match resolve_port(&action.port, &self.spec) {
                 Ok(port) => tcp::run(&host(action.host.as_ref()), port, timeout).await,
-                Err(error) => Answer::Unknown(error),
+                Err(error) => ProbeResult::Unknown(error),
             }
         } else if let Some(action) = &self.probe.grpc {
             let service = action.service.as_deref().unwrap_or_default();
             match u16::try_from(action.port) {
                 Ok(port) => grpc::run(&pod_ip(), port, service, timeout).await,
-                Err(_) => Answer::Unknown(format!("invalid port number: {}", action.port)),
+                Err(_) => ProbeResult::Unknown(format!("invalid port number: {}", action.port)),
             }
         } else {
-            Answer::Unknown(format!("missing probe handler for container {}", self.spec.name))
+            ProbeResult::Unknown(format!("missing probe handler for container {}", self.spec.name))
         }
     }
 
@@ -135,20 +136,25 @@ impl Prober {
     }
 
     /// Records a warning event for any result other than success.
-    fn tell(&self, answer: &Answer) {
+    fn record_event(&self, result: &ProbeResult) {
         let kind = self.kind.name();
-        let (reason, message) = match answer {
-            Answer::Healthy => return,
-            Answer::Warning(why) => ("ProbeWarning", format!("{kind} probe warning: {why}")),
-            Answer::Unhealthy(why) => ("Unhealthy", format!("{kind} probe failed: {why}")),
-            Answer::Unknown(why) => ("Unhealthy", format!("{kind} probe errored and resulted in unknown state: {why}")),
+        let (reason, message) = match result {
+            ProbeResult::Healthy => return,
+            ProbeResult::Warning(why) => ("ProbeWarning", format!("{kind} probe warning: {why}")),
+            ProbeResult::Unhealthy(why) => ("Unhealthy", format!("{kind} probe failed: {why}")),
+            ProbeResult::Unknown(why) => {
+                ("Unhealthy", format!("{kind} probe errored and resulted in unknown state: {why}"))
+            }
         };
         let mut object = reference(&*self.pod);
-        let is_main =
-            self.pod.spec.as_ref().is_some_and(|spec| spec.containers.iter().any(|own| own.name == self.spec.name));
+        let is_main = self
+            .pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.containers.iter().any(|container| container.name == self.spec.name));
         let list = if is_main { "containers" } else { "initContainers" };
         object.field_path = Some(format!("spec.{list}{{{}}}", self.spec.name));
-        self.tools.recorder.warning(&self.tools.clock, object, reason, message);
+        self.context.recorder.warning(&self.context.clock, object, reason, message);
     }
 }
 
@@ -160,14 +166,14 @@ pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String
     Ok(http::Target {
         https: action.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
         host,
-        port: port(&action.port, container)?,
+        port: resolve_port(&action.port, container)?,
         path,
         headers: headers.collect(),
     })
 }
 
 /// Resolves a port number or a named container port.
-fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+fn resolve_port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::answer::Answer;
+use super::result::ProbeResult;
 use super::*;
 use crate::ports::{
     ContainerSpec, ContainerState, ExecSpec, MachineUsage, PodSpec, PodState, PodUsage, PortError, RuntimeEvent,
@@ -21,7 +21,7 @@ use crate::testing::{self, FakeApi};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts a server with a fixed response. Returns its port and a channel with the first bytes of each request.
-async fn server(answer: String) -> (u16, mpsc::UnboundedReceiver<String>) {
+async fn server(reply: String) -> (u16, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
     let port = listener.local_addr().expect("an address").port();
     let (sender, requests) = mpsc::unbounded_channel();
@@ -30,7 +30,7 @@ async fn server(answer: String) -> (u16, mpsc::UnboundedReceiver<String>) {
             let mut buffer = vec![0; 4096];
             let count = stream.read(&mut buffer).await.unwrap_or(0);
             let _ = sender.send(String::from_utf8_lossy(&buffer[..count]).into_owned());
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(reply.as_bytes()).await;
         }
     });
     (port, requests)
@@ -52,10 +52,10 @@ async fn free_port() -> u16 {
 #[tokio::test]
 async fn http_statuses() {
     for (status, expected) in [
-        ("200 OK", Answer::Healthy),
-        ("304 Not Modified", Answer::Healthy),
-        ("404 Not Found", Answer::Unhealthy("HTTP probe failed with statuscode: 404".to_owned())),
-        ("503 Service Unavailable", Answer::Unhealthy("HTTP probe failed with statuscode: 503".to_owned())),
+        ("200 OK", ProbeResult::Healthy),
+        ("304 Not Modified", ProbeResult::Healthy),
+        ("404 Not Found", ProbeResult::Unhealthy("HTTP probe failed with statuscode: 404".to_owned())),
+        ("503 Service Unavailable", ProbeResult::Unhealthy("HTTP probe failed with statuscode: 503".to_owned())),
     ] {
         let (port, _requests) = server(response(status, "")).await;
         assert_eq!(http::run(&target(port), SECOND).await, expected);
@@ -68,7 +68,7 @@ async fn http_requests_look_like_the_kubelets() {
     let mut target = target(port);
     target.path = "/ready?full=1".to_owned();
     target.headers = vec![("Host".to_owned(), "web.example".to_owned()), ("X-Own".to_owned(), "1".to_owned())];
-    assert_eq!(http::run(&target, SECOND).await, Answer::Healthy);
+    assert_eq!(http::run(&target, SECOND).await, ProbeResult::Healthy);
     let request = requests.recv().await.expect("a request");
     let mut lines: Vec<&str> = request.trim_end().split("\r\n").collect();
     lines[1..].sort_unstable();
@@ -85,45 +85,46 @@ async fn http_requests_look_like_the_kubelets() {
 
 #[tokio::test]
 async fn http_redirects() {
-    let (own, _requests) = server(response("200 OK", "")).await;
-    let (port, _own) = server(response("302 Found", &format!("Location: http://127.0.0.1:{own}/there\r\n"))).await;
-    assert_eq!(http::run(&target(port), SECOND).await, Answer::Healthy);
+    let (backend_port, _requests) = server(response("200 OK", "")).await;
+    let (port, _redirect_requests) =
+        server(response("302 Found", &format!("Location: http://127.0.0.1:{backend_port}/there\r\n"))).await;
+    assert_eq!(http::run(&target(port), SECOND).await, ProbeResult::Healthy);
     let (port, _other) = server(response("302 Found", "Location: http://other.example/\r\n")).await;
     let warning = "Probe terminated redirects, Response body: ok".to_owned();
-    assert_eq!(http::run(&target(port), SECOND).await, Answer::Warning(warning));
+    assert_eq!(http::run(&target(port), SECOND).await, ProbeResult::Warning(warning));
     let (port, _round) = server(response("302 Found", "Location: /again\r\n")).await;
     let endless = format!("Get \"http://127.0.0.1:{port}/again\": stopped after 10 redirects");
-    assert_eq!(http::run(&target(port), SECOND).await, Answer::Unhealthy(endless));
+    assert_eq!(http::run(&target(port), SECOND).await, ProbeResult::Unhealthy(endless));
 }
 
 #[tokio::test]
-async fn http_failures_read_like_gos() {
+async fn http_errors_match_go_client() {
     let port = free_port().await;
     let refused =
         format!("Get \"http://127.0.0.1:{port}/healthz\": dial tcp 127.0.0.1:{port}: connect: connection refused");
-    assert_eq!(http::run(&target(port), SECOND).await, Answer::Unhealthy(refused));
+    assert_eq!(http::run(&target(port), SECOND).await, ProbeResult::Unhealthy(refused));
     // The kernel accepts the connection, but the server never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
     let port = silent.local_addr().expect("an address").port();
     let slow = format!(
         "Get \"http://127.0.0.1:{port}/healthz\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
     );
-    assert_eq!(http::run(&target(port), Duration::from_millis(50)).await, Answer::Unhealthy(slow));
+    assert_eq!(http::run(&target(port), Duration::from_millis(50)).await, ProbeResult::Unhealthy(slow));
     let (port, _requests) = server(String::new()).await;
     let ended = format!("Get \"http://127.0.0.1:{port}/healthz\": EOF");
-    assert_eq!(http::run(&target(port), SECOND).await, Answer::Unhealthy(ended));
+    assert_eq!(http::run(&target(port), SECOND).await, ProbeResult::Unhealthy(ended));
 }
 
 #[tokio::test]
-async fn https_trusts_anybody() {
-    let made = rcgen::generate_simple_self_signed(["other.example".to_owned()]).expect("a certificate");
-    let key = rustls_pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+async fn https_skips_certificate_verification() {
+    let certified = rcgen::generate_simple_self_signed(["other.example".to_owned()]).expect("a certificate");
+    let key = rustls_pki_types::PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key.into())
+        .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .expect("a configuration");
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a listener");
@@ -136,22 +137,22 @@ async fn https_trusts_anybody() {
         }
     });
     let target = http::Target { https: true, ..target(port) };
-    assert_eq!(http::run(&target, SECOND).await, Answer::Healthy);
+    assert_eq!(http::run(&target, SECOND).await, ProbeResult::Healthy);
     let (port, _requests) = server(response("400 Bad Request", "")).await;
     let target = http::Target { https: true, port, ..target };
-    let answer = http::run(&target, SECOND).await;
-    assert!(matches!(&answer, Answer::Unhealthy(why) if why.contains("tls: ")), "{answer:?}");
+    let result = http::run(&target, SECOND).await;
+    assert!(matches!(&result, ProbeResult::Unhealthy(why) if why.contains("tls: ")), "{result:?}");
 }
 
 #[tokio::test]
 async fn tcp_connects() {
     let (port, _requests) = server(String::new()).await;
     for host in ["127.0.0.1", "localhost"] {
-        assert_eq!(tcp::run(host, port, SECOND).await, Answer::Healthy, "{host}");
+        assert_eq!(tcp::run(host, port, SECOND).await, ProbeResult::Healthy, "{host}");
     }
     let port = free_port().await;
     let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-    assert_eq!(tcp::run("127.0.0.1", port, SECOND).await, Answer::Unhealthy(refused));
+    assert_eq!(tcp::run("127.0.0.1", port, SECOND).await, ProbeResult::Unhealthy(refused));
 }
 
 /// Starts a gRPC health service that reports `status`, on hyper's HTTP/2 server.
@@ -181,13 +182,13 @@ async fn health_service(status: u8, grpc_status: &'static str) -> u16 {
 #[tokio::test]
 async fn grpc_health() {
     let port = health_service(1, "0").await;
-    assert_eq!(grpc::run("127.0.0.1", port, "db", SECOND).await, Answer::Healthy);
+    assert_eq!(grpc::run("127.0.0.1", port, "db", SECOND).await, ProbeResult::Healthy);
     let port = health_service(2, "0").await;
     let not_serving = "service unhealthy (responded with \"NOT_SERVING\")".to_owned();
-    assert_eq!(grpc::run("127.0.0.1", port, "", SECOND).await, Answer::Unhealthy(not_serving));
+    assert_eq!(grpc::run("127.0.0.1", port, "", SECOND).await, ProbeResult::Unhealthy(not_serving));
     let port = health_service(0, "12").await;
     assert!(
-        matches!(grpc::run("127.0.0.1", port, "", SECOND).await, Answer::Unhealthy(why) if why.contains("does not implement"))
+        matches!(grpc::run("127.0.0.1", port, "", SECOND).await, ProbeResult::Unhealthy(why) if why.contains("does not implement"))
     );
 }
 
@@ -279,30 +280,30 @@ async fn commands() {
     let runtime: Arc<dyn Runtime> = fake.clone();
     let command = ["check".to_owned(), "it".to_owned()];
     let run = |timeout| exec::run(&runtime, "u1", "c1", &command, timeout);
-    assert_eq!(run(SECOND).await, Answer::Healthy);
+    assert_eq!(run(SECOND).await, ProbeResult::Healthy);
     fake.code.store(3, Ordering::Relaxed);
-    assert_eq!(run(SECOND).await, Answer::Unhealthy("ran check it".to_owned()));
+    assert_eq!(run(SECOND).await, ProbeResult::Unhealthy("ran check it".to_owned()));
     fake.code.store(1001, Ordering::Relaxed);
-    assert_eq!(run(SECOND).await, Answer::Unknown("not in this test".to_owned()));
+    assert_eq!(run(SECOND).await, ProbeResult::Unknown("not in this test".to_owned()));
     fake.code.store(1002, Ordering::Relaxed);
-    assert_eq!(run(SECOND).await, Answer::Unknown("ran check it".to_owned()), "the output may contain the cause");
+    assert_eq!(run(SECOND).await, ProbeResult::Unknown("ran check it".to_owned()), "the output may contain the cause");
     fake.code.store(1000, Ordering::Relaxed);
     let slow = "command timed out: \"check it\" timed out after 0s".to_owned();
-    assert_eq!(run(Duration::from_millis(20)).await, Answer::Unhealthy(slow));
+    assert_eq!(run(Duration::from_millis(20)).await, ProbeResult::Unhealthy(slow));
 }
 
-struct Bench {
+struct Fixture {
     api: FakeApi,
     fake: Arc<FakeRuntime>,
     probes: Probes,
-    verdicts: mpsc::UnboundedReceiver<Verdict>,
+    updates: mpsc::UnboundedReceiver<ProbeUpdate>,
     clock: Clock,
 }
 
-fn bench() -> Bench {
+fn fixture() -> Fixture {
     let (api, fake, clock) =
         (FakeApi::default(), Arc::new(FakeRuntime::default()), Clock::virtual_from(Timestamp::UNIX_EPOCH));
-    let tools = Tools {
+    let tools = ProbeContext {
         runtime: fake.clone(),
         recorder: Recorder::new(api.client(), "kubelet", Some("n1".to_owned())),
         clock: clock.clone(),
@@ -310,7 +311,7 @@ fn bench() -> Bench {
         counts: Arc::default(),
     };
     let (sender, verdicts) = mpsc::unbounded_channel();
-    Bench { api, fake, probes: Probes::new(tools, sender), verdicts, clock }
+    Fixture { api, fake, probes: Probes::new(tools, sender), updates: verdicts, clock }
 }
 
 fn pod(container: Value) -> Arc<Pod> {
@@ -319,21 +320,21 @@ fn pod(container: Value) -> Arc<Pod> {
     })))
 }
 
-fn running(bench: &Bench, id: &str) -> RunningContainer {
+fn running(bench: &Fixture, id: &str) -> RunningContainer {
     let pod_ip = Some("127.0.0.1".parse().expect("an address"));
     RunningContainer {
         name: "main".to_owned(),
         id: id.to_owned(),
         started_at: bench.clock.now(),
         started: false,
-        ending: false,
+        terminating: false,
         pod_ip,
     }
 }
 
-impl Bench {
+impl Fixture {
     async fn next(&mut self) -> (ProbeKind, bool) {
-        let verdict = self.verdicts.recv().await.expect("a verdict");
+        let verdict = self.updates.recv().await.expect("a verdict");
         (verdict.kind, verdict.healthy)
     }
 
@@ -353,8 +354,8 @@ fn checks() -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_question_without_an_answer_costs_no_period() {
-    let mut bench = bench();
+async fn first_probe_timeout_is_retried_without_waiting_a_period() {
+    let mut bench = fixture();
     bench.fake.code.store(1000, Ordering::Relaxed);
     let pod = pod(json!({"name": "main", "readinessProbe": checks()}));
     let (start, container) = (bench.clock.now(), running(&bench, "c1"));
@@ -366,15 +367,15 @@ async fn a_first_question_without_an_answer_costs_no_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_that_comes_up_is_ready_at_once() {
-    let mut bench = bench();
+async fn new_container_becomes_ready_promptly() {
+    let mut bench = fixture();
     bench.fake.code.store(1, Ordering::Relaxed);
     let pod = pod(json!({"name": "main", "env": [{"name": "WHAT", "value": "me"}], "readinessProbe": checks()}));
     let container = running(&bench, "c1");
     let start = bench.clock.now();
     bench.probes.sync(&pod, std::slice::from_ref(&container));
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(bench.verdicts.try_recv().is_err());
+    assert!(bench.updates.try_recv().is_err());
     bench.fake.code.store(0, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Readiness, true));
     assert!(bench.clock.since(start) < Duration::from_millis(80), "{:?}", bench.clock.since(start));
@@ -383,8 +384,8 @@ async fn a_container_that_comes_up_is_ready_at_once() {
     bench.fake.code.store(1, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Readiness, false));
     assert_eq!(bench.clock.since(start).as_secs(), 20);
-    let told = "Unhealthy spec.containers{main} Readiness probe failed: ran check me";
-    assert_eq!(bench.events().await, [told, told]);
+    let event = "Unhealthy spec.containers{main} Readiness probe failed: ran check me";
+    assert_eq!(bench.events().await, [event, event]);
     // A removed container is no longer probed.
     bench.probes.sync(&pod, &[]);
     let runs = bench.fake.runs.load(Ordering::Relaxed);
@@ -393,8 +394,8 @@ async fn a_container_that_comes_up_is_ready_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_others_wait_for_the_startup_probe() {
-    let mut bench = bench();
+async fn liveness_and_readiness_wait_for_the_startup_probe() {
+    let mut bench = fixture();
     bench.fake.code.store(1, Ordering::Relaxed);
     let mut startup = checks();
     startup["failureThreshold"] = 10.into();
@@ -403,7 +404,7 @@ async fn the_others_wait_for_the_startup_probe() {
     let container = running(&bench, "c1");
     bench.probes.sync(&pod, std::slice::from_ref(&container));
     tokio::time::sleep(Duration::from_secs(25)).await;
-    assert!(bench.verdicts.try_recv().is_err());
+    assert!(bench.updates.try_recv().is_err());
     bench.fake.code.store(0, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Startup, true));
     let mut both = [bench.next().await, bench.next().await];
@@ -418,12 +419,12 @@ async fn the_others_wait_for_the_startup_probe() {
     bench.fake.code.store(0, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Readiness, true));
     tokio::time::sleep(Duration::from_secs(100)).await;
-    assert!(bench.verdicts.try_recv().is_err());
+    assert!(bench.updates.try_recv().is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_agent_asks_within_a_period() {
-    let mut bench = bench();
+async fn restarted_agent_probes_within_one_period() {
+    let mut bench = fixture();
     let pod = pod(json!({"name": "main", "startupProbe": checks(), "readinessProbe": checks()}));
     let container = RunningContainer { started: true, ..running(&bench, "c1") };
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -432,27 +433,27 @@ async fn a_new_agent_asks_within_a_period() {
     assert_eq!(bench.next().await, (ProbeKind::Readiness, true));
     assert!(bench.clock.since(start) <= Duration::from_secs(10));
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(bench.verdicts.try_recv().is_err());
+    assert!(bench.updates.try_recv().is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_ends_is_only_asked_whether_it_can_serve() {
-    let mut bench = bench();
-    let own = pod(json!({"name": "main", "livenessProbe": checks(), "readinessProbe": checks()}));
+async fn terminating_container_keeps_only_its_readiness_probe() {
+    let mut bench = fixture();
+    let probed_pod = pod(json!({"name": "main", "livenessProbe": checks(), "readinessProbe": checks()}));
     let container = running(&bench, "c1");
-    bench.probes.sync(&own, std::slice::from_ref(&container));
+    bench.probes.sync(&probed_pod, std::slice::from_ref(&container));
     bench.next().await;
     bench.next().await;
-    bench.probes.sync(&own, &[RunningContainer { ending: true, ..container }]);
+    bench.probes.sync(&probed_pod, &[RunningContainer { terminating: true, ..container }]);
     bench.fake.code.store(1, Ordering::Relaxed);
     assert_eq!(bench.next().await, (ProbeKind::Readiness, false));
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(bench.verdicts.try_recv().is_err());
+    assert!(bench.updates.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn named_ports_are_found() {
-    let mut bench = bench();
+    let mut bench = fixture();
     let (port, mut requests) = server(response("200 OK", "")).await;
     let probe = json!({"httpGet": {"port": "web", "path": "/x", "scheme": "HTTP"}});
     let ports = json!([{"name": "web", "containerPort": port}]);
@@ -464,7 +465,7 @@ async fn named_ports_are_found() {
 }
 
 #[tokio::test]
-async fn hooks_are_heard_whatever_the_answer() {
+async fn http_hooks_succeed_on_any_status() {
     let (port, mut requests) = server(response("500 Internal Server Error", "")).await;
     let hook = |handler: Value| hooks::Hook {
         runtime: Arc::new(FakeRuntime::default()),
@@ -480,7 +481,7 @@ async fn hooks_are_heard_whatever_the_answer() {
     // Falls back to plain HTTP if the server does not support TLS.
     let plain = json!({"httpGet": {"port": port, "path": "/x", "scheme": "HTTPS"}});
     assert_eq!(hook(plain).run().await, Ok(()));
-    let nobody = hook(json!({"httpGet": {"port": free_port().await}})).run().await;
-    assert!(nobody.is_err_and(|why| why.contains("connection refused")));
+    let refused = hook(json!({"httpGet": {"port": free_port().await}})).run().await;
+    assert!(refused.is_err_and(|why| why.contains("connection refused")));
     assert!(hook(json!({"tcpSocket": {"port": port}})).run().await.is_err());
 }

@@ -20,14 +20,14 @@ use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::serve::{Answer, text};
+use crate::serve::{HttpResponse, text};
 
 /// Cache TTLs for authentication results, allowed requests and denied requests.
-const KNOWN: Duration = Duration::from_secs(120);
-const ALLOWED: Duration = Duration::from_secs(300);
-const REFUSED: Duration = Duration::from_secs(30);
+const AUTHENTICATION_TTL: Duration = Duration::from_secs(120);
+const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of entries per cache.
-const MOST: usize = 1000;
+const MAX_CACHE_ENTRIES: usize = 1000;
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -40,7 +40,7 @@ pub(crate) struct User {
 
 impl User {
     /// Extracts the user from a verified client certificate: the common name, with the organizations as groups.
-    pub(crate) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Option<Self> {
+    pub(crate) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(certificates?.first()?).ok()?;
         let subject = certificate.subject();
         let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
@@ -52,28 +52,32 @@ impl User {
 }
 
 /// Authenticates and authorizes requests through the API server.
-pub(crate) struct Gate {
+pub(crate) struct WebhookAuth {
     client: Client,
     node: String,
     clock: Clock,
-    users: Memory<[u8; 32], Option<User>>,
-    verdicts: Memory<(User, &'static str, &'static str), bool>,
+    users: TtlCache<[u8; 32], Option<User>>,
+    decisions: TtlCache<(User, &'static str, &'static str), bool>,
 }
 
-impl Gate {
+impl WebhookAuth {
     pub(crate) fn new(client: Client, node: String, clock: Clock) -> Self {
-        Self { client, node, clock, users: Memory::default(), verdicts: Memory::default() }
+        Self { client, node, clock, users: TtlCache::default(), decisions: TtlCache::default() }
     }
 
     /// Authenticates and authorizes a request; the error is the response to send. `certificate_user` comes from the
     /// connection's client certificate.
-    pub(crate) async fn check<B>(&self, certified: Option<&User>, request: &Request<B>) -> Result<(), Box<Answer>> {
+    pub(crate) async fn check<B>(
+        &self,
+        certificate_user: Option<&User>,
+        request: &Request<B>,
+    ) -> Result<(), Box<HttpResponse>> {
         let refuse = |code, why: String| Box::new(text(code, why));
-        let user = match certified {
+        let user = match certificate_user {
             Some(user) => Some(user.clone()),
-            None => match token(request) {
+            None => match bearer_token(request) {
                 None => None,
-                Some(token) => self.user_of(token).await.map_err(|error| {
+                Some(token) => self.authenticate(token).await.map_err(|error| {
                     tracing::warn!(error = chain(&error), "TokenReview failed");
                     refuse(StatusCode::INTERNAL_SERVER_ERROR, "token review failed".to_owned())
                 })?,
@@ -81,9 +85,9 @@ impl Gate {
         };
         let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?;
         let verb = verb(request.method());
-        let parts = subresources(request.uri().path());
-        for part in parts {
-            match self.allows(&user, verb, part).await {
+        let candidates = subresources(request.uri().path());
+        for subresource in candidates {
+            match self.authorize(&user, verb, subresource).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
@@ -96,15 +100,15 @@ impl Gate {
         let why = format!(
             "Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{}])",
             user.name,
-            parts.join(" ")
+            candidates.join(" ")
         );
         Err(refuse(StatusCode::FORBIDDEN, why))
     }
 
-    async fn user_of(&self, token: &str) -> Result<Option<User>, kube::Error> {
+    async fn authenticate(&self, token: &str) -> Result<Option<User>, kube::Error> {
         let (key, now) = (Sha256::digest(token).into(), self.clock.now());
-        if let Some(known) = self.users.recall(&key, now) {
-            return Ok(known);
+        if let Some(cached) = self.users.get(&key, now) {
+            return Ok(cached);
         }
         let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
         let review = TokenReview { spec, ..TokenReview::default() };
@@ -116,20 +120,20 @@ impl Gate {
             groups: user.groups.unwrap_or_default(),
             extra: user.extra.unwrap_or_default(),
         });
-        self.users.keep(key, user.clone(), now, KNOWN);
+        self.users.insert(key, user.clone(), now, AUTHENTICATION_TTL);
         Ok(user)
     }
 
-    async fn allows(&self, user: &User, verb: &'static str, part: &'static str) -> Result<bool, kube::Error> {
-        let (key, now) = ((user.clone(), verb, part), self.clock.now());
-        if let Some(known) = self.verdicts.recall(&key, now) {
-            return Ok(known);
+    async fn authorize(&self, user: &User, verb: &'static str, subresource: &'static str) -> Result<bool, kube::Error> {
+        let (key, now) = ((user.clone(), verb, subresource), self.clock.now());
+        if let Some(cached) = self.decisions.get(&key, now) {
+            return Ok(cached);
         }
-        let asked = ResourceAttributes {
+        let attributes = ResourceAttributes {
             verb: Some(verb.to_owned()),
             version: Some("v1".to_owned()),
             resource: Some("nodes".to_owned()),
-            subresource: Some(part.to_owned()),
+            subresource: Some(subresource.to_owned()),
             name: Some(self.node.clone()),
             ..ResourceAttributes::default()
         };
@@ -139,18 +143,18 @@ impl Gate {
             uid: Some(uid).filter(|uid| !uid.is_empty()),
             groups: Some(groups),
             extra: Some(extra).filter(|extra| !extra.is_empty()),
-            resource_attributes: Some(asked),
+            resource_attributes: Some(attributes),
             ..SubjectAccessReviewSpec::default()
         };
         let review = SubjectAccessReview { spec, ..SubjectAccessReview::default() };
         let review = Api::all(self.client.clone()).create(&PostParams::default(), &review).await?;
         let allowed = review.status.is_some_and(|status| status.allowed);
-        self.verdicts.keep(key, allowed, now, if allowed { ALLOWED } else { REFUSED });
+        self.decisions.insert(key, allowed, now, if allowed { AUTHORIZED_TTL } else { UNAUTHORIZED_TTL });
         Ok(allowed)
     }
 }
 
-fn token<B>(request: &Request<B>) -> Option<&str> {
+fn bearer_token<B>(request: &Request<B>) -> Option<&str> {
     let (scheme, token) = request.headers().get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     (scheme.eq_ignore_ascii_case("bearer") && !token.trim().is_empty()).then(|| token.trim())
 }
@@ -179,29 +183,29 @@ fn subresources(path: &str) -> &'static [&'static str] {
 }
 
 /// Bounded cache whose entries expire.
-struct Memory<K, V>(Mutex<HashMap<K, (V, Timestamp)>>);
+struct TtlCache<K, V>(Mutex<HashMap<K, (V, Timestamp)>>);
 
-impl<K, V> Default for Memory<K, V> {
+impl<K, V> Default for TtlCache<K, V> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Eq + Hash, V: Clone> Memory<K, V> {
-    fn recall(&self, key: &K, now: Timestamp) -> Option<V> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(key).filter(|(_, until)| *until > now).map(|(value, _)| value.clone())
+impl<K: Eq + Hash, V: Clone> TtlCache<K, V> {
+    fn get(&self, key: &K, now: Timestamp) -> Option<V> {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.get(key).filter(|(_, until)| *until > now).map(|(value, _)| value.clone())
     }
 
-    fn keep(&self, key: K, value: V, now: Timestamp, holds: Duration) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= MOST {
-            known.retain(|_, (_, until)| *until > now);
+    fn insert(&self, key: K, value: V, now: Timestamp, ttl: Duration) {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= MAX_CACHE_ENTRIES {
+            entries.retain(|_, (_, until)| *until > now);
         }
-        if known.len() >= MOST {
-            known.clear();
+        if entries.len() >= MAX_CACHE_ENTRIES {
+            entries.clear();
         }
-        known.insert(key, (value, now + holds));
+        entries.insert(key, (value, now + ttl));
     }
 }
 
@@ -219,9 +223,9 @@ mod tests {
     use super::*;
 
     /// Mocks an API server on which the token `good` belongs to a user who may read `stats`.
-    fn gate() -> (Gate, Arc<AtomicUsize>) {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+    fn mock_auth() -> (WebhookAuth, Arc<AtomicUsize>) {
+        let reviews = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&reviews);
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             count.fetch_add(1, Ordering::Relaxed);
             async move {
@@ -232,37 +236,38 @@ mod tests {
                     let known = review["spec"]["token"] == "good";
                     json!({"authenticated": known, "user": {"username": "reader", "groups": ["g"]}})
                 } else {
-                    let (spec, what) = (&review["spec"], &review["spec"]["resourceAttributes"]);
-                    let allowed = spec["user"] == "reader" && spec["groups"] == json!(["g"]) && what["name"] == "n1";
-                    json!({"allowed": allowed && what["verb"] == "get" && what["subresource"] == "stats"})
+                    let (spec, attributes) = (&review["spec"], &review["spec"]["resourceAttributes"]);
+                    let allowed =
+                        spec["user"] == "reader" && spec["groups"] == json!(["g"]) && attributes["name"] == "n1";
+                    json!({"allowed": allowed && attributes["verb"] == "get" && attributes["subresource"] == "stats"})
                 };
                 Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(review.to_string()))))
             }
         });
-        (Gate::new(Client::new(service, "default"), "n1".to_owned(), Clock::system()), asked)
+        (WebhookAuth::new(Client::new(service, "default"), "n1".to_owned(), Clock::system()), reviews)
     }
 
-    async fn code(gate: &Gate, path: &str, token: &str) -> u16 {
+    async fn status_code(auth: &WebhookAuth, path: &str, token: &str) -> u16 {
         let request = Request::get(path).header(AUTHORIZATION, token).body(()).expect("a request");
-        gate.check(None, &request).await.map_or_else(|answer| answer.status().as_u16(), |()| 200)
+        auth.check(None, &request).await.map_or_else(|response| response.status().as_u16(), |()| 200)
     }
 
     #[tokio::test]
-    async fn who_has_a_good_token_may_do_what_the_api_server_says() {
-        let (gate, asked) = gate();
-        assert_eq!(code(&gate, "/stats/summary", "Bearer good").await, 200);
-        assert_eq!(code(&gate, "/metrics", "Bearer good").await, 403);
-        assert_eq!(code(&gate, "/containerLogs/a/b/c", "bearer good").await, 403);
+    async fn bearer_tokens_are_authenticated_and_authorized_by_the_api_server() {
+        let (auth, reviews) = mock_auth();
+        assert_eq!(status_code(&auth, "/stats/summary", "Bearer good").await, 200);
+        assert_eq!(status_code(&auth, "/metrics", "Bearer good").await, 403);
+        assert_eq!(status_code(&auth, "/containerLogs/a/b/c", "bearer good").await, 403);
         for token in ["", "Bearer ", "Bearer bad", "Basic good"] {
-            assert_eq!(code(&gate, "/stats/summary", token).await, 401, "{token:?}");
+            assert_eq!(status_code(&auth, "/stats/summary", token).await, 401, "{token:?}");
         }
-        let before = asked.load(Ordering::Relaxed);
-        assert_eq!(code(&gate, "/stats/summary", "Bearer good").await, 200);
-        assert_eq!(asked.load(Ordering::Relaxed), before, "the result is cached");
+        let before = reviews.load(Ordering::Relaxed);
+        assert_eq!(status_code(&auth, "/stats/summary", "Bearer good").await, 200);
+        assert_eq!(reviews.load(Ordering::Relaxed), before, "the result is cached");
     }
 
     #[test]
-    fn paths_are_subresources() {
+    fn paths_map_to_subresources() {
         assert_eq!(subresources("/stats/summary"), ["stats"]);
         assert_eq!(subresources("/metrics/cadvisor"), ["metrics"]);
         assert_eq!(subresources("/pods"), ["pods", "proxy"]);

@@ -9,37 +9,47 @@ use hyper_util::rt::TokioIo;
 
 use crate::lookup::{ContainerView, PodView};
 use crate::ports::{ExecSpec, PortError, Session};
-use crate::serve::streams::{self, Ending, Wanted};
+use crate::serve::streams::{self, ExitReport, StreamOptions};
 use crate::serve::upgrade::{self, Protocol};
-use crate::serve::{Answer, Node, Query, spdy, text, websocket};
+use crate::serve::{HttpResponse, Node, Query, spdy, text, websocket};
 
 const SPDY: [&str; 1] = ["v4.channel.k8s.io"];
 /// Delay before the first output on a new WebSocket; the command starts meanwhile. kubectl up to 1.32 starts reading
 /// before it has created its streams, and drops data for a stream that does not exist yet ("Unknown stream id").
-const HEAD_START: Duration = Duration::from_millis(10);
+const FIRST_OUTPUT_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs a command in a container.
-pub(crate) fn exec(node: &Node, pod: &Arc<PodView>, container: &ContainerView, request: Request<Incoming>) -> Answer {
-    let query = Query::of(&request);
-    let wanted = wanted(&query);
+pub(crate) fn exec(
+    node: &Node,
+    pod: &Arc<PodView>,
+    container: &ContainerView,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let query = Query::from_request(&request);
+    let options = stream_options(&query);
     let args = query.all("command").to_vec();
     if args.is_empty() {
         return text(StatusCode::BAD_REQUEST, "you must specify at least one command for the container");
     }
-    let spec = ExecSpec { args, tty: wanted.tty, stdin: wanted.stdin, live: true };
+    let spec = ExecSpec { args, tty: options.tty, stdin: options.stdin, live: true };
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
-    connect(container, (wanted, Ending::ExitCode), request, async move |id| runtime.exec(&uid, &id, spec).await)
+    connect(container, (options, ExitReport::ExitCode), request, async move |id| runtime.exec(&uid, &id, spec).await)
 }
 
 /// Attaches to the streams of a container's main process.
-pub(crate) fn attach(node: &Node, pod: &Arc<PodView>, container: &ContainerView, request: Request<Incoming>) -> Answer {
-    let mut wanted = wanted(&Query::of(&request));
-    wanted.tty = container.tty;
-    wanted.stdin &= container.stdin;
+pub(crate) fn attach(
+    node: &Node,
+    pod: &Arc<PodView>,
+    container: &ContainerView,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let mut options = stream_options(&Query::from_request(&request));
+    options.tty = container.tty;
+    options.stdin &= container.stdin;
     let (runtime, uid) = (Arc::clone(node.lookup.runtime()), pod.uid.clone());
-    connect(container, (wanted, Ending::Success), request, async move |id| {
+    connect(container, (options, ExitReport::Success), request, async move |id| {
         let mut session = runtime.attach(&uid, &id).await?;
-        if !wanted.stdin {
+        if !options.stdin {
             session.stdin = None;
         }
         Ok(session)
@@ -47,10 +57,10 @@ pub(crate) fn attach(node: &Node, pod: &Arc<PodView>, container: &ContainerView,
 }
 
 /// Parses the stream options. Accepts both the kubelet's and the API server's parameter names.
-fn wanted(query: &Query) -> Wanted {
+fn stream_options(query: &Query) -> StreamOptions {
     let flag = |kubelet: &str, api: &str| query.flag(kubelet) || query.flag(api);
     let tty = query.flag("tty");
-    Wanted {
+    StreamOptions {
         stdin: flag("input", "stdin"),
         stdout: flag("output", "stdout"),
         stderr: flag("error", "stderr") && !tty,
@@ -61,41 +71,41 @@ fn wanted(query: &Query) -> Wanted {
 /// Accepts the upgrade, then starts the session and connects it to the client.
 fn connect<F>(
     container: &ContainerView,
-    (wanted, ending): (Wanted, Ending),
+    (options, exit_report): (StreamOptions, ExitReport),
     mut request: Request<Incoming>,
     start: impl FnOnce(String) -> F + Send + 'static,
-) -> Answer
+) -> HttpResponse
 where
     F: Future<Output = Result<Session, PortError>> + Send,
 {
     let Some(id) = container.id.clone().filter(|_| container.running) else {
         return text(StatusCode::NOT_FOUND, format!("container not found (\"{}\")", container.name));
     };
-    if !(wanted.stdin || wanted.stdout || wanted.stderr) {
+    if !(options.stdin || options.stdout || options.stderr) {
         return text(StatusCode::BAD_REQUEST, "you must specify at least 1 of stdin, stdout, stderr");
     }
-    let protocol = match upgrade::choose(request.headers(), &websocket::DIALECTS, &SPDY) {
+    let protocol = match upgrade::negotiate(request.headers(), &websocket::SUBPROTOCOLS, &SPDY) {
         Ok(protocol) => protocol,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
-    let (answer, upgraded) = upgrade::accept(&mut request, protocol);
+    let (response, upgraded) = upgrade::accept(&mut request, protocol);
     tokio::spawn(async move {
         let Ok(connection) = upgraded.await else { return };
         let connection = TokioIo::new(connection);
         let remote = match protocol {
-            Protocol::WebSocket(dialect) => Some(websocket::remote(connection, dialect, wanted).await),
-            Protocol::Spdy(_) => spdy::remote(connection, wanted).await,
+            Protocol::WebSocket(subprotocol) => Some(websocket::remote(connection, subprotocol, options).await),
+            Protocol::Spdy(_) => spdy::remote(connection, options).await,
         };
-        let head_start = match protocol {
-            Protocol::WebSocket(_) => HEAD_START,
+        let delay = match protocol {
+            Protocol::WebSocket(_) => FIRST_OUTPUT_DELAY,
             Protocol::Spdy(_) => Duration::ZERO,
         };
         if let Some((remote, protocol)) = remote {
-            let (session, ()) = tokio::join!(start(id), tokio::time::sleep(head_start));
-            streams::run(session, remote, ending).await;
+            let (session, ()) = tokio::join!(start(id), tokio::time::sleep(delay));
+            streams::run(session, remote, exit_report).await;
             // The protocol task flushes queued output and closes the connection.
             let _ = protocol.await;
         }
     });
-    answer
+    response
 }

@@ -21,15 +21,15 @@ use tokio::sync::mpsc;
 
 use crate::log_files::{self, Next};
 use crate::lookup::{ContainerView, PodView};
-use crate::serve::{Answer, Node, Query, fds, text};
+use crate::serve::{HttpResponse, Node, Query, fds, text};
 
 const CHUNK: usize = 256 * 1024;
 /// Initial number of bytes read from the end of a file to find its tail. Larger than any entry.
-const WINDOW: u64 = 64 * 1024;
+const TAIL_WINDOW: u64 = 64 * 1024;
 /// Poll interval during rotation, between the rename of the old file and the creation of the new one.
-const MOMENT: Duration = Duration::from_millis(1);
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Poll interval for a file that cannot be watched.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Log options from the request's query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,31 +72,31 @@ impl Options {
 }
 
 /// Streams a container's log.
-pub(crate) async fn answer(node: &Node, pod: &PodView, container: &ContainerView, query: &Query) -> Answer {
+pub(crate) async fn handle(node: &Node, pod: &PodView, container: &ContainerView, query: &Query) -> HttpResponse {
     let options = match Options::parse(query, node.clock.now()) {
         Ok(options) => options,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
     let pod_name = pod.pod.metadata.name.clone().unwrap_or_default();
-    let path = match path(container, &pod_name, options.previous) {
+    let path = match log_path(container, &pod_name, options.previous) {
         Ok(path) => path,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
     let (body, chunks) = mpsc::channel::<io::Result<Frame<Bytes>>>(8);
-    let source = Source { node: node.clone(), pod: pod.clone(), container: container.clone(), path, options };
+    let source = LogStream { node: node.clone(), pod: pod.clone(), container: container.clone(), path, options };
     tokio::spawn(async move {
         if let Err(error) = source.stream(&body).await {
             tracing::debug!(%error, "a log stream ended early");
         }
     });
     let chunks = stream::unfold(chunks, async |mut chunks| chunks.recv().await.map(|chunk| (chunk, chunks)));
-    let mut answer = Response::new(BodyExt::boxed(StreamBody::new(chunks)));
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    answer
+    let mut response = Response::new(BodyExt::boxed(StreamBody::new(chunks)));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response
 }
 
 /// Returns the log file to read, or the reason that there is none.
-fn path(container: &ContainerView, pod: &str, previous: bool) -> Result<PathBuf, String> {
+fn log_path(container: &ContainerView, pod: &str, previous: bool) -> Result<PathBuf, String> {
     let name = &container.name;
     if previous {
         return container
@@ -111,7 +111,7 @@ fn path(container: &ContainerView, pod: &str, previous: bool) -> Result<PathBuf,
     Ok(container.log_path())
 }
 
-struct Source {
+struct LogStream {
     node: Node,
     pod: PodView,
     container: ContainerView,
@@ -119,27 +119,27 @@ struct Source {
     options: Options,
 }
 
-impl Source {
+impl LogStream {
     async fn stream(self, body: &mpsc::Sender<io::Result<Frame<Bytes>>>) -> io::Result<()> {
         // A container that has produced no output may have no log file yet.
-        let Some(mut file) = start(&self.path, self.options.tail)? else { return Ok(()) };
+        let Some(mut file) = open_at_start(&self.path, self.options.tail)? else { return Ok(()) };
         let mut watch = None;
         let mut changes = self.node.lookup.changes();
         let mut filter = Filter::new(&self.options);
         let mut pending = Vec::new();
         let mut buffer = vec![0; CHUNK];
         let mut read_again = false;
-        let mut pause = MOMENT;
+        let mut pause = ROTATION_POLL_INTERVAL;
         loop {
             // Check before reading, so that this iteration reads everything the container wrote before it exited.
-            let goes_on = self.options.follow && self.is_running();
-            if goes_on && watch.is_none() {
+            let following = self.options.follow && self.is_running();
+            if following && watch.is_none() {
                 (watch, pause) = match Watch::new(&self.path) {
-                    Ok(new) => (Some(new), MOMENT),
+                    Ok(new) => (Some(new), ROTATION_POLL_INTERVAL),
                     // Rotation is in progress; the new file will appear shortly.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => (None, MOMENT),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => (None, ROTATION_POLL_INTERVAL),
                     // The inotify limit is reached; fall back to polling.
-                    Err(_) => (None, LOOK_AGAIN),
+                    Err(_) => (None, POLL_INTERVAL),
                 };
             }
             loop {
@@ -148,9 +148,9 @@ impl Source {
                     break;
                 }
                 pending.extend_from_slice(&buffer[..count]);
-                let whole = pending.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
-                let out = filter.apply(&pending[..whole]);
-                pending.drain(..whole);
+                let complete = pending.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
+                let out = filter.apply(&pending[..complete]);
+                pending.drain(..complete);
                 if !out.is_empty() && body.send(Ok(Frame::data(Bytes::from(out)))).await.is_err() {
                     return Ok(());
                 }
@@ -160,20 +160,20 @@ impl Source {
             }
             match log_files::next(&self.path, &file)? {
                 Next::Same => {}
-                Next::Other(next) if std::mem::take(&mut read_again) => {
+                Next::Rotated(next) if std::mem::take(&mut read_again) => {
                     file = next;
                     // The watch on the rotated file yields no more events.
                     watch = None;
                     continue;
                 }
                 // Read the old file once more for entries written just before rotation.
-                Next::Other(_) => {
+                Next::Rotated(_) => {
                     read_again = true;
                     continue;
                 }
-                Next::Soon => watch = None,
+                Next::Pending => watch = None,
             }
-            if !goes_on {
+            if !following {
                 return Ok(());
             }
             tokio::select! {
@@ -190,7 +190,8 @@ impl Source {
         let (namespace, name) =
             (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
         self.node.lookup.pod(namespace, name).is_some_and(|view| {
-            view.container(&self.container.name).is_some_and(|now| now.id == self.container.id && now.running)
+            view.container(&self.container.name)
+                .is_some_and(|current| current.id == self.container.id && current.running)
         })
     }
 }
@@ -198,23 +199,23 @@ impl Source {
 /// Converts complete log entries to client output, applying the log options.
 struct Filter<'a> {
     options: &'a Options,
-    left: Option<usize>,
+    remaining: Option<usize>,
     line_start: bool,
 }
 
 impl<'a> Filter<'a> {
     fn new(options: &'a Options) -> Self {
-        Self { options, left: options.limit, line_start: true }
+        Self { options, remaining: options.limit, line_start: true }
     }
 
     fn is_full(&self) -> bool {
-        self.left == Some(0)
+        self.remaining == Some(0)
     }
 
     fn apply(&mut self, entries: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(entries.len());
         for entry in entries.split_inclusive(|&byte| byte == b'\n') {
-            let Some((time, part, message)) = split(entry) else { continue };
+            let Some((time, partial, message)) = parse_entry(entry) else { continue };
             if let Some(since) = self.options.since
                 && std::str::from_utf8(time)
                     .ok()
@@ -228,10 +229,10 @@ impl<'a> Filter<'a> {
                 out.push(b' ');
             }
             // Keep the newline unless the entry is a partial line.
-            out.extend_from_slice(if part { message.strip_suffix(b"\n").unwrap_or(message) } else { message });
-            self.line_start = !part;
+            out.extend_from_slice(if partial { message.strip_suffix(b"\n").unwrap_or(message) } else { message });
+            self.line_start = !partial;
         }
-        if let Some(left) = &mut self.left {
+        if let Some(left) = &mut self.remaining {
             out.truncate(*left);
             *left -= out.len();
         }
@@ -240,16 +241,16 @@ impl<'a> Filter<'a> {
 }
 
 /// Splits an entry into its timestamp, partial flag and message (with newline).
-fn split(entry: &[u8]) -> Option<(&[u8], bool, &[u8])> {
+fn parse_entry(entry: &[u8]) -> Option<(&[u8], bool, &[u8])> {
     let mut fields = entry.splitn(4, |&byte| byte == b' ');
     let (time, _stream, tag, message) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
     Some((time, tag.starts_with(b"P"), message))
 }
 
 /// Opens the first file to read, positioned at the start of the log or of its last `tail` lines.
-fn start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
+fn open_at_start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
     let mut files = Vec::new();
-    for path in log_files::all(log) {
+    for path in log_files::list(log) {
         match File::open(path) {
             Ok(file) => files.push(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -259,8 +260,8 @@ fn start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
     let Some(mut left) = tail else { return Ok(files.into_iter().next()) };
     let mut oldest = None;
     while let Some(mut file) = files.pop() {
-        let is_within = files.last_mut().map_or(Ok(false), ends_within_a_line)?;
-        let (offset, found) = tail_offset(&mut file, left, is_within)?;
+        let starts_mid_line = files.last_mut().map_or(Ok(false), ends_mid_line)?;
+        let (offset, found) = tail_offset(&mut file, left, starts_mid_line)?;
         file.seek(SeekFrom::Start(offset))?;
         oldest = Some(file);
         left -= found;
@@ -272,23 +273,23 @@ fn start(log: &Path, tail: Option<usize>) -> io::Result<Option<File>> {
 }
 
 /// Returns whether the file ends with a partial line, which the next file continues.
-fn ends_within_a_line(file: &mut File) -> io::Result<bool> {
-    let start = file.metadata()?.len().saturating_sub(WINDOW);
+fn ends_mid_line(file: &mut File) -> io::Result<bool> {
+    let start = file.metadata()?.len().saturating_sub(TAIL_WINDOW);
     file.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
-    file.take(WINDOW).read_to_end(&mut bytes)?;
+    file.take(TAIL_WINDOW).read_to_end(&mut bytes)?;
     let last = bytes.split_inclusive(|&byte| byte == b'\n').next_back();
-    Ok(last.and_then(split).is_some_and(|(_, part, _)| part))
+    Ok(last.and_then(parse_entry).is_some_and(|(_, partial, _)| partial))
 }
 
 /// Returns the offset of the last `lines` lines and the number of lines found, which may be fewer. `starts_mid_line`
 /// means that the file starts with the rest of a partial line.
-fn tail_offset(file: &mut File, lines: usize, is_within: bool) -> io::Result<(u64, usize)> {
+fn tail_offset(file: &mut File, lines: usize, starts_mid_line: bool) -> io::Result<(u64, usize)> {
     let size = file.metadata()?.len();
     if lines == 0 {
         return Ok((size, 0));
     }
-    let mut window = WINDOW;
+    let mut window = TAIL_WINDOW;
     loop {
         let start = size.saturating_sub(window);
         file.seek(SeekFrom::Start(start))?;
@@ -296,14 +297,14 @@ fn tail_offset(file: &mut File, lines: usize, is_within: bool) -> io::Result<(u6
         file.by_ref().take(size - start).read_to_end(&mut bytes)?;
         let mut starts = Vec::new();
         let mut offset = 0;
-        let mut complete = start == 0 && !is_within;
+        let mut complete = start == 0 && !starts_mid_line;
         for entry in bytes.split_inclusive(|&byte| byte == b'\n') {
             if complete {
                 starts.push(start + offset as u64);
             }
             // The next entry starts a line if this one is not partial. The window's first entry may be truncated, so it
             // is ignored.
-            complete = (start == 0 || offset > 0) && split(entry).is_some_and(|(_, part, _)| !part);
+            complete = (start == 0 || offset > 0) && parse_entry(entry).is_some_and(|(_, partial, _)| !partial);
             offset += entry.len();
         }
         if starts.len() >= lines {
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_counts_lines_not_parts() {
+    fn tail_counts_lines_not_partial_entries() {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(LOG.as_bytes()).expect("written");
         for (lines, want) in
@@ -392,8 +393,8 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_reaches_into_older_files() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn tail_spans_rotated_files() {
+        let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("0.log");
         for (name, lines) in [("0.log.1", 1..4), ("0.log.2", 4..6), ("0.log", 6..8)] {
             let text: String = lines.map(|line| format!("2026-11-24T02:00:00Z stdout F {line}\n")).collect();
@@ -401,15 +402,15 @@ mod tests {
         }
         for (tail, first) in [(None, "1\n"), (Some(1), "7\n"), (Some(3), "5\n"), (Some(6), "2\n"), (Some(99), "1\n")] {
             let mut text = String::new();
-            start(&log, tail).expect("readable").expect("a file").read_to_string(&mut text).expect("read");
+            open_at_start(&log, tail).expect("readable").expect("a file").read_to_string(&mut text).expect("read");
             assert!(text.lines().next().is_some_and(|line| format!("{line}\n").ends_with(first)), "{tail:?}: {text}");
         }
-        assert!(start(&dir.path().join("1.log"), None).expect("readable").is_none());
+        assert!(open_at_start(&dir.path().join("1.log"), None).expect("readable").is_none());
     }
 
     #[test]
-    fn the_tail_begins_with_a_whole_line_wherever_its_parts_are() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn tail_starts_at_a_line_boundary_across_files() {
+        let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("0.log");
         let entry = |tag: &str, text: &str| format!("2026-11-24T02:00:00Z stdout {tag} {text}\n");
         let border = entry("P", "tw");
@@ -418,7 +419,11 @@ mod tests {
         std::fs::write(&log, entry("F", "o") + &long).expect("written");
         for (tail, want) in [(1, long), (2, border.clone()), (3, entry("F", "one") + &border)] {
             let mut text = String::new();
-            start(&log, Some(tail)).expect("readable").expect("a file").read_to_string(&mut text).expect("read");
+            open_at_start(&log, Some(tail))
+                .expect("readable")
+                .expect("a file")
+                .read_to_string(&mut text)
+                .expect("read");
             assert!(text == want, "{tail}: {} bytes", text.len());
         }
     }

@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
 /// Time to wait for the client's response to a close frame.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the channel and payload of the client's next message, or `None` once it has disconnected.
 pub(super) async fn next<S>(stream: &mut SplitStream<WebSocketStream<S>>) -> Option<(u8, Bytes)>
@@ -42,7 +42,7 @@ pub(super) fn message(channel: u8, payload: &[u8]) -> Message {
 }
 
 /// Closes the WebSocket with code 1000 (normal closure), whatever the command's result.
-pub(super) async fn goodbye<S>(sink: &mut SplitSink<WebSocketStream<S>, Message>)
+pub(super) async fn close<S>(sink: &mut SplitSink<WebSocketStream<S>, Message>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -57,7 +57,7 @@ where
 pub(super) async fn serve(reading: impl Future<Output = ()>, writing: impl Future<Output = ()>) {
     tokio::pin!(reading);
     tokio::select! {
-        () = writing => drop(tokio::time::timeout(GOODBYE_TIMEOUT, reading).await),
+        () = writing => drop(tokio::time::timeout(CLOSE_TIMEOUT, reading).await),
         () = &mut reading => {}
     }
 }

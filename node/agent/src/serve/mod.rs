@@ -5,10 +5,10 @@
 //! over WebSocket (`binary.k8s.io`).
 
 mod auth;
-mod documents;
+mod endpoints;
 mod exec;
 pub(crate) mod fds;
-mod log_messages;
+mod log_websocket;
 mod logs;
 mod messages;
 mod port_channels;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_base::{Clock, Lobby};
+use corten_base::{Clock, ConnectionLimiter};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -38,10 +38,10 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::lookup::{ContainerView, Lookup, PodView};
 use crate::stats::Stats;
-use auth::{Gate, User};
+use auth::{User, WebhookAuth};
 
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
-type Answer = Response<Body>;
+type HttpResponse = Response<Body>;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -52,14 +52,14 @@ pub(crate) struct Node {
     pub(crate) clock: Clock,
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
-    gate: Arc<Gate>,
+    auth: Arc<WebhookAuth>,
 }
 
 impl Node {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>) -> Self {
         let clock = config.clock.clone();
-        let gate = Arc::new(Gate::new(config.client.clone(), config.node_name.clone(), clock.clone()));
-        Self { lookup, clock, config, stats, gate }
+        let auth = Arc::new(WebhookAuth::new(config.client.clone(), config.node_name.clone(), clock.clone()));
+        Self { lookup, clock, config, stats, auth }
     }
 }
 
@@ -70,21 +70,21 @@ pub(crate) async fn serve(
     node: Node,
     cancel: CancellationToken,
 ) {
-    let (acceptor, lobby) = (TlsAcceptor::from(tls), Lobby::default());
+    let (acceptor, limiter) = (TlsAcceptor::from(tls), ConnectionLimiter::default());
     corten_base::accept(&listener, "the node", &cancel, |stream| {
         let (acceptor, node, cancel) = (acceptor.clone(), node.clone(), cancel.clone());
-        lobby.receive(stream, |stream, visit| async move {
+        limiter.spawn(stream, |stream, slot| async move {
             let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
-            let user = User::of(stream.get_ref().1.peer_certificates());
+            let user = User::from_certificates(stream.get_ref().1.peer_certificates());
             let service = hyper::service::service_fn(move |request| {
-                let (node, user, visit) = (node.clone(), user.clone(), Arc::clone(&visit));
+                let (node, user, slot) = (node.clone(), user.clone(), Arc::clone(&slot));
                 async move {
-                    Ok::<_, Infallible>(match node.gate.check(user.as_ref(), &request).await {
+                    Ok::<_, Infallible>(match node.auth.check(user.as_ref(), &request).await {
                         Ok(()) => {
-                            visit.admit();
+                            slot.mark_authenticated();
                             route(node, request).await
                         }
-                        Err(refusal) => *refusal,
+                        Err(denial) => *denial,
                     })
                 }
             });
@@ -97,17 +97,17 @@ pub(crate) async fn serve(
 }
 
 /// Resolves a single-use request path of [`serve_redeemed`] to a pod lookup and the equivalent path of [`serve`].
-pub type Redeem = Arc<dyn Fn(&str) -> Option<(Lookup, String)> + Send + Sync>;
+pub type RedeemToken = Arc<dyn Fn(&str) -> Option<(Lookup, String)> + Send + Sync>;
 
 /// Serves streaming requests without TLS or authentication. Only paths that `redeem` resolves are accepted.
-pub(crate) async fn serve_redeemed(listener: TcpListener, redeem: Redeem, node: Node, cancel: CancellationToken) {
+pub(crate) async fn serve_redeemed(listener: TcpListener, redeem: RedeemToken, node: Node, cancel: CancellationToken) {
     corten_base::accept(&listener, "the node's streams", &cancel, |stream| {
         let (redeem, node, cancel) = (Arc::clone(&redeem), node.clone(), cancel.clone());
         tokio::spawn(async move {
             let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
-                let (meant, node) = (redeem(request.uri().path()), node.clone());
+                let (resolved, node) = (redeem(request.uri().path()), node.clone());
                 async move {
-                    let Some((lookup, Ok(path))) = meant.map(|(lookup, path)| (lookup, path.parse())) else {
+                    let Some((lookup, Ok(path))) = resolved.map(|(lookup, path)| (lookup, path.parse())) else {
                         return Ok::<_, Infallible>(text(StatusCode::NOT_FOUND, "404 page not found"));
                     };
                     *request.uri_mut() = path;
@@ -122,44 +122,44 @@ pub(crate) async fn serve_redeemed(listener: TcpListener, redeem: Redeem, node: 
     .await;
 }
 
-async fn route(node: Node, request: Request<Incoming>) -> Answer {
+async fn route(node: Node, request: Request<Incoming>) -> HttpResponse {
     let path = request.uri().path().to_owned();
-    let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
+    let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
     let streams = request.method() == Method::GET || request.method() == Method::POST;
-    match parts.as_slice() {
-        ["containerLogs", namespace, pod, container] => match find(&node, namespace, pod, container) {
+    match segments.as_slice() {
+        ["containerLogs", namespace, pod, container] => match find_container(&node, namespace, pod, container) {
             Ok((pod, container)) => {
-                let answer = logs::answer(&node, &pod, &container, &Query::of(&request)).await;
-                log_messages::carried(answer, request)
+                let response = logs::handle(&node, &pod, &container, &Query::from_request(&request)).await;
+                log_websocket::upgrade_if_requested(response, request)
             }
-            Err(answer) => *answer,
+            Err(response) => *response,
         },
-        ["exec", namespace, pod, container] if streams => match find(&node, namespace, pod, container) {
+        ["exec", namespace, pod, container] if streams => match find_container(&node, namespace, pod, container) {
             Ok((pod, container)) => exec::exec(&node, &pod, &container, request),
-            Err(answer) => *answer,
+            Err(response) => *response,
         },
-        ["attach", namespace, pod, container] if streams => match find(&node, namespace, pod, container) {
+        ["attach", namespace, pod, container] if streams => match find_container(&node, namespace, pod, container) {
             Ok((pod, container)) => exec::attach(&node, &pod, &container, request),
-            Err(answer) => *answer,
+            Err(response) => *response,
         },
         ["portForward", namespace, pod] if streams => match node.lookup.pod(namespace, pod) {
-            Some(pod) => port_forward::answer(&node, &pod, request),
-            None => no_pod(namespace, pod),
+            Some(pod) => port_forward::handle(&node, &pod, request),
+            None => pod_not_found(namespace, pod),
         },
         _ => {
-            let documented = documents::answer(&node, &parts, &Query::of(&request)).await;
-            documented.unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found"))
+            let response = endpoints::handle(&node, &segments, &Query::from_request(&request)).await;
+            response.unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found"))
         }
     }
 }
 
-fn find(
+fn find_container(
     node: &Node,
     namespace: &str,
     pod: &str,
     container: &str,
-) -> Result<(Arc<PodView>, ContainerView), Box<Answer>> {
-    let Some(view) = node.lookup.pod(namespace, pod) else { return Err(Box::new(no_pod(namespace, pod))) };
+) -> Result<(Arc<PodView>, ContainerView), Box<HttpResponse>> {
+    let Some(view) = node.lookup.pod(namespace, pod) else { return Err(Box::new(pod_not_found(namespace, pod))) };
     match view.container(container) {
         Some(found) => {
             let found = found.clone();
@@ -172,22 +172,22 @@ fn find(
     }
 }
 
-fn no_pod(namespace: &str, pod: &str) -> Answer {
+fn pod_not_found(namespace: &str, pod: &str) -> HttpResponse {
     text(StatusCode::NOT_FOUND, format!("pod {pod}_{namespace} does not exist on this node"))
 }
 
 /// Builds a plain-text response.
-pub(crate) fn text(code: StatusCode, message: impl Into<Bytes>) -> Answer {
-    let mut answer = Response::new(Full::new(message.into()).map_err(|never: Infallible| match never {}).boxed());
-    *answer.status_mut() = code;
-    answer
+pub(crate) fn text(code: StatusCode, message: impl Into<Bytes>) -> HttpResponse {
+    let mut response = Response::new(Full::new(message.into()).map_err(|never: Infallible| match never {}).boxed());
+    *response.status_mut() = code;
+    response
 }
 
 /// Decoded query parameters, each with all its values in order.
 pub(crate) struct Query(HashMap<String, Vec<String>>);
 
 impl Query {
-    pub(crate) fn of<B>(request: &Request<B>) -> Self {
+    pub(crate) fn from_request<B>(request: &Request<B>) -> Self {
         let mut values: HashMap<String, Vec<String>> = HashMap::new();
         for pair in request.uri().query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -18,9 +18,9 @@ use crate::serve::Query;
 use crate::serve::messages::{self, message};
 
 /// WebSocket subprotocol name.
-pub(crate) const DIALECT: &str = "v4.channel.k8s.io";
+pub(crate) const SUBPROTOCOL: &str = "v4.channel.k8s.io";
 /// Channel numbers are one byte, and each port needs two channels.
-const MOST_PORTS: usize = 128;
+const MAX_PORTS: usize = 128;
 
 /// Parses the requested ports from `ports` (API server) and `port` (kubelet). Each may be a comma-separated list.
 pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
@@ -34,7 +34,7 @@ pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
     }
     match ports.len() {
         0 => Err("query parameter \"ports\" is required".to_owned()),
-        count if count > MOST_PORTS => Err(format!("at most {MOST_PORTS} ports can be forwarded at once")),
+        count if count > MAX_PORTS => Err(format!("at most {MAX_PORTS} ports can be forwarded at once")),
         _ => Ok(ports),
     }
 }
@@ -55,21 +55,21 @@ where
     for ((&port, data), error) in ports.iter().zip((0..=u8::MAX).step_by(2)).zip((1..=u8::MAX).step_by(2)) {
         let (input, received) = mpsc::channel(16);
         inputs.push(Some(input));
-        let end = End { data, error, output: output.clone() };
-        forwards.spawn(end.forward(port, received, connect(port)));
+        let channels = PortChannels { data, error, output: output.clone() };
+        forwards.spawn(channels.forward(port, received, connect(port)));
     }
     drop(output);
     messages::serve(read(stream, inputs), write(sink, queue)).await;
 }
 
 /// Channel numbers of one port, and the queue of messages to the client.
-struct End {
+struct PortChannels {
     data: u8,
     error: u8,
     output: mpsc::Sender<Message>,
 }
 
-impl End {
+impl PortChannels {
     async fn forward(
         self,
         port: u16,
@@ -90,7 +90,7 @@ impl End {
     /// Copies in both directions until the pod closes the connection.
     async fn copy(&self, connection: TcpStream, mut received: mpsc::Receiver<Bytes>) {
         let (mut reader, mut writer) = connection.into_split();
-        let inwards = async {
+        let to_pod = async {
             while let Some(bytes) = received.recv().await {
                 if writer.write_all(&bytes).await.is_err() {
                     break;
@@ -99,7 +99,7 @@ impl End {
             let _ = writer.shutdown().await;
             std::future::pending::<()>().await;
         };
-        let outwards = async {
+        let to_client = async {
             let mut buffer = vec![0; 32 * 1024];
             while let Ok(count @ 1..) = reader.read(&mut buffer).await {
                 if self.output.send(message(self.data, &buffer[..count])).await.is_err() {
@@ -108,8 +108,8 @@ impl End {
             }
         };
         tokio::select! {
-            () = outwards => {}
-            () = inwards => {}
+            () = to_client => {}
+            () = to_pod => {}
         }
     }
 }
@@ -121,12 +121,12 @@ where
 {
     while let Some((channel, payload)) = messages::next(&mut stream).await {
         // Error channels are output-only.
-        let Some(place) = inputs.get_mut(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else { continue };
-        if let Some(input) = place
+        let Some(slot) = inputs.get_mut(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else { continue };
+        if let Some(input) = slot
             && !payload.is_empty()
             && input.send(payload).await.is_err()
         {
-            *place = None;
+            *slot = None;
         }
     }
 }
@@ -141,7 +141,7 @@ where
             return;
         }
     }
-    messages::goodbye(&mut sink).await;
+    messages::close(&mut sink).await;
 }
 
 #[cfg(test)]
@@ -152,18 +152,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_named_in_the_query() {
+    fn ports_are_parsed_from_the_query() {
         let ports = |query: &str| {
             let request =
                 http::Request::builder().uri(format!("/portForward/a/b?{query}")).body(()).expect("a request");
-            ports(&Query::of(&request))
+            ports(&Query::from_request(&request))
         };
         assert_eq!(ports("ports=80,8080"), Ok(vec![80, 8080]));
         assert_eq!(ports("port=82&ports=80%2C81"), Ok(vec![80, 81, 82]));
         for wrong in ["", "ports=", "ports=0", "ports=65536", "ports=http", "other=80"] {
             assert!(ports(wrong).is_err(), "{wrong}");
         }
-        let many = vec!["1"; MOST_PORTS + 1].join(",");
+        let many = vec!["1"; MAX_PORTS + 1].join(",");
         assert!(ports(&format!("ports={many}")).is_err());
     }
 
@@ -173,9 +173,9 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         tokio::spawn(async move {
             let (mut connection, _) = listener.accept().await.expect("a connection");
-            let mut asked = [0; 4];
-            connection.read_exact(&mut asked).await.expect("four bytes");
-            assert_eq!(&asked, b"ping");
+            let mut request = [0; 4];
+            connection.read_exact(&mut request).await.expect("four bytes");
+            assert_eq!(&request, b"ping");
             connection.write_all(b"pong").await.expect("writes");
         });
         let (near, far) = tokio::io::duplex(1024);

@@ -18,45 +18,45 @@ use crate::lookup::PodView;
 use crate::ports::Runtime;
 use crate::serve::spdy::{self, Output, Stream};
 use crate::serve::upgrade::{self, Protocol};
-use crate::serve::{Answer, Node, Query, port_channels, text, websocket};
+use crate::serve::{HttpResponse, Node, Query, port_channels, text, websocket};
 
-const WEBSOCKET: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", port_channels::DIALECT];
+const WEBSOCKET: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", port_channels::SUBPROTOCOL];
 const SPDY: [&str; 1] = ["portforward.k8s.io"];
 
 /// A connection whose second stream has not been opened yet.
 #[derive(Default)]
-struct Pair {
+struct StreamPair {
     error: Option<Output>,
     data: Option<Stream>,
 }
 
 /// Accepts the upgrade and serves connections until the client disconnects.
-pub(crate) fn answer(node: &Node, pod: &Arc<PodView>, mut request: Request<Incoming>) -> Answer {
-    let protocol = match upgrade::choose(request.headers(), &WEBSOCKET, &SPDY) {
+pub(crate) fn handle(node: &Node, pod: &Arc<PodView>, mut request: Request<Incoming>) -> HttpResponse {
+    let protocol = match upgrade::negotiate(request.headers(), &WEBSOCKET, &SPDY) {
         Ok(protocol) => protocol,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
     let ports = match protocol {
-        Protocol::WebSocket(port_channels::DIALECT) => match port_channels::ports(&Query::of(&request)) {
+        Protocol::WebSocket(port_channels::SUBPROTOCOL) => match port_channels::ports(&Query::from_request(&request)) {
             Ok(ports) => ports,
             Err(why) => return text(StatusCode::BAD_REQUEST, why),
         },
         _ => Vec::new(),
     };
-    let (answer, upgraded) = upgrade::accept(&mut request, protocol);
+    let (response, upgraded) = upgrade::accept(&mut request, protocol);
     let target = Target { runtime: Arc::clone(node.lookup.runtime()), uid: pod.uid.clone() };
     tokio::spawn(async move {
         let Ok(connection) = upgraded.await else { return };
         let connection = TokioIo::new(connection);
         match protocol {
-            Protocol::WebSocket(port_channels::DIALECT) => {
+            Protocol::WebSocket(port_channels::SUBPROTOCOL) => {
                 port_channels::serve(connection, &ports, |port| target.clone().connect(port)).await;
             }
             Protocol::WebSocket(_) => target.serve(websocket::tunnel(connection).await).await,
             Protocol::Spdy(_) => target.serve(connection).await,
         }
     });
-    answer
+    response
 }
 
 /// The pod to connect to.
@@ -72,7 +72,7 @@ impl Target {
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
         let (mut streams, _connection) = spdy::accept(connection);
-        let mut pairs: HashMap<String, Pair> = HashMap::new();
+        let mut pairs: HashMap<String, StreamPair> = HashMap::new();
         while let Some(stream) = streams.recv().await {
             let id = stream.headers.get("requestid").cloned().unwrap_or_default();
             let pair = pairs.entry(id.clone()).or_default();
@@ -83,7 +83,7 @@ impl Target {
             }
             if pair.error.is_some()
                 && pair.data.is_some()
-                && let Some(Pair { error: Some(error), data: Some(data) }) = pairs.remove(&id)
+                && let Some(StreamPair { error: Some(error), data: Some(data) }) = pairs.remove(&id)
             {
                 let target = self.clone();
                 tokio::spawn(async move { target.forward(data, &error).await });
@@ -117,7 +117,7 @@ impl Target {
 async fn copy(connection: TcpStream, data: Stream) {
     let Stream { mut input, output, .. } = data;
     let (mut reader, mut writer) = connection.into_split();
-    let inwards = async {
+    let to_pod = async {
         while let Some(bytes) = input.recv().await {
             if writer.write_all(&bytes).await.is_err() {
                 return;
@@ -125,7 +125,7 @@ async fn copy(connection: TcpStream, data: Stream) {
         }
         let _ = writer.shutdown().await;
     };
-    let outwards = async {
+    let to_client = async {
         let mut buffer = vec![0; 32 * 1024];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             if output.send(Bytes::copy_from_slice(&buffer[..count])).await.is_err() {
@@ -136,7 +136,7 @@ async fn copy(connection: TcpStream, data: Stream) {
     };
     // Finish when the pod closes its side: a client may keep its half open indefinitely.
     tokio::select! {
-        () = outwards => {}
-        () = async { inwards.await; std::future::pending::<()>().await } => {}
+        () = to_client => {}
+        () = async { to_pod.await; std::future::pending::<()>().await } => {}
     }
 }

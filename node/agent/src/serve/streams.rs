@@ -18,7 +18,7 @@ use crate::serve::fds::AsyncFile;
 const CHUNK: usize = 32 * 1024;
 /// After a command exits, its output is considered complete once idle for this long, even if another process holds the
 /// pipe open.
-const SILENCE: Duration = Duration::from_millis(500);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The streams of a remote command. The numbers are WebSocket's channel bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,7 +38,7 @@ impl Channel {
 
 /// Streams requested by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct StreamOptions {
     pub(crate) stdin: bool,
     pub(crate) stdout: bool,
     pub(crate) stderr: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Remote {
 
 /// Status reported to the client at the end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ExitReport {
     /// Report the command's exit code.
     ExitCode,
     /// Always report success: an attached container's exit code is in the pod status.
@@ -66,14 +66,16 @@ pub(crate) enum Ending {
 
 /// Connects a session to the client until the command exits, then sends its status. A failure to start is sent as the
 /// status.
-pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote, ending: Ending) {
+pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote, exit_report: ExitReport) {
     let status = match session {
         Ok(session) => match pump(session, &mut remote).await {
-            Some(code) if code == 0 || ending == Ending::Success => json!({"metadata": {}, "status": "Success"}),
-            Some(code) => nonzero(code),
-            None => failure("exit code unavailable: the command's supervising process exited"),
+            Some(code) if code == 0 || exit_report == ExitReport::Success => {
+                json!({"metadata": {}, "status": "Success"})
+            }
+            Some(code) => nonzero_exit_status(code),
+            None => failure_status("exit code unavailable: the command's supervising process exited"),
         },
-        Err(error) => failure(&error.message),
+        Err(error) => failure_status(&error.message),
     };
     let _ = remote.output.send((Channel::Error, Bytes::from(status.to_string()))).await;
 }
@@ -81,13 +83,13 @@ pub(crate) async fn run(session: Result<Session, PortError>, mut remote: Remote,
 /// Copies streams until the process has exited and its output is drained. Returns the exit code.
 async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
     let Session { stdin, stdout, stderr, resize, exit } = session;
-    let ended = CancellationToken::new();
+    let exited = CancellationToken::new();
     let outputs = [(Channel::Stdout, stdout), (Channel::Stderr, stderr)].map(|(channel, fd)| {
-        let (output, ended) = (remote.output.clone(), ended.clone());
+        let (output, exited) = (remote.output.clone(), exited.clone());
         async move {
             let Some(mut file) = fd.and_then(|fd| AsyncFile::new(fd).ok()) else { return };
             let mut buffer = vec![0; CHUNK];
-            while let Some(count) = read(&mut file, &mut buffer, &ended).await {
+            while let Some(count) = read(&mut file, &mut buffer, &exited).await {
                 if output.send((channel, Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
                     return;
                 }
@@ -117,7 +119,7 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
         }
         std::future::pending::<()>().await;
     };
-    let gone = remote.output.closed();
+    let disconnected = remote.output.closed();
     tokio::pin!(drain);
     let work = async {
         // Keep reading while waiting: a process blocked on a full pipe would never exit.
@@ -128,7 +130,7 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
         };
         // Drain with an idle timeout: the client may read slowly, and a background child may hold the pipe open
         // indefinitely.
-        ended.cancel();
+        exited.cancel();
         drain.as_mut().await;
         code
     };
@@ -136,20 +138,20 @@ async fn pump(session: Session, remote: &mut Remote) -> Option<i32> {
         code = work => code,
         () = input => None,
         () = sizes => None,
-        () = gone => None,
+        () = disconnected => None,
     }
 }
 
 /// Reads command output. Returns the byte count, or `None` at EOF or on the idle timeout after exit.
-async fn read(file: &mut AsyncFile, buffer: &mut [u8], ended: &CancellationToken) -> Option<usize> {
-    let silence = async {
-        ended.cancelled().await;
-        tokio::time::sleep(SILENCE).await;
+async fn read(file: &mut AsyncFile, buffer: &mut [u8], exited: &CancellationToken) -> Option<usize> {
+    let idle = async {
+        exited.cancelled().await;
+        tokio::time::sleep(DRAIN_IDLE_TIMEOUT).await;
     };
     tokio::select! {
         biased;
         count = file.read(buffer) => count.ok().filter(|count| *count > 0),
-        () = silence => None,
+        () = idle => None,
     }
 }
 
@@ -159,7 +161,7 @@ fn parse_size(bytes: &[u8]) -> Option<(u16, u16)> {
     Some((number("Width")?, number("Height")?))
 }
 
-fn nonzero(code: i32) -> Value {
+fn nonzero_exit_status(code: i32) -> Value {
     json!({
         "metadata": {},
         "status": "Failure",
@@ -169,7 +171,7 @@ fn nonzero(code: i32) -> Value {
     })
 }
 
-fn failure(message: &str) -> Value {
+fn failure_status(message: &str) -> Value {
     json!({
         "metadata": {},
         "status": "Failure",
@@ -204,7 +206,7 @@ mod tests {
         rustix::io::write(&writer, b"hello").expect("written");
         drop(writer);
         exit.send(3).expect("a receiver");
-        run(Ok(session), Remote { stdin, resize: sizes, output }, Ending::ExitCode).await;
+        run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::ExitCode).await;
         assert_eq!(seen.recv().await, Some((Channel::Stdout, Bytes::from_static(b"hello"))));
         let (channel, status) = seen.recv().await.expect("a status");
         assert_eq!(channel, Channel::Error);
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_client_misses_nothing_of_a_command_that_has_ended() {
+    async fn slow_client_receives_all_output_after_exit() {
         const WRITTEN: usize = 2 * CHUNK;
         let (reader, writer) = pipe();
         let (exit, exited) = oneshot::channel();
@@ -223,10 +225,10 @@ mod tests {
         let ((_stdin, stdin), (_size, sizes)) = (mpsc::channel(1), mpsc::channel(1));
         assert_eq!(rustix::io::write(&writer, &vec![b'x'; WRITTEN]), Ok(WRITTEN));
         exit.send(0).expect("a receiver");
-        let running = tokio::spawn(run(Ok(session), Remote { stdin, resize: sizes, output }, Ending::ExitCode));
+        let running = tokio::spawn(run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::ExitCode));
         let mut read = 0;
         loop {
-            tokio::time::sleep(10 * SILENCE).await;
+            tokio::time::sleep(10 * DRAIN_IDLE_TIMEOUT).await;
             match seen.recv().await.expect("a status at the end") {
                 (Channel::Stdout, bytes) => read += bytes.len(),
                 _ => break,
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_attached_container_that_fails_is_no_failure_of_attach() {
+    async fn attach_succeeds_when_the_container_exits_nonzero() {
         let (reader, _) = pipe();
         let (exit, exited) = oneshot::channel();
         let (resize, _sizes) = mpsc::channel(1);
@@ -247,7 +249,7 @@ mod tests {
         let (output, mut seen) = mpsc::channel(8);
         let ((_stdin, stdin), (_size, sizes)) = (mpsc::channel(1), mpsc::channel(1));
         exit.send(3).expect("a receiver");
-        run(Ok(session), Remote { stdin, resize: sizes, output }, Ending::Success).await;
+        run(Ok(session), Remote { stdin, resize: sizes, output }, ExitReport::Success).await;
         let (_, status) = seen.recv().await.expect("a status");
         let status: Value = serde_json::from_slice(&status).expect("JSON");
         assert_eq!(status["status"], "Success");
@@ -262,7 +264,8 @@ mod tests {
         let (output, _seen) = mpsc::channel(8);
         let (stdin, input) = mpsc::channel(1);
         let (_size, sizes) = mpsc::channel(1);
-        let running = tokio::spawn(run(Ok(session), Remote { stdin: input, resize: sizes, output }, Ending::ExitCode));
+        let running =
+            tokio::spawn(run(Ok(session), Remote { stdin: input, resize: sizes, output }, ExitReport::ExitCode));
         stdin.send(Bytes::from_static(b"ab")).await.expect("sent");
         drop(stdin);
         let mut file = AsyncFile::new(reader).expect("a pipe");

@@ -6,7 +6,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::upgrade::OnUpgrade;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use crate::serve::Answer;
+use crate::serve::HttpResponse;
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const WEBSOCKET_PROTOCOL: HeaderName = HeaderName::from_static("sec-websocket-protocol");
@@ -22,29 +22,28 @@ pub(crate) enum Protocol {
 
 /// Selects the most preferred subprotocol that the request offers. The empty subprotocol matches clients that offer
 /// none. `Err` explains why negotiation failed.
-pub(crate) fn choose(
+pub(crate) fn negotiate(
     headers: &HeaderMap,
     websocket: &[&'static str],
     spdy: &[&'static str],
 ) -> Result<Protocol, String> {
     let upgrade = headers.get(UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
-    let pick = |header: HeaderName, known: &[&'static str]| {
-        let mut offered: Vec<&str> = headers
-            .get_all(header)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .flat_map(|value| value.split(','))
-            .map(str::trim)
-            .collect();
-        if offered.is_empty() {
-            offered.push("");
-        }
-        known
-            .iter()
-            .copied()
-            .find(|dialect| offered.contains(dialect))
-            .ok_or_else(|| format!("unable to upgrade: none of the protocols {offered:?} is supported: {known:?}"))
-    };
+    let pick =
+        |header: HeaderName, supported: &[&'static str]| {
+            let mut offered: Vec<&str> = headers
+                .get_all(header)
+                .iter()
+                .filter_map(|value| value.to_str().ok())
+                .flat_map(|value| value.split(','))
+                .map(str::trim)
+                .collect();
+            if offered.is_empty() {
+                offered.push("");
+            }
+            supported.iter().copied().find(|subprotocol| offered.contains(subprotocol)).ok_or_else(|| {
+                format!("unable to upgrade: none of the protocols {offered:?} is supported: {supported:?}")
+            })
+        };
     match upgrade.as_str() {
         "websocket" => pick(WEBSOCKET_PROTOCOL, websocket).map(Protocol::WebSocket),
         "spdy/3.1" => pick(STREAM_PROTOCOL, spdy).map(Protocol::Spdy),
@@ -54,28 +53,28 @@ pub(crate) fn choose(
 
 /// Returns the 101 response for the negotiated protocol, and a future that yields the upgraded connection once it is
 /// sent.
-pub(crate) fn accept<B>(request: &mut Request<B>, protocol: Protocol) -> (Answer, OnUpgrade) {
-    let mut answer = Response::new(Empty::new().map_err(|never| match never {}).boxed());
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = answer.headers_mut();
+pub(crate) fn accept<B>(request: &mut Request<B>, protocol: Protocol) -> (HttpResponse, OnUpgrade) {
+    let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     match protocol {
-        Protocol::WebSocket(dialect) => {
+        Protocol::WebSocket(subprotocol) => {
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-            if !dialect.is_empty() {
-                headers.insert(WEBSOCKET_PROTOCOL, HeaderValue::from_static(dialect));
+            if !subprotocol.is_empty() {
+                headers.insert(WEBSOCKET_PROTOCOL, HeaderValue::from_static(subprotocol));
             }
             let key = request.headers().get(WEBSOCKET_KEY).map(HeaderValue::as_bytes).unwrap_or_default();
             if let Ok(value) = HeaderValue::from_str(&derive_accept_key(key)) {
                 headers.insert(WEBSOCKET_ACCEPT, value);
             }
         }
-        Protocol::Spdy(dialect) => {
+        Protocol::Spdy(subprotocol) => {
             headers.insert(UPGRADE, HeaderValue::from_static("SPDY/3.1"));
-            headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(dialect));
+            headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(subprotocol));
         }
     }
-    (answer, hyper::upgrade::on(request))
+    (response, hyper::upgrade::on(request))
 }
 
 #[cfg(test)]
@@ -94,32 +93,35 @@ mod tests {
     }
 
     #[test]
-    fn the_best_common_dialect_is_chosen() {
+    fn preferred_common_subprotocol_is_chosen() {
         let listed =
             headers(&[("upgrade", "websocket"), ("sec-websocket-protocol", "v4.channel.k8s.io, v5.channel.k8s.io")]);
-        assert_eq!(choose(&listed, &WEBSOCKET, &SPDY), Ok(Protocol::WebSocket("v5.channel.k8s.io")));
+        assert_eq!(negotiate(&listed, &WEBSOCKET, &SPDY), Ok(Protocol::WebSocket("v5.channel.k8s.io")));
         let repeated = headers(&[
             ("upgrade", "SPDY/3.1"),
             ("x-stream-protocol-version", "v5.channel.k8s.io"),
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
         ]);
-        assert_eq!(choose(&repeated, &WEBSOCKET, &SPDY), Ok(Protocol::Spdy("v4.channel.k8s.io")));
+        assert_eq!(negotiate(&repeated, &WEBSOCKET, &SPDY), Ok(Protocol::Spdy("v4.channel.k8s.io")));
     }
 
     #[test]
-    fn a_client_may_name_no_dialect() {
+    fn client_may_offer_no_subprotocol() {
         let silent = headers(&[("upgrade", "websocket")]);
-        assert!(choose(&silent, &WEBSOCKET, &SPDY).is_err());
-        let chosen = choose(&silent, &["v5.channel.k8s.io", ""], &SPDY).expect("the one without a name");
+        assert!(negotiate(&silent, &WEBSOCKET, &SPDY).is_err());
+        let chosen = negotiate(&silent, &["v5.channel.k8s.io", ""], &SPDY).expect("the one without a name");
         assert_eq!(chosen, Protocol::WebSocket(""));
-        let (answer, _) = accept(&mut Request::new(()), chosen);
-        assert!(!answer.headers().contains_key(WEBSOCKET_PROTOCOL), "a client closes if it gets what it did not offer");
+        let (response, _) = accept(&mut Request::new(()), chosen);
+        assert!(
+            !response.headers().contains_key(WEBSOCKET_PROTOCOL),
+            "a client closes if it gets what it did not offer"
+        );
     }
 
     #[test]
-    fn nothing_in_common_is_said() {
-        assert!(choose(&headers(&[]), &WEBSOCKET, &SPDY).expect_err("refused").contains("missing upgrade header"));
+    fn failed_negotiation_explains_the_cause() {
+        assert!(negotiate(&headers(&[]), &WEBSOCKET, &SPDY).expect_err("refused").contains("missing upgrade header"));
         let old = headers(&[("upgrade", "spdy/3.1"), ("x-stream-protocol-version", "channel.k8s.io")]);
-        assert!(choose(&old, &WEBSOCKET, &SPDY).expect_err("refused").contains("channel.k8s.io"));
+        assert!(negotiate(&old, &WEBSOCKET, &SPDY).expect_err("refused").contains("channel.k8s.io"));
     }
 }

@@ -20,10 +20,10 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role};
 
 use crate::serve::messages::{self, message};
-use crate::serve::streams::{Channel, Remote, Wanted};
+use crate::serve::streams::{Channel, Remote, StreamOptions};
 
 /// Supported subprotocols in order of preference. A client that offers none gets the original, unversioned protocol.
-pub(crate) const DIALECTS: [&str; 6] = [
+pub(crate) const SUBPROTOCOLS: [&str; 6] = [
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
     "v4.base64.channel.k8s.io",
@@ -35,7 +35,11 @@ pub(crate) const DIALECTS: [&str; 6] = [
 const CLOSE: u8 = 255;
 
 /// Serves one client's streams. The task ends when the returned `output` is dropped or the client disconnects.
-pub(crate) async fn remote<S>(connection: S, dialect: &'static str, wanted: Wanted) -> (Remote, JoinHandle<()>)
+pub(crate) async fn remote<S>(
+    connection: S,
+    subprotocol: &'static str,
+    options: StreamOptions,
+) -> (Remote, JoinHandle<()>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -46,12 +50,12 @@ where
     let (output, queue) = mpsc::channel(16);
     let task = tokio::spawn(async move {
         let inputs = Inputs {
-            stdin: wanted.stdin.then_some(stdin),
+            stdin: options.stdin.then_some(stdin),
             resize: Some(resize),
-            closes: dialect.starts_with("v5"),
-            is_text: is_text(dialect),
+            supports_close: subprotocol.starts_with("v5"),
+            is_text: is_text(subprotocol),
         };
-        messages::serve(read(stream, inputs), write(sink, queue, (wanted, dialect))).await;
+        messages::serve(read(stream, inputs), write(sink, queue, (options, subprotocol))).await;
     });
     (Remote { stdin: stdin_end, resize: resize_end, output }, task)
 }
@@ -59,12 +63,12 @@ where
 struct Inputs {
     stdin: Option<mpsc::Sender<Bytes>>,
     resize: Option<mpsc::Sender<Bytes>>,
-    closes: bool,
+    supports_close: bool,
     is_text: bool,
 }
 
-fn is_text(dialect: &str) -> bool {
-    dialect.contains("base64")
+fn is_text(subprotocol: &str) -> bool {
+    subprotocol.contains("base64")
 }
 
 /// Decodes a base64 client message.
@@ -73,7 +77,7 @@ fn from_text((digit, payload): (u8, Bytes)) -> Option<(u8, Bytes)> {
 }
 
 /// Encodes a message to the client as base64.
-fn text(channel: u8, payload: &[u8]) -> Message {
+fn text_message(channel: u8, payload: &[u8]) -> Message {
     Message::text(format!("{channel}{}", STANDARD.encode(payload)))
 }
 
@@ -86,7 +90,7 @@ where
         let message = if inputs.is_text { from_text(message) } else { Some(message) };
         let Some((channel, payload)) = message else { continue };
         match channel {
-            CLOSE if inputs.closes && payload.first() == Some(&Channel::Stdin.number()) => inputs.stdin = None,
+            CLOSE if inputs.supports_close && payload.first() == Some(&Channel::Stdin.number()) => inputs.stdin = None,
             0 => {
                 if let Some(stdin) = &inputs.stdin
                     && !payload.is_empty()
@@ -109,30 +113,30 @@ where
 async fn write<S>(
     mut sink: SplitSink<WebSocketStream<S>, Message>,
     mut queue: mpsc::Receiver<(Channel, Bytes)>,
-    (wanted, dialect): (Wanted, &str),
+    (options, subprotocol): (StreamOptions, &str),
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let message: fn(u8, &[u8]) -> Message = if is_text(dialect) { text } else { message };
+    let message: fn(u8, &[u8]) -> Message = if is_text(subprotocol) { text_message } else { message };
     // Clients wait for a first message before they consider the connection established.
-    let first = if wanted.stdout { Channel::Stdout } else { Channel::Error };
+    let first = if options.stdout { Channel::Stdout } else { Channel::Error };
     if sink.send(message(first.number(), &[])).await.is_err() {
         return;
     }
     while let Some((channel, mut bytes)) = queue.recv().await {
-        if channel == Channel::Error && !dialect.starts_with('v') {
-            let Some(why) = trouble(&bytes) else { continue };
+        if channel == Channel::Error && !subprotocol.starts_with('v') {
+            let Some(why) = failure_message(&bytes) else { continue };
             bytes = why;
         }
         if sink.send(message(channel.number(), &bytes)).await.is_err() {
             return;
         }
     }
-    messages::goodbye(&mut sink).await;
+    messages::close(&mut sink).await;
 }
 
 /// Extracts the error message from a status.
-fn trouble(status: &[u8]) -> Option<Bytes> {
+fn failure_message(status: &[u8]) -> Option<Bytes> {
     let status: Value = serde_json::from_slice(status).ok()?;
     status["message"].as_str().map(|why| Bytes::copy_from_slice(why.as_bytes()))
 }
@@ -147,7 +151,7 @@ where
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut far_reader, mut far_writer) = tokio::io::split(far);
     tokio::spawn(async move {
-        let inwards = async {
+        let inbound = async {
             while let Some(Ok(message)) = stream.next().await {
                 match message {
                     Message::Binary(bytes) => far_writer.write_all(&bytes).await?,
@@ -157,13 +161,13 @@ where
             }
             far_writer.shutdown().await
         };
-        let outwards = async {
+        let outbound = async {
             let mut buffer = vec![0; 32 * 1024];
             loop {
                 let count = far_reader.read(&mut buffer).await?;
                 if count == 0 {
-                    let goodbye = CloseFrame { code: CloseCode::Normal, reason: "".into() };
-                    let _ = sink.send(Message::Close(Some(goodbye))).await;
+                    let close_frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+                    let _ = sink.send(Message::Close(Some(close_frame))).await;
                     return io::Result::Ok(());
                 }
                 if sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
@@ -171,7 +175,7 @@ where
                 }
             }
         };
-        let _ = tokio::join!(inwards, outwards);
+        let _ = tokio::join!(inbound, outbound);
     });
     near
 }
@@ -180,10 +184,10 @@ where
 mod tests {
     use super::*;
 
-    async fn told(dialect: &'static str, status: &'static str) -> Vec<String> {
+    async fn received_messages(subprotocol: &'static str, status: &'static str) -> Vec<String> {
         let (near, far) = tokio::io::duplex(1024);
-        let wanted = Wanted { stdin: false, stdout: true, stderr: false, tty: false };
-        let (remote, serving) = remote(near, dialect, wanted).await;
+        let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
+        let (remote, serving) = remote(near, subprotocol, options).await;
         for (channel, text) in [(Channel::Stdout, "hello"), (Channel::Error, status)] {
             remote.output.send((channel, Bytes::from_static(text.as_bytes()))).await.expect("taken");
         }
@@ -194,24 +198,27 @@ mod tests {
             Message::Text(text) => Some(text.to_string()),
             _ => None,
         };
-        let said = client.filter_map(|message| std::future::ready(message.ok().and_then(text))).collect().await;
+        let received = client.filter_map(|message| std::future::ready(message.ok().and_then(text))).collect().await;
         serving.await.expect("it ended");
-        said
+        received
     }
 
     #[tokio::test]
-    async fn the_first_dialect_knows_no_status() {
+    async fn unversioned_subprotocol_sends_no_status() {
         let (fine, failed) = (r#"{"status":"Success"}"#, r#"{"status":"Failure","message":"no"}"#);
         for first in ["channel.k8s.io", ""] {
-            assert_eq!(told(first, fine).await, ["1", "1hello"]);
-            assert_eq!(told(first, failed).await, ["1", "1hello", "3no"]);
+            assert_eq!(received_messages(first, fine).await, ["1", "1hello"]);
+            assert_eq!(received_messages(first, failed).await, ["1", "1hello", "3no"]);
         }
-        assert_eq!(told("v4.channel.k8s.io", fine).await, ["1", "1hello", "3{\"status\":\"Success\"}"]);
+        assert_eq!(received_messages("v4.channel.k8s.io", fine).await, ["1", "1hello", "3{\"status\":\"Success\"}"]);
     }
 
     #[tokio::test]
-    async fn who_knows_text_alone_gets_and_sends_base64() {
-        assert_eq!(told("base64.channel.k8s.io", r#"{"message":"no"}"#).await, ["1", "1aGVsbG8=", "3bm8="]);
+    async fn text_subprotocol_uses_base64_in_both_directions() {
+        assert_eq!(
+            received_messages("base64.channel.k8s.io", r#"{"message":"no"}"#).await,
+            ["1", "1aGVsbG8=", "3bm8="]
+        );
         let read = |message: &'static [u8]| from_text((message[0], Bytes::from_static(&message[1..])));
         assert_eq!(read(b"0aGVsbG8="), Some((0, Bytes::from_static(b"hello"))));
         assert_eq!([read(b"0h"), read(b"\0aGVsbG8=")], [None, None]);

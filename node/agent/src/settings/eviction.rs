@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corten_api::quantity::Quantity;
 
-use super::duration;
+use super::parse_duration;
 
 /// Resources that can come under pressure, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,28 +38,28 @@ impl Resource {
 /// system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Signal {
-    pub(crate) of: Resource,
+    pub(crate) resource: Resource,
     pub(crate) name: &'static str,
 }
 
 impl Signal {
-    const MEMORY: Self = Self { of: Resource::Memory, name: "memory.available" };
-    const DISK: Self = Self { of: Resource::Disk, name: "nodefs.available" };
-    const INODES: Self = Self { of: Resource::Inodes, name: "nodefs.inodesFree" };
-    const PROCESSES: Self = Self { of: Resource::Processes, name: "pid.available" };
+    const MEMORY: Self = Self { resource: Resource::Memory, name: "memory.available" };
+    const DISK: Self = Self { resource: Resource::Disk, name: "nodefs.available" };
+    const INODES: Self = Self { resource: Resource::Inodes, name: "nodefs.inodesFree" };
+    const PROCESSES: Self = Self { resource: Resource::Processes, name: "pid.available" };
     const ALL: [Self; 6] = [
         Self::MEMORY,
         Self::DISK,
-        Self { of: Resource::Disk, name: "imagefs.available" },
+        Self { resource: Resource::Disk, name: "imagefs.available" },
         Self::INODES,
-        Self { of: Resource::Inodes, name: "imagefs.inodesFree" },
+        Self { resource: Resource::Inodes, name: "imagefs.inodesFree" },
         Self::PROCESSES,
     ];
 }
 
 impl Signal {
     /// Returns whether the signal refers to the image file system, which may differ from the node file system.
-    pub(crate) fn is_of_images(self) -> bool {
+    pub(crate) fn is_imagefs(self) -> bool {
         self.name.starts_with("imagefs")
     }
 }
@@ -68,8 +68,8 @@ impl FromStr for Signal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|own| own.name == text.trim()).ok_or_else(|| {
-            let names = Self::ALL.map(|own| own.name);
+        Self::ALL.into_iter().find(|signal| signal.name == text.trim()).ok_or_else(|| {
+            let names = Self::ALL.map(|signal| signal.name);
             format!("unknown eviction signal {text:?}; supported signals: {}", names.join(", "))
         })
     }
@@ -81,24 +81,24 @@ pub enum Amount {
     /// Bytes, inodes or processes.
     Fixed(u64),
     /// A percentage capped at `max`, because a percentage of a large disk is more than is needed.
-    Share {
+    Percent {
         /// Percentage of capacity.
         percent: f64,
         /// Upper bound on the resulting quantity.
-        most: u64,
+        max: u64,
     },
 }
 
 impl Amount {
     pub(crate) const fn percent(percent: f64) -> Self {
-        Self::Share { percent, most: u64::MAX }
+        Self::Percent { percent, max: u64::MAX }
     }
 
     /// Returns the absolute quantity for the given capacity.
-    pub(crate) fn of(self, size: u64) -> u64 {
+    pub(crate) fn resolve(self, capacity: u64) -> u64 {
         match self {
             Self::Fixed(amount) => amount,
-            Self::Share { percent, most } => ((size as f64 * percent / 100.0) as u64).min(most),
+            Self::Percent { percent, max } => ((capacity as f64 * percent / 100.0) as u64).min(max),
         }
     }
 }
@@ -110,7 +110,9 @@ impl FromStr for Amount {
         let text = text.trim();
         if let Some(percent) = text.strip_suffix('%') {
             let percent = percent.parse::<f64>().ok().filter(|percent| (0.0..=100.0).contains(percent));
-            return percent.map(Self::percent).ok_or_else(|| format!("invalid percentage {text:?}: expected a value such as 10%"));
+            return percent
+                .map(Self::percent)
+                .ok_or_else(|| format!("invalid percentage {text:?}: expected a value such as 10%"));
         }
         let amount = Quantity::from_str(text).map_err(|error| format!("{text:?}: {error}"))?;
         u64::try_from(amount.units()).map(Self::Fixed).map_err(|_| format!("{text:?} must not be negative"))
@@ -121,7 +123,7 @@ impl fmt::Display for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fixed(amount) => write!(f, "{amount}"),
-            Self::Share { percent, .. } => write!(f, "{percent}%"),
+            Self::Percent { percent, .. } => write!(f, "{percent}%"),
         }
     }
 }
@@ -132,22 +134,22 @@ pub struct Threshold {
     /// Signal to monitor.
     pub signal: Signal,
     /// Minimum amount that must be available.
-    pub least: Amount,
+    pub min_available: Amount,
 }
 
 /// Parses a threshold. As upstream, an empty string, 0% and 100% disable it.
 ///
 /// # Errors
 /// If the syntax, signal or amount is invalid.
-pub fn threshold(text: &str) -> Result<Option<Threshold>, String> {
+pub fn parse_threshold(text: &str) -> Result<Option<Threshold>, String> {
     if text.trim().is_empty() {
         return Ok(None);
     }
     let parts = text.split_once('<').ok_or("expected SIGNAL<AMOUNT, such as memory.available<100Mi")?;
-    let threshold = Threshold { signal: parts.0.parse()?, least: parts.1.parse()? };
-    match threshold.least {
+    let threshold = Threshold { signal: parts.0.parse()?, min_available: parts.1.parse()? };
+    match threshold.min_available {
         Amount::Fixed(0) => Err(format!("{text:?}: the amount must be positive")),
-        Amount::Share { percent, .. } if percent <= 0.0 || percent >= 100.0 => Ok(None),
+        Amount::Percent { percent, .. } if percent <= 0.0 || percent >= 100.0 => Ok(None),
         _ => Ok(Some(threshold)),
     }
 }
@@ -169,11 +171,11 @@ pub struct Eviction {
 
 impl Default for Eviction {
     fn default() -> Self {
-        let threshold = |signal, least| Threshold { signal, least };
+        let threshold = |signal, min_available| Threshold { signal, min_available };
         Self {
             hard: vec![
                 threshold(Signal::MEMORY, Amount::Fixed(100 << 20)),
-                threshold(Signal::DISK, Amount::Share { percent: 10.0, most: 2 << 30 }),
+                threshold(Signal::DISK, Amount::Percent { percent: 10.0, max: 2 << 30 }),
                 threshold(Signal::INODES, Amount::percent(5.0)),
                 threshold(Signal::PROCESSES, Amount::percent(5.0)),
             ],
@@ -189,19 +191,20 @@ impl Default for Eviction {
 ///
 /// # Errors
 /// If a threshold has no grace period.
-pub fn soft(
+pub fn soft_thresholds(
     thresholds: &[Threshold],
     graces: &BTreeMap<Signal, Duration>,
 ) -> Result<Vec<(Threshold, Duration)>, String> {
-    let with_grace = |own: &Threshold| {
-        let (name, grace) = (own.signal.name, graces.get(&own.signal).copied());
-        let missing = || format!("--eviction-soft threshold {name} requires a grace period: set --eviction-soft-grace-period");
-        Ok((*own, grace.ok_or_else(missing)?))
+    let with_grace = |threshold: &Threshold| {
+        let (name, grace) = (threshold.signal.name, graces.get(&threshold.signal).copied());
+        let missing =
+            || format!("--eviction-soft threshold {name} requires a grace period: set --eviction-soft-grace-period");
+        Ok((*threshold, grace.ok_or_else(missing)?))
     };
     thresholds.iter().map(with_grace).collect()
 }
 
-fn pair(text: &str) -> Result<(Signal, &str), String> {
+fn parse_signal_value(text: &str) -> Result<(Signal, &str), String> {
     let (signal, value) = text.split_once('=').ok_or("expected SIGNAL=VALUE, such as memory.available=…")?;
     Ok((signal.parse()?, value))
 }
@@ -210,42 +213,42 @@ fn pair(text: &str) -> Result<(Signal, &str), String> {
 ///
 /// # Errors
 /// If the syntax, signal or duration is invalid.
-pub fn grace(text: &str) -> Result<(Signal, Duration), String> {
-    let (signal, value) = pair(text)?;
-    Ok((signal, duration(value)?))
+pub fn parse_grace_period(text: &str) -> Result<(Signal, Duration), String> {
+    let (signal, value) = parse_signal_value(text)?;
+    Ok((signal, parse_duration(value)?))
 }
 
 /// Parses a minimum reclaim, such as `nodefs.available=500Mi`.
 ///
 /// # Errors
 /// If the syntax, signal or amount is invalid.
-pub fn reclaim(text: &str) -> Result<(Signal, Amount), String> {
-    let (signal, value) = pair(text)?;
+pub fn parse_minimum_reclaim(text: &str) -> Result<(Signal, Amount), String> {
+    let (signal, value) = parse_signal_value(text)?;
     Ok((signal, value.parse()?))
 }
 
 /// Image garbage collection policy.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ImageCollection {
+pub struct ImageGcPolicy {
     /// Unused images are removed when free disk space falls below this.
-    pub least: Amount,
+    pub min_free: Amount,
     /// Free space at which garbage collection stops.
-    pub aim: Amount,
+    pub target_free: Amount,
     /// Minimum age of an image before removal: a freshly pulled image is about to be used.
-    pub least_age: Duration,
+    pub min_age: Duration,
 }
 
-impl Default for ImageCollection {
+impl Default for ImageGcPolicy {
     fn default() -> Self {
         Self {
-            least: Amount::Share { percent: 15.0, most: 5 << 30 },
-            aim: Amount::Share { percent: 20.0, most: 8 << 30 },
-            least_age: Duration::from_secs(120),
+            min_free: Amount::Percent { percent: 15.0, max: 5 << 30 },
+            target_free: Amount::Percent { percent: 20.0, max: 8 << 30 },
+            min_age: Duration::from_secs(120),
         }
     }
 }
 
-impl ImageCollection {
+impl ImageGcPolicy {
     /// Applies upstream's high and low thresholds, in percent of disk usage. Setting either removes the default caps
     /// for large disks.
     #[must_use]
@@ -254,16 +257,16 @@ impl ImageCollection {
             return self;
         }
         let free = |used: u8| Amount::percent(f64::from(100_u8.saturating_sub(used)));
-        Self { least: free(high.unwrap_or(85)), aim: free(low.unwrap_or(80)), ..self }
+        Self { min_free: free(high.unwrap_or(85)), target_free: free(low.unwrap_or(80)), ..self }
     }
 
     /// Returns the high and low thresholds, in percent of disk usage.
     pub(crate) fn thresholds(&self) -> (f64, f64) {
         let used = |free: Amount| match free {
-            Amount::Share { percent, .. } => 100.0 - percent,
+            Amount::Percent { percent, .. } => 100.0 - percent,
             Amount::Fixed(_) => 100.0,
         };
-        (used(self.least), used(self.aim))
+        (used(self.min_free), used(self.target_free))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -280,15 +283,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thresholds_are_read() {
-        let wanted = |signal, least| Ok(Some(Threshold { signal, least }));
-        assert_eq!(threshold("memory.available<100Mi"), wanted(Signal::MEMORY, Amount::Fixed(100 << 20)));
-        assert_eq!(threshold("nodefs.available < 10%"), wanted(Signal::DISK, Amount::percent(10.0)));
-        assert_eq!(threshold("nodefs.inodesFree<0.5%"), wanted(Signal::INODES, Amount::percent(0.5)));
+    fn thresholds_are_parsed() {
+        let expected = |signal, min_available| Ok(Some(Threshold { signal, min_available }));
+        assert_eq!(parse_threshold("memory.available<100Mi"), expected(Signal::MEMORY, Amount::Fixed(100 << 20)));
+        assert_eq!(parse_threshold("nodefs.available < 10%"), expected(Signal::DISK, Amount::percent(10.0)));
+        assert_eq!(parse_threshold("nodefs.inodesFree<0.5%"), expected(Signal::INODES, Amount::percent(0.5)));
         for none in ["", " ", "nodefs.available<0%", "memory.available<100%"] {
-            assert_eq!(threshold(none), Ok(None), "{none:?}");
+            assert_eq!(parse_threshold(none), Ok(None), "{none:?}");
         }
-        for (text, wanted) in [
+        for (text, expected) in [
             ("memory.available", "such as"),
             ("memory.available=1Gi", "such as"),
             ("memory<1Gi", "unknown eviction signal"),
@@ -298,37 +301,43 @@ mod tests {
             ("memory.available<NaN%", "invalid percentage"),
             ("memory.available<much", "\"much\""),
         ] {
-            let said = threshold(text).expect_err("it is wrong");
-            assert!(said.contains(wanted), "{text:?}: {said}");
+            let message = parse_threshold(text).expect_err("it is wrong");
+            assert!(message.contains(expected), "{text:?}: {message}");
         }
     }
 
     #[test]
-    fn a_soft_threshold_has_its_time() {
+    fn soft_thresholds_require_grace_periods() {
         // The last two signals share a file system but must keep separate grace periods.
         let thresholds = ["memory.available<1Gi", "nodefs.available<20%", "imagefs.available<30%"]
-            .map(|text| threshold(text).expect("it is right").expect("a threshold"));
-        let times = |texts: &[&str]| texts.iter().map(|text| grace(text).expect("a time")).collect();
+            .map(|text| parse_threshold(text).expect("it is right").expect("a threshold"));
+        let times = |texts: &[&str]| texts.iter().map(|text| parse_grace_period(text).expect("a time")).collect();
         let graces =
             times(&["memory.available=1m30s", "imagefs.available=3s", "nodefs.available=2s", "pid.available=0"]);
-        let all = soft(&thresholds, &graces).expect("each has its time");
+        let all = soft_thresholds(&thresholds, &graces).expect("each has its time");
         assert_eq!(all.iter().map(|(_, grace)| grace.as_secs()).collect::<Vec<_>>(), [90, 2, 3]);
-        assert!(soft(&thresholds, &times(&["nodefs.available=1s"])).is_err_and(|why| why.contains("requires a grace period")));
-        assert!(grace("memory.available").is_err() && grace("memory.available=1").is_err());
-        assert_eq!(reclaim("nodefs.available=5%"), Ok((Signal::DISK, Amount::percent(5.0))));
-        assert_eq!(reclaim("nodefs.available=0"), Ok((Signal::DISK, Amount::Fixed(0))));
+        assert!(
+            soft_thresholds(&thresholds, &times(&["nodefs.available=1s"]))
+                .is_err_and(|why| why.contains("requires a grace period"))
+        );
+        assert!(parse_grace_period("memory.available").is_err() && parse_grace_period("memory.available=1").is_err());
+        assert_eq!(parse_minimum_reclaim("nodefs.available=5%"), Ok((Signal::DISK, Amount::percent(5.0))));
+        assert_eq!(parse_minimum_reclaim("nodefs.available=0"), Ok((Signal::DISK, Amount::Fixed(0))));
     }
 
     #[test]
-    fn images_go_before_the_disk_is_fuller_than_wanted() {
-        let of = |high, low| ImageCollection::default().with_thresholds(high, low).check();
-        assert_eq!((of(None, None), of(Some(90), None), of(Some(90), Some(50))), (Ok(()), Ok(()), Ok(())));
-        let said = "--image-gc-low-threshold 80 must be less than --image-gc-high-threshold 70";
-        assert_eq!(of(Some(70), None), Err(said.to_owned()));
+    fn image_gc_thresholds_are_validated_and_uncapped() {
+        let check = |high, low| ImageGcPolicy::default().with_thresholds(high, low).check();
+        assert_eq!((check(None, None), check(Some(90), None), check(Some(90), Some(50))), (Ok(()), Ok(()), Ok(())));
+        let message = "--image-gc-low-threshold 80 must be less than --image-gc-high-threshold 70";
+        assert_eq!(check(Some(70), None), Err(message.to_owned()));
         // Explicit thresholds are not capped, even on a disk where the default 5 GiB cap would apply.
         for (high, low) in [(Some(85), None), (None, Some(80))] {
-            let images = ImageCollection::default().with_thresholds(high, low);
-            assert_eq!((images.least.of(1 << 40), images.aim.of(1 << 40)), ((1 << 40) * 15 / 100, (1 << 40) / 5));
+            let images = ImageGcPolicy::default().with_thresholds(high, low);
+            assert_eq!(
+                (images.min_free.resolve(1 << 40), images.target_free.resolve(1 << 40)),
+                ((1 << 40) * 15 / 100, (1 << 40) / 5)
+            );
         }
     }
 }

@@ -11,13 +11,16 @@ use std::time::Duration;
 use corten_api::quantity::Quantity;
 
 pub use crate::cpus::CpuSet;
-use crate::facts::Allocatable;
 pub use crate::memory_qos::MemoryQos;
 use crate::node::machine::Machine;
+use crate::node_info::Allocatable;
 use crate::ports::Resources;
 use crate::resources::shares;
 pub(crate) use eviction::Resource;
-pub use eviction::{Amount, Eviction, ImageCollection, Signal, Threshold, grace, reclaim, soft, threshold};
+pub use eviction::{
+    Amount, Eviction, ImageGcPolicy, Signal, Threshold, parse_grace_period, parse_minimum_reclaim, parse_threshold,
+    soft_thresholds,
+};
 
 /// Resource settings of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,7 +42,7 @@ pub struct NodeSettings {
     /// Node-pressure eviction settings.
     pub eviction: Eviction,
     /// Image garbage collection settings.
-    pub images: ImageCollection,
+    pub images: ImageGcPolicy,
 }
 
 /// CPU manager policy, which applies to containers of Guaranteed pods with integer CPU requests.
@@ -63,7 +66,7 @@ impl Default for NodeSettings {
             cpu_policy: CpuPolicy::default(),
             memory_qos: MemoryQos::default(),
             eviction: Eviction::default(),
-            images: ImageCollection::default(),
+            images: ImageGcPolicy::default(),
         }
     }
 }
@@ -80,24 +83,38 @@ impl NodeSettings {
         if name == "cpu" && !self.reserved_cpus.0.is_empty() {
             return Quantity::from_units(i64::try_from(self.reserved_cpus.0.len()).unwrap_or(i64::MAX));
         }
-        [&self.kube_reserved, &self.system_reserved].into_iter().filter_map(|own| own.get(name)).copied().sum()
+        [&self.kube_reserved, &self.system_reserved]
+            .into_iter()
+            .filter_map(|reservation| reservation.get(name))
+            .copied()
+            .sum()
     }
 
     /// Computes node allocatable: capacity minus reservations and hard eviction thresholds.
     pub(crate) fn allocatable(&self, machine: &Machine) -> Allocatable {
-        let kept = |resource, size: i64| {
+        let hard_threshold = |resource, size: i64| {
             let size = u64::try_from(size).unwrap_or(0);
-            let hard = self.eviction.hard.iter().filter(|own| own.signal.of == resource).map(|own| own.least.of(size));
+            let hard = self
+                .eviction
+                .hard
+                .iter()
+                .filter(|threshold| threshold.signal.resource == resource)
+                .map(|threshold| threshold.min_available.resolve(size));
             i64::try_from(hard.max().unwrap_or(0)).unwrap_or(i64::MAX)
         };
-        let left = |size: i64, name, kept: i64| (size - self.reserved(name).units()).saturating_sub(kept).max(0);
+        let remaining =
+            |size: i64, name, threshold: i64| (size - self.reserved(name).units()).saturating_sub(threshold).max(0);
         // Memory preallocated as huge pages cannot satisfy memory requests.
         let memory = machine.memory - machine.huge_pages.values().sum::<i64>();
         Allocatable {
             pods: self.max_pods.into(),
             cpu_millis: (machine.cpus * 1000 - self.reserved("cpu").millis()).max(0),
-            memory_bytes: left(memory, "memory", kept(Resource::Memory, machine.memory)),
-            ephemeral_bytes: left(machine.storage, "ephemeral-storage", kept(Resource::Disk, machine.storage)),
+            memory_bytes: remaining(memory, "memory", hard_threshold(Resource::Memory, machine.memory)),
+            ephemeral_bytes: remaining(
+                machine.storage,
+                "ephemeral-storage",
+                hard_threshold(Resource::Disk, machine.storage),
+            ),
             huge_pages: machine.huge_pages.clone(),
         }
     }
@@ -105,15 +122,15 @@ impl NodeSettings {
     /// Returns the cgroup limits for all pods together, which enforce the reservations. Resources without a reservation
     /// are unlimited.
     pub fn limits(&self, machine: &Machine) -> Resources {
-        let left = |name: &str, size: i64| {
+        let remaining = |name: &str, size: i64| {
             let reserved = self.reserved(name);
             (size > 0 && !reserved.is_zero()).then(|| size - reserved.units())
         };
         let Allocatable { cpu_millis, .. } = self.allocatable(machine);
         Resources {
             cpu_shares: (!self.reserved("cpu").is_zero()).then(|| shares(cpu_millis)),
-            memory_limit: left("memory", machine.memory - machine.huge_pages.values().sum::<i64>()),
-            pids_limit: left("pid", machine.processes),
+            memory_limit: remaining("memory", machine.memory - machine.huge_pages.values().sum::<i64>()),
+            pids_limit: remaining("pid", machine.processes),
             ..Resources::default()
         }
     }
@@ -122,18 +139,18 @@ impl NodeSettings {
     ///
     /// # Errors
     /// A message that names the resource or CPU that the machine lacks.
-    pub fn check_room(&self, machine: &Machine) -> Result<(), String> {
-        let missing = self.reserved_cpus.0.iter().find(|id| !machine.processors.iter().any(|own| own.id == **id));
+    pub fn check_capacity(&self, machine: &Machine) -> Result<(), String> {
+        let missing = self.reserved_cpus.0.iter().find(|id| !machine.processors.iter().any(|cpu| cpu.id == **id));
         if let Some(id) = missing.filter(|_| !machine.processors.is_empty()) {
             return Err(format!("--reserved-cpus {}: this machine has no CPU {id}", self.reserved_cpus));
         }
-        let has = [
+        let capacity = [
             ("cpu", machine.cpus),
             ("memory", machine.memory),
             ("ephemeral-storage", machine.storage),
             ("pid", machine.processes),
         ];
-        for (name, size) in has {
+        for (name, size) in capacity {
             let reserved = self.reserved(name);
             if size > 0 && reserved >= Quantity::from_units(size) {
                 let size = if size < 1 << 30 { size.to_string() } else { format!("{:.1}Gi", size as f64 / GIB) };
@@ -150,7 +167,7 @@ impl NodeSettings {
     /// # Errors
     /// A message that names the conflicting flags.
     pub fn check(&self) -> Result<(), String> {
-        crate::cpus::check(self)?;
+        crate::cpus::validate_policy(self)?;
         self.images.check()
     }
 }
@@ -161,7 +178,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 ///
 /// # Errors
 /// If the syntax, resource name or quantity is invalid.
-pub fn reserved(text: &str) -> Result<(String, Quantity), String> {
+pub fn parse_reservation(text: &str) -> Result<(String, Quantity), String> {
     let (name, amount) = text.split_once('=').ok_or("expected RESOURCE=QUANTITY, such as memory=500Mi")?;
     let name = name.trim();
     if !RESERVABLE.contains(&name) {
@@ -175,7 +192,7 @@ pub fn reserved(text: &str) -> Result<(String, Quantity), String> {
 }
 
 /// Wraps a parser for the items of a list flag. As upstream, `""` is an empty list.
-pub fn part<T: 'static>(
+pub fn list_item<T: 'static>(
     parse: fn(&str) -> Result<T, String>,
 ) -> impl Fn(&str) -> Result<Option<T>, String> + Clone + Send + Sync {
     move |text: &str| if text.trim().is_empty() { Ok(None) } else { parse(text).map(Some) }
@@ -185,11 +202,11 @@ pub fn part<T: 'static>(
 ///
 /// # Errors
 /// If the text is not a non-negative duration.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if text.trim() == "0" {
         return Ok(Duration::ZERO);
     }
-    let parsed = text.trim().parse::<jiff::SignedDuration>().ok().and_then(|own| Duration::try_from(own).ok());
+    let parsed = text.trim().parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
     parsed.ok_or_else(|| format!("invalid duration {text:?}: expected a value such as 1m30s"))
 }
 
@@ -198,40 +215,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reservations_are_read() {
+    fn reservations_are_parsed() {
         let cpu = (String::from("cpu"), Quantity::from_millis(200));
-        assert_eq!(reserved("cpu=200m"), Ok(cpu));
-        for (text, wanted) in [
+        assert_eq!(parse_reservation("cpu=200m"), Ok(cpu));
+        for (text, expected) in [
             ("", "such as"),
             ("memory", "such as"),
             ("gpu=1", "cannot be reserved"),
             ("memory=much", "quantities"),
             ("memory=-1", "must not be negative"),
         ] {
-            let said = reserved(text).expect_err("it is wrong");
-            assert!(said.contains(wanted), "{text:?}: {said}");
+            let message = parse_reservation(text).expect_err("it is wrong");
+            assert!(message.contains(expected), "{text:?}: {message}");
         }
     }
 
     #[test]
-    fn durations_are_gos() {
-        assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("5m0s"), Ok(Duration::from_secs(300)));
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("0"), Ok(Duration::ZERO));
+    fn durations_use_go_syntax() {
+        assert_eq!(parse_duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("5m0s"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
         for wrong in ["", "5", "-1s", "soon"] {
-            assert!(duration(wrong).is_err(), "{wrong:?}");
+            assert!(parse_duration(wrong).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
-    fn pods_get_what_is_neither_reserved_nor_the_last_reserve() {
+    fn allocatable_excludes_reservations_and_hard_thresholds() {
         let machine = Machine { cpus: 4, memory: 8 << 30, storage: 10 << 30, ..Machine::default() };
         let plain = NodeSettings::default().allocatable(&machine);
         assert_eq!((plain.cpu_millis, plain.memory_bytes), (4000, (8 << 30) - (100 << 20)));
         assert_eq!(plain.ephemeral_bytes, (10 << 30) - (1 << 30));
-        let kube_reserved = [reserved("cpu=200m"), reserved("memory=1Gi")].map(Result::unwrap).into();
-        let system_reserved = [reserved("memory=1Gi")].map(Result::unwrap).into();
+        let kube_reserved = [parse_reservation("cpu=200m"), parse_reservation("memory=1Gi")].map(Result::unwrap).into();
+        let system_reserved = [parse_reservation("memory=1Gi")].map(Result::unwrap).into();
         let mut settings = NodeSettings { kube_reserved, system_reserved, ..NodeSettings::default() };
         let less = settings.allocatable(&machine);
         assert_eq!((less.cpu_millis, less.memory_bytes), (3800, (6 << 30) - (100 << 20)));
@@ -243,32 +260,35 @@ mod tests {
     }
 
     #[test]
-    fn all_pods_together_are_kept_from_what_is_reserved() {
+    fn pod_cgroup_limits_enforce_reservations() {
         let machine = Machine { cpus: 4, memory: 8 << 30, processes: 1000, ..Machine::default() };
         assert_eq!(NodeSettings::default().limits(&machine), Resources::default());
         let system_reserved =
-            [reserved("cpu=1"), reserved("memory=1Gi"), reserved("pid=100")].map(Result::unwrap).into();
+            [parse_reservation("cpu=1"), parse_reservation("memory=1Gi"), parse_reservation("pid=100")]
+                .map(Result::unwrap)
+                .into();
         let limits = NodeSettings { system_reserved, ..NodeSettings::default() }.limits(&machine);
         let Resources { cpu_shares, memory_limit, pids_limit, .. } = limits;
         assert_eq!((cpu_shares, memory_limit, pids_limit), (Some(3072), Some(7 << 30), Some(900)));
-        let keeping = |text: &str| {
-            let system_reserved = [reserved(text).expect("an amount")].into();
-            NodeSettings { system_reserved, ..NodeSettings::default() }.check_room(&machine)
+        let reserving = |text: &str| {
+            let system_reserved = [parse_reservation(text).expect("an amount")].into();
+            NodeSettings { system_reserved, ..NodeSettings::default() }.check_capacity(&machine)
         };
-        assert_eq!(keeping("memory=7Gi"), Ok(()));
-        assert!(keeping("memory=8Gi").is_err_and(|why| why.contains("memory=8Gi, but this machine has 8.0Gi")));
+        assert_eq!(reserving("memory=7Gi"), Ok(()));
+        assert!(reserving("memory=8Gi").is_err_and(|why| why.contains("memory=8Gi, but this machine has 8.0Gi")));
     }
 
     #[test]
     fn a_list_may_be_empty() {
-        let parts = |text: &str| -> Result<Vec<_>, String> { text.split(',').map(part(reserved)).collect() };
+        let parts =
+            |text: &str| -> Result<Vec<_>, String> { text.split(',').map(list_item(parse_reservation)).collect() };
         assert_eq!(parts(""), Ok(vec![None]));
         assert!(parts("cpu=1,,").is_ok_and(|all| all.into_iter().flatten().count() == 1));
         assert!(parts("cpu").is_err());
     }
 
     #[test]
-    fn the_static_policy_leaves_a_rest() {
+    fn static_policy_requires_a_cpu_reservation() {
         let mut settings = NodeSettings { cpu_policy: CpuPolicy::Static, ..NodeSettings::default() };
         assert!(settings.check().is_err_and(|why| why.contains("--reserved-cpus")));
         settings.reserved_cpus = "0".parse().expect("a set");

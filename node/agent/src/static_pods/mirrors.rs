@@ -17,24 +17,24 @@ use tokio::sync::Notify;
 
 use super::StaticPods;
 use crate::lookup::Lookup;
-use crate::pods::is_over;
+use crate::pods::is_terminal;
 
 /// Annotation with the UID of the mirrored static pod.
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Delay before recreating a deleted mirror pod. `kubectl delete` polls for the pod by name, and would wait for the
 /// replacement to be deleted if it saw it.
-const PAUSE: Duration = Duration::from_secs(1);
+const RECREATE_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the UID of the static pod that `pod` mirrors, if it is a mirror pod.
-pub(crate) fn shown_by(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(MIRROR).map(String::as_str)
+pub(crate) fn mirrored_uid(pod: &Pod) -> Option<&str> {
+    pod.metadata.annotations.as_ref()?.get(MIRROR_ANNOTATION).map(String::as_str)
 }
 
 /// Reconciles the mirror pods of one node.
 pub(crate) struct Mirrors {
     pub(crate) client: Client,
-    pub(crate) statics: Arc<StaticPods>,
+    pub(crate) static_pods: Arc<StaticPods>,
     /// Informer of the pods bound to this node.
     pub(crate) pods: Informer<Pod>,
     /// Informer of this node.
@@ -44,7 +44,7 @@ pub(crate) struct Mirrors {
 
 /// API write needed to reconcile a mirror pod.
 #[derive(Debug, PartialEq)]
-enum Step {
+enum Action {
     Delete(Arc<Pod>),
     Create(Arc<Pod>),
 }
@@ -52,16 +52,16 @@ enum Step {
 impl Mirrors {
     /// Reconciles until the future is dropped.
     pub(crate) async fn run(self) {
-        if self.statics.has_no_folder() {
+        if self.static_pods.is_disabled() {
             return std::future::pending().await;
         }
         let changed = Arc::new(Notify::new());
-        let (of_mirrors, mut statics, mut views) =
-            (Arc::clone(&changed), self.statics.changes(), self.lookup.changes());
+        let (notify, mut statics, mut views) =
+            (Arc::clone(&changed), self.static_pods.changes(), self.lookup.changes());
         self.pods.synced().await;
         self.pods.on_change(move |before, after| {
-            if before.or(after).is_some_and(|pod| shown_by(pod).is_some()) {
-                of_mirrors.notify_one();
+            if before.or(after).is_some_and(|pod| mirrored_uid(pod).is_some()) {
+                notify.notify_one();
             }
         });
         let mut backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(20));
@@ -70,21 +70,21 @@ impl Mirrors {
             statics.mark_unchanged();
             let running = |uid: &str| {
                 let views = self.lookup.pods();
-                views.iter().any(|view| view.uid == uid && view.containers.iter().any(|own| own.running))
+                views.iter().any(|view| view.uid == uid && view.containers.iter().any(|container| container.running))
             };
             let mut failed = false;
-            let own = self.statics.list();
-            for step in plan(&own, &self.pods.find(|pod| shown_by(pod).is_some()), running) {
-                if let Err(error) = self.take(&step).await {
+            let static_pods = self.static_pods.list();
+            for action in plan(&static_pods, &self.pods.find(|pod| mirrored_uid(pod).is_some()), running) {
+                if let Err(error) = self.apply(&action).await {
                     failed = true;
-                    let (what, pod) = match &step {
-                        Step::Create(pod) => ("create", pod),
-                        Step::Delete(pod) => ("delete", pod),
+                    let (what, pod) = match &action {
+                        Action::Create(pod) => ("create", pod),
+                        Action::Delete(pod) => ("delete", pod),
                     };
-                    tracing::warn!(pod = %Key::of(&**pod), error, "cannot {what} a mirror pod; retrying");
+                    tracing::warn!(pod = %Key::from_object(&**pod), error, "cannot {what} a mirror pod; retrying");
                 }
             }
-            let again = async {
+            let retry = async {
                 if failed {
                     tokio::time::sleep(backoff.next_delay()).await;
                 } else {
@@ -93,27 +93,27 @@ impl Mirrors {
                 }
             };
             tokio::select! {
-                () = changed.notified() => tokio::time::sleep(PAUSE).await,
+                () = changed.notified() => tokio::time::sleep(RECREATE_DELAY).await,
                 Ok(()) = statics.changed() => {}
-                Ok(()) = views.changed(), if !own.is_empty() && !failed => {}
-                () = again => {}
+                Ok(()) = views.changed(), if !static_pods.is_empty() && !failed => {}
+                () = retry => {}
             }
         }
     }
 
-    async fn take(&self, step: &Step) -> Result<(), String> {
-        let (Step::Create(pod) | Step::Delete(pod)) = step;
+    async fn apply(&self, action: &Action) -> Result<(), String> {
+        let (Action::Create(pod) | Action::Delete(pod)) = action;
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
-        match step {
-            Step::Create(pod) => {
+        match action {
+            Action::Create(pod) => {
                 let node = self.nodes.list().pop().ok_or("the node is not registered yet")?;
-                let created = api.create(&PostParams::default(), &mirror(pod, &node)).await;
+                let created = api.create(&PostParams::default(), &build_mirror(pod, &node)).await;
                 let mut writes = Writes::default();
-                writes.note(&self.pods, &created.map_err(|error| chain(&error))?);
-                writes.settle().await;
+                writes.record(&self.pods, &created.map_err(|error| chain(&error))?);
+                writes.wait_for_caches().await;
                 Ok(())
             }
-            Step::Delete(pod) => {
+            Action::Delete(pod) => {
                 let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
                 let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
                 match api.delete(&pod.name_any(), &options.grace_period(0)).await {
@@ -127,21 +127,25 @@ impl Mirrors {
 }
 
 /// Computes the required actions. `is_running` returns whether the static pod with a given UID has running containers.
-fn plan(own: &[Arc<Pod>], mirrors: &[Arc<Pod>], runs: impl Fn(&str) -> bool) -> Vec<Step> {
+fn plan(static_pods: &[Arc<Pod>], mirrors: &[Arc<Pod>], is_running: impl Fn(&str) -> bool) -> Vec<Action> {
     let is_stale = |mirror: &Pod, uid: &str| {
-        let shown = own.iter().any(|pod| pod.uid().as_deref() == Some(uid) && Key::of(&**pod) == Key::of(mirror));
+        let has_static_pod = static_pods
+            .iter()
+            .any(|pod| pod.uid().as_deref() == Some(uid) && Key::from_object(&**pod) == Key::from_object(mirror));
         // A terminal mirror pod cannot return to Running, for example after a node shutdown.
-        !shown || mirror.metadata.deletion_timestamp.is_some() || (is_over(mirror) && runs(uid))
+        !has_static_pod || mirror.metadata.deletion_timestamp.is_some() || (is_terminal(mirror) && is_running(uid))
     };
-    let stale = mirrors.iter().filter(|pod| shown_by(pod).is_some_and(|uid| is_stale(pod, uid)));
-    let missing = own.iter().filter(|pod| !mirrors.iter().any(|other| Key::of(&**other) == Key::of(&***pod)));
-    stale.map(|pod| Step::Delete(Arc::clone(pod))).chain(missing.map(|pod| Step::Create(Arc::clone(pod)))).collect()
+    let stale = mirrors.iter().filter(|pod| mirrored_uid(pod).is_some_and(|uid| is_stale(pod, uid)));
+    let missing = static_pods
+        .iter()
+        .filter(|pod| !mirrors.iter().any(|other| Key::from_object(&**other) == Key::from_object(&***pod)));
+    stale.map(|pod| Action::Delete(Arc::clone(pod))).chain(missing.map(|pod| Action::Create(Arc::clone(pod)))).collect()
 }
 
 /// Builds the mirror of a static pod. The node owns it, so it is garbage-collected with the node.
-fn mirror(pod: &Pod, node: &Node) -> Pod {
+fn build_mirror(pod: &Pod, node: &Node) -> Pod {
     let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
-    annotations.insert(MIRROR.to_owned(), pod.uid().unwrap_or_default());
+    annotations.insert(MIRROR_ANNOTATION.to_owned(), pod.uid().unwrap_or_default());
     let owner = OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Node".to_owned(),
@@ -166,20 +170,20 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    fn own(name: &str, uid: &str) -> Arc<Pod> {
+    fn static_pod(name: &str, uid: &str) -> Arc<Pod> {
         Arc::new(testing::pod(json!({"metadata": {"name": name, "namespace": "d", "uid": uid}})))
     }
 
     fn mirror(uid: &str, deleted: Option<&str>, phase: &str) -> Arc<Pod> {
-        let metadata = json!({"name": "a", "namespace": "d", "uid": "api", "annotations": {MIRROR: uid},
+        let metadata = json!({"name": "a", "namespace": "d", "uid": "api", "annotations": {MIRROR_ANNOTATION: uid},
             "deletionTimestamp": deleted});
         Arc::new(testing::pod(json!({"metadata": metadata, "status": {"phase": phase}})))
     }
 
     #[test]
-    fn each_static_pod_has_one_mirror_that_is_true() {
+    fn each_static_pod_has_one_current_mirror() {
         let deleted = Some("2026-01-01T00:00:00Z");
-        for (what, uid, known, runs, step) in [
+        for (what, uid, existing, runs, step) in [
             ("none yet", Some("1"), None, true, "create"),
             ("up to date", Some("1"), Some(mirror("1", None, "Running")), true, ""),
             ("of another version", Some("2"), Some(mirror("1", None, "Running")), true, "delete"),
@@ -188,10 +192,10 @@ mod tests {
             ("terminal while the pod runs", Some("1"), Some(mirror("1", None, "Failed")), true, "delete"),
             ("both have ended", Some("1"), Some(mirror("1", None, "Failed")), false, ""),
         ] {
-            let own: Vec<_> = uid.map(|uid| own("a", uid)).into_iter().collect();
-            let known: Vec<_> = known.into_iter().collect();
-            let name = |step: &Step| if matches!(step, Step::Create(_)) { "create" } else { "delete" };
-            let planned: Vec<&str> = plan(&own, &known, |_| runs).iter().map(name).collect();
+            let static_pods: Vec<_> = uid.map(|uid| static_pod("a", uid)).into_iter().collect();
+            let existing: Vec<_> = existing.into_iter().collect();
+            let name = |step: &Action| if matches!(step, Action::Create(_)) { "create" } else { "delete" };
+            let planned: Vec<&str> = plan(&static_pods, &existing, |_| runs).iter().map(name).collect();
             assert_eq!(planned.join(" "), step, "{what}");
         }
     }

@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 use corten_base::Timestamp;
 
-use super::{ContainerStats, MachineStats, PodSpace, PodStats};
+use super::{ContainerStats, MachineStats, PodDiskUsage, PodStats};
 use crate::ports::{FileSystem, Interface, Resources, Usage};
 use crate::resources;
 
@@ -65,9 +65,9 @@ fn seconds(nanos: u64) -> f64 {
 type Value = fn(&Usage) -> f64;
 
 const RESOURCE: [(&str, &str, &str, Value); 3] = [
-    ("cpu_usage_seconds_total", "counter", "CPU time used, in core-seconds", |own| seconds(own.cpu_nanos)),
-    ("memory_working_set_bytes", "gauge", "Working set, in bytes", |own| float(own.working_set)),
-    ("swap_usage_bytes", "gauge", "Swap space used, in bytes", |own| float(own.swap)),
+    ("cpu_usage_seconds_total", "counter", "CPU time used, in core-seconds", |usage| seconds(usage.cpu_nanos)),
+    ("memory_working_set_bytes", "gauge", "Working set, in bytes", |usage| float(usage.working_set)),
+    ("swap_usage_bytes", "gauge", "Swap space used, in bytes", |usage| float(usage.swap)),
 ];
 
 /// Renders `/metrics/resource`.
@@ -76,30 +76,30 @@ pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
     for (name, kind, help, value) in RESOURCE {
         let (node, container, pod) = (format!("node_{name}"), format!("container_{name}"), format!("pod_{name}"));
         out.family(&node, kind, &format!("{help}, by the node"));
-        out.sample(&node, &[], value(&machine.usage.whole), Some(machine.at));
+        out.sample(&node, &[], value(&machine.usage.total), Some(machine.at));
         out.family(&container, kind, &format!("{help}, by the container"));
-        each_container(pods, |stats, own, labels| {
-            out.sample(&container, labels, value(&own.usage), Some(stats.at));
+        each_container(pods, |stats, container_stats, labels| {
+            out.sample(&container, labels, value(&container_stats.usage), Some(stats.at));
         });
         out.family(&pod, kind, &format!("{help}, by the pod"));
         for stats in pods {
             let (namespace, name) = names(stats);
-            out.sample(&pod, &[("namespace", namespace), ("pod", name)], value(&stats.usage.whole), Some(stats.at));
+            out.sample(&pod, &[("namespace", namespace), ("pod", name)], value(&stats.usage.total), Some(stats.at));
         }
     }
     let name = "container_start_time_seconds";
     out.family(name, "gauge", "Start time of the container, in seconds since the Unix epoch");
-    each_container(pods, |_, own, labels| out.sample(name, labels, moment(own.started_at), None));
+    each_container(pods, |_, container, labels| out.sample(name, labels, unix_seconds(container.started_at), None));
     out.family("resource_scrape_error", "gauge", "1 if there was an error while collecting metrics, 0 otherwise");
     out.sample("resource_scrape_error", &[], 0.0, None);
     out.finish()
 }
 
-fn each_container(pods: &[PodStats], mut act: impl FnMut(&PodStats, &ContainerStats, Labels<'_>)) {
+fn each_container(pods: &[PodStats], mut visit: impl FnMut(&PodStats, &ContainerStats, Labels<'_>)) {
     for stats in pods {
         let (namespace, pod) = names(stats);
-        for own in &stats.containers {
-            act(stats, own, &[("container", &own.name), ("namespace", namespace), ("pod", pod)]);
+        for container in &stats.containers {
+            visit(stats, container, &[("container", &container.name), ("namespace", namespace), ("pod", pod)]);
         }
     }
 }
@@ -110,26 +110,26 @@ fn names(stats: &PodStats) -> (&str, &str) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "samples are floats by definition")]
-fn moment(at: Timestamp) -> f64 {
+fn unix_seconds(at: Timestamp) -> f64 {
     at.as_millisecond() as f64 / 1000.0
 }
 
 /// Name without `kubelet_volume_stats_`, help, value.
-type Room = (&'static str, &'static str, fn(&FileSystem) -> u64);
+type VolumeMetric = (&'static str, &'static str, fn(&FileSystem) -> u64);
 
-const CLAIMS: [Room; 6] = [
-    ("capacity_bytes", "Capacity of the volume, in bytes", |own| own.size),
-    ("available_bytes", "Available bytes in the volume", |own| own.available),
-    ("used_bytes", "Used bytes in the volume", |own| own.size.saturating_sub(own.available)),
-    ("inodes", "Total inodes in the volume", |own| own.inodes),
-    ("inodes_free", "Free inodes in the volume", |own| own.free_inodes),
-    ("inodes_used", "Used inodes in the volume", |own| own.inodes.saturating_sub(own.free_inodes)),
+const VOLUME_METRICS: [VolumeMetric; 6] = [
+    ("capacity_bytes", "Capacity of the volume, in bytes", |stats| stats.size),
+    ("available_bytes", "Available bytes in the volume", |stats| stats.available),
+    ("used_bytes", "Used bytes in the volume", |stats| stats.size.saturating_sub(stats.available)),
+    ("inodes", "Total inodes in the volume", |stats| stats.inodes),
+    ("inodes_free", "Free inodes in the volume", |stats| stats.free_inodes),
+    ("inodes_used", "Used inodes in the volume", |stats| stats.inodes.saturating_sub(stats.free_inodes)),
 ];
 
 /// Renders the `kubelet_volume_stats_*` part of `/metrics` for claims keyed by namespace and name.
 pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String {
     let mut out = Exposition::default();
-    for (name, help, value) in CLAIMS {
+    for (name, help, value) in VOLUME_METRICS {
         let name = format!("kubelet_volume_stats_{name}");
         out.family(&name, "gauge", help);
         for ((namespace, claim), disk) in claims {
@@ -144,54 +144,54 @@ pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String 
 type Family = (&'static str, &'static str, &'static str, Labels<'static>, Value);
 
 const CADVISOR: [Family; 16] = [
-    ("cpu_usage_seconds_total", "counter", "CPU time", &[("cpu", "total")], |own| seconds(own.cpu_nanos)),
-    ("cpu_user_seconds_total", "counter", "User CPU time", &[], |own| seconds(own.user_nanos)),
-    ("cpu_system_seconds_total", "counter", "System CPU time", &[], |own| seconds(own.system_nanos)),
-    ("cpu_cfs_periods_total", "counter", "Elapsed CFS periods", &[], |own| float(own.periods)),
-    ("cpu_cfs_throttled_periods_total", "counter", "Throttled periods", &[], |own| float(own.throttled_periods)),
-    ("cpu_cfs_throttled_seconds_total", "counter", "Throttled time", &[], |own| seconds(own.throttled_nanos)),
-    ("memory_usage_bytes", "gauge", "Memory usage including cache", &[], |own| float(own.memory)),
-    ("memory_working_set_bytes", "gauge", "Working set", &[], |own| float(own.working_set)),
-    ("memory_rss", "gauge", "Anonymous memory (RSS)", &[], |own| float(own.rss)),
-    ("memory_cache", "gauge", "Page cache", &[], |own| float(own.cache)),
-    ("memory_mapped_file", "gauge", "Memory of mapped files", &[], |own| float(own.mapped)),
-    ("memory_swap", "gauge", "Swap space", &[], |own| float(own.swap)),
-    ("processes", "gauge", "Processes and threads", &[], |own| float(own.processes)),
-    ("oom_events_total", "counter", "OOM kills", &[], |own| float(own.oom_kills)),
+    ("cpu_usage_seconds_total", "counter", "CPU time", &[("cpu", "total")], |usage| seconds(usage.cpu_nanos)),
+    ("cpu_user_seconds_total", "counter", "User CPU time", &[], |usage| seconds(usage.user_nanos)),
+    ("cpu_system_seconds_total", "counter", "System CPU time", &[], |usage| seconds(usage.system_nanos)),
+    ("cpu_cfs_periods_total", "counter", "Elapsed CFS periods", &[], |usage| float(usage.periods)),
+    ("cpu_cfs_throttled_periods_total", "counter", "Throttled periods", &[], |usage| float(usage.throttled_periods)),
+    ("cpu_cfs_throttled_seconds_total", "counter", "Throttled time", &[], |usage| seconds(usage.throttled_nanos)),
+    ("memory_usage_bytes", "gauge", "Memory usage including cache", &[], |usage| float(usage.memory)),
+    ("memory_working_set_bytes", "gauge", "Working set", &[], |usage| float(usage.working_set)),
+    ("memory_rss", "gauge", "Anonymous memory (RSS)", &[], |usage| float(usage.rss)),
+    ("memory_cache", "gauge", "Page cache", &[], |usage| float(usage.cache)),
+    ("memory_mapped_file", "gauge", "Memory of mapped files", &[], |usage| float(usage.mapped)),
+    ("memory_swap", "gauge", "Swap space", &[], |usage| float(usage.swap)),
+    ("processes", "gauge", "Processes and threads", &[], |usage| float(usage.processes)),
+    ("oom_events_total", "counter", "OOM kills", &[], |usage| float(usage.oom_kills)),
     (
         "memory_failures_total",
         "counter",
         "Page faults",
         &[("failure_type", "pgfault"), ("scope", "hierarchy")],
-        |own| float(own.faults),
+        |usage| float(usage.faults),
     ),
-    ("memory_failures_total", "", "", &[("failure_type", "pgmajfault"), ("scope", "hierarchy")], |own| {
-        float(own.major_faults)
+    ("memory_failures_total", "", "", &[("failure_type", "pgmajfault"), ("scope", "hierarchy")], |usage| {
+        float(usage.major_faults)
     }),
 ];
 
 /// Name without `container_network_`, help, value.
-type Traffic = (&'static str, &'static str, fn(&Interface) -> u64);
+type NetworkMetric = (&'static str, &'static str, fn(&Interface) -> u64);
 
-const NETWORK: [Traffic; 8] = [
-    ("receive_bytes_total", "Bytes received", |own| own.received[0]),
-    ("receive_packets_total", "Packets received", |own| own.received[1]),
-    ("receive_errors_total", "Errors while receiving", |own| own.received[2]),
-    ("receive_packets_dropped_total", "Packets dropped while receiving", |own| own.received[3]),
-    ("transmit_bytes_total", "Bytes sent", |own| own.sent[0]),
-    ("transmit_packets_total", "Packets sent", |own| own.sent[1]),
-    ("transmit_errors_total", "Errors while sending", |own| own.sent[2]),
-    ("transmit_packets_dropped_total", "Packets dropped while sending", |own| own.sent[3]),
+const NETWORK: [NetworkMetric; 8] = [
+    ("receive_bytes_total", "Bytes received", |interface| interface.received[0]),
+    ("receive_packets_total", "Packets received", |interface| interface.received[1]),
+    ("receive_errors_total", "Errors while receiving", |interface| interface.received[2]),
+    ("receive_packets_dropped_total", "Packets dropped while receiving", |interface| interface.received[3]),
+    ("transmit_bytes_total", "Bytes sent", |interface| interface.sent[0]),
+    ("transmit_packets_total", "Packets sent", |interface| interface.sent[1]),
+    ("transmit_errors_total", "Errors while sending", |interface| interface.sent[2]),
+    ("transmit_packets_dropped_total", "Packets dropped while sending", |interface| interface.sent[3]),
 ];
 
 /// Name without `container_spec_`, help, value. As upstream, without a limit memory is 0 and the CPU quota is omitted.
 type Limit = (&'static str, &'static str, fn(&Resources) -> Option<i64>);
 
 const LIMITS: [Limit; 4] = [
-    ("cpu_shares", "CPU shares", |own| own.cpu_shares.map(u64::cast_signed)),
-    ("cpu_quota", "CFS quota, in microseconds", |own| own.cpu_quota),
+    ("cpu_shares", "CPU shares", |limits| limits.cpu_shares.map(u64::cast_signed)),
+    ("cpu_quota", "CFS quota, in microseconds", |limits| limits.cpu_quota),
     ("cpu_period", "CFS period, in microseconds", |_| Some(100_000)),
-    ("memory_limit_bytes", "Memory limit", |own| own.memory_limit.or(Some(0))),
+    ("memory_limit_bytes", "Memory limit", |limits| limits.memory_limit.or(Some(0))),
 ];
 
 /// One cgroup with its cAdvisor labels.
@@ -201,13 +201,13 @@ struct Row<'a> {
     started_at: Option<Timestamp>,
     network: &'a [Interface],
     /// Disk usage in bytes.
-    written: Option<u64>,
+    disk_bytes: Option<u64>,
     /// `None` for the machine.
     limits: Option<Resources>,
 }
 
 /// Renders `/metrics/cadvisor`.
-pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodSpace)]) -> String {
+pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]) -> String {
     let labels = |container: &str, id: String, image: &str, name: &str, (namespace, pod): (&str, &str)| {
         [
             ("container", container.to_owned()),
@@ -218,13 +218,13 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodSpace)]) ->
             ("pod", pod.to_owned()),
         ]
     };
-    let whole = &machine.usage;
+    let node = &machine.usage;
     let mut rows = vec![Row {
         labels: labels("", "/".to_owned(), "", "", ("", "")),
-        usage: &whole.whole,
-        started_at: Timestamp::from_second(whole.booted_at).ok(),
-        network: &whole.network,
-        written: Some(whole.disk.size.saturating_sub(whole.disk.available)),
+        usage: &node.total,
+        started_at: Timestamp::from_second(node.booted_at).ok(),
+        network: &node.network,
+        disk_bytes: Some(node.disk.size.saturating_sub(node.disk.available)),
         limits: None,
     }];
     for (stats, space) in pods {
@@ -232,49 +232,58 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodSpace)]) ->
         let spec = stats.view.pod.spec.as_ref();
         let containers = spec.map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
         let specs: Vec<_> = containers.into_iter().flatten().collect();
-        for own in &stats.containers {
-            let spec = specs.iter().find(|spec| spec.name == own.name);
+        for container in &stats.containers {
+            let spec = specs.iter().find(|spec| spec.name == container.name);
             let image = spec.and_then(|spec| spec.image.as_deref()).unwrap_or_default();
-            let written = space.containers.iter().find(|(name, ..)| *name == own.name);
+            let written = space.containers.iter().find(|(name, ..)| *name == container.name);
             rows.push(Row {
-                labels: labels(&own.name, format!("{group}/{}", own.id), image, &own.id, names(stats)),
-                usage: &own.usage,
-                started_at: Some(own.started_at),
+                labels: labels(
+                    &container.name,
+                    format!("{group}/{}", container.id),
+                    image,
+                    &container.id,
+                    names(stats),
+                ),
+                usage: &container.usage,
+                started_at: Some(container.started_at),
                 network: &[],
-                written: written.map(|(_, layer, _)| layer.bytes),
+                disk_bytes: written.map(|(_, layer, _)| layer.bytes),
                 limits: spec.map(|spec| resources::container(spec)),
             });
         }
         rows.push(Row {
             labels: labels("", group, "", "", names(stats)),
-            usage: &stats.usage.whole,
-            started_at: stats.containers.iter().map(|own| own.started_at).min(),
+            usage: &stats.usage.total,
+            started_at: stats.containers.iter().map(|container| container.started_at).min(),
             network: &stats.usage.network,
-            written: None,
+            disk_bytes: None,
             limits: Some(resources::pod(&stats.view.pod)),
         });
     }
     let mut out = Exposition::default();
     write_rows(&mut out, &rows, machine);
     out.family("machine_cpu_cores", "gauge", "Number of logical CPUs");
-    out.sample("machine_cpu_cores", &[], float(whole.processors), None);
+    out.sample("machine_cpu_cores", &[], float(node.processors), None);
     out.family("machine_memory_bytes", "gauge", "Installed memory, in bytes");
-    out.sample("machine_memory_bytes", &[], float(whole.memory), None);
+    out.sample("machine_memory_bytes", &[], float(node.memory), None);
     out.finish()
 }
 
 fn write_rows(out: &mut Exposition, rows: &[Row<'_>], machine: &MachineStats) {
-    let line = |out: &mut Exposition, name: &str, row: &Row<'_>, own: Labels<'_>, value: f64| {
-        let all: Vec<(&str, &str)> =
-            own.iter().copied().chain(row.labels.iter().map(|(label, value)| (*label, value.as_str()))).collect();
+    let line = |out: &mut Exposition, name: &str, row: &Row<'_>, extra_labels: Labels<'_>, value: f64| {
+        let all: Vec<(&str, &str)> = extra_labels
+            .iter()
+            .copied()
+            .chain(row.labels.iter().map(|(label, value)| (*label, value.as_str())))
+            .collect();
         out.sample(name, &all, value, Some(machine.at));
     };
-    for (name, kind, help, own, value) in CADVISOR {
+    for (name, kind, help, extra_labels, value) in CADVISOR {
         let name = format!("container_{name}");
         if !kind.is_empty() {
             out.family(&name, kind, help);
         }
-        rows.iter().for_each(|row| line(out, &name, row, own, value(row.usage)));
+        rows.iter().for_each(|row| line(out, &name, row, extra_labels, value(row.usage)));
     }
     for (name, help, value) in LIMITS {
         let name = format!("container_spec_{name}");
@@ -285,23 +294,23 @@ fn write_rows(out: &mut Exposition, rows: &[Row<'_>], machine: &MachineStats) {
     }
     out.family("container_start_time_seconds", "gauge", "Start time, in seconds since the Unix epoch");
     for (row, at) in rows.iter().filter_map(|row| Some((row, row.started_at?))) {
-        line(out, "container_start_time_seconds", row, &[], moment(at));
+        line(out, "container_start_time_seconds", row, &[], unix_seconds(at));
     }
     out.family("container_last_seen", "gauge", "Time of the last sample, in seconds since the Unix epoch");
-    rows.iter().for_each(|row| line(out, "container_last_seen", row, &[], moment(machine.at)));
+    rows.iter().for_each(|row| line(out, "container_last_seen", row, &[], unix_seconds(machine.at)));
     out.family("container_fs_usage_bytes", "gauge", "Bytes written outside volumes");
-    for (row, bytes) in rows.iter().filter_map(|row| Some((row, row.written?))) {
+    for (row, bytes) in rows.iter().filter_map(|row| Some((row, row.disk_bytes?))) {
         line(out, "container_fs_usage_bytes", row, &[], float(bytes));
     }
     out.family("container_fs_limit_bytes", "gauge", "Size of the file system");
     let size = float(machine.usage.disk.size);
-    for row in rows.iter().filter(|row| row.written.is_some()) {
+    for row in rows.iter().filter(|row| row.disk_bytes.is_some()) {
         line(out, "container_fs_limit_bytes", row, &[], size);
     }
     for (name, help, value) in NETWORK {
         let name = format!("container_network_{name}");
         out.family(&name, "counter", help);
-        for (row, interface) in rows.iter().flat_map(|row| row.network.iter().map(move |own| (row, own))) {
+        for (row, interface) in rows.iter().flat_map(|row| row.network.iter().map(move |interface| (row, interface))) {
             line(out, &name, row, &[("interface", &interface.name)], float(value(interface)));
         }
     }

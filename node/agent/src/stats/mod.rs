@@ -26,17 +26,17 @@ use crate::lookup::{Lookup, PodView};
 use crate::ports::{FileSystem, MachineUsage, PodUsage, PortError, Usage};
 use crate::sources::claim_of;
 use crate::volumes::is_remote;
-use disk::Disks;
-use rates::{LEAST, Rates};
+use disk::DiskUsageCache;
+use rates::{MIN_WINDOW, Rates};
 
-pub(crate) use disk::Space;
+pub(crate) use disk::DiskUsage;
 pub(crate) use exposition::{Exposition, cadvisor, claims, resource};
 pub(crate) use rates::Rate;
 pub(crate) use summary::summary;
-pub(crate) use usage::{of_machine, of_pod};
+pub(crate) use usage::{node_metrics, pod_metrics};
 
 /// How long cached disk usage is valid for reporting, as upstream.
-pub(crate) const SPACE_HOLDS: Duration = Duration::from_secs(60);
+pub(crate) const DISK_USAGE_TTL: Duration = Duration::from_secs(60);
 /// Key of the machine's CPU samples; all other keys are container IDs.
 const MACHINE: &str = "/";
 
@@ -46,7 +46,7 @@ pub(crate) struct Stats {
     lookup: Lookup,
     clock: Clock,
     rates: Mutex<Rates>,
-    disks: Disks,
+    disk_usage: DiskUsageCache,
 }
 
 /// Resource usage of the machine.
@@ -80,7 +80,7 @@ pub(crate) struct ContainerStats {
 impl PodStats {
     /// Returns the total CPU rate of the pod's containers; `None` if any is still unknown.
     pub(crate) fn rate(&self) -> Option<Rate> {
-        let rates: Option<Vec<Rate>> = self.containers.iter().map(|own| own.rate).collect();
+        let rates: Option<Vec<Rate>> = self.containers.iter().map(|container| container.rate).collect();
         let rates = rates.filter(|rates| !rates.is_empty())?;
         let nanocores = rates.iter().map(|rate| rate.nanocores).sum();
         Some(Rate { nanocores, window: rates.iter().map(|rate| rate.window).max()? })
@@ -89,38 +89,38 @@ impl PodStats {
 
 /// Disk usage of a pod.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PodSpace {
+pub(crate) struct PodDiskUsage {
     /// Name, writable layer usage and log usage of each container.
-    pub(crate) containers: Vec<(String, Space, Space)>,
+    pub(crate) containers: Vec<(String, DiskUsage, DiskUsage)>,
     /// Usage of local volumes by name.
-    pub(crate) volumes: Vec<(String, Space)>,
+    pub(crate) volumes: Vec<(String, DiskUsage)>,
     /// Names of the memory-backed volumes.
     pub(crate) in_memory: BTreeSet<String>,
     /// Persistent, CSI and NFS volumes, which do not count as ephemeral storage.
-    pub(crate) brought: Vec<Brought>,
+    pub(crate) external: Vec<ExternalVolumeStats>,
 }
 
 /// File system stats of a persistent, CSI or NFS volume.
 #[derive(Clone, Debug)]
-pub(crate) struct Brought {
+pub(crate) struct ExternalVolumeStats {
     pub(crate) name: String,
     pub(crate) claim: Option<String>,
     pub(crate) disk: FileSystem,
 }
 
-impl PodSpace {
+impl PodDiskUsage {
     /// Returns total ephemeral storage usage, excluding memory-backed volumes.
-    pub(crate) fn whole(&self) -> Space {
+    pub(crate) fn total(&self) -> DiskUsage {
         let containers = self.containers.iter().map(|(_, layer, logs)| *layer + *logs);
         let volumes = self.volumes.iter().filter(|(name, _)| !self.in_memory.contains(name));
-        containers.chain(volumes.map(|(_, space)| *space)).fold(Space::default(), |sum, own| sum + own)
+        containers.chain(volumes.map(|(_, space)| *space)).fold(DiskUsage::default(), |sum, usage| sum + usage)
     }
 }
 
 impl Stats {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup) -> Self {
         let clock = config.clock.clone();
-        Self { config, lookup, clock, rates: Mutex::default(), disks: Disks::default() }
+        Self { config, lookup, clock, rates: Mutex::default(), disk_usage: DiskUsageCache::default() }
     }
 
     /// Returns machine usage, waiting for a second CPU sample if necessary.
@@ -129,7 +129,7 @@ impl Stats {
         if stats.rate.is_some() {
             return Ok(stats);
         }
-        tokio::time::sleep(LEAST).await;
+        tokio::time::sleep(MIN_WINDOW).await;
         self.machine_now().await
     }
 
@@ -137,18 +137,18 @@ impl Stats {
     pub(crate) async fn machine_now(&self) -> Result<MachineStats, PortError> {
         let usage = self.config.runtime.machine().await?;
         let at = self.clock.now();
-        let rate = self.rates().take(MACHINE, None, at, usage.whole.cpu_nanos);
+        let rate = self.rates().record(MACHINE, None, at, usage.total.cpu_nanos);
         Ok(MachineStats { at, usage, rate })
     }
 
     /// Returns usage of the running pods that match `filter`, sorted by namespace and name.
-    pub(crate) async fn pods(&self, wanted: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
-        let mut all = self.pods_now(wanted).await;
+    pub(crate) async fn pods(&self, filter: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
+        let mut all = self.pods_now(filter).await;
         if all.iter().any(|pod| pod.rate().is_none()) {
-            tokio::time::sleep(LEAST).await;
+            tokio::time::sleep(MIN_WINDOW).await;
             for pod in all.iter_mut().filter(|pod| pod.rate().is_none()) {
-                if let Some(again) = self.pod(&pod.view).await {
-                    *pod = again;
+                if let Some(resampled) = self.pod(&pod.view).await {
+                    *pod = resampled;
                 }
             }
         }
@@ -156,16 +156,16 @@ impl Stats {
     }
 
     /// Like `pods`, but without waiting. CPU rates are set only where there is a recent sample.
-    pub(crate) async fn pods_now(&self, wanted: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
+    pub(crate) async fn pods_now(&self, filter: impl Fn(&PodView) -> bool) -> Vec<PodStats> {
         let runs = |view: &Arc<PodView>| view.containers.iter().any(|container| container.running);
         let mut views: Vec<Arc<PodView>> =
-            self.lookup.pods().into_iter().filter(|view| runs(view) && wanted(view)).collect();
+            self.lookup.pods().into_iter().filter(|view| runs(view) && filter(view)).collect();
         views.sort_by_key(|view| (view.pod.namespace(), view.pod.name_any()));
         let mut all = Vec::with_capacity(views.len());
         for view in &views {
             all.extend(self.pod(view).await);
         }
-        self.rates().tidy(self.clock.now());
+        self.rates().prune(self.clock.now());
         all
     }
 
@@ -184,7 +184,7 @@ impl Stats {
         let containers = running.filter_map(|container| {
             let (id, started_at) = (container.id.clone()?, container.started_at?);
             let usage = *usage.containers.get(&id)?;
-            let rate = rates.take(&id, Some(started_at), at, usage.cpu_nanos);
+            let rate = rates.record(&id, Some(started_at), at, usage.cpu_nanos);
             Some(ContainerStats { name: container.name.clone(), id, started_at, usage, rate })
         });
         let containers = containers.collect();
@@ -192,55 +192,55 @@ impl Stats {
     }
 
     /// Returns a pod's disk usage, using cached values up to `max_age` old.
-    pub(crate) async fn space(&self, view: &PodView, at_most: Duration) -> PodSpace {
+    pub(crate) async fn pod_disk_usage(&self, view: &PodView, max_age: Duration) -> PodDiskUsage {
         let volumes = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let medium = |own: &Volume| own.empty_dir.as_ref().and_then(|dir| dir.medium.clone()).unwrap_or_default();
-        let in_memory = volumes.filter(|own| !medium(own).is_empty());
+        let medium = |volume: &Volume| volume.empty_dir.as_ref().and_then(|dir| dir.medium.clone()).unwrap_or_default();
+        let in_memory = volumes.filter(|volume| !medium(volume).is_empty());
         let in_memory = in_memory.map(|volume| volume.name.clone()).collect();
-        let (now, mut space) = (self.clock.now(), PodSpace { in_memory, ..PodSpace::default() });
+        let (now, mut space) = (self.clock.now(), PodDiskUsage { in_memory, ..PodDiskUsage::default() });
         for container in &view.containers {
             let layer = match &container.id {
-                Some(id) => self.disks.space(self.config.runtime.writable_layer(id), now, at_most).await,
-                None => Space::default(),
+                Some(id) => self.disk_usage.get(self.config.runtime.writable_layer(id), now, max_age).await,
+                None => DiskUsage::default(),
             };
-            let logs = self.disks.space(container.log_dir.clone(), now, at_most).await;
+            let logs = self.disk_usage.get(container.log_dir.clone(), now, max_age).await;
             space.containers.push((container.name.clone(), layer, logs));
         }
-        for (name, folder) in self.volumes(view) {
-            space.volumes.push((name, self.disks.space(folder, now, at_most).await));
+        for (name, dir) in self.local_volume_dirs(view) {
+            space.volumes.push((name, self.disk_usage.get(dir, now, max_age).await));
         }
         space
     }
 
     /// Returns file system stats of a pod's persistent, CSI and NFS volumes, or none if their storage does not respond.
-    pub(crate) async fn brought(&self, view: &PodView) -> Vec<Brought> {
+    pub(crate) async fn external_volumes(&self, view: &PodView) -> Vec<ExternalVolumeStats> {
         let Some(volumes) = self.lookup.volumes(&view.uid) else { return Vec::new() };
-        let brought = |(name, disk): (String, FileSystem)| {
+        let to_stats = |(name, disk): (String, FileSystem)| {
             let mut specs = view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-            let claim = specs.find(|own| own.name == name).and_then(|own| claim_of(&view.pod, own));
-            Brought { name, claim, disk }
+            let claim = specs.find(|volume| volume.name == name).and_then(|volume| claim_of(&view.pod, volume));
+            ExternalVolumeStats { name, claim, disk }
         };
-        volumes.room().await.into_iter().map(brought).collect()
+        volumes.fs_stats().await.into_iter().map(to_stats).collect()
     }
 
     /// Returns file system stats of all claims used by pods on this node, by namespace and name.
     pub(crate) async fn claims(&self) -> BTreeMap<(String, String), FileSystem> {
         let views = self.lookup.pods();
-        let brought = join_all(views.iter().map(|view| self.brought(view))).await;
-        let of_pod = |(view, all): (&Arc<PodView>, Vec<Brought>)| {
+        let external = join_all(views.iter().map(|view| self.external_volumes(view))).await;
+        let pod_claims = |(view, all): (&Arc<PodView>, Vec<ExternalVolumeStats>)| {
             let namespace = view.pod.namespace().unwrap_or_default();
-            let claims = all.into_iter().filter_map(|own| Some((own.claim?, own.disk)));
+            let claims = all.into_iter().filter_map(|volume| Some((volume.claim?, volume.disk)));
             claims.map(|(claim, disk)| ((namespace.clone(), claim), disk)).collect::<Vec<_>>()
         };
-        views.iter().zip(brought).flat_map(of_pod).collect()
+        views.iter().zip(external).flat_map(pod_claims).collect()
     }
 
     /// Returns the names and directories of a pod's local volumes, sorted by name.
-    fn volumes(&self, view: &PodView) -> Vec<(String, PathBuf)> {
-        let folders = |place: PathBuf| std::fs::read_dir(place).into_iter().flatten().flatten();
-        let plugins = folders(self.config.pod_dir(&view.uid).join("volumes"));
-        let own = plugins.filter(|plugin| !is_remote(&plugin.file_name()));
-        let volumes = own.flat_map(|plugin| folders(plugin.path()));
+    fn local_volume_dirs(&self, view: &PodView) -> Vec<(String, PathBuf)> {
+        let dirs = |parent: PathBuf| std::fs::read_dir(parent).into_iter().flatten().flatten();
+        let plugins = dirs(self.config.pod_dir(&view.uid).join("volumes"));
+        let local = plugins.filter(|plugin| !is_remote(&plugin.file_name()));
+        let volumes = local.flat_map(|plugin| dirs(plugin.path()));
         let mut all: Vec<(String, PathBuf)> =
             volumes.map(|volume| (volume.file_name().to_string_lossy().into_owned(), volume.path())).collect();
         all.sort();

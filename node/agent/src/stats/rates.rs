@@ -6,11 +6,11 @@ use std::time::Duration;
 use corten_base::Timestamp;
 
 /// Minimum interval between two samples for computing a rate.
-pub(super) const LEAST: Duration = Duration::from_secs(1);
+pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
 /// Preferred window, used if a sample is old enough.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Older samples are discarded.
-const MOST: Duration = Duration::from_secs(60);
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(60);
 /// Minimum interval between stored samples.
 const SPACING: Duration = Duration::from_secs(5);
 
@@ -24,28 +24,28 @@ pub(crate) struct Rate {
 }
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct Sample {
     at: Timestamp,
     nanos: u64,
 }
 
 /// Samples of the last minute, by container ID or machine key.
 #[derive(Default)]
-pub(super) struct Rates(HashMap<String, VecDeque<Reading>>);
+pub(super) struct Rates(HashMap<String, VecDeque<Sample>>);
 
 impl Rates {
     /// Records a sample, and returns the rate if a suitable earlier sample exists. `started` counts as a sample of zero
     /// usage.
-    pub(super) fn take(&mut self, key: &str, started: Option<Timestamp>, now: Timestamp, nanos: u64) -> Option<Rate> {
-        let first = || started.map(|at| Reading { at, nanos: 0 }).into_iter().collect();
-        let known = self.0.entry(key.to_owned()).or_insert_with(first);
-        let age = |reading: &Reading| age(reading, now);
+    pub(super) fn record(&mut self, key: &str, started: Option<Timestamp>, now: Timestamp, nanos: u64) -> Option<Rate> {
+        let first = || started.map(|at| Sample { at, nanos: 0 }).into_iter().collect();
+        let samples = self.0.entry(key.to_owned()).or_insert_with(first);
+        let age = |reading: &Sample| age(reading, now);
         // A counter below an earlier sample has been reset.
-        known.retain(|reading| age(reading) <= MOST && reading.nanos <= nanos);
-        let whole = known.iter().rev().find(|reading| age(reading) >= WINDOW);
-        let reference = whole.or_else(|| known.front().filter(|reading| age(reading) >= LEAST)).copied();
-        if known.back().is_none_or(|last| age(last) >= SPACING) {
-            known.push_back(Reading { at: now, nanos });
+        samples.retain(|reading| age(reading) <= MAX_SAMPLE_AGE && reading.nanos <= nanos);
+        let full_window = samples.iter().rev().find(|reading| age(reading) >= WINDOW);
+        let reference = full_window.or_else(|| samples.front().filter(|reading| age(reading) >= MIN_WINDOW)).copied();
+        if samples.back().is_none_or(|last| age(last) >= SPACING) {
+            samples.push_back(Sample { at: now, nanos });
         }
         let reference = reference?;
         let window = age(&reference);
@@ -54,12 +54,12 @@ impl Rates {
     }
 
     /// Removes keys without a recent sample.
-    pub(super) fn tidy(&mut self, now: Timestamp) {
-        self.0.retain(|_, known| known.back().is_some_and(|last| age(last, now) <= MOST));
+    pub(super) fn prune(&mut self, now: Timestamp) {
+        self.0.retain(|_, samples| samples.back().is_some_and(|last| age(last, now) <= MAX_SAMPLE_AGE));
     }
 }
 
-fn age(reading: &Reading, now: Timestamp) -> Duration {
+fn age(reading: &Sample, now: Timestamp) -> Duration {
     Duration::try_from(now.duration_since(reading.at)).unwrap_or_default()
 }
 
@@ -68,31 +68,31 @@ mod tests {
     use super::*;
 
     /// Sample time in seconds, cumulative CPU seconds, and the expected rate in millicores with its window.
-    type Told = (i64, u64, Option<(u64, u64)>);
+    type Case = (i64, u64, Option<(u64, u64)>);
 
-    fn check(started: Option<i64>, readings: &[Told]) {
+    fn check(started: Option<i64>, readings: &[Case]) {
         let mut rates = Rates::default();
         let at = |second| Timestamp::from_second(second).expect("a time");
-        for (second, used, wanted) in readings {
-            let rate = rates.take("c", started.map(at), at(*second), used * 1_000_000_000);
+        for (second, used, expected) in readings {
+            let rate = rates.record("c", started.map(at), at(*second), used * 1_000_000_000);
             let rate = rate.map(|rate| (rate.nanocores / 1_000_000, rate.window.as_secs()));
-            assert_eq!(rate, *wanted, "at {second}");
+            assert_eq!(rate, *expected, "at {second}");
         }
     }
 
     #[test]
-    fn two_readings_tell_a_rate() {
+    fn two_samples_give_a_rate() {
         check(None, &[(100, 7, None), (101, 8, Some((1000, 1))), (104, 8, Some((250, 4)))]);
     }
 
     #[test]
-    fn what_has_just_started_needs_one_reading() {
+    fn recently_started_container_needs_one_sample() {
         check(Some(100), &[(100, 0, None), (102, 1, Some((500, 2)))]);
         check(Some(1), &[(100, 7, None)]);
     }
 
     #[test]
-    fn the_window_is_short_however_often_somebody_asks() {
+    fn window_stays_short_with_frequent_requests() {
         check(
             None,
             &[
@@ -106,18 +106,18 @@ mod tests {
     }
 
     #[test]
-    fn old_readings_and_counters_that_began_anew_tell_nothing() {
+    fn stale_samples_and_counter_resets_give_no_rate() {
         check(None, &[(0, 0, None), (61, 5, None), (62, 5, Some((0, 1)))]);
         check(None, &[(0, 9, None), (10, 2, None), (12, 3, Some((500, 2)))]);
     }
 
     #[test]
-    fn what_is_not_asked_for_is_forgotten() {
+    fn stale_keys_are_pruned() {
         let mut rates = Rates::default();
         let at = |second| Timestamp::from_second(second).expect("a time");
-        rates.take("old", None, at(0), 0);
-        rates.take("new", None, at(50), 0);
-        rates.tidy(at(61));
+        rates.record("old", None, at(0), 0);
+        rates.record("new", None, at(50), 0);
+        rates.prune(at(61));
         assert_eq!(rates.0.keys().collect::<Vec<_>>(), ["new"]);
     }
 }

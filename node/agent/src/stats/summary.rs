@@ -6,20 +6,20 @@ use corten_base::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::usage::second;
-use super::{MachineStats, PodSpace, PodStats, Rate, Space};
+use super::usage::api_time;
+use super::{DiskUsage, MachineStats, PodDiskUsage, PodStats, Rate};
 use crate::ports::{FileSystem, Interface, Usage};
 
 /// Builds the summary. Pods have no disk usage if only CPU and memory were requested.
-pub(crate) fn summary(node_name: &str, machine: &MachineStats, pods: &[(PodStats, Option<PodSpace>)]) -> Value {
+pub(crate) fn summary(node_name: &str, machine: &MachineStats, pods: &[(PodStats, Option<PodDiskUsage>)]) -> Value {
     let (at, usage, disk) = (machine.at, &machine.usage, &machine.usage.disk);
     let mut node = json!({
         "nodeName": node_name,
-        "startTime": Timestamp::from_second(usage.booted_at).map(second).ok(),
-        "cpu": cpu(at, &usage.whole, machine.rate),
-        "memory": memory(at, &usage.whole, Some(usage.memory)),
-        "swap": swap(at, &usage.whole, Some(usage.swap)),
-        "rlimit": {"time": second(at), "maxpid": usage.processes, "curproc": usage.whole.processes},
+        "startTime": Timestamp::from_second(usage.booted_at).map(api_time).ok(),
+        "cpu": cpu(at, &usage.total, machine.rate),
+        "memory": memory(at, &usage.total, Some(usage.memory)),
+        "swap": swap(at, &usage.total, Some(usage.swap)),
+        "rlimit": {"time": api_time(at), "maxpid": usage.processes, "curproc": usage.total.processes},
     });
     if pods.iter().all(|(_, space)| space.is_some()) {
         let all = file_system(at, disk, in_use(disk));
@@ -32,20 +32,21 @@ pub(crate) fn summary(node_name: &str, machine: &MachineStats, pods: &[(PodStats
     json!({"node": node, "pods": pods})
 }
 
-fn pod(stats: &PodStats, space: Option<&PodSpace>, disk: &FileSystem) -> Value {
+fn pod(stats: &PodStats, space: Option<&PodDiskUsage>, disk: &FileSystem) -> Value {
     let (at, pod) = (stats.at, &stats.view.pod);
     let containers: Vec<Value> = stats
         .containers
         .iter()
-        .map(|own| {
+        .map(|container_stats| {
             let mut container = json!({
-                "name": own.name,
-                "startTime": second(own.started_at),
-                "cpu": cpu(at, &own.usage, own.rate),
-                "memory": memory(at, &own.usage, None),
-                "swap": swap(at, &own.usage, None),
+                "name": container_stats.name,
+                "startTime": api_time(container_stats.started_at),
+                "cpu": cpu(at, &container_stats.usage, container_stats.rate),
+                "memory": memory(at, &container_stats.usage, None),
+                "swap": swap(at, &container_stats.usage, None),
             });
-            let space = space.and_then(|space| space.containers.iter().find(|(name, ..)| *name == own.name));
+            let space =
+                space.and_then(|space| space.containers.iter().find(|(name, ..)| *name == container_stats.name));
             if let Some((_, layer, logs)) = space {
                 container["rootfs"] = file_system(at, disk, *layer);
                 container["logs"] = file_system(at, disk, *logs);
@@ -53,32 +54,32 @@ fn pod(stats: &PodStats, space: Option<&PodSpace>, disk: &FileSystem) -> Value {
             container
         })
         .collect();
-    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| second(time.0));
+    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| api_time(time.0));
     let mut value = json!({
         "podRef": {"name": pod.name_any(), "namespace": pod.namespace(), "uid": pod.uid()},
         "startTime": start,
         "containers": containers,
-        "cpu": cpu(at, &stats.usage.whole, stats.rate()),
-        "memory": memory(at, &stats.usage.whole, None),
-        "swap": swap(at, &stats.usage.whole, None),
-        "process_stats": {"process_count": stats.usage.whole.processes},
+        "cpu": cpu(at, &stats.usage.total, stats.rate()),
+        "memory": memory(at, &stats.usage.total, None),
+        "swap": swap(at, &stats.usage.total, None),
+        "process_stats": {"process_count": stats.usage.total.processes},
     });
     if let Some(space) = space {
-        let named = |name: &str, disk: &FileSystem, used: Space| {
+        let named = |name: &str, disk: &FileSystem, used: DiskUsage| {
             let mut volume = file_system(at, disk, used);
             volume["name"] = name.into();
             volume
         };
         let mut volumes: Vec<Value> = space.volumes.iter().map(|(name, used)| named(name, disk, *used)).collect();
-        volumes.extend(space.brought.iter().map(|own| {
-            let mut volume = named(&own.name, &own.disk, in_use(&own.disk));
-            if let Some(claim) = &own.claim {
+        volumes.extend(space.external.iter().map(|external| {
+            let mut volume = named(&external.name, &external.disk, in_use(&external.disk));
+            if let Some(claim) = &external.claim {
                 volume["pvcRef"] = json!({"name": claim, "namespace": pod.namespace()});
             }
             volume
         }));
         value["volume"] = volumes.into();
-        value["ephemeral-storage"] = file_system(at, disk, space.whole());
+        value["ephemeral-storage"] = file_system(at, disk, space.total());
         if !stats.usage.network.is_empty() {
             value["network"] = network(at, &stats.usage.network);
         }
@@ -87,39 +88,39 @@ fn pod(stats: &PodStats, space: Option<&PodSpace>, disk: &FileSystem) -> Value {
 }
 
 fn cpu(at: Timestamp, usage: &Usage, rate: Option<Rate>) -> Value {
-    let mut cpu = json!({"time": second(at), "usageCoreNanoSeconds": usage.cpu_nanos});
+    let mut cpu = json!({"time": api_time(at), "usageCoreNanoSeconds": usage.cpu_nanos});
     if let Some(rate) = rate {
         cpu["usageNanoCores"] = rate.nanocores.into();
     }
     cpu
 }
 
-fn memory(at: Timestamp, usage: &Usage, all: Option<u64>) -> Value {
+fn memory(at: Timestamp, usage: &Usage, capacity: Option<u64>) -> Value {
     let mut memory = json!({
-        "time": second(at), "usageBytes": usage.memory, "workingSetBytes": usage.working_set, "rssBytes": usage.rss,
+        "time": api_time(at), "usageBytes": usage.memory, "workingSetBytes": usage.working_set, "rssBytes": usage.rss,
         "pageFaults": usage.faults, "majorPageFaults": usage.major_faults,
     });
-    if let Some(all) = all {
-        memory["availableBytes"] = all.saturating_sub(usage.working_set).into();
+    if let Some(capacity) = capacity {
+        memory["availableBytes"] = capacity.saturating_sub(usage.working_set).into();
     }
     memory
 }
 
-fn swap(at: Timestamp, usage: &Usage, all: Option<u64>) -> Value {
-    let mut swap = json!({"time": second(at), "swapUsageBytes": usage.swap});
-    if let Some(all) = all {
-        swap["swapAvailableBytes"] = all.saturating_sub(usage.swap).into();
+fn swap(at: Timestamp, usage: &Usage, capacity: Option<u64>) -> Value {
+    let mut swap = json!({"time": api_time(at), "swapUsageBytes": usage.swap});
+    if let Some(capacity) = capacity {
+        swap["swapAvailableBytes"] = capacity.saturating_sub(usage.swap).into();
     }
     swap
 }
 
-fn in_use(disk: &FileSystem) -> Space {
-    Space { bytes: disk.size.saturating_sub(disk.available), inodes: disk.inodes.saturating_sub(disk.free_inodes) }
+fn in_use(disk: &FileSystem) -> DiskUsage {
+    DiskUsage { bytes: disk.size.saturating_sub(disk.available), inodes: disk.inodes.saturating_sub(disk.free_inodes) }
 }
 
-fn file_system(at: Timestamp, disk: &FileSystem, used: Space) -> Value {
+fn file_system(at: Timestamp, disk: &FileSystem, used: DiskUsage) -> Value {
     json!({
-        "time": second(at), "availableBytes": disk.available, "capacityBytes": disk.size, "usedBytes": used.bytes,
+        "time": api_time(at), "availableBytes": disk.available, "capacityBytes": disk.size, "usedBytes": used.bytes,
         "inodesFree": disk.free_inodes, "inodes": disk.inodes, "inodesUsed": used.inodes,
     })
 }
@@ -128,15 +129,15 @@ fn file_system(at: Timestamp, disk: &FileSystem, used: Space) -> Value {
 fn network(at: Timestamp, interfaces: &[Interface]) -> Value {
     let all: Vec<Value> = interfaces
         .iter()
-        .map(|own| {
+        .map(|interface| {
             json!({
-                "name": own.name, "rxBytes": own.received[0], "rxErrors": own.received[2],
-                "txBytes": own.sent[0], "txErrors": own.sent[2],
+                "name": interface.name, "rxBytes": interface.received[0], "rxErrors": interface.received[2],
+                "txBytes": interface.sent[0], "txErrors": interface.sent[2],
             })
         })
         .collect();
     let mut network = all.first().cloned().unwrap_or_else(|| json!({"name": ""}));
-    network["time"] = second(at).into();
+    network["time"] = api_time(at).into();
     network["interfaces"] = all.into();
     network
 }

@@ -26,7 +26,7 @@ fn disk() -> FileSystem {
 
 fn machine() -> MachineStats {
     let usage = MachineUsage {
-        whole: used(70, 4096),
+        total: used(70, 4096),
         memory: 8192,
         processors: 2,
         booted_at: 5,
@@ -59,42 +59,42 @@ fn one_pod(rate: Option<Rate>) -> PodStats {
     let view = PodView { uid: "u".to_owned(), pod: Arc::new(pod), ips: Vec::new(), containers: vec![container] };
     let usage = PodUsage {
         cgroup: PathBuf::from("corten/pods/burstable/podu"),
-        whole: used(8, 3072),
+        total: used(8, 3072),
         containers: BTreeMap::from([("1a".to_owned(), used(7, 2048))]),
         network: vec![Interface { name: "eth0".to_owned(), received: [11, 1, 0, 0], sent: [22, 2, 0, 0] }],
     };
-    let own =
+    let container_stats =
         ContainerStats { name: "c".to_owned(), id: "1a".to_owned(), started_at: at(90), usage: used(7, 2048), rate };
-    PodStats { view: Arc::new(view), at: at(100), usage, containers: vec![own] }
+    PodStats { view: Arc::new(view), at: at(100), usage, containers: vec![container_stats] }
 }
 
 const RATE: Rate = Rate { nanocores: 700_000_000, window: Duration::from_secs(10) };
 
-fn space() -> PodSpace {
-    let bytes = |bytes| Space { bytes, inodes: 1 };
-    PodSpace {
+fn space() -> PodDiskUsage {
+    let bytes = |bytes| DiskUsage { bytes, inodes: 1 };
+    PodDiskUsage {
         containers: vec![("c".to_owned(), bytes(10), bytes(5))],
         volumes: vec![("v".to_owned(), bytes(20))],
-        brought: vec![Brought { name: "data".to_owned(), claim: Some("own".to_owned()), disk: disk() }],
-        ..PodSpace::default()
+        external: vec![ExternalVolumeStats { name: "data".to_owned(), claim: Some("own".to_owned()), disk: disk() }],
+        ..PodDiskUsage::default()
     }
 }
 
 #[test]
-fn metrics_are_told_in_the_units_of_metrics_server() {
-    let node = of_machine(&machine()).expect("known");
+fn usage_has_metrics_server_units() {
+    let node = node_metrics(&machine()).expect("known");
     assert_eq!(
         node,
         json!({"timestamp": "1970-01-01T00:01:40Z", "window": "10.25s", "usage": {"cpu": "250000000n", "memory": "2Ki"}})
     );
-    let pod = of_pod(&one_pod(Some(RATE))).expect("known");
+    let pod = pod_metrics(&one_pod(Some(RATE))).expect("known");
     assert_eq!((&pod["uid"], &pod["window"]), (&json!("u"), &json!("10s")));
     assert_eq!(pod["containers"], json!([{"name": "c", "usage": {"cpu": "700000000n", "memory": "1Ki"}}]));
-    assert_eq!(of_pod(&one_pod(None)), None, "the CPU rate is not known yet");
+    assert_eq!(pod_metrics(&one_pod(None)), None, "the CPU rate is not known yet");
 }
 
 #[test]
-fn the_summary_has_what_its_readers_look_for() {
+fn summary_has_the_expected_fields() {
     let whole = summary("n1", &machine(), &[(one_pod(Some(RATE)), Some(space()))]);
     let (node, pod) = (&whole["node"], &whole["pods"][0]);
     assert_eq!(node["memory"]["availableBytes"], 8192 - 2048);
@@ -111,46 +111,51 @@ fn the_summary_has_what_its_readers_look_for() {
 }
 
 #[test]
-fn dashboards_find_their_series() {
+fn cadvisor_and_resource_series_match_upstream() {
     let text = cadvisor(&machine(), &[(one_pod(None), space())]);
     let group = "/corten/pods/burstable/podu";
-    let own = format!(r#"container="c",id="{group}/1a",image="web:1",name="1a",namespace="demo",pod="web""#);
-    let whole = format!(r#"container="",id="{group}",image="",name="",namespace="demo",pod="web""#);
+    let container_labels =
+        format!(r#"container="c",id="{group}/1a",image="web:1",name="1a",namespace="demo",pod="web""#);
+    let pod_labels = format!(r#"container="",id="{group}",image="",name="",namespace="demo",pod="web""#);
     for line in [
-        format!(r#"container_cpu_usage_seconds_total{{cpu="total",{own}}} 7 100000"#),
-        format!("container_memory_working_set_bytes{{{own}}} 1024 100000"),
-        format!(r#"container_network_transmit_bytes_total{{interface="eth0",{whole}}} 22 100000"#),
-        format!("container_fs_usage_bytes{{{own}}} 10 100000"),
-        format!("container_oom_events_total{{{own}}} 1 100000"),
-        format!("container_spec_memory_limit_bytes{{{own}}} 1048576 100000"),
+        format!(r#"container_cpu_usage_seconds_total{{cpu="total",{container_labels}}} 7 100000"#),
+        format!("container_memory_working_set_bytes{{{container_labels}}} 1024 100000"),
+        format!(r#"container_network_transmit_bytes_total{{interface="eth0",{pod_labels}}} 22 100000"#),
+        format!("container_fs_usage_bytes{{{container_labels}}} 10 100000"),
+        format!("container_oom_events_total{{{container_labels}}} 1 100000"),
+        format!("container_spec_memory_limit_bytes{{{container_labels}}} 1048576 100000"),
         r#"container_memory_usage_bytes{container="",id="/",image="",name="",namespace="",pod=""} 4096 100000"#
             .to_owned(),
         "machine_cpu_cores 2".to_owned(),
     ] {
-        assert!(text.lines().any(|own| own == line), "{line} is missing in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line} is missing in\n{text}");
     }
     assert!(!text.contains("container_spec_cpu_quota{"), "the quota is omitted without a CPU limit\n{text}");
     let heads: Vec<&str> = text.lines().filter(|line| line.starts_with("# TYPE")).collect();
-    assert_eq!(heads.len(), heads.iter().collect::<std::collections::BTreeSet<_>>().len(), "each family is declared once");
+    assert_eq!(
+        heads.len(),
+        heads.iter().collect::<std::collections::BTreeSet<_>>().len(),
+        "each family is declared once"
+    );
     let text = resource(&machine(), &[one_pod(None)]);
     for line in [
         "node_cpu_usage_seconds_total 70 100000",
         r#"container_memory_working_set_bytes{container="c",namespace="demo",pod="web"} 1024 100000"#,
         r#"pod_cpu_usage_seconds_total{namespace="demo",pod="web"} 8 100000"#,
     ] {
-        assert!(text.lines().any(|own| own == line), "{line} is missing in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line} is missing in\n{text}");
     }
 }
 
 #[test]
-fn alerts_find_what_claims_have_left() {
+fn volume_stats_series_match_upstream() {
     let text = claims(&BTreeMap::from([(("demo".to_owned(), "own".to_owned()), disk())]));
     let labels = r#"{namespace="demo",persistentvolumeclaim="own"}"#;
     for line in [
         format!("kubelet_volume_stats_available_bytes{labels} 400"),
         format!("kubelet_volume_stats_inodes_used{labels} 40"),
     ] {
-        assert!(text.lines().any(|own| own == line), "{line} is missing in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line} is missing in\n{text}");
     }
 }
 

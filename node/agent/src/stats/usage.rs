@@ -11,29 +11,29 @@ use super::{MachineStats, PodStats, Rate};
 use crate::ports::Usage;
 
 /// Returns the usage fields of a NodeMetrics object.
-pub(crate) fn of_machine(stats: &MachineStats) -> Option<Value> {
+pub(crate) fn node_metrics(stats: &MachineStats) -> Option<Value> {
     let rate = stats.rate?;
-    let mut part = measured(stats.at, rate);
-    part["usage"] = usage(rate, &stats.usage.whole);
-    Some(part)
+    let mut fields = time_fields(stats.at, rate);
+    fields["usage"] = usage(rate, &stats.usage.total);
+    Some(fields)
 }
 
 /// Returns the usage fields of a PodMetrics object and the pod's UID; `None` if any container's CPU rate is unknown.
-pub(crate) fn of_pod(stats: &PodStats) -> Option<Value> {
+pub(crate) fn pod_metrics(stats: &PodStats) -> Option<Value> {
     let containers: Option<Vec<Value>> = stats
         .containers
         .iter()
-        .map(|own| Some(json!({"name": own.name, "usage": usage(own.rate?, &own.usage)})))
+        .map(|container| Some(json!({"name": container.name, "usage": usage(container.rate?, &container.usage)})))
         .collect();
-    let mut part = measured(stats.at, stats.rate()?);
-    part["uid"] = stats.view.pod.uid().into();
-    part["containers"] = containers?.into();
-    Some(part)
+    let mut fields = time_fields(stats.at, stats.rate()?);
+    fields["uid"] = stats.view.pod.uid().into();
+    fields["containers"] = containers?.into();
+    Some(fields)
 }
 
-fn measured(at: Timestamp, rate: Rate) -> Value {
+fn time_fields(at: Timestamp, rate: Rate) -> Value {
     let window = std::time::Duration::from_millis(u64::try_from(rate.window.as_millis()).unwrap_or(u64::MAX));
-    json!({"timestamp": second(at), "window": duration::to_text(window)})
+    json!({"timestamp": api_time(at), "window": duration::to_text(window)})
 }
 
 fn usage(rate: Rate, usage: &Usage) -> Value {
@@ -41,6 +41,6 @@ fn usage(rate: Rate, usage: &Usage) -> Value {
 }
 
 /// Formats a timestamp in whole seconds, as the API does.
-pub(super) fn second(at: Timestamp) -> String {
+pub(super) fn api_time(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }

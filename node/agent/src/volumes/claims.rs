@@ -9,9 +9,9 @@ use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Vo
 use corten_api::selector::selects_node;
 use kube::ResourceExt;
 
-use super::csi::Wanted;
+use super::csi::CsiVolume;
 use super::nfs;
-use super::render::Plan;
+use super::render::VolumePlan;
 use super::{VolumeError, Volumes};
 use crate::plugins;
 use crate::sources::PodSources;
@@ -23,13 +23,13 @@ pub(super) const LOCAL_PATH: &str = "corten.dev/local-path";
 
 impl Volumes {
     /// Plans a claim-backed volume. The claim must be bound.
-    pub(super) async fn claimed(
+    pub(super) async fn plan_claim(
         &self,
         pod: &Pod,
         volume: &Volume,
         name: &str,
         used: &PodSources,
-    ) -> Result<Plan, VolumeError> {
+    ) -> Result<VolumePlan, VolumeError> {
         let namespace = pod.namespace().unwrap_or_default();
         let failed = |message: String| VolumeError::Claim {
             volume: volume.name.clone(),
@@ -38,71 +38,79 @@ impl Volumes {
         };
         let claim = used.claim(name).await.map_err(failed)?;
         let claim = claim.ok_or_else(|| failed(format!("persistentvolumeclaim {name:?} not found")))?;
-        let bound_to = bound(pod, volume, &claim).map_err(failed)?;
+        let bound_to = bound_volume_name(pod, volume, &claim).map_err(failed)?;
         let found = self.sources.volume(bound_to).await.map_err(failed)?;
         let found = found.ok_or_else(|| failed(format!("persistentvolume {bound_to:?} not found")))?;
-        belongs(&found, &claim).map_err(failed)?;
+        check_claim_ref(&found, &claim).map_err(failed)?;
         let set_up = |message: String| VolumeError::SetUp { volume: found.name_any(), message };
         let (node, labels) = self.sources.node().await;
-        reachable(&found, &node, &labels).map_err(set_up)?;
-        let used_as_disk =
+        check_node_affinity(&found, &node, &labels).map_err(set_up)?;
+        let used_as_block =
             pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
-        let used_as_disk = used_as_disk
+        let used_as_block = used_as_block
             .flat_map(|container| container.volume_devices.iter().flatten())
             .any(|device| device.name == volume.name);
         let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only) == Some(true);
-        is_used_as_it_is(&found, used_as_disk).map_err(set_up)?;
-        self.storage(pod, &found, read_only).map_err(set_up)
+        check_volume_mode(&found, used_as_block).map_err(set_up)?;
+        self.plan_persistent_volume(pod, &found, read_only).map_err(set_up)
     }
 
     /// Plans a PersistentVolume according to its source.
-    pub(super) fn storage(&self, pod: &Pod, volume: &PersistentVolume, read_only: bool) -> Result<Plan, String> {
+    pub(super) fn plan_persistent_volume(
+        &self,
+        pod: &Pod,
+        volume: &PersistentVolume,
+        read_only: bool,
+    ) -> Result<VolumePlan, String> {
         let spec = volume.spec.clone().unwrap_or_default();
-        let is_disk = spec.volume_mode.as_deref() == Some("Block");
+        let is_block = spec.volume_mode.as_deref() == Some("Block");
         if let Some(source) = spec.csi {
-            return Ok(self.driven(pod, Wanted::claimed(volume, source, read_only)));
+            return Ok(self.plan_csi(pod, CsiVolume::persistent(volume, source, read_only)));
         }
         if let Some(source) = spec.local {
             let path = PathBuf::from(source.path);
-            if is_disk {
-                return Ok(Plan::Disk { path, read_only });
+            if is_block {
+                return Ok(VolumePlan::Block { path, read_only });
             }
-            let made_by = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
-            let own = made_by.is_some_and(|by| by == LOCAL_PATH) && path == self.local_dir.join(volume.name_any());
-            return Ok(Plan::Local { path, own, read_only });
+            let provisioner = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
+            let provisioned =
+                provisioner.is_some_and(|by| by == LOCAL_PATH) && path == self.local_dir.join(volume.name_any());
+            return Ok(VolumePlan::Local { path, provisioned, read_only });
         }
-        if is_disk {
-            return Err(
-                "volumeMode Block is supported only for local and csi volumes".to_owned()
-            );
+        if is_block {
+            return Err("volumeMode Block is supported only for local and csi volumes".to_owned());
         }
         if let Some(source) = spec.host_path {
-            let path = plugins::on_machine(source.path.as_ref(), &self.data_dir);
-            return Ok(Plan::Host { path, kind: source.type_.unwrap_or_default(), read_only });
+            let path = plugins::to_host_path(source.path.as_ref(), &self.data_dir);
+            return Ok(VolumePlan::HostPath { path, kind: source.type_.unwrap_or_default(), read_only });
         }
         if let Some(source) = spec.nfs {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             let dir = self.pods_dir.join(uid).join("volumes").join(nfs::PLUGIN).join(volume.name_any());
             let read_only = read_only || source.read_only == Some(true);
             let options = spec.mount_options.unwrap_or_default();
-            return Ok(Plan::Nfs { source: nfs::Source::new(&source.server, &source.path, options), dir, read_only });
+            return Ok(VolumePlan::Nfs {
+                source: nfs::Source::new(&source.server, &source.path, options),
+                dir,
+                read_only,
+            });
         }
         Err("only csi, hostPath, local and nfs volumes are supported".to_owned())
     }
 }
 
 /// Returns the name of the volume that a claim is bound to, if the pod may use the claim.
-fn bound<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, String> {
+fn bound_volume_name<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, String> {
     let owners = claim.metadata.owner_references.as_deref().unwrap_or_default();
-    let made_for_it =
+    let owned_by_pod =
         owners.iter().any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref());
-    if volume.ephemeral.is_some() && !made_for_it {
+    if volume.ephemeral.is_some() && !owned_by_pod {
         return Err(format!("PVC {} was not created for pod {} (pod is not owner)", claim.name_any(), pod.name_any()));
     }
     // A started pod keeps using a terminating claim; a new pod must not start with one.
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    let began = statuses.into_iter().flatten().any(|status| status.container_id.is_some());
-    if claim.metadata.deletion_timestamp.is_some() && !began {
+    let started = statuses.into_iter().flatten().any(|status| status.container_id.is_some());
+    if claim.metadata.deletion_timestamp.is_some() && !started {
         return Err("PVC is being deleted".to_owned());
     }
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -111,7 +119,7 @@ fn bound<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Re
 }
 
 /// Checks that the volume is bound to this claim, so that a pod never sees another claim's data.
-fn belongs(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
+fn check_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let name = volume.name_any();
     let Some(reference) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
         return Err(format!("PV {name} is not bound to any claim"));
@@ -122,7 +130,7 @@ fn belongs(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(
     Ok(())
 }
 
-fn reachable(volume: &PersistentVolume, node: &str, labels: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_node_affinity(volume: &PersistentVolume, node: &str, labels: &BTreeMap<String, String>) -> Result<(), String> {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     match affinity.and_then(|affinity| affinity.required.as_ref()) {
         Some(selector) if !selects_node(selector, node, labels) => {
@@ -133,9 +141,9 @@ fn reachable(volume: &PersistentVolume, node: &str, labels: &BTreeMap<String, St
 }
 
 /// Checks that the volume mode matches its use: Block in `volumeDevices`, Filesystem in `volumeMounts`.
-fn is_used_as_it_is(volume: &PersistentVolume, used_as_disk: bool) -> Result<(), String> {
+fn check_volume_mode(volume: &PersistentVolume, used_as_block: bool) -> Result<(), String> {
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
-    match (mode == Some("Block"), used_as_disk) {
+    match (mode == Some("Block"), used_as_block) {
         (true, false) => Err("it has volumeMode Block, but is specified in volumeMounts".to_owned()),
         (false, true) => Err("it has volumeMode Filesystem, but is specified in volumeDevices".to_owned()),
         (true, true) | (false, false) => Ok(()),
@@ -153,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_used_once_it_is_bound_and_by_whom_it_was_made_for() {
+    fn claim_must_be_bound_and_ephemeral_claim_owned_by_the_pod() {
         let pod = |status: Value| {
             let object = json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"containers": []}, "status": status});
             serde_json::from_value::<Pod>(object).expect("a pod")
@@ -162,15 +170,15 @@ mod tests {
             let object = json!({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": {"phase": phase}});
             let claim: PersistentVolumeClaim = serde_json::from_value(object).expect("a claim");
             let volume = serde_json::from_value(volume).expect("a volume");
-            bound(&pod(status), &volume, &claim).map(str::to_owned)
+            bound_volume_name(&pod(status), &volume, &claim).map(str::to_owned)
         };
         let named = || json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
-        let made = || json!({"name": "v", "ephemeral": {}});
+        let ephemeral = || json!({"name": "v", "ephemeral": {}});
         let owned_by = |uid: &str| {
             json!({"name": "p-v", "ownerReferences":
                 [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true}]})
         };
-        let dying = || json!({"name": "c", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let terminating = || json!({"name": "c", "deletionTimestamp": "2026-01-01T00:00:00Z"});
         let running = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
             "restartCount": 0, "containerID": "corten://1"}]});
         let not_ours = "PVC p-v was not created for pod p (pod is not owner)";
@@ -178,10 +186,10 @@ mod tests {
             ("Bound", json!({"name": "c"}), named(), json!({}), Ok("pv")),
             ("Pending", json!({"name": "c"}), named(), json!({}), Err("PVC is not bound")),
             ("Lost", json!({"name": "c"}), named(), json!({}), Err("PVC is not bound")),
-            ("Bound", dying(), named(), json!({}), Err("PVC is being deleted")),
-            ("Bound", dying(), named(), running, Ok("pv")),
-            ("Bound", owned_by("u"), made(), json!({}), Ok("pv")),
-            ("Bound", owned_by("other"), made(), json!({}), Err(not_ours)),
+            ("Bound", terminating(), named(), json!({}), Err("PVC is being deleted")),
+            ("Bound", terminating(), named(), running, Ok("pv")),
+            ("Bound", owned_by("u"), ephemeral(), json!({}), Ok("pv")),
+            ("Bound", owned_by("other"), ephemeral(), json!({}), Err(not_ours)),
         ] {
             let expected = expected.map(str::to_owned).map_err(str::to_owned);
             assert_eq!(bound_to(phase, metadata.clone(), volume, status), expected, "{phase} {metadata}");
@@ -189,30 +197,30 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_for_who_takes_them_as_such() {
-        for (spec, used_as_disk, works) in [
+    fn volume_mode_must_match_its_use() {
+        for (spec, used_as_block, works) in [
             (json!({"volumeMode": "Block"}), true, true),
             (json!({"volumeMode": "Block"}), false, false),
             (json!({"volumeMode": "Filesystem"}), true, false),
             (json!({}), false, true),
         ] {
-            assert_eq!(is_used_as_it_is(&volume(&spec), used_as_disk).is_ok(), works, "{spec} {used_as_disk}");
+            assert_eq!(check_volume_mode(&volume(&spec), used_as_block).is_ok(), works, "{spec} {used_as_block}");
         }
     }
 
     #[test]
-    fn a_volume_belongs_to_one_claim_and_to_its_nodes() {
+    fn claim_ref_and_node_affinity_are_checked() {
         let claim: PersistentVolumeClaim =
             serde_json::from_value(json!({"metadata": {"name": "c", "uid": "1"}})).expect("a claim");
-        assert!(belongs(&volume(&json!({"claimRef": {"uid": "1"}})), &claim).is_ok());
-        assert!(belongs(&volume(&json!({"claimRef": {"uid": "2"}})), &claim).is_err());
-        assert!(belongs(&volume(&json!({})), &claim).is_err());
+        assert!(check_claim_ref(&volume(&json!({"claimRef": {"uid": "1"}})), &claim).is_ok());
+        assert!(check_claim_ref(&volume(&json!({"claimRef": {"uid": "2"}})), &claim).is_err());
+        assert!(check_claim_ref(&volume(&json!({})), &claim).is_err());
         let here = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
         let pinned =
             volume(&json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}}}));
         let labels = |name: &str| BTreeMap::from([("kubernetes.io/hostname".to_owned(), name.to_owned())]);
-        assert!(reachable(&pinned, "n1", &labels("n1")).is_ok());
-        assert!(reachable(&pinned, "n2", &labels("n2")).is_err());
-        assert!(reachable(&volume(&json!({})), "n2", &labels("n2")).is_ok());
+        assert!(check_node_affinity(&pinned, "n1", &labels("n1")).is_ok());
+        assert!(check_node_affinity(&pinned, "n2", &labels("n2")).is_err());
+        assert!(check_node_affinity(&volume(&json!({})), "n2", &labels("n2")).is_ok());
     }
 }

@@ -36,10 +36,10 @@ pub(crate) enum VolumeError {
     #[error("{0}")]
     Pod(String),
     /// A file system operation failed.
-    #[error("cannot {doing} {}", path.display())]
+    #[error("cannot {operation} {}", path.display())]
     Io {
         /// Operation, as a verb phrase.
-        doing: &'static str,
+        operation: &'static str,
         /// Path operated on.
         path: PathBuf,
         /// Cause.
@@ -51,8 +51,8 @@ impl VolumeError {
     /// Event reason for these errors.
     pub(crate) const REASON: &'static str = "FailedMount";
 
-    pub(super) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn io(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { doing, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }

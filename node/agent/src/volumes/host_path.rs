@@ -12,10 +12,10 @@ pub(crate) fn check(path: &Path, kind: &str) -> Result<(), String> {
     let is = |right: fn(&fs::FileType) -> bool| found.as_ref().is_some_and(right);
     match kind {
         // Upstream's container runtimes also create a missing path as a directory.
-        "" if found.is_none() => made(make_folder(path), path),
+        "" if found.is_none() => with_create_context(create_dir(path), path),
         "" => Ok(()),
-        "DirectoryOrCreate" if found.is_none() => made(make_folder(path), path),
-        "FileOrCreate" if found.is_none() => made(make_file(path), path),
+        "DirectoryOrCreate" if found.is_none() => with_create_context(create_dir(path), path),
+        "FileOrCreate" if found.is_none() => with_create_context(create_file(path), path),
         "Directory" | "DirectoryOrCreate" if is(fs::FileType::is_dir) => Ok(()),
         "Directory" | "DirectoryOrCreate" => Err(failed("a directory")),
         "File" | "FileOrCreate" if is(fs::FileType::is_file) => Ok(()),
@@ -30,15 +30,15 @@ pub(crate) fn check(path: &Path, kind: &str) -> Result<(), String> {
     }
 }
 
-fn made(result: io::Result<()>, path: &Path) -> Result<(), String> {
+fn with_create_context(result: io::Result<()>, path: &Path) -> Result<(), String> {
     result.map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 
-fn make_folder(path: &Path) -> io::Result<()> {
+fn create_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
 }
 
-fn make_file(path: &Path) -> io::Result<()> {
+fn create_file(path: &Path) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(path).map(drop)
 }
 
@@ -49,36 +49,36 @@ mod tests {
 
     #[test]
     fn each_kind_is_checked() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
         fs::write(root.join("file"), "").expect("written");
         let _listener = std::os::unix::net::UnixListener::bind(root.join("socket")).expect("bound");
         let kinds =
             ["", "DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice"];
         let mut lines = String::new();
-        for name in ["folder", "file", "socket", "none"] {
-            fs::create_dir_all(root.join("folder")).expect("made");
+        for name in ["directory", "file", "socket", "none"] {
+            fs::create_dir_all(root.join("directory")).expect("created");
             for kind in kinds {
-                let said = match check(&root.join(name), kind) {
+                let outcome = match check(&root.join(name), kind) {
                     Ok(()) => "ok".to_owned(),
                     Err(error) => error.replace(&root.display().to_string(), ""),
                 };
                 if name == "none" {
                     let _ = fs::remove_dir(root.join(name)).or_else(|_| fs::remove_file(root.join(name)));
                 }
-                lines += &format!("{name} {kind}: {said}\n");
+                lines += &format!("{name} {kind}: {outcome}\n");
             }
         }
         assert_eq!(check(Path::new("/dev/null"), "CharDevice"), Ok(()));
         expect![[r"
-            folder : ok
-            folder DirectoryOrCreate: ok
-            folder Directory: ok
-            folder FileOrCreate: hostPath type check failed: /folder is not a file
-            folder File: hostPath type check failed: /folder is not a file
-            folder Socket: hostPath type check failed: /folder is not a socket file
-            folder CharDevice: hostPath type check failed: /folder is not a character device
-            folder BlockDevice: hostPath type check failed: /folder is not a block device
+            directory : ok
+            directory DirectoryOrCreate: ok
+            directory Directory: ok
+            directory FileOrCreate: hostPath type check failed: /directory is not a file
+            directory File: hostPath type check failed: /directory is not a file
+            directory Socket: hostPath type check failed: /directory is not a socket file
+            directory CharDevice: hostPath type check failed: /directory is not a character device
+            directory BlockDevice: hostPath type check failed: /directory is not a block device
             file : ok
             file DirectoryOrCreate: hostPath type check failed: /file is not a directory
             file Directory: hostPath type check failed: /file is not a directory

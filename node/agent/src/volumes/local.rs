@@ -26,105 +26,105 @@ use tokio_util::sync::CancellationToken;
 use super::{VolumeError, blocking, ownership, tree};
 
 /// Finalizer that protects a volume while it is bound to a claim.
-const PROTECTION: &str = "kubernetes.io/pv-protection";
+const PV_PROTECTION: &str = "kubernetes.io/pv-protection";
 /// Volume label that names the node with its directory.
-const NODE: &str = "corten.dev/node";
+const NODE_LABEL: &str = "corten.dev/node";
 /// Finalizer that holds a volume until its node has removed the directory.
 const FINALIZER: &str = "corten.dev/local-path";
 
 /// Serializes directory creation: pods that share a claim may start concurrently.
-static MAKING: Mutex<()> = Mutex::new(());
+static CREATE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Returns the parent directory of local-path volumes.
-pub(crate) fn folder(data_dir: &Path) -> PathBuf {
+pub(crate) fn root_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("volumes")
 }
 
 /// Ensures that a local volume's path exists, creating it if `provisioned`, and applies the pod's `fsGroup`.
-pub(super) fn prepare(path: &Path, own: bool, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
+pub(super) fn prepare(path: &Path, provisioned: bool, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
     let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
-    let making = MAKING.lock().unwrap_or_else(PoisonError::into_inner);
-    if own && !path.exists() {
+    let guard = CREATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if provisioned && !path.exists() {
         if let Some(parent) = path.parent() {
             // The parent restricts host access, because the volume itself is world-writable.
-            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
-            made.map_err(|error| failed("create the parent directory of", error))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
+            created.map_err(|error| failed("create the parent directory of", error))?;
         }
         // Prepare it under a temporary name in case of a crash.
-        let half = path.with_added_extension("new");
-        fs::DirBuilder::new().recursive(true).mode(0o777).create(&half).map_err(|error| failed("create", error))?;
+        let temp = path.with_added_extension("new");
+        fs::DirBuilder::new().recursive(true).mode(0o777).create(&temp).map_err(|error| failed("create", error))?;
         // The umask may have cleared some bits.
-        ownership::give(&half, 0o777, false, None).map_err(|error| failed("set the permissions of", error))?;
-        fs::rename(&half, path).map_err(|error| failed("create", error))?;
+        ownership::init_dir(&temp, 0o777, false, None).map_err(|error| failed("set the permissions of", error))?;
+        fs::rename(&temp, path).map_err(|error| failed("create", error))?;
     }
-    drop(making);
+    drop(guard);
     let metadata = fs::metadata(path).map_err(|_| format!("path {:?} does not exist", path.display().to_string()))?;
     match group {
         Some(group) if metadata.is_dir() => {
-            ownership::give_all(path, group, on_mismatch).map_err(|error| failed("apply fsGroup to", error))
+            ownership::apply_fs_group(path, group, on_mismatch).map_err(|error| failed("apply fsGroup to", error))
         }
         _ => Ok(()),
     }
 }
 
 /// Removes the directories of deleted local-path volumes.
-pub(crate) struct Janitor {
+pub(crate) struct LocalPathCleaner {
     client: Client,
     node: String,
-    folder: PathBuf,
+    dir: PathBuf,
     /// Deleted volumes on this node that await cleanup.
-    waiting: Mutex<BTreeMap<String, PersistentVolume>>,
+    pending: Mutex<BTreeMap<String, PersistentVolume>>,
 }
 
-impl Janitor {
+impl LocalPathCleaner {
     /// Creates a cleaner for the volume directories of `node`, which are under `dir`.
-    pub(crate) fn new(client: Client, node: &str, folder: PathBuf) -> Arc<Self> {
-        Arc::new(Self { client, node: node.to_owned(), folder, waiting: Mutex::default() })
+    pub(crate) fn new(client: Client, node: &str, dir: PathBuf) -> Arc<Self> {
+        Arc::new(Self { client, node: node.to_owned(), dir, pending: Mutex::default() })
     }
 
     /// Runs until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let queue = Queue::default();
         let work = {
-            let own = Arc::clone(&self);
+            let cleaner = Arc::clone(&self);
             move |key: Key| {
-                let own = Arc::clone(&own);
-                async move { own.clean(&key.name).await }
+                let cleaner = Arc::clone(&cleaner);
+                async move { cleaner.clean(&key.name).await }
             }
         };
         let cleaning = run_controller("local-path", queue.clone(), 1, CancellationToken::new(), work);
-        tokio::join!(self.follow(&queue), cleaning);
+        tokio::join!(self.watch_volumes(&queue), cleaning);
     }
 
-    async fn follow(&self, queue: &Queue) {
-        let config = watcher::Config::default().labels(&format!("{NODE}={}", self.node));
+    async fn watch_volumes(&self, queue: &Queue) {
+        let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
         let mut events = corten_client::events::<PersistentVolume>(self.client.clone(), config);
         while let Some(event) = events.next().await {
             match event {
-                Ok(Event::InitApply(volume) | Event::Apply(volume)) if waits(&volume) => {
+                Ok(Event::InitApply(volume) | Event::Apply(volume)) if needs_cleanup(&volume) => {
                     let name = volume.name_any();
-                    self.waiting().insert(name.clone(), volume);
+                    self.pending().insert(name.clone(), volume);
                     queue.add(Key::new("", name));
                 }
-                Ok(Event::Delete(volume)) => drop(self.waiting().remove(&volume.name_any())),
+                Ok(Event::Delete(volume)) => drop(self.pending().remove(&volume.name_any())),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(error = chain(&error), "watch of local-path volumes failed"),
             }
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, PersistentVolume>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, PersistentVolume>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn clean(&self, name: &str) -> Result<Next, String> {
-        let Some(volume) = self.waiting().get(name).cloned() else { return Ok(Next::Wait) };
-        if let Some(path) = goes(&volume, &self.folder) {
+        let Some(volume) = self.pending().get(name).cloned() else { return Ok(Next::Wait) };
+        if let Some(path) = dir_to_delete(&volume, &self.dir) {
             let removed = blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
             removed.map_err(|error| chain(&error))?;
         }
-        let rest: Vec<&String> = volume.finalizers().iter().filter(|own| *own != FINALIZER).collect();
-        let patch = json!({"metadata": {"finalizers": rest, "resourceVersion": volume.resource_version()}});
+        let remaining: Vec<&String> = volume.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).collect();
+        let patch = json!({"metadata": {"finalizers": remaining, "resourceVersion": volume.resource_version()}});
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         match volumes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -132,23 +132,23 @@ impl Janitor {
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(Next::Wait),
             result => drop(result.map_err(|error| chain(&error))?),
         }
-        self.waiting().remove(name);
+        self.pending().remove(name);
         Ok(Next::Wait)
     }
 }
 
 /// Returns whether a volume is being deleted and waits only for this node. Data is kept while a claim is bound to it.
-fn waits(volume: &PersistentVolume) -> bool {
-    let has = |name: &str| volume.finalizers().iter().any(|own| own == name);
+fn needs_cleanup(volume: &PersistentVolume) -> bool {
+    let has = |name: &str| volume.finalizers().iter().any(|finalizer| finalizer == name);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    volume.metadata.deletion_timestamp.is_some() && has(FINALIZER) && !has(PROTECTION) && phase != Some("Bound")
+    volume.metadata.deletion_timestamp.is_some() && has(FINALIZER) && !has(PV_PROTECTION) && phase != Some("Bound")
 }
 
 /// Returns the directory to delete with a volume; `None` if its data is retained or its path is not the provisioned
 /// one.
-fn goes(volume: &PersistentVolume, folder: &Path) -> Option<PathBuf> {
+fn dir_to_delete(volume: &PersistentVolume, dir: &Path) -> Option<PathBuf> {
     let spec = volume.spec.as_ref()?;
-    let path = folder.join(volume.name_any());
+    let path = dir.join(volume.name_any());
     let is_here = spec.local.as_ref().is_some_and(|local| Path::new(&local.path) == path);
     (is_here && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")).then_some(path)
 }
@@ -158,8 +158,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_of_ours_whose_data_is_to_go_are_removed() {
-        let folder = Path::new("/data/volumes");
+    fn only_provisioned_dirs_with_delete_policy_are_removed() {
+        let dir = Path::new("/data/volumes");
         for (path, policy, expected) in [
             ("/data/volumes/pv", "Delete", Some("/data/volumes/pv")),
             ("/data/volumes/pv", "Retain", None),
@@ -171,40 +171,40 @@ mod tests {
                 "local": {"path": path}, "persistentVolumeReclaimPolicy": policy,
             }});
             let volume = serde_json::from_value(volume).expect("a volume");
-            assert_eq!(goes(&volume, folder), expected.map(PathBuf::from), "{path} {policy}");
+            assert_eq!(dir_to_delete(&volume, dir), expected.map(PathBuf::from), "{path} {policy}");
         }
     }
 
     #[test]
-    fn data_stays_while_a_claim_holds_the_volume() {
+    fn data_is_kept_while_the_volume_is_bound() {
         for (deleted, finalizers, phase, expected) in [
             (true, json!([FINALIZER]), "Released", true),
-            (true, json!([FINALIZER, PROTECTION]), "Bound", false),
+            (true, json!([FINALIZER, PV_PROTECTION]), "Bound", false),
             (true, json!([FINALIZER]), "Bound", false),
-            (true, json!([PROTECTION]), "Released", false),
+            (true, json!([PV_PROTECTION]), "Released", false),
             (false, json!([FINALIZER]), "Released", false),
         ] {
             let at = deleted.then_some("2026-01-01T00:00:00Z");
             let volume = json!({"metadata": {"name": "pv", "deletionTimestamp": at, "finalizers": finalizers},
                 "status": {"phase": phase}});
             let volume = serde_json::from_value(volume).expect("a volume");
-            assert_eq!(waits(&volume), expected, "{deleted} {finalizers} {phase}");
+            assert_eq!(needs_cleanup(&volume), expected, "{deleted} {finalizers} {phase}");
         }
     }
 
     #[test]
-    fn a_folder_is_made_for_us_only() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let (own, other) = (dir.path().join("volumes/pv"), dir.path().join("disk"));
+    fn only_provisioned_volume_dirs_are_created() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (provisioned, other) = (dir.path().join("volumes/pv"), dir.path().join("disk"));
         // Left over from a crash during creation.
-        let half = dir.path().join("volumes/pv.new");
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&half).expect("made");
-        prepare(&own, true, None, false).expect("made");
-        fs::write(own.join("kept"), "x").expect("written");
-        prepare(&own, true, None, false).expect("there");
-        assert!(own.join("kept").exists() && !half.exists());
+        let temp = dir.path().join("volumes/pv.new");
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&temp).expect("created");
+        prepare(&provisioned, true, None, false).expect("created");
+        fs::write(provisioned.join("kept"), "x").expect("written");
+        prepare(&provisioned, true, None, false).expect("there");
+        assert!(provisioned.join("kept").exists() && !temp.exists());
         use std::os::unix::fs::PermissionsExt;
-        assert_eq!(fs::metadata(&own).expect("metadata").permissions().mode() & 0o7777, 0o777);
+        assert_eq!(fs::metadata(&provisioned).expect("metadata").permissions().mode() & 0o7777, 0o777);
         let error = prepare(&other, false, None, false).expect_err("it is not there");
         assert_eq!(error, format!("path {:?} does not exist", other.display().to_string()));
     }

@@ -16,19 +16,19 @@ mod claims;
 mod csi;
 mod devices;
 mod error;
+mod fs_stats;
 mod host_path;
-mod keeper;
 mod local;
 mod mounts;
 mod nfs;
+mod operations;
 mod ownership;
 mod payload;
 mod render;
-mod room;
 mod sub_path;
 mod tokens;
 mod tree;
-mod underway;
+mod updater;
 mod writer;
 
 #[cfg(test)]
@@ -55,23 +55,23 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use csi::Csi;
 pub(crate) use error::VolumeError;
-pub(crate) use local::{Janitor, folder as local_folder};
+pub(crate) use local::{LocalPathCleaner, root_dir as local_path_dir};
 pub(crate) use mounts::is_recursive;
-pub(crate) use sub_path::beneath;
+pub(crate) use sub_path::open_beneath;
 
 use crate::env::config_error;
-use crate::facts::NodeFacts;
 use crate::files::PodFiles;
+use crate::node_info::NodeInfo;
 use crate::plugins;
 use crate::pods::model::containers;
 use crate::ports::PortError;
 use crate::sources::{PodSources, Sources, claim_of};
-use crate::static_pods::is_own;
-use csi::Wanted;
+use crate::static_pods::is_static_pod;
+use csi::CsiVolume;
+use operations::{PendingOperations, Step};
 use payload::{Owner, Payload};
-use render::{Memory, Plan};
+use render::{MemoryMedium, VolumePlan};
 use tokens::Tokens;
-use underway::{Step, Underway};
 
 /// Volume manager for all pods of a node.
 pub(crate) struct Volumes {
@@ -81,11 +81,11 @@ pub(crate) struct Volumes {
     pods_dir: PathBuf,
     /// Contains one directory per local-path volume provisioned on this node.
     local_dir: PathBuf,
-    node: Arc<NodeFacts>,
+    node: Arc<NodeInfo>,
     sources: Arc<Sources>,
     csi: Arc<Csi>,
-    underway: Underway,
-    removals: Underway,
+    setups: PendingOperations,
+    removals: PendingOperations,
     recorder: Arc<Recorder>,
     clock: Clock,
     random: Random,
@@ -95,34 +95,35 @@ pub(crate) struct Volumes {
 pub(crate) struct PodVolumes {
     dir: PathBuf,
     ips: Vec<IpAddr>,
-    node: Arc<NodeFacts>,
+    node: Arc<NodeInfo>,
     sources: Arc<Sources>,
     /// Keyed by volume name.
-    plans: BTreeMap<String, Plan>,
+    plans: BTreeMap<String, VolumePlan>,
     pod: watch::Sender<Arc<Pod>>,
-    keeper: Option<AbortOnDropHandle<()>>,
-    upkeep: Option<AbortOnDropHandle<()>>,
+    updater: Option<AbortOnDropHandle<()>>,
+    csi_maintenance: Option<AbortOnDropHandle<()>>,
     /// Serializes operations that may block on a storage server, so that at most one thread is stuck.
-    turn: Arc<Mutex<()>>,
+    io_lock: Arc<Mutex<()>>,
     /// Separate lock for stats collection, so that it never delays a container.
-    measuring: Arc<Mutex<()>>,
-    is_over: AtomicBool,
+    stats_lock: Arc<Mutex<()>>,
+    is_closed: AtomicBool,
 }
 
 impl Volumes {
     /// Creates a manager for volumes under `<data_dir>/pods`.
     pub(crate) fn new(
         data_dir: &Path,
-        node: Arc<NodeFacts>,
+        node: Arc<NodeInfo>,
         sources: Arc<Sources>,
         recorder: Arc<Recorder>,
         clock: Clock,
         random: Random,
     ) -> Self {
-        let (pods_dir, local_dir) = (data_dir.join("pods"), local::folder(data_dir));
+        let (pods_dir, local_dir) = (data_dir.join("pods"), local::root_dir(data_dir));
         let csi = Csi::new(data_dir, Arc::clone(&sources), Arc::clone(&recorder), clock.clone());
-        let (data_dir, underway, removals) = (data_dir.to_owned(), Underway::default(), Underway::default());
-        Self { data_dir, pods_dir, local_dir, node, sources, csi, underway, removals, recorder, clock, random }
+        let (data_dir, setups, removals) =
+            (data_dir.to_owned(), PendingOperations::default(), PendingOperations::default());
+        Self { data_dir, pods_dir, local_dir, node, sources, csi, setups, removals, recorder, clock, random }
     }
 
     /// Returns the CSI volume manager.
@@ -134,23 +135,23 @@ impl Volumes {
     pub(crate) async fn mount(&self, pod: &Arc<Pod>, ips: &[IpAddr]) -> Result<PodVolumes, VolumeError> {
         let dir = self.pods_dir.join(pod.metadata.uid.as_deref().unwrap_or_default());
         let volumes: Vec<Volume> = pod.spec.as_ref().and_then(|spec| spec.volumes.clone()).unwrap_or_default();
-        let used = self.sources.follow(pod);
+        let used = self.sources.watch_pod(pod);
         let mut plans = BTreeMap::new();
         for volume in volumes.iter().filter(|volume| is_local(volume) || is_used(pod, &volume.name)) {
             let plan = match claim_of(pod, volume) {
-                Some(claim) => self.claimed(pod, volume, &claim, &used).await?,
-                None => self.own(pod, volume, &dir)?,
+                Some(claim) => self.plan_claim(pod, volume, &claim, &used).await?,
+                None => self.plan_inline(pod, volume, &dir)?,
             };
             plans.insert(volume.name.clone(), plan);
         }
         // Run all mounts concurrently and to completion: one failure must not cancel the others.
-        let fetched = join_all(plans.values().map(|plan| self.fetch(pod, plan))).await;
-        fetched.into_iter().collect::<Result<(), _>>()?;
-        let upkeep = self.upkeep(pod, &volumes, &plans, &used);
+        let mounted = join_all(plans.values().map(|plan| self.mount_external(pod, plan))).await;
+        mounted.into_iter().collect::<Result<(), _>>()?;
+        let csi_maintenance = self.spawn_csi_maintenance(pod, &volumes, &plans, &used);
         used.objects().await.map_err(VolumeError::Pod)?;
         let changes = used.changes();
         let (pod_sender, pod_changes) = watch::channel(Arc::clone(pod));
-        let mut keeper = keeper::Keeper {
+        let mut updater = updater::Updater {
             pod: pod_changes,
             node: Arc::clone(&self.node),
             client: self.sources.client().clone(),
@@ -162,14 +163,14 @@ impl Volumes {
             volumes: volumes
                 .into_iter()
                 .filter_map(|volume| match plans.get(&volume.name) {
-                    Some(Plan::Written { dir }) => Some((volume, dir.clone())),
+                    Some(VolumePlan::Projected { dir }) => Some((volume, dir.clone())),
                     _ => None,
                 })
                 .collect(),
         };
-        let files = keeper.render().await?;
-        let (stamp, group) = (keeper.stamp(), Owner::of(pod).group);
-        let job = Job {
+        let files = updater.render().await?;
+        let (stamp, group) = (updater.stamp(), Owner::from_pod(pod).group);
+        let job = SetupJob {
             dir: dir.clone(),
             plans: plans.clone(),
             files,
@@ -182,7 +183,7 @@ impl Volumes {
         for warning in blocking(move || job.run()).await? {
             self.recorder.warning(&self.clock, reference(&**pod), "DNSConfigForming", warning);
         }
-        let keeper = (!keeper.volumes.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(keeper.run())));
+        let updater = (!updater.volumes.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(updater.run())));
         Ok(PodVolumes {
             dir,
             ips: ips.to_vec(),
@@ -190,68 +191,68 @@ impl Volumes {
             sources: Arc::clone(&self.sources),
             plans,
             pod: pod_sender,
-            keeper,
-            upkeep,
-            turn: Arc::default(),
-            measuring: Arc::default(),
-            is_over: AtomicBool::new(false),
+            updater,
+            csi_maintenance,
+            io_lock: Arc::default(),
+            stats_lock: Arc::default(),
+            is_closed: AtomicBool::new(false),
         })
     }
 
     /// Plans a volume that is not backed by a claim.
-    fn own(&self, pod: &Pod, volume: &Volume, dir: &Path) -> Result<Plan, VolumeError> {
+    fn plan_inline(&self, pod: &Pod, volume: &Volume, dir: &Path) -> Result<VolumePlan, VolumeError> {
         if let Some(source) = &volume.csi {
-            return Ok(self.driven(pod, Wanted::inline(&volume.name, source.clone(), pod)));
+            return Ok(self.plan_csi(pod, CsiVolume::inline(&volume.name, source.clone(), pod)));
         }
-        Ok(match Plan::of(volume, pod, dir)? {
-            Plan::Host { path, kind, read_only } => {
-                Plan::Host { path: plugins::on_machine(&path, &self.data_dir), kind, read_only }
+        Ok(match VolumePlan::new(volume, pod, dir)? {
+            VolumePlan::HostPath { path, kind, read_only } => {
+                VolumePlan::HostPath { path: plugins::to_host_path(&path, &self.data_dir), kind, read_only }
             }
             plan => plan,
         })
     }
 
     /// Plans a CSI volume.
-    fn driven(&self, pod: &Pod, wanted: Wanted) -> Plan {
-        let path = self.csi.target(pod.metadata.uid.as_deref().unwrap_or_default(), &wanted);
-        Plan::Csi { wanted: Arc::new(wanted), path }
+    fn plan_csi(&self, pod: &Pod, volume: CsiVolume) -> VolumePlan {
+        let path = self.csi.target(pod.metadata.uid.as_deref().unwrap_or_default(), &volume);
+        VolumePlan::Csi { spec: Arc::new(volume), path }
     }
 
     /// Mounts a CSI or NFS volume. Does nothing for other types.
-    async fn fetch(&self, pod: &Arc<Pod>, plan: &Plan) -> Result<(), VolumeError> {
+    async fn mount_external(&self, pod: &Arc<Pod>, plan: &VolumePlan) -> Result<(), VolumeError> {
         let (volume, path, step, work) = match plan {
-            Plan::Csi { wanted, path } => {
-                let (csi, pod, own, step) = (self.csi.clone(), pod.clone(), wanted.clone(), Step::new("the driver"));
-                (wanted.name(), path, step.clone(), async move { csi.set_up(&pod, &own, &step).await }.boxed())
+            VolumePlan::Csi { spec, path } => {
+                let (csi, pod, volume, step) = (self.csi.clone(), pod.clone(), spec.clone(), Step::new("the driver"));
+                (spec.name(), path, step.clone(), async move { csi.set_up(&pod, &volume, &step).await }.boxed())
             }
-            Plan::Nfs { source, dir, .. } => {
+            VolumePlan::Nfs { source, dir, .. } => {
                 let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                let (source, place) = (source.clone(), dir.clone());
-                (name, dir, Step::new("the server"), async move { source.mount(&place).await }.boxed())
+                let (source, mount_point) = (source.clone(), dir.clone());
+                (name, dir, Step::new("the server"), async move { source.mount(&mount_point).await }.boxed())
             }
             _ => return Ok(()),
         };
         let (uid, sources) = (pod.metadata.uid.clone().unwrap_or_default(), Arc::clone(&self.sources));
         let key = (uid.clone(), path.clone());
-        let brought = self.underway.wait(key, step, work, move || sources.tell_of_volumes(Some(&uid))).await;
-        brought.map_err(|message| VolumeError::SetUp { volume, message })
+        let result = self.setups.wait(key, step, work, move || sources.notify_volumes(Some(&uid))).await;
+        result.map_err(|message| VolumeError::SetUp { volume, message })
     }
 
     /// Spawns the maintenance task for the pod's CSI volumes, if it has any.
-    fn upkeep(
+    fn spawn_csi_maintenance(
         &self,
         pod: &Arc<Pod>,
         volumes: &[Volume],
-        plans: &BTreeMap<String, Plan>,
+        plans: &BTreeMap<String, VolumePlan>,
         used: &PodSources,
     ) -> Option<AbortOnDropHandle<()>> {
-        let driven = volumes.iter().filter_map(|volume| match plans.get(&volume.name) {
-            Some(Plan::Csi { wanted, .. }) => Some((Arc::clone(wanted), claim_of(pod, volume))),
+        let csi_volumes = volumes.iter().filter_map(|volume| match plans.get(&volume.name) {
+            Some(VolumePlan::Csi { spec, .. }) => Some((Arc::clone(spec), claim_of(pod, volume))),
             _ => None,
         });
-        let driven: Vec<_> = driven.collect();
-        let keep = || Arc::clone(&self.csi).keep(Arc::clone(pod), driven.clone(), used.clone());
-        (!driven.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(keep())))
+        let csi_volumes: Vec<_> = csi_volumes.collect();
+        let maintain = || Arc::clone(&self.csi).maintain(Arc::clone(pod), csi_volumes.clone(), used.clone());
+        (!csi_volumes.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(maintain())))
     }
 
     /// Tears down a pod's volumes and removes its directory; host paths are left alone. Idempotent. The pod's
@@ -262,10 +263,10 @@ impl Volumes {
         if uid.is_empty() || uid.contains('/') || uid.starts_with('.') {
             return Err(VolumeError::Pod(format!("invalid pod UID {uid:?}")));
         }
-        self.underway.stop(uid).await;
+        self.setups.stop(uid).await;
         let dir = self.pods_dir.join(uid);
         // Remove subPath bind mounts first: they keep their volumes busy.
-        self.remove(uid, sub_path::folder(&dir)).await?;
+        self.remove(uid, sub_path::bind_dir(&dir)).await?;
         self.csi.unmount(uid).await.map_err(VolumeError::Pod)?;
         self.remove(uid, dir).await
     }
@@ -283,7 +284,7 @@ impl Volumes {
     }
 
     /// Returns the UIDs of all pods that have a directory, including deleted pods.
-    pub(crate) async fn known(&self) -> Result<Vec<String>, VolumeError> {
+    pub(crate) async fn pod_uids_on_disk(&self) -> Result<Vec<String>, VolumeError> {
         let dir = self.pods_dir.clone();
         blocking(move || match fs::read_dir(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -297,25 +298,25 @@ impl Volumes {
 impl PodVolumes {
     /// Runs blocking work that may hang on a storage server. After `timeout` this returns an error, but the work
     /// continues and later calls queue behind it.
-    pub(crate) async fn patiently<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        patience: Duration,
+        timeout: Duration,
         work: impl FnOnce(&Self) -> Result<T, PortError> + Send + 'static,
     ) -> Result<T, PortError> {
-        let own = Arc::clone(self);
+        let volumes = Arc::clone(self);
         let done = async move {
-            let turn = Arc::clone(&own.turn).lock_owned().await;
-            let in_turn = move || {
-                let _turn = turn;
-                let result = work(&own);
-                if own.is_over.load(Ordering::SeqCst) {
-                    own.clear();
+            let guard = Arc::clone(&volumes.io_lock).lock_owned().await;
+            let locked_work = move || {
+                let _guard = guard;
+                let result = work(&volumes);
+                if volumes.is_closed.load(Ordering::SeqCst) {
+                    volumes.remove_leftovers();
                 }
                 result
             };
-            corten_base::blocking(in_turn).await
+            corten_base::blocking(locked_work).await
         };
-        match tokio::time::timeout(patience, done).await {
+        match tokio::time::timeout(timeout, done).await {
             Ok(Ok(result)) => result,
             Ok(Err(error)) => Err(config_error(format!("volume task failed: {error}"))),
             Err(_) => Err(config_error("a volume's storage server is not responding")),
@@ -324,15 +325,15 @@ impl PodVolumes {
 
     /// Stops updating the volumes. Call before removing the pod.
     pub(crate) fn close(&self) {
-        self.is_over.store(true, Ordering::SeqCst);
-        [&self.keeper, &self.upkeep].into_iter().flatten().for_each(AbortOnDropHandle::abort);
+        self.is_closed.store(true, Ordering::SeqCst);
+        [&self.updater, &self.csi_maintenance].into_iter().flatten().for_each(AbortOnDropHandle::abort);
     }
 
     /// Removes container files that were created while the pod was being removed.
-    fn clear(&self) {
-        for folder in [sub_path::folder(&self.dir), self.dir.join("containers")] {
-            if let Err(error) = tree::remove(&folder) {
-                tracing::warn!(folder = %folder.display(), %error, "cannot remove leftover pod files");
+    fn remove_leftovers(&self) {
+        for dir in [sub_path::bind_dir(&self.dir), self.dir.join("containers")] {
+            if let Err(error) = tree::remove(&dir) {
+                tracing::warn!(dir = %dir.display(), %error, "cannot remove leftover pod files");
             }
         }
         // Fails if other content has yet to be removed.
@@ -345,26 +346,26 @@ impl PodVolumes {
     }
 
     /// Returns the pod's node.
-    pub(crate) fn node(&self) -> &NodeFacts {
+    pub(crate) fn node(&self) -> &NodeInfo {
         &self.node
     }
 
     /// Returns all services. A static pod uses the current cache and does not wait for the API server.
     pub(crate) async fn services(&self) -> Vec<Arc<Service>> {
-        let waits = !is_own(&self.pod.borrow());
+        let waits = !is_static_pod(&self.pod.borrow());
         self.sources.services(waits).await
     }
 
     /// Propagates changes to the pod's labels, annotations or resources to its downward API volumes.
     pub(crate) fn pod_changed(&self, pod: &Arc<Pod>) {
-        self.pod.send_if_modified(|known| {
+        self.pod.send_if_modified(|current| {
             let resources = |pod: &Pod| -> Vec<_> {
-                pod.spec.iter().flat_map(containers).map(|(_, own)| own.resources.clone()).collect()
+                pod.spec.iter().flat_map(containers).map(|(_, container)| container.resources.clone()).collect()
             };
-            let shown = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone(), resources(pod));
-            let changed = shown(known) != shown(pod);
+            let projected = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone(), resources(pod));
+            let changed = projected(current) != projected(pod);
             if changed {
-                *known = Arc::clone(pod);
+                *current = Arc::clone(pod);
             }
             changed
         });
@@ -388,7 +389,7 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
 
 /// Returns whether a plugin directory under a pod's `volumes` holds volumes that are not on the node's disk.
 pub(crate) fn is_remote(plugin: &std::ffi::OsStr) -> bool {
-    [csi::PLUGIN, nfs::PLUGIN].iter().any(|own| plugin == *own)
+    [csi::PLUGIN, nfs::PLUGIN].iter().any(|name| plugin == *name)
 }
 
 /// Runs blocking disk I/O off the async runtime.
@@ -402,37 +403,37 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Disk setup that must finish before the pod's first container starts.
-struct Job {
+struct SetupJob {
     dir: PathBuf,
-    plans: BTreeMap<String, Plan>,
+    plans: BTreeMap<String, VolumePlan>,
     files: Vec<(PathBuf, Payload)>,
     stamp: String,
     group: Option<u32>,
     pod: Arc<Pod>,
     ips: Vec<IpAddr>,
-    node: Arc<NodeFacts>,
+    node: Arc<NodeInfo>,
 }
 
-impl Job {
+impl SetupJob {
     /// Runs the setup. Returns warnings about the pod's DNS configuration.
     fn run(self) -> Result<Vec<String>, VolumeError> {
-        make_private(&self.dir)?;
+        create_private_dir(&self.dir)?;
         let warnings = PodFiles::write(&self.dir, &self.pod, &self.ips, &self.node).map_err(VolumeError::Pod)?;
         for (name, plan) in &self.plans {
             match plan {
-                Plan::Scratch { dir, memory: None } => make_volume(dir, false, self.group)?,
-                Plan::Scratch { dir, memory: Some(memory) } => make_memory(dir, memory, self.group)?,
-                Plan::Host { path, kind, .. } => host_path::check(path, kind)
+                VolumePlan::EmptyDir { dir, memory: None } => create_volume_dir(dir, false, self.group)?,
+                VolumePlan::EmptyDir { dir, memory: Some(memory) } => mount_memory_volume(dir, memory, self.group)?,
+                VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind)
                     .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
-                Plan::Local { path, own, read_only } => {
+                VolumePlan::Local { path, provisioned, read_only } => {
                     let group = self.group.filter(|_| !read_only);
-                    local::prepare(path, *own, group, on_root_mismatch(&self.pod))
+                    local::prepare(path, *provisioned, group, on_root_mismatch(&self.pod))
                         .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?;
                 }
-                Plan::Written { dir } => make_volume(dir, true, self.group)?,
-                Plan::Disk { path, .. } => host_path::check(path, "BlockDevice")
+                VolumePlan::Projected { dir } => create_volume_dir(dir, true, self.group)?,
+                VolumePlan::Block { path, .. } => host_path::check(path, "BlockDevice")
                     .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
-                Plan::Csi { .. } | Plan::Nfs { .. } | Plan::Image => {}
+                VolumePlan::Csi { .. } | VolumePlan::Nfs { .. } | VolumePlan::Image => {}
             }
         }
         for (dir, payload) in &self.files {
@@ -450,27 +451,27 @@ fn on_root_mismatch(pod: &Pod) -> bool {
 }
 
 /// Creates a directory that unprivileged host users cannot enter.
-fn make_private(dir: &Path) -> Result<(), VolumeError> {
+fn create_private_dir(dir: &Path) -> Result<(), VolumeError> {
     fs::DirBuilder::new().recursive(true).mode(0o750).create(dir).map_err(VolumeError::io("create", dir))
 }
 
 /// Creates a volume directory. An existing one belongs to the pod and is left unchanged.
-fn make_volume(dir: &Path, read_only: bool, group: Option<u32>) -> Result<(), VolumeError> {
+fn create_volume_dir(dir: &Path, read_only: bool, group: Option<u32>) -> Result<(), VolumeError> {
     if dir.exists() {
         return Ok(());
     }
     let parent = dir.parent().unwrap_or(dir);
-    make_private(parent)?;
+    create_private_dir(parent)?;
     // Prepare it under a temporary name in case of a crash. Volume names never contain a dot.
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    let fresh = parent.join(format!(".new.{name}"));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&fresh).map_err(VolumeError::io("create", &fresh))?;
-    ownership::give(&fresh, 0o777, read_only, group).map_err(VolumeError::io("set the permissions of", &fresh))?;
-    fs::rename(&fresh, dir).map_err(VolumeError::io("create", dir))
+    let temp = parent.join(format!(".new.{name}"));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&temp).map_err(VolumeError::io("create", &temp))?;
+    ownership::init_dir(&temp, 0o777, read_only, group).map_err(VolumeError::io("set the permissions of", &temp))?;
+    fs::rename(&temp, dir).map_err(VolumeError::io("create", dir))
 }
 
-fn make_memory(dir: &Path, memory: &Memory, group: Option<u32>) -> Result<(), VolumeError> {
-    make_private(dir)?;
+fn mount_memory_volume(dir: &Path, memory: &MemoryMedium, group: Option<u32>) -> Result<(), VolumeError> {
+    create_private_dir(dir)?;
     if tree::is_mount(dir) {
         return Ok(());
     }
@@ -481,13 +482,13 @@ fn make_memory(dir: &Path, memory: &Memory, group: Option<u32>) -> Result<(), Vo
     if let Some(size) = memory.size {
         options += &format!(",size={size}");
     }
-    if let Some(pages) = &memory.pages {
+    if let Some(pages) = &memory.page_size {
         options += &format!(",pagesize={pages}");
     }
-    let kind = if memory.pages.is_some() { "hugetlbfs" } else { "tmpfs" };
+    let kind = if memory.page_size.is_some() { "hugetlbfs" } else { "tmpfs" };
     let options = std::ffi::CString::new(options).unwrap_or_default();
     mount(kind, dir, kind, MountFlags::NOSUID | MountFlags::NODEV, &*options)
         .map_err(|error| VolumeError::io("mount a memory-backed volume on", dir)(error.into()))?;
     // hugetlbfs ignores these mode bits in mount options.
-    ownership::give(dir, 0o777, false, group).map_err(VolumeError::io("set the permissions of", dir))
+    ownership::init_dir(dir, 0o777, false, group).map_err(VolumeError::io("set the permissions of", dir))
 }

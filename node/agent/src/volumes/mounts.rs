@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{Container, VolumeMount};
 
-use super::render::Plan;
+use super::render::VolumePlan;
 use super::{PodVolumes, csi, sub_path};
 use crate::env::{Files, config_error, expand};
 use crate::files::{self, PodFiles};
@@ -24,27 +24,27 @@ impl PodVolumes {
         attempt: u32,
     ) -> Result<Vec<Mount>, PortError> {
         let mut mounts = Vec::new();
-        for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
-            mounts.push(self.volume_mount(container, index, wanted, environment, images)?);
+        for (index, volume_mount) in container.volume_mounts.iter().flatten().enumerate() {
+            mounts.push(self.volume_mount(container, index, volume_mount, environment, images)?);
         }
         let context = container.security_context.as_ref();
         let read_only_root = context.and_then(|context| context.read_only_root_filesystem) == Some(true);
         let termination = container.termination_message_path.as_deref().filter(|path| !path.is_empty());
-        let last_words = files::termination_log(&self.dir, &container.name, attempt);
-        files::make_termination_log(&last_words)
-            .map_err(|error| config_error(format!("cannot create {}: {error}", last_words.display())))?;
+        let termination_log = files::termination_log(&self.dir, &container.name, attempt);
+        files::create_termination_log(&termination_log)
+            .map_err(|error| config_error(format!("cannot create {}: {error}", termination_log.display())))?;
         for (source, target, read_only) in [
             (self.dir.join(PodFiles::HOSTS), Path::new("/etc/hosts"), false),
             (self.dir.join(PodFiles::HOSTNAME), Path::new("/etc/hostname"), read_only_root),
             (self.dir.join(PodFiles::RESOLV_CONF), Path::new("/etc/resolv.conf"), read_only_root),
-            (last_words, Path::new(termination.unwrap_or(DEFAULT_TERMINATION_LOG)), false),
+            (termination_log, Path::new(termination.unwrap_or(DEFAULT_TERMINATION_LOG)), false),
         ] {
             // Mounts in the spec take precedence. Also skip targets below a Bidirectional mount: the mount would
             // propagate over the host's own file and stay there.
             let is_shared = |mount: &Mount| mount.propagation == Propagation::Bidirectional;
-            let goes_first =
+            let takes_precedence =
                 |mount: &Mount| mount.target == target || is_shared(mount) && target.starts_with(&mount.target);
-            if !mounts.iter().any(goes_first) {
+            if !mounts.iter().any(takes_precedence) {
                 mounts.push(Mount { source, target: target.to_owned(), read_only, ..Mount::default() });
             }
         }
@@ -57,7 +57,7 @@ impl PodVolumes {
         let sources = container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref());
         let mut files = Files::new();
         for selector in sources.filter_map(|source| source.file_key_ref.as_ref()) {
-            let Some(Plan::Scratch { dir, .. }) = self.plans.get(&selector.volume_name) else { continue };
+            let Some(VolumePlan::EmptyDir { dir, .. }) = self.plans.get(&selector.volume_name) else { continue };
             let text = sub_path::read(dir, &selector.path)
                 .map_err(|error| config_error(format!("cannot read {:?}: {error}", selector.path)))?;
             files.extend(text.map(|text| ((selector.volume_name.clone(), selector.path.clone()), text)));
@@ -69,37 +69,43 @@ impl PodVolumes {
         &self,
         container: &Container,
         index: usize,
-        wanted: &VolumeMount,
+        volume_mount: &VolumeMount,
         environment: &[(String, String)],
         images: &BTreeMap<String, String>,
     ) -> Result<Mount, PortError> {
-        let plan = self.plans.get(&wanted.name).ok_or_else(|| {
-            config_error(format!("cannot find volume {:?} to mount into container {:?}", wanted.name, container.name))
+        let plan = self.plans.get(&volume_mount.name).ok_or_else(|| {
+            config_error(format!(
+                "cannot find volume {:?} to mount into container {:?}",
+                volume_mount.name, container.name
+            ))
         })?;
-        let target = Path::new("/").join(&wanted.mount_path);
-        let sub_path = sub_path_of(wanted, environment).map_err(config_error)?;
+        let target = Path::new("/").join(&volume_mount.mount_path);
+        let sub_path = resolve_sub_path(volume_mount, environment).map_err(config_error)?;
         let (root, written) = match plan {
-            Plan::Image => {
-                let missing = || config_error(format!("the image of volume {:?} has not been pulled", wanted.name));
-                let id = images.get(&wanted.name).ok_or_else(missing)?.clone();
+            VolumePlan::Image => {
+                let missing =
+                    || config_error(format!("the image of volume {:?} has not been pulled", volume_mount.name));
+                let id = images.get(&volume_mount.name).ok_or_else(missing)?.clone();
                 let image = Some(ImageFiles { id, path: sub_path.unwrap_or_default().into() });
                 return Ok(Mount { target, read_only: true, image, ..Mount::default() });
             }
-            Plan::Disk { .. } => return Err(not_a_folder(wanted, container)),
-            Plan::Csi { wanted: volume, path } => {
-                if volume.is_disk() {
-                    return Err(not_a_folder(wanted, container));
+            VolumePlan::Block { .. } => return Err(block_volume_mounted(volume_mount, container)),
+            VolumePlan::Csi { spec: volume, path } => {
+                if volume.is_block() {
+                    return Err(block_volume_mounted(volume_mount, container));
                 }
-                csi::check(path, false).map_err(config_error)?;
+                csi::check_published(path, false).map_err(config_error)?;
                 (path, false)
             }
-            Plan::Scratch { dir, .. } | Plan::Nfs { dir, .. } => (dir, false),
-            Plan::Host { path, .. } | Plan::Local { path, .. } => (path, false),
-            Plan::Written { dir } => (dir, true),
+            VolumePlan::EmptyDir { dir, .. } | VolumePlan::Nfs { dir, .. } => (dir, false),
+            VolumePlan::HostPath { path, .. } | VolumePlan::Local { path, .. } => (path, false),
+            VolumePlan::Projected { dir } => (dir, true),
         };
-        let only_read = match plan {
-            Plan::Host { read_only, .. } | Plan::Local { read_only, .. } | Plan::Nfs { read_only, .. } => *read_only,
-            Plan::Csi { wanted, .. } => wanted.read_only,
+        let volume_read_only = match plan {
+            VolumePlan::HostPath { read_only, .. }
+            | VolumePlan::Local { read_only, .. }
+            | VolumePlan::Nfs { read_only, .. } => *read_only,
+            VolumePlan::Csi { spec, .. } => spec.read_only,
             _ => false,
         };
         let source = match sub_path {
@@ -109,17 +115,17 @@ impl PodVolumes {
                 let _ = root.metadata();
                 root.clone()
             }
-            Some(path) => self.sub_path(container, index, wanted, root, &path, written)?,
+            Some(path) => self.sub_path(container, index, volume_mount, root, &path, written)?,
         };
         // Volumes that the agent writes are always read-only for the container.
-        let read_only = written || only_read || wanted.read_only == Some(true);
-        let propagation = match wanted.mount_propagation.as_deref() {
+        let read_only = written || volume_read_only || volume_mount.read_only == Some(true);
+        let propagation = match volume_mount.mount_propagation.as_deref() {
             Some("HostToContainer") => Propagation::HostToContainer,
             Some("Bidirectional") => Propagation::Bidirectional,
             _ => Propagation::None,
         };
-        let if_possible = wanted.recursive_read_only.as_deref() == Some("IfPossible");
-        let recursive = is_recursive(wanted);
+        let if_possible = volume_mount.recursive_read_only.as_deref() == Some("IfPossible");
+        let recursive = is_recursive(volume_mount);
         Ok(Mount { source, target, read_only, recursive, if_possible, propagation, image: None })
     }
 
@@ -127,7 +133,7 @@ impl PodVolumes {
         &self,
         container: &Container,
         index: usize,
-        wanted: &VolumeMount,
+        volume_mount: &VolumeMount,
         root: &Path,
         path: &str,
         written: bool,
@@ -135,7 +141,7 @@ impl PodVolumes {
         let failed = |error: std::io::Error| {
             let message = format!(
                 "failed to prepare subPath for volumeMount {:?} of container {:?}: {error}",
-                wanted.name, container.name
+                volume_mount.name, container.name
             );
             tracing::debug!(path, message);
             config_error(message)
@@ -143,30 +149,34 @@ impl PodVolumes {
         let file = sub_path::open(root, path).map_err(failed)?;
         if written {
             // Only the agent can modify this path, so no bind mount is needed.
-            return sub_path::place_of(&file).map_err(failed);
+            return sub_path::path_of(&file).map_err(failed);
         }
-        let place = sub_path::folder(&self.dir).join(&wanted.name).join(&container.name).join(index.to_string());
-        sub_path::bind(&file, &place).map_err(failed)?;
-        Ok(place)
+        let mount_point =
+            sub_path::bind_dir(&self.dir).join(&volume_mount.name).join(&container.name).join(index.to_string());
+        sub_path::bind(&file, &mount_point).map_err(failed)?;
+        Ok(mount_point)
     }
 }
 
-fn not_a_folder(wanted: &VolumeMount, container: &Container) -> PortError {
-    config_error(format!("volume {:?} is a block device: container {:?} must use volumeDevices", wanted.name, container.name))
+fn block_volume_mounted(volume_mount: &VolumeMount, container: &Container) -> PortError {
+    config_error(format!(
+        "volume {:?} is a block device: container {:?} must use volumeDevices",
+        volume_mount.name, container.name
+    ))
 }
 
 /// Returns whether a mount is recursively read-only. Every supported kernel can do this, so `IfPossible` counts as
 /// enabled.
-pub(crate) fn is_recursive(wanted: &VolumeMount) -> bool {
-    let asked = matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
-    asked && wanted.read_only == Some(true)
+pub(crate) fn is_recursive(volume_mount: &VolumeMount) -> bool {
+    let requested = matches!(volume_mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
+    requested && volume_mount.read_only == Some(true)
 }
 
 /// Returns the validated subPath; `None` for the whole volume.
-fn sub_path_of(wanted: &VolumeMount, environment: &[(String, String)]) -> Result<Option<String>, String> {
-    let path = match (wanted.sub_path.as_deref(), wanted.sub_path_expr.as_deref()) {
+fn resolve_sub_path(volume_mount: &VolumeMount, environment: &[(String, String)]) -> Result<Option<String>, String> {
+    let path = match (volume_mount.sub_path.as_deref(), volume_mount.sub_path_expr.as_deref()) {
         (Some(path), _) if !path.is_empty() => path.to_owned(),
-        (_, Some(expression)) if !expression.is_empty() => expanded(expression, environment)?,
+        (_, Some(expression)) if !expression.is_empty() => expand_sub_path_expr(expression, environment)?,
         _ => return Ok(None),
     };
     if path.starts_with('/') || path.split('/').any(|part| part == "..") {
@@ -176,10 +186,10 @@ fn sub_path_of(wanted: &VolumeMount, environment: &[(String, String)]) -> Result
     Ok((!path.is_empty()).then(|| path.join("/")))
 }
 
-fn expanded(expression: &str, environment: &[(String, String)]) -> Result<String, String> {
+fn expand_sub_path_expr(expression: &str, environment: &[(String, String)]) -> Result<String, String> {
     let missing = std::cell::RefCell::new(None);
     let path = expand(expression, |name| {
-        let value = environment.iter().find(|(own, _)| own == name).map(|(_, value)| value.clone());
+        let value = environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.clone());
         if value.is_none() {
             missing.borrow_mut().get_or_insert_with(|| name.to_owned());
         }
@@ -200,8 +210,9 @@ mod tests {
     fn sub_paths_stay_inside() {
         let environment = [("POD".to_owned(), "web-1".to_owned()), ("UP".to_owned(), "..".to_owned())];
         let check = |field: &str, path: &str| {
-            let wanted = serde_json::from_value(json!({"name": "v", "mountPath": "/x", field: path})).expect("a mount");
-            sub_path_of(&wanted, &environment)
+            let volume_mount =
+                serde_json::from_value(json!({"name": "v", "mountPath": "/x", field: path})).expect("a mount");
+            resolve_sub_path(&volume_mount, &environment)
         };
         assert_eq!(check("subPath", "a/./b//c"), Ok(Some("a/b/c".to_owned())));
         assert_eq!(check("subPath", "$(POD)"), Ok(Some("$(POD)".to_owned())));

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-use super::{blocking, make_private, tree};
+use super::{blocking, create_private_dir, tree};
 
 /// Plugin directory of NFS volumes within a pod's `volumes`.
 pub(super) const PLUGIN: &str = "kubernetes.io~nfs";
 /// Timeout of the `mount` command.
-const PATIENCE: Duration = Duration::from_secs(120);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An NFS export and its mount options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,39 +36,40 @@ impl Source {
         // IPv6 addresses need brackets.
         let server =
             if server.contains(':') && !server.starts_with('[') { format!("[{server}]") } else { server.clone() };
-        let mut words = vec!["-t".to_owned(), "nfs".to_owned()];
+        let mut args = vec!["-t".to_owned(), "nfs".to_owned()];
         if !options.is_empty() {
-            words.extend(["-o".to_owned(), options.join(",")]);
+            args.extend(["-o".to_owned(), options.join(",")]);
         }
-        words.extend(["--".to_owned(), format!("{server}:{path}")]);
-        Ok(words)
+        args.extend(["--".to_owned(), format!("{server}:{path}")]);
+        Ok(args)
     }
 
     /// Mounts the export on `dir`, creating the directory if needed. Idempotent.
     pub(super) async fn mount(&self, dir: &Path) -> Result<(), String> {
-        let words = self.arguments()?;
-        let place = dir.to_owned();
+        let args = self.arguments()?;
+        let mount_point = dir.to_owned();
         // Do not access an existing mount: its server may be unreachable.
-        let mounted =
-            blocking(move || if tree::is_mount(&place) { Ok(true) } else { make_private(&place).map(|()| false) })
-                .await;
+        let mounted = blocking(move || {
+            if tree::is_mount(&mount_point) { Ok(true) } else { create_private_dir(&mount_point).map(|()| false) }
+        })
+        .await;
         if mounted.map_err(|error| corten_base::chain(&error))? {
             return Ok(());
         }
         let mut command = Command::new("mount");
-        let output = command.args(words).arg(dir).env("LC_ALL", "C").kill_on_drop(true).output();
-        let said = match tokio::time::timeout(PATIENCE, output).await {
+        let output = command.args(args).arg(dir).env("LC_ALL", "C").kill_on_drop(true).output();
+        let reason = match tokio::time::timeout(MOUNT_TIMEOUT, output).await {
             Ok(Ok(output)) if output.status.success() => return Ok(()),
             Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
                 "this machine has no `mount` program".to_owned()
             }
             Ok(Err(error)) => format!("cannot run `mount`: {error}"),
-            Err(_) => format!("no response from the server after {PATIENCE:?}"),
+            Err(_) => format!("no response from the server after {MOUNT_TIMEOUT:?}"),
         };
         let Self { server, path, .. } = self;
         let hint = if has_helper() { "" } else { " (this machine lacks mount.nfs: install nfs-common or nfs-utils)" };
-        Err(format!("mount of {server}:{path} failed: {said}{hint}"))
+        Err(format!("mount of {server}:{path} failed: {reason}{hint}"))
     }
 }
 
@@ -81,21 +82,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_pod_becomes_an_option() {
-        let words = |server: &str, path: &str, options: &[&str]| {
+    fn pod_values_are_never_parsed_as_options() {
+        let command_line = |server: &str, path: &str, options: &[&str]| {
             let options = options.iter().map(|&option| option.to_owned()).collect();
-            Source::new(server, path, options).arguments().map(|words| words.join(" ")).ok()
+            Source::new(server, path, options).arguments().map(|args| args.join(" ")).ok()
         };
-        assert_eq!(words("nas", "/export", &[]).as_deref(), Some("-t nfs -- nas:/export"));
-        assert_eq!(words("nas", "/x", &["ro", "hard"]).as_deref(), Some("-t nfs -o ro,hard -- nas:/x"));
-        assert_eq!(words("fd00::1", "/x", &[]).as_deref(), Some("-t nfs -- [fd00::1]:/x"));
+        assert_eq!(command_line("nas", "/export", &[]).as_deref(), Some("-t nfs -- nas:/export"));
+        assert_eq!(command_line("nas", "/x", &["ro", "hard"]).as_deref(), Some("-t nfs -o ro,hard -- nas:/x"));
+        assert_eq!(command_line("fd00::1", "/x", &[]).as_deref(), Some("-t nfs -- [fd00::1]:/x"));
         for (server, path) in [("-oexec", "/x"), ("", "/x"), ("nas", "x"), ("nas", "")] {
-            assert_eq!(words(server, path, &[]), None, "{server} {path}");
+            assert_eq!(command_line(server, path, &[]), None, "{server} {path}");
         }
     }
 
     #[tokio::test]
-    async fn what_the_machine_lacks_is_said() {
+    async fn missing_mount_helper_is_reported() {
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: needs root");
             return;
@@ -103,7 +104,7 @@ mod tests {
         if has_helper() {
             return;
         }
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let source = Source::new("127.0.0.1", "/export", Vec::new());
         let why = source.mount(&dir.path().join("volume")).await.expect_err("there is no server");
         assert!(why.starts_with("mount of 127.0.0.1:/export failed: ") && why.contains("install nfs-common"), "{why}");

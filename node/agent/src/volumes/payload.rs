@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use corten_api::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret};
 
 use crate::env::fields;
-use crate::facts::Allocatable;
+use crate::node_info::Allocatable;
 use crate::sources::Objects;
 
 /// Default file mode.
@@ -45,17 +45,17 @@ pub(crate) fn config_map(selection: Selection<'_>, objects: &Objects) -> Result<
         let binary = map.binary_data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
         text.chain(binary).collect()
     };
-    selected(selection, objects.config_map(selection.name).map(all), "configmap references non-existent config key")
+    select_files(selection, objects.config_map(selection.name).map(all), "configmap references non-existent config key")
 }
 
 /// Returns the files of a Secret.
 pub(crate) fn secret(selection: Selection<'_>, objects: &Objects) -> Result<Payload, String> {
     let all =
         |secret: &Secret| secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone())).collect();
-    selected(selection, objects.secret(selection.name).map(all), "references non-existent secret key")
+    select_files(selection, objects.secret(selection.name).map(all), "references non-existent secret key")
 }
 
-fn selected(
+fn select_files(
     selection: Selection<'_>,
     data: Result<BTreeMap<String, Vec<u8>>, String>,
     missing: &str,
@@ -65,8 +65,11 @@ fn selected(
         Err(_) if selection.optional => return Ok(Payload::new()),
         Err(error) => return Err(error),
     };
-    let file =
-        |data: Vec<u8>, mode: Option<i32>| File { data, mode: bits(mode.unwrap_or(selection.mode)), owner: None };
+    let file = |data: Vec<u8>, mode: Option<i32>| File {
+        data,
+        mode: permission_bits(mode.unwrap_or(selection.mode)),
+        owner: None,
+    };
     let Some(items) = selection.items.filter(|items| !items.is_empty()) else {
         return Ok(data.into_iter().map(|(key, data)| (key, file(data, None))).collect());
     };
@@ -99,7 +102,7 @@ pub(crate) fn downward(
         } else {
             return Err(format!("{} has neither fieldRef nor resourceFieldRef", item.path));
         };
-        let file = File { data: text.into_bytes(), mode: bits(item.mode.unwrap_or(mode)), owner: None };
+        let file = File { data: text.into_bytes(), mode: permission_bits(item.mode.unwrap_or(mode)), owner: None };
         payload.insert(clean(&item.path), file);
     }
     Ok(payload)
@@ -108,8 +111,8 @@ pub(crate) fn downward(
 /// Returns the file of a service account token. Its mode is 0600 if the pod's user or `fsGroup` is known.
 pub(crate) fn token(path: &str, token: &str, mode: i32, owner: Owner) -> Result<Payload, String> {
     check_path(path)?;
-    let known = owner.user.is_some() || owner.group.is_some();
-    let mode = if known { 0o600 } else { bits(mode) };
+    let has_owner = owner.user.is_some() || owner.group.is_some();
+    let mode = if has_owner { 0o600 } else { permission_bits(mode) };
     let file = File { data: token.as_bytes().to_vec(), mode, owner: owner.user };
     Ok(Payload::from([(clean(path), file)]))
 }
@@ -124,16 +127,14 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    pub(crate) fn of(pod: &Pod) -> Self {
+    pub(crate) fn from_pod(pod: &Pod) -> Self {
         let Some(spec) = &pod.spec else { return Self::default() };
         let context = spec.security_context.as_ref();
-        let own = context.and_then(|context| context.run_as_user);
-        let mut users = spec
-            .init_containers
-            .iter()
-            .flatten()
-            .chain(&spec.containers)
-            .map(|container| container.security_context.as_ref().and_then(|context| context.run_as_user).or(own));
+        let pod_user = context.and_then(|context| context.run_as_user);
+        let mut users =
+            spec.init_containers.iter().flatten().chain(&spec.containers).map(|container| {
+                container.security_context.as_ref().and_then(|context| context.run_as_user).or(pod_user)
+            });
         let first = users.next().flatten();
         let user = first.filter(|_| users.all(|user| user == first));
         let number = |number: i64| u32::try_from(number).ok();
@@ -141,7 +142,7 @@ impl Owner {
     }
 }
 
-fn bits(mode: i32) -> u32 {
+fn permission_bits(mode: i32) -> u32 {
     mode.unsigned_abs() & 0o777
 }
 
@@ -166,7 +167,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn check(items: &Value, optional: bool, expect: &Expect) {
-        let objects = Objects::of_test(
+        let objects = Objects::from_json(
             &[json!({"metadata": {"name": "cfg"}, "data": {"a": "1", "b": "2"}, "binaryData": {"c": "AAE="}})],
             &[],
         );
@@ -244,7 +245,7 @@ mod tests {
                 (Some(5), Some(7)),
             ),
         ] {
-            let owner = Owner::of(&pod(spec.clone()));
+            let owner = Owner::from_pod(&pod(spec.clone()));
             assert_eq!((owner.user, owner.group), expected, "{spec}");
         }
         let owner = Owner { user: Some(5), group: None };

@@ -18,28 +18,28 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::testing::{self, FakeApi};
 
-struct Bench {
+struct Fixture {
     api: FakeApi,
     volumes: Volumes,
     dir: TempDir,
 }
 
-impl Drop for Bench {
+impl Drop for Fixture {
     fn drop(&mut self) {
         // Unmount everything, even after a failed test.
         let _ = tree::remove(&self.dir.path().join("pods"));
     }
 }
 
-fn bench() -> Bench {
+fn fixture() -> Fixture {
     let api = FakeApi::default();
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let informers = Informers::new(api.client(), CancellationToken::new());
-    let sources = Sources::new(&informers, informers.of(), "n1");
+    let sources = Sources::new(&informers, informers.get(), "n1");
     let node = Arc::new(testing::node());
     let recorder = Recorder::new(api.client(), "kubelet", None);
     let volumes = Volumes::new(dir.path(), node, sources, recorder, Clock::system(), Random::seeded(1));
-    Bench { api, volumes, dir }
+    Fixture { api, volumes, dir }
 }
 
 fn pod(volumes: Value, mounts: Value) -> Arc<Pod> {
@@ -58,7 +58,7 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 /// Waits until a file has the given content.
-async fn says(path: &Path, text: &str) {
+async fn wait_for_content(path: &Path, text: &str) {
     let wait = async {
         while read(path) != text {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -67,12 +67,12 @@ async fn says(path: &Path, text: &str) {
     tokio::time::timeout(Duration::from_secs(5), wait).await.unwrap_or_else(|_| panic!("{}", read(path)));
 }
 
-fn mounts(made: &PodVolumes, pod: &Pod) -> Vec<String> {
+fn mounts(pod_volumes: &PodVolumes, pod: &Pod) -> Vec<String> {
     let container = &pod.spec.as_ref().expect("a spec").containers[0];
     let images = BTreeMap::from([("files".to_owned(), "sha256:1".to_owned())]);
-    let mounts = made.mounts(container, &[], &images, 0).expect("mounts");
+    let mounts = pod_volumes.mounts(container, &[], &images, 0).expect("mounts");
     let show = |mount: &crate::ports::Mount| {
-        let source = mount.source.strip_prefix(&made.dir).unwrap_or(&mount.source);
+        let source = mount.source.strip_prefix(&pod_volumes.dir).unwrap_or(&mount.source);
         format!("{} <- {}{}", mount.target.display(), source.display(), if mount.read_only { " ro" } else { "" })
     };
     mounts.iter().map(show).collect()
@@ -80,7 +80,7 @@ fn mounts(made: &PodVolumes, pod: &Pod) -> Vec<String> {
 
 #[tokio::test]
 async fn files_follow_their_objects() {
-    let bench = bench();
+    let bench = fixture();
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "fast"}}));
     let volumes = json!([
         {"name": "cfg", "configMap": {"name": "cfg"}},
@@ -92,13 +92,13 @@ async fn files_follow_their_objects() {
         volumes,
         json!([{"name": "cfg", "mountPath": "/cfg"}, {"name": "scratch", "mountPath": "tmp", "readOnly": true}]),
     );
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-    let base = made.dir.join("volumes");
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    let base = pod_volumes.dir.join("volumes");
     let (file, labels) =
         (base.join("kubernetes.io~configmap/cfg/mode"), base.join("kubernetes.io~downward-api/info/labels"));
     assert_eq!((read(&file), read(&labels)), ("fast".to_owned(), "app=\"web\"".to_owned()));
     assert_eq!(
-        mounts(&made, &pod),
+        mounts(&pod_volumes, &pod),
         [
             "/cfg <- volumes/kubernetes.io~configmap/cfg ro",
             "/tmp <- volumes/kubernetes.io~empty-dir/scratch ro",
@@ -108,79 +108,79 @@ async fn files_follow_their_objects() {
             "/dev/termination-log <- containers/main/0.termination-log",
         ]
     );
-    assert!(read(made.dir.join("etc-hosts")).contains("10.42.0.5\tweb\n"));
+    assert!(read(pod_volumes.dir.join("etc-hosts")).contains("10.42.0.5\tweb\n"));
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "slow"}}));
-    says(&file, "slow").await;
+    wait_for_content(&file, "slow").await;
     let mut renamed = (*pod).clone();
     renamed.metadata.labels = Some([("app".to_owned(), "new".to_owned())].into());
-    made.pod_changed(&Arc::new(renamed.clone()));
-    says(&labels, "app=\"new\"").await;
+    pod_volumes.pod_changed(&Arc::new(renamed.clone()));
+    wait_for_content(&labels, "app=\"new\"").await;
     let resized = json!({"name": "main", "resources": {"limits": {"memory": "64Mi"}}});
     renamed.spec.as_mut().expect("a spec").containers = vec![serde_json::from_value(resized).expect("a container")];
-    made.pod_changed(&Arc::new(renamed));
-    says(&labels.with_file_name("memory"), "67108864").await;
+    pod_volumes.pod_changed(&Arc::new(renamed));
+    wait_for_content(&labels.with_file_name("memory"), "67108864").await;
     // As upstream, a deleted object leaves its last files in place.
     bench.api.delete("configmaps", "demo", "cfg");
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "again"}}));
-    says(&file, "again").await;
+    wait_for_content(&file, "again").await;
     // A restarted agent leaves up-to-date files unchanged.
     let scratch = base.join("kubernetes.io~empty-dir/scratch");
     fs::write(scratch.join("kept"), "x").expect("written");
     let target = fs::read_link(file.with_file_name("..data")).expect("a link");
-    drop(made);
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    drop(pod_volumes);
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
     assert_eq!(fs::read_link(file.with_file_name("..data")).expect("a link"), target);
     assert!(scratch.join("kept").exists());
-    assert_eq!(fs::metadata(&scratch).expect("a folder").mode() & 0o7777, 0o777);
-    assert_eq!(bench.volumes.known().await.expect("pods"), ["u1"]);
-    drop(made);
+    assert_eq!(fs::metadata(&scratch).expect("a directory").mode() & 0o7777, 0o777);
+    assert_eq!(bench.volumes.pod_uids_on_disk().await.expect("pods"), ["u1"]);
+    drop(pod_volumes);
     bench.volumes.unmount("u1").await.expect("removed");
     bench.volumes.unmount("u1").await.expect("nothing to do");
-    assert!(bench.volumes.known().await.expect("pods").is_empty());
+    assert!(bench.volumes.pod_uids_on_disk().await.expect("pods").is_empty());
     assert!(bench.volumes.unmount("").await.is_err());
 }
 
 #[tokio::test]
-async fn nothing_of_ours_is_mounted_over_the_machines_files() {
-    let bench = bench();
-    for (propagation, ours) in [("Bidirectional", false), ("HostToContainer", true), ("None", true)] {
-        let wanted = json!([{"name": "etc", "mountPath": "/etc/", "mountPropagation": propagation}]);
-        let pod = pod(json!([{"name": "etc", "hostPath": {"path": "/etc"}}]), wanted);
-        let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-        let mounts = mounts(&made, &pod);
+async fn generated_files_are_not_mounted_below_bidirectional_mounts() {
+    let bench = fixture();
+    for (propagation, generated) in [("Bidirectional", false), ("HostToContainer", true), ("None", true)] {
+        let volume_mounts = json!([{"name": "etc", "mountPath": "/etc/", "mountPropagation": propagation}]);
+        let pod = pod(json!([{"name": "etc", "hostPath": {"path": "/etc"}}]), volume_mounts);
+        let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+        let mounts = mounts(&pod_volumes, &pod);
         let below = mounts.iter().filter(|mount| mount.starts_with("/etc/") && !mount.starts_with("/etc/ ")).count();
-        assert_eq!(below, if ours { 3 } else { 0 }, "{propagation}: {mounts:?}");
+        assert_eq!(below, if generated { 3 } else { 0 }, "{propagation}: {mounts:?}");
         assert!(mounts.iter().any(|mount| mount.starts_with("/dev/termination-log ")), "{mounts:?}");
-        drop(made);
+        drop(pod_volumes);
         bench.volumes.unmount("u1").await.expect("removed");
     }
 }
 
 #[tokio::test]
 async fn tokens_are_renewed() {
-    let bench = bench();
+    let bench = fixture();
     bench.api.put("serviceaccounts", "demo", "default", json!({}));
     bench.api.put("configmaps", "demo", "kube-root-ca.crt", json!({"data": {"ca.crt": "PEM"}}));
-    bench.api.token_seconds(2);
+    bench.api.set_token_seconds(2);
     let volumes = json!([{"name": "api", "projected": {"sources": [
         {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}}]}}]);
     let pod = pod(volumes, json!([]));
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-    let dir = made.dir.join("volumes/kubernetes.io~projected/api");
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    let dir = pod_volumes.dir.join("volumes/kubernetes.io~projected/api");
     assert_eq!(
         (read(dir.join("token")), read(dir.join("ca.crt")), read(dir.join("namespace"))),
         ("token-1".to_owned(), "PEM".to_owned(), "demo".to_owned())
     );
-    bench.api.token_seconds(3600);
-    says(&dir.join("token"), "token-2").await;
+    bench.api.set_token_seconds(3600);
+    wait_for_content(&dir.join("token"), "token-2").await;
     assert_eq!(bench.api.tokens(), 2);
 }
 
 #[tokio::test]
-async fn what_cannot_be_made_is_named() {
-    let bench = bench();
+async fn setup_errors_name_the_volume_and_cause() {
+    let bench = fixture();
     for (volume, expected) in [
         (
             json!({"name": "v", "configMap": {"name": "none"}}),
@@ -221,57 +221,59 @@ async fn what_cannot_be_made_is_named() {
 
 #[tokio::test]
 async fn a_claim_is_mounted_once_it_is_bound() {
-    let bench = bench();
-    let folder = local_folder(bench.dir.path()).join("pv");
+    let bench = fixture();
+    let dir = local_path_dir(bench.dir.path()).join("pv");
     let claim = |phase: &str| json!({"spec": {"volumeName": "pv"}, "status": {"phase": phase}});
     bench.api.put("persistentvolumeclaims", "demo", "data", claim("Pending"));
     let annotations = json!({"pv.kubernetes.io/provisioned-by": "corten.dev/local-path"});
-    let spec = json!({"local": {"path": folder}, "claimRef": {"name": "data", "namespace": "demo", "uid": "uid-data"}});
+    let spec = json!({"local": {"path": dir}, "claimRef": {"name": "data", "namespace": "demo", "uid": "uid-data"}});
     bench.api.put("persistentvolumes", "", "pv", json!({"metadata": {"annotations": annotations}, "spec": spec}));
     let named = json!({"claimName": "data", "readOnly": true});
     let pod = pod(json!([{"name": "v", "persistentVolumeClaim": named}]), json!([{"name": "v", "mountPath": "/data"}]));
-    let used = bench.volumes.sources.follow(&pod);
+    let used = bench.volumes.sources.watch_pod(&pod);
     let failure = bench.volumes.mount(&pod, &ips()).await.err().expect("it is not bound");
     assert!(failure.to_string().ends_with("error processing PVC demo/data: PVC is not bound"), "{failure}");
     let mut changes = used.changes();
     bench.api.put("persistentvolumeclaims", "demo", "data", claim("Bound"));
     // The worker is notified, so it need not wait for its backoff.
     changes.next().await;
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-    let shown = mounts(&made, &pod);
-    assert!(shown.contains(&format!("/data <- {} ro", folder.display())), "{shown:?}");
-    fs::write(folder.join("kept"), "x").expect("written");
-    let room = made.room().await;
-    assert!(matches!(&room[..], [(name, disk)] if name == "v" && disk.size >= disk.available), "{room:?}");
-    drop(made);
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    let shown = mounts(&pod_volumes, &pod);
+    assert!(shown.contains(&format!("/data <- {} ro", dir.display())), "{shown:?}");
+    fs::write(dir.join("kept"), "x").expect("written");
+    let stats = pod_volumes.fs_stats().await;
+    assert!(matches!(&stats[..], [(name, disk)] if name == "v" && disk.size >= disk.available), "{stats:?}");
+    drop(pod_volumes);
     bench.volumes.unmount("u1").await.expect("removed");
-    assert_eq!(read(folder.join("kept")), "x");
+    assert_eq!(read(dir.join("kept")), "x");
 }
 
 #[tokio::test]
-async fn storage_is_where_the_volume_says() {
-    let bench = bench();
+async fn persistent_volume_sources_map_to_plans() {
+    let bench = fixture();
     let (pod, data) = (pod(json!([]), json!([])), bench.dir.path());
     let find = |spec: Value, read_only: bool| {
         let annotations = json!({"pv.kubernetes.io/provisioned-by": "corten.dev/local-path"});
         let volume = json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
-        bench.volumes.storage(&pod, &serde_json::from_value(volume).expect("a volume"), read_only)
+        bench.volumes.plan_persistent_volume(&pod, &serde_json::from_value(volume).expect("a volume"), read_only)
     };
-    let local = |path: &Path, own: bool| Ok(Plan::Local { path: path.to_owned(), own, read_only: false });
-    let host = |path: &Path| Ok(Plan::Host { path: path.to_owned(), kind: "Directory".to_owned(), read_only: true });
+    let local =
+        |path: &Path, provisioned: bool| Ok(VolumePlan::Local { path: path.to_owned(), provisioned, read_only: false });
+    let host =
+        |path: &Path| Ok(VolumePlan::HostPath { path: path.to_owned(), kind: "Directory".to_owned(), read_only: true });
     assert_eq!(find(json!({"hostPath": {"path": "/x", "type": "Directory"}}), true), host(Path::new("/x")));
     let plugins = json!({"hostPath": {"path": "/var/lib/kubelet/plugins", "type": "Directory"}});
     assert_eq!(find(plugins, true), host(&data.join("plugins")), "mapped to the agent's data directory");
-    let (own, other) = (data.join("volumes/pv"), data.join("volumes/other"));
-    assert_eq!(find(json!({"local": {"path": own}}), false), local(&own, true));
+    let (provisioned, other) = (data.join("volumes/pv"), data.join("volumes/other"));
+    assert_eq!(find(json!({"local": {"path": provisioned}}), false), local(&provisioned, true));
     assert_eq!(find(json!({"local": {"path": other}}), false), local(&other, false));
     assert_eq!(find(json!({"local": {"path": "/disk"}}), false), local(Path::new("/disk"), false));
-    let disk = Ok(Plan::Disk { path: "/dev/sdb".into(), read_only: true });
+    let disk = Ok(VolumePlan::Block { path: "/dev/sdb".into(), read_only: true });
     assert_eq!(find(json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block"}), true), disk);
     assert!(find(json!({"hostPath": {"path": "/dev/sdb"}, "volumeMode": "Block"}), false).is_err());
     assert!(find(json!({"rbd": {"image": "i", "monitors": []}}), false).is_err());
-    let driven = find(json!({"csi": {"driver": "x.example", "volumeHandle": "h"}}), false).expect("a plan");
-    let Plan::Csi { path, .. } = driven else { panic!("{driven:?}") };
+    let csi_plan = find(json!({"csi": {"driver": "x.example", "volumeHandle": "h"}}), false).expect("a plan");
+    let VolumePlan::Csi { path, .. } = csi_plan else { panic!("{csi_plan:?}") };
     assert_eq!(path, data.join("pods/u1/volumes/kubernetes.io~csi/pv/mount"));
 }
 
@@ -281,9 +283,9 @@ async fn memory_and_sub_paths_are_mounted_and_unmounted() {
         eprintln!("skipped: needs root");
         return;
     }
-    let bench = bench();
+    let bench = fixture();
     let precious = bench.dir.path().join("precious");
-    fs::create_dir(&precious).expect("made");
+    fs::create_dir(&precious).expect("created");
     fs::write(precious.join("file"), "x").expect("written");
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "fast"}}));
     let volumes = json!([
@@ -291,94 +293,94 @@ async fn memory_and_sub_paths_are_mounted_and_unmounted() {
         {"name": "host", "hostPath": {"path": precious}},
         {"name": "cfg", "configMap": {"name": "cfg"}},
     ]);
-    let wanted = json!([
+    let volume_mounts = json!([
         {"name": "memory", "mountPath": "/m", "subPath": "deep/er"},
         {"name": "host", "mountPath": "/h", "subPath": "file"},
         {"name": "cfg", "mountPath": "/etc/app/mode", "subPath": "mode"},
     ]);
-    let pod = pod(volumes, wanted);
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-    let shown = mounts(&made, &pod);
+    let pod = pod(volumes, volume_mounts);
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    let shown = mounts(&pod_volumes, &pod);
     assert!(shown.contains(&"/m <- volume-subpaths/memory/main/0".to_owned()), "{shown:?}");
     assert!(shown.contains(&"/h <- volume-subpaths/host/main/1".to_owned()), "{shown:?}");
     assert!(
         shown.iter().any(|line| line.starts_with("/etc/app/mode <- volumes/kubernetes.io~configmap/cfg/..2")),
         "{shown:?}"
     );
-    let memory = made.dir.join("volumes/kubernetes.io~empty-dir/memory");
+    let memory = pod_volumes.dir.join("volumes/kubernetes.io~empty-dir/memory");
     assert_eq!(rustix::fs::statfs(&memory).expect("a file system").f_blocks, 256);
     assert!(memory.join("deep/er").is_dir());
     // Restart the container, then the agent.
-    mounts(&made, &pod);
-    drop(made);
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-    assert_eq!(tree::mounts_below(&made.dir).expect("mounts").len(), 3);
-    drop(made);
+    mounts(&pod_volumes, &pod);
+    drop(pod_volumes);
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    assert_eq!(tree::mounts_below(&pod_volumes.dir).expect("mounts").len(), 3);
+    drop(pod_volumes);
     bench.volumes.unmount("u1").await.expect("removed");
     assert_eq!(read(precious.join("file")), "x");
 }
 
 /// A FUSE mount whose server never responds.
-struct Silent {
+struct HungMount {
     server: Option<fs::File>,
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
-impl Silent {
-    fn on(place: &Path) -> Self {
+impl HungMount {
+    fn on(mount_point: &Path) -> Self {
         let server = fs::File::options().read(true).write(true).open("/dev/fuse").expect("a server");
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
         let options = std::ffi::CString::new(options).expect("no NUL");
-        mount("silent", place, "fuse", MountFlags::empty(), &*options).expect("mounted");
-        Self { server: Some(server), place: place.to_owned() }
+        mount("silent", mount_point, "fuse", MountFlags::empty(), &*options).expect("mounted");
+        Self { server: Some(server), mount_point: mount_point.to_owned() }
     }
 }
 
-impl Drop for Silent {
+impl Drop for HungMount {
     fn drop(&mut self) {
         // Closing the device fails all pending requests.
         self.server = None;
-        let _ = rustix::mount::unmount(&self.place, rustix::mount::UnmountFlags::DETACH);
+        let _ = rustix::mount::unmount(&self.mount_point, rustix::mount::UnmountFlags::DETACH);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_server_holds_up_nobody_for_ever() {
+async fn unresponsive_storage_server_times_out() {
     if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
         eprintln!("skipped: needs root and FUSE");
         return;
     }
-    let bench = bench();
-    let place = bench.dir.path().join("served");
-    fs::create_dir(&place).expect("made");
-    let volumes = json!([{"name": "v", "hostPath": {"path": place}}]);
+    let bench = fixture();
+    let mount_point = bench.dir.path().join("served");
+    fs::create_dir(&mount_point).expect("created");
+    let volumes = json!([{"name": "v", "hostPath": {"path": mount_point}}]);
     let pod = pod(volumes, json!([{"name": "v", "mountPath": "/v", "subPath": "a"}]));
-    let made = Arc::new(bench.volumes.mount(&pod, &ips()).await.expect("mounted"));
-    let ask = |patience, sub_path: Option<&str>| {
+    let pod_volumes = Arc::new(bench.volumes.mount(&pod, &ips()).await.expect("mounted"));
+    let get_mounts = |timeout, sub_path: Option<&str>| {
         let mut container = pod.spec.as_ref().expect("a spec").containers[0].clone();
         container.volume_mounts.as_mut().expect("mounts")[0].sub_path = sub_path.map(str::to_owned);
-        made.patiently(patience, move |own| own.mounts(&container, &[], &BTreeMap::new(), 0))
+        pod_volumes.run_blocking(timeout, move |volumes| volumes.mounts(&container, &[], &BTreeMap::new(), 0))
     };
     let (short, long) = (Duration::from_millis(50), Duration::from_secs(30));
-    let silent = Silent::on(&place);
+    let hung = HungMount::on(&mount_point);
     for sub_path in [None, Some("a")] {
-        let late = ask(short, sub_path).await.expect_err("the server does not respond");
+        let late = get_mounts(short, sub_path).await.expect_err("the server does not respond");
         assert!(late.message.contains("is not responding"), "{late}");
     }
-    drop(silent);
-    ask(long, Some("a")).await.expect("the folder below is there again");
-    assert!(sub_path::folder(&made.dir).exists());
+    drop(hung);
+    get_mounts(long, Some("a")).await.expect("the directory below is there again");
+    assert!(sub_path::bind_dir(&pod_volumes.dir).exists());
 
     // Work that finishes after the pod is closed leaves nothing behind.
-    made.close();
-    let _ = ask(long, Some("a")).await;
-    assert!(!sub_path::folder(&made.dir).exists());
+    pod_volumes.close();
+    let _ = get_mounts(long, Some("a")).await;
+    assert!(!sub_path::bind_dir(&pod_volumes.dir).exists());
     bench.volumes.unmount("u1").await.expect("removed");
 }
 
 #[tokio::test]
-async fn a_usual_pod_is_ready_soon() {
-    let bench = bench();
+async fn typical_pod_volumes_are_set_up_quickly() {
+    let bench = fixture();
     bench.api.put("serviceaccounts", "demo", "default", json!({}));
     bench.api.put("configmaps", "demo", "cfg", json!({"data": {"mode": "fast"}}));
     let volumes = json!([{"name": "cfg", "configMap": {"name": "cfg"}},
@@ -387,10 +389,10 @@ async fn a_usual_pod_is_ready_soon() {
     for _ in 0..20 {
         let start = tokio::time::Instant::now();
         let pod = pod(volumes.clone(), json!([{"name": "cfg", "mountPath": "/cfg"}]));
-        let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
-        mounts(&made, &pod);
+        let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+        mounts(&pod_volumes, &pod);
         best = best.min(start.elapsed());
-        drop(made);
+        drop(pod_volumes);
         bench.volumes.unmount("u1").await.expect("removed");
     }
     // Use the fastest of several runs, so that a busy machine does not fail the test.
@@ -399,29 +401,29 @@ async fn a_usual_pod_is_ready_soon() {
 }
 
 #[tokio::test]
-async fn mounts_say_who_may_write_and_who_sees_what_comes_later() {
-    let bench = bench();
+async fn mounts_carry_read_only_and_propagation_options() {
+    let bench = fixture();
     let volumes = json!([{"name": "files", "image": {"reference": "model:1"}}, {"name": "scratch", "emptyDir": {}}]);
-    let wanted = json!([
+    let volume_mounts = json!([
         {"name": "files", "mountPath": "/all"},
         {"name": "files", "mountPath": "/part", "subPath": "a/b"},
         {"name": "scratch", "mountPath": "/ro", "readOnly": true, "recursiveReadOnly": "IfPossible"},
         {"name": "scratch", "mountPath": "/top", "readOnly": true, "mountPropagation": "HostToContainer"},
         {"name": "scratch", "mountPath": "/both", "mountPropagation": "Bidirectional"},
     ]);
-    let pod = pod(volumes, wanted);
-    let made = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    let pod = pod(volumes, volume_mounts);
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
     let container = &pod.spec.as_ref().expect("a spec").containers[0];
     let images = BTreeMap::from([("files".to_owned(), "sha256:1".to_owned())]);
-    let mounts = made.mounts(container, &[], &images, 0).expect("mounts");
+    let mounts = pod_volumes.mounts(container, &[], &images, 0).expect("mounts");
     let shown: Vec<String> = mounts
         .iter()
         .filter(|mount| !mount.target.starts_with("/etc") && !mount.target.starts_with("/dev"))
         .map(|mount| {
             let image = mount.image.as_ref().map(|image| format!(" {}:{}", image.id, image.path.display()));
             assert!(image.is_none() || mount.source.as_os_str().is_empty(), "no path of the machine: {mount:?}");
-            let ways = (mount.read_only, mount.recursive, mount.propagation);
-            format!("{}{} {ways:?}", mount.target.display(), image.unwrap_or_default())
+            let options = (mount.read_only, mount.recursive, mount.propagation);
+            format!("{}{} {options:?}", mount.target.display(), image.unwrap_or_default())
         })
         .collect();
     assert_eq!(
@@ -434,5 +436,5 @@ async fn mounts_say_who_may_write_and_who_sees_what_comes_later() {
             "/both (false, false, Bidirectional)",
         ]
     );
-    assert!(made.mounts(container, &[], &BTreeMap::new(), 0).is_err(), "the image was not pulled");
+    assert!(pod_volumes.mounts(container, &[], &BTreeMap::new(), 0).is_err(), "the image was not pulled");
 }

@@ -10,7 +10,7 @@ use jiff::SignedDuration;
 use kube::Client;
 
 /// Maximum interval between renewals.
-const DAY: SignedDuration = SignedDuration::from_hours(24);
+const MAX_RENEWAL_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Identifies a token of a pod: volume name and source index, or audience and expiration seconds for CSI driver tokens.
 pub(super) type TokenKey = (String, usize);
@@ -74,10 +74,10 @@ async fn request(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let api: Api<ServiceAccount> = Api::namespaced(client.clone(), namespace);
     let body = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
-    let answer = api.token(account.unwrap_or("default"), &body).await;
-    match answer {
-        Ok(answer) => {
-            let status = answer.status.unwrap_or_default();
+    let result = api.create_token(account.unwrap_or("default"), &body).await;
+    match result {
+        Ok(response) => {
+            let status = response.status.unwrap_or_default();
             match (status.token, status.expiration_timestamp) {
                 (Some(text), Some(expires)) => {
                     Ok(Token { renew_at: renew_at(now, expires.0), expires: expires.0, text })
@@ -93,7 +93,7 @@ async fn request(
 /// Returns the renewal time: at 80% of the token's lifetime, but within 24 hours.
 fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life = expires.duration_since(now);
-    now + (life * 4 / 5).min(DAY).max(SignedDuration::from_secs(1))
+    now + (life * 4 / 5).min(MAX_RENEWAL_INTERVAL).max(SignedDuration::from_secs(1))
 }
 
 #[cfg(test)]

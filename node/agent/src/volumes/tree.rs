@@ -14,50 +14,50 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::path::Arg;
 
 /// Returns the mount points at or below a directory, newest first.
-pub(crate) fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let folder = match as_mounted(folder) {
+pub(crate) fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let dir = match mountinfo_path(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        folder => folder?,
+        dir => dir?,
     };
     let text = fs::read("/proc/self/mountinfo")?;
-    let mut mounts = parse(&String::from_utf8_lossy(&text), &folder);
+    let mut mounts = parse(&String::from_utf8_lossy(&text), &dir);
     mounts.reverse();
     Ok(mounts)
 }
 
 /// Returns a path as it appears in mountinfo. Only the parent is canonicalized: accessing a mount whose server is gone
 /// could fail or hang.
-fn as_mounted(path: &Path) -> io::Result<PathBuf> {
+fn mountinfo_path(path: &Path) -> io::Result<PathBuf> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return fs::canonicalize(path) };
     Ok(fs::canonicalize(parent)?.join(name))
 }
 
-fn parse(mountinfo: &str, folder: &Path) -> Vec<PathBuf> {
+fn parse(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
     mountinfo
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .map(unescape_mount)
-        .filter(|place| place.starts_with(folder))
+        .filter(|mount_point| mount_point.starts_with(dir))
         .collect()
 }
 
 /// Returns whether a path is a mount point.
 pub(crate) fn is_mount(path: &Path) -> bool {
-    mounts_below(path).is_ok_and(|mounts| as_mounted(path).is_ok_and(|path| mounts.contains(&path)))
+    mounts_below(path).is_ok_and(|mounts| mountinfo_path(path).is_ok_and(|path| mounts.contains(&path)))
 }
 
 /// Unmounts everything under a directory, then removes it. Fails if a mount remains: nothing is ever deleted through a
 /// mount.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
-    for place in mounts_below(folder)? {
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    for mount_point in mounts_below(dir)? {
         // Lazy unmount: open files stay usable, but the path no longer resolves to the mount.
-        unmount(&place, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+        unmount(&mount_point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
-    if let Some(place) = mounts_below(folder)?.first() {
-        return Err(io::Error::other(format!("{} is still mounted", place.display())));
+    if let Some(mount_point) = mounts_below(dir)?.first() {
+        return Err(io::Error::other(format!("{} is still mounted", mount_point.display())));
     }
-    let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {
-        return Err(io::Error::other(format!("{} is not a removable directory", folder.display())));
+    let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
+        return Err(io::Error::other(format!("{} is not a removable directory", dir.display())));
     };
     let parent = match openat(CWD, parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
         Err(Errno::NOENT) => return Ok(()),
@@ -66,8 +66,8 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     // An in-flight write from an aborted task may still add a file.
     let mut tries = 3;
     loop {
-        let removed = open_folder(&parent, name).and_then(|folder| {
-            let is_done = clear(&folder, &folder, 0)?;
+        let removed = open_dir(&parent, name).and_then(|dir| {
+            let is_done = clear(&dir, &dir, 0)?;
             if is_done { unlinkat(&parent, name, AtFlags::REMOVEDIR) } else { Err(Errno::AGAIN) }
         });
         match removed {
@@ -75,7 +75,7 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
             Err(Errno::AGAIN) => {}
             Err(Errno::NOTEMPTY) if tries > 0 => tries -= 1,
             Err(Errno::XDEV | Errno::BUSY) => {
-                return Err(io::Error::other(format!("a mount appeared in {} during removal", folder.display())));
+                return Err(io::Error::other(format!("a mount appeared in {} during removal", dir.display())));
             }
             Err(error) => return Err(error.into()),
         }
@@ -84,28 +84,28 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
 
 /// Maximum recursion depth. Containers can nest directories without limit and each level needs a descriptor, so deeper
 /// ones are moved to the top first.
-const DEPTH: usize = 64;
+const MAX_DEPTH: usize = 64;
 
 /// Removes a directory's contents without crossing mounts, even concurrent ones, or following symlinks. Returns false
 /// if deep directories were moved to `top`, which must then be cleared again.
-fn clear(top: &OwnedFd, folder: &OwnedFd, depth: usize) -> Result<bool, Errno> {
+fn clear(top: &OwnedFd, dir: &OwnedFd, depth: usize) -> Result<bool, Errno> {
     let mut is_done = true;
-    for entry in Dir::read_from(folder)? {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name == c"." || name == c".." {
             continue;
         }
-        match unlinkat(folder, name, AtFlags::empty()) {
+        match unlinkat(dir, name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => continue,
             Err(Errno::ISDIR) => {}
             Err(error) => return Err(error),
         }
-        let inner = open_folder(folder, name)?;
-        if depth == DEPTH {
+        let inner = open_dir(dir, name)?;
+        if depth == MAX_DEPTH {
             // The container may have created that name already, so try the next until one is free.
             let mut number = fstat(&inner)?.st_ino;
-            while let Err(error) = renameat_with(folder, name, top, format!(".{number}"), RenameFlags::NOREPLACE) {
+            while let Err(error) = renameat_with(dir, name, top, format!(".{number}"), RenameFlags::NOREPLACE) {
                 if error != Errno::EXIST {
                     return Err(error);
                 }
@@ -115,12 +115,12 @@ fn clear(top: &OwnedFd, folder: &OwnedFd, depth: usize) -> Result<bool, Errno> {
             continue;
         }
         is_done &= clear(top, &inner, depth + 1)?;
-        unlinkat(folder, name, AtFlags::REMOVEDIR)?;
+        unlinkat(dir, name, AtFlags::REMOVEDIR)?;
     }
     Ok(is_done)
 }
 
-fn open_folder(parent: &OwnedFd, name: impl Arg) -> Result<OwnedFd, Errno> {
+fn open_dir(parent: &OwnedFd, name: impl Arg) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS)
 }
@@ -144,38 +144,38 @@ mod tests {
             eprintln!("skipped: needs root");
             return;
         }
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (outside, inside) = (dir.path().join("outside"), dir.path().join("inside"));
         for path in [&outside, &inside.join("bind"), &inside.join("memory")] {
-            fs::create_dir_all(path).expect("made");
+            fs::create_dir_all(path).expect("created");
         }
         fs::write(outside.join("precious"), "x").expect("written");
         mount_bind(&outside, inside.join("bind")).expect("mounted");
         mount("tmpfs", inside.join("memory"), "tmpfs", MountFlags::empty(), c"size=1m").expect("mounted");
-        std::os::unix::fs::symlink(&outside, inside.join("link")).expect("made");
+        std::os::unix::fs::symlink(&outside, inside.join("link")).expect("created");
         assert!(is_mount(&inside.join("memory")) && !is_mount(&inside));
         remove(&inside).expect("removed");
         assert!(!inside.exists());
         assert!(outside.join("precious").exists());
         remove(&inside).expect("nothing to do");
         // A mount that appears after the others were unmounted.
-        fs::create_dir_all(inside.join("late")).expect("made");
+        fs::create_dir_all(inside.join("late")).expect("created");
         mount_bind(&outside, inside.join("late")).expect("mounted");
-        let folder = open_folder(&openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("there"), "inside");
-        let folder = folder.expect("opened");
-        assert_eq!(clear(&folder, &folder, 0), Err(Errno::XDEV));
+        let dir = open_dir(&openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("there"), "inside");
+        let dir = dir.expect("opened");
+        assert_eq!(clear(&dir, &dir, 0), Err(Errno::XDEV));
         assert!(outside.join("precious").exists());
         remove(&inside).expect("removed");
     }
 
     #[test]
-    fn no_folder_is_too_deep() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn deeply_nested_directories_are_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("file"), "x").expect("written");
-        let mut folder = openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("there");
+        let mut directory = openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("there");
         for _ in 0..3000 {
-            rustix::fs::mkdirat(&folder, "deep", Mode::RWXU).expect("made");
-            folder = openat(&folder, "deep", OFlags::PATH, Mode::empty()).expect("there");
+            rustix::fs::mkdirat(&directory, "deep", Mode::RWXU).expect("created");
+            directory = openat(&directory, "deep", OFlags::PATH, Mode::empty()).expect("there");
         }
         remove(dir.path()).expect("removed");
         assert!(!dir.path().exists());

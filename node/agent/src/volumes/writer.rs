@@ -22,13 +22,13 @@ const NEW_DATA: &str = "..data_tmp";
 pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option<u32>) -> io::Result<bool> {
     let data = volume.join(DATA);
     let old = fs::read_link(&data).ok();
-    let same = old.as_ref().is_some_and(|old| is_same(&volume.join(old), payload, group));
+    let same = old.as_ref().is_some_and(|old| matches_payload(&volume.join(old), payload, group));
     if !same {
-        let folder = format!("..{stamp}");
-        write_folder(&volume.join(&folder), payload, group)?;
+        let dir = format!("..{stamp}");
+        write_dir(&volume.join(&dir), payload, group)?;
         let new_data = volume.join(NEW_DATA);
         ignore_missing(fs::remove_file(&new_data))?;
-        symlink(&folder, &new_data)?;
+        symlink(&dir, &new_data)?;
         fs::rename(&new_data, &data)?;
     }
     // This also completes an interrupted earlier update.
@@ -44,9 +44,9 @@ pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();
-        let known =
+        let expected =
             name == DATA || name == *current.as_os_str() || name.to_str().is_some_and(|name| names.contains(name));
-        if known {
+        if expected {
             continue;
         }
         let remove = if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
@@ -64,29 +64,29 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 
 /// Returns a file's mode with the `fsGroup` bits applied.
 fn mode_of(file: &File, group: Option<u32>) -> u32 {
-    if group.is_some() { file.mode | ownership::READ } else { file.mode }
+    if group.is_some() { file.mode | ownership::READ_ONLY_FILE_MASK } else { file.mode }
 }
 
 /// Returns whether a directory contains exactly these files.
-fn is_same(folder: &Path, payload: &Payload, group: Option<u32>) -> bool {
+fn matches_payload(dir: &Path, payload: &Payload, group: Option<u32>) -> bool {
     let mut found = 0;
-    let mut folders = vec![PathBuf::new()];
-    while let Some(inner) = folders.pop() {
-        let Ok(entries) = fs::read_dir(folder.join(&inner)) else { return false };
+    let mut dirs = vec![PathBuf::new()];
+    while let Some(inner) = dirs.pop() {
+        let Ok(entries) = fs::read_dir(dir.join(&inner)) else { return false };
         for entry in entries {
             let Ok(entry) = entry else { return false };
             let path = inner.join(entry.file_name());
             let Ok(metadata) = entry.metadata() else { return false };
             if metadata.is_dir() {
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             let Some(file) = path.to_str().and_then(|path| payload.get(path)) else { return false };
-            let kept = metadata.permissions().mode() & 0o777 == mode_of(file, group)
+            let unchanged = metadata.permissions().mode() & 0o777 == mode_of(file, group)
                 && metadata.uid() == file.owner.unwrap_or_else(current_user)
                 && group.is_none_or(|group| metadata.gid() == group)
-                && fs::read(folder.join(&path)).is_ok_and(|data| data == file.data);
-            if !kept {
+                && fs::read(dir.join(&path)).is_ok_and(|data| data == file.data);
+            if !unchanged {
                 return false;
             }
             found += 1;
@@ -99,17 +99,17 @@ fn current_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-fn write_folder(folder: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
-    make_folder(folder, group)?;
+fn write_dir(dir: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
+    create_dir(dir, group)?;
     for (path, file) in payload {
         let parents = Path::new(path).ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty());
-        let mut missing: Vec<&Path> = parents.take_while(|parent| !folder.join(parent).exists()).collect();
+        let mut missing: Vec<&Path> = parents.take_while(|parent| !dir.join(parent).exists()).collect();
         missing.reverse();
         for parent in missing {
-            make_folder(&folder.join(parent), group)?;
+            create_dir(&dir.join(parent), group)?;
         }
         let mode = mode_of(file, group);
-        let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(folder.join(path))?;
+        let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(path))?;
         open.write_all(&file.data)?;
         if file.owner.is_some() || group.is_some() {
             std::os::unix::fs::fchown(&open, file.owner, group)?;
@@ -120,9 +120,9 @@ fn write_folder(folder: &Path, payload: &Payload, group: Option<u32>) -> io::Res
     Ok(())
 }
 
-fn make_folder(path: &Path, group: Option<u32>) -> io::Result<()> {
+fn create_dir(path: &Path, group: Option<u32>) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o755).create(path)?;
-    let mode = if group.is_some() { 0o755 | ownership::READ_FOLDER } else { 0o755 };
+    let mode = if group.is_some() { 0o755 | ownership::READ_ONLY_DIR_MASK } else { 0o755 };
     if group.is_some() {
         std::os::unix::fs::chown(path, None, group)?;
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     fn names(volume: &Path) -> Vec<String> {
-        let entries = fs::read_dir(volume).expect("a folder");
+        let entries = fs::read_dir(volume).expect("a directory");
         let mut names: Vec<String> =
             entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();
         names.sort();
@@ -149,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn files_change_at_once_and_leave_nothing_behind() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn updates_are_atomic_and_remove_old_files() {
+        let dir = tempfile::tempdir().expect("a directory");
         let volume = dir.path();
         assert!(write(volume, &payload(&[("a", "1"), ("sub/deep/b", "2")]), "t1", None).expect("written"));
         assert_eq!(names(volume), ["..data", "..t1", "a", "sub"]);
@@ -166,26 +166,26 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_change_is_finished() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn interrupted_update_is_completed() {
+        let dir = tempfile::tempdir().expect("a directory");
         let volume = dir.path();
         write(volume, &payload(&[("a", "1")]), "t1", None).expect("written");
         fs::remove_file(volume.join("a")).expect("removed");
-        fs::create_dir(volume.join("..t0")).expect("made");
-        symlink("..t0", volume.join(NEW_DATA)).expect("made");
+        fs::create_dir(volume.join("..t0")).expect("created");
+        symlink("..t0", volume.join(NEW_DATA)).expect("created");
         assert!(!write(volume, &payload(&[("a", "1")]), "t2", None).expect("written"));
         assert_eq!(names(volume), ["..data", "..t1", "a"]);
     }
 
     #[test]
-    fn the_group_of_the_pod_reads() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn fs_group_gets_read_access() {
+        let dir = tempfile::tempdir().expect("a directory");
         let volume = dir.path();
         let payload: Payload = [("a".to_owned(), File { data: Vec::new(), mode: 0o400, owner: None })].into();
         let group = rustix::process::getegid().as_raw();
         write(volume, &payload, "t1", Some(group)).expect("written");
         assert_eq!(fs::metadata(volume.join("a")).expect("a file").mode() & 0o7777, 0o440);
-        assert_eq!(fs::metadata(volume.join("..data/")).expect("a folder").mode() & 0o7777, 0o2755);
+        assert_eq!(fs::metadata(volume.join("..data/")).expect("a directory").mode() & 0o7777, 0o2755);
         assert!(!write(volume, &payload, "t2", Some(group)).expect("nothing to do"));
     }
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::info::CniFolders;
+use crate::info::CniDirs;
 
 pub use plugin::{is_plugin, plugin};
 pub use server::serve;
@@ -25,7 +25,7 @@ pub use server::serve;
 /// Executable name under which the binary acts as the plugin.
 const PLUGIN: &str = "corten-cni";
 /// Configuration file name. Runtimes use the first file in alphabetical order.
-const SETTINGS: &str = "00-corten.conflist";
+const CONFLIST: &str = "00-corten.conflist";
 /// Plugin that runtimes additionally need for a pod's `lo`.
 const LOOPBACK: &str = "loopback";
 /// CNI version supported by all containerd releases.
@@ -43,15 +43,15 @@ enum Request {
 type Reply = Result<Vec<std::net::IpAddr>, String>;
 
 /// Returns the daemon socket in the installed CNI configuration, if there is one.
-fn installed(folders: &CniFolders) -> Option<PathBuf> {
-    let settings = fs::read(folders.settings.join(SETTINGS)).ok()?;
+fn installed_socket(dirs: &CniDirs) -> Option<PathBuf> {
+    let settings = fs::read(dirs.conf_dir.join(CONFLIST)).ok()?;
     let settings: Value = serde_json::from_slice(&settings).ok()?;
     settings["plugins"][0]["socket"].as_str().map(PathBuf::from)
 }
 
 /// Installs the plugin and its configuration. `socket` is where the daemon listens.
-pub(crate) fn install(folders: &CniFolders, program: &Path, socket: &Path) -> io::Result<()> {
-    if let Some(other) = installed(folders).filter(|other| other != socket)
+pub(crate) fn install(dirs: &CniDirs, program: &Path, socket: &Path) -> io::Result<()> {
+    if let Some(other) = installed_socket(dirs).filter(|other| other != socket)
         && UnixStream::connect(&other).is_ok()
     {
         // A runtime has a single network for all pods.
@@ -59,34 +59,34 @@ pub(crate) fn install(folders: &CniFolders, program: &Path, socket: &Path) -> io
         return Err(io::Error::new(ErrorKind::AddrInUse, why));
     }
     let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    for folder in [&folders.programs, &folders.settings] {
-        fs::create_dir_all(folder).map_err(|error| named(folder, error))?;
+    for dir in [&dirs.bin_dir, &dirs.conf_dir] {
+        fs::create_dir_all(dir).map_err(|error| named(dir, error))?;
     }
-    let place = |path: PathBuf, make: &dyn Fn(&Path) -> io::Result<()>| {
+    let install_file = |path: PathBuf, create: &dyn Fn(&Path) -> io::Result<()>| {
         // Use a temporary name that runtimes ignore, so that they never see a partial file.
         let temporary = path.with_extension("corten-tmp");
         let _ = fs::remove_file(&temporary);
-        make(&temporary).and_then(|()| fs::rename(&temporary, &path)).map_err(|error| named(&path, error))
+        create(&temporary).and_then(|()| fs::rename(&temporary, &path)).map_err(|error| named(&path, error))
     };
-    place(folders.programs.join(PLUGIN), &|path| symlink(program, path))?;
+    install_file(dirs.bin_dir.join(PLUGIN), &|path| symlink(program, path))?;
     let settings = json!({"cniVersion": VERSION, "name": "corten", "plugins": [{"type": PLUGIN, "socket": socket}]});
-    place(folders.settings.join(SETTINGS), &|path| fs::write(path, settings.to_string()))?;
-    if !folders.programs.join(LOOPBACK).exists() {
+    install_file(dirs.conf_dir.join(CONFLIST), &|path| fs::write(path, settings.to_string()))?;
+    if !dirs.bin_dir.join(LOOPBACK).exists() {
         tracing::warn!(
             "there is no CNI plugin {LOOPBACK:?} in {}, which most container runtimes need: install it, on Debian by \
              containernetworking-plugins",
-            folders.programs.display()
+            dirs.bin_dir.display()
         );
     }
     Ok(())
 }
 
 /// Removes the files that [`install`] created for this socket, if they exist.
-pub(crate) fn uninstall(folders: &CniFolders, socket: &Path) -> io::Result<()> {
-    if installed(folders).is_some_and(|other| other != socket) {
+pub(crate) fn uninstall(dirs: &CniDirs, socket: &Path) -> io::Result<()> {
+    if installed_socket(dirs).is_some_and(|other| other != socket) {
         return Ok(());
     }
-    for path in [folders.settings.join(SETTINGS), folders.programs.join(PLUGIN)] {
+    for path in [dirs.conf_dir.join(CONFLIST), dirs.bin_dir.join(PLUGIN)] {
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -100,35 +100,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_installed_goes_again() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let folders = CniFolders { programs: dir.path().join("bin"), settings: dir.path().join("net.d") };
+    fn install_and_uninstall_are_idempotent() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let dirs = CniDirs { bin_dir: dir.path().join("bin"), conf_dir: dir.path().join("net.d") };
         for _ in 0..2 {
-            install(&folders, Path::new("/usr/bin/corten"), Path::new("/run/corten/cni.sock")).expect("installed");
+            install(&dirs, Path::new("/usr/bin/corten"), Path::new("/run/corten/cni.sock")).expect("installed");
         }
-        assert_eq!(fs::read_link(folders.programs.join(PLUGIN)).expect("a link"), Path::new("/usr/bin/corten"));
-        let settings = fs::read_to_string(folders.settings.join(SETTINGS)).expect("settings");
+        assert_eq!(fs::read_link(dirs.bin_dir.join(PLUGIN)).expect("a link"), Path::new("/usr/bin/corten"));
+        let settings = fs::read_to_string(dirs.conf_dir.join(CONFLIST)).expect("settings");
         assert!(settings.contains(r#""socket":"/run/corten/cni.sock""#), "{settings}");
         for _ in 0..2 {
-            uninstall(&folders, Path::new("/run/corten/cni.sock")).expect("removed");
+            uninstall(&dirs, Path::new("/run/corten/cni.sock")).expect("removed");
         }
-        assert!([&folders.programs, &folders.settings].iter().all(|dir| fs::read_dir(dir).expect("left").count() == 0));
+        assert!([&dirs.bin_dir, &dirs.conf_dir].iter().all(|dir| fs::read_dir(dir).expect("left").count() == 0));
     }
 
     #[test]
     fn another_cluster_keeps_its_network() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let folders = CniFolders { programs: dir.path().join("bin"), settings: dir.path().join("net.d") };
+        let dir = tempfile::tempdir().expect("a directory");
+        let dirs = CniDirs { bin_dir: dir.path().join("bin"), conf_dir: dir.path().join("net.d") };
         let (first, second) = (dir.path().join("1.sock"), dir.path().join("2.sock"));
-        let install = |socket: &Path| install(&folders, Path::new("/usr/bin/corten"), socket);
+        let install = |socket: &Path| install(&dirs, Path::new("/usr/bin/corten"), socket);
         let listener = std::os::unix::net::UnixListener::bind(&first).expect("a socket");
         install(&first).expect("installed");
         let why = install(&second).expect_err("the first one runs").to_string();
         assert!(why.contains("1.sock"), "{why}");
-        uninstall(&folders, &second).expect("nothing to remove");
-        assert_eq!(installed(&folders), Some(first));
+        uninstall(&dirs, &second).expect("nothing to remove");
+        assert_eq!(installed_socket(&dirs), Some(first));
         drop(listener);
         install(&second).expect("the first one is gone");
-        assert_eq!(installed(&folders), Some(second));
+        assert_eq!(installed_socket(&dirs), Some(second));
     }
 }

@@ -17,7 +17,7 @@ use serde_json::json;
 use super::view::{by_prefix, nanoseconds};
 use super::{Pod, Server, status};
 
-fn told(image: &Image) -> CriImage {
+fn to_cri(image: &Image) -> CriImage {
     // The user is either a UID or a name.
     let user = image.user.split(':').next().unwrap_or_default();
     let uid = user.parse().ok().map(|value| Int64Value { value });
@@ -39,8 +39,8 @@ pub(super) fn name(spec: Option<ImageSpec>) -> Result<String, Status> {
 }
 
 /// Returns the user name and password of a request, if it has any.
-fn credential(own: AuthConfig) -> Result<Option<(String, String)>, Status> {
-    let AuthConfig { username, password, auth, identity_token, registry_token, .. } = own;
+fn credential(config: AuthConfig) -> Result<Option<(String, String)>, Status> {
+    let AuthConfig { username, password, auth, identity_token, registry_token, .. } = config;
     if !username.is_empty() {
         return Ok(Some((username, password)));
     }
@@ -74,17 +74,17 @@ impl Server {
 }
 
 /// Returns (container ID, image ID) pairs for all images that containers run or mount as volumes.
-fn used(pods: Vec<Pod>) -> Vec<(String, String)> {
+fn images_in_use(pods: Vec<Pod>) -> Vec<(String, String)> {
     let mut used = Vec::new();
     for pod in pods {
-        for own in &pod.state.containers {
-            used.extend(own.images().map(|image| (own.id.clone(), image.to_owned())));
+        for container in &pod.state.containers {
+            used.extend(container.images().map(|image| (container.id.clone(), image.to_owned())));
         }
         // Containers that were created but not started appear only in the CRI view.
-        for own in pod.shown.containers {
-            let mounted = own.mounts.into_iter().filter_map(|mount| mount.image).map(|image| image.image);
-            used.extend(mounted.filter(|id| !id.is_empty()).map(|image| (own.id.clone(), image)));
-            used.push((own.id, own.image_id));
+        for container in pod.view.containers {
+            let mounted = container.mounts.into_iter().filter_map(|mount| mount.image).map(|image| image.image);
+            used.extend(mounted.filter(|id| !id.is_empty()).map(|image| (container.id.clone(), image)));
+            used.push((container.id, container.image_id));
         }
     }
     used
@@ -98,11 +98,11 @@ pub fn in_use<'a>(
     listed: &[Image],
     containers: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Option<String> {
-    containers.into_iter().find_map(|(own, runs)| {
-        if runs == id {
-            Some(format!("image {id} is used by container {own}"))
-        } else if listed.iter().all(|image| image.id != runs) {
-            Some(format!("container {own} has an image that is not listed, and may share layers with {id}"))
+    containers.into_iter().find_map(|(container, image_id)| {
+        if image_id == id {
+            Some(format!("image {id} is used by container {container}"))
+        } else if listed.iter().all(|image| image.id != image_id) {
+            Some(format!("container {container} has an image that is not listed, and may share layers with {id}"))
         } else {
             None
         }
@@ -112,12 +112,12 @@ pub fn in_use<'a>(
 #[async_trait]
 impl ImageService for Server {
     async fn list_images(&self, request: Request<ListImagesRequest>) -> Result<Response<ListImagesResponse>, Status> {
-        let wanted = request.into_inner().filter.and_then(|filter| filter.image).map(|spec| spec.image);
-        let images = match wanted.filter(|name| !name.is_empty()) {
+        let requested = request.into_inner().filter.and_then(|filter| filter.image).map(|spec| spec.image);
+        let images = match requested.filter(|name| !name.is_empty()) {
             Some(name) => self.image(&name).await?.into_iter().collect(),
             None => self.images.list().await.map_err(status)?,
         };
-        Ok(Response::new(ListImagesResponse { images: images.iter().map(told).collect() }))
+        Ok(Response::new(ListImagesResponse { images: images.iter().map(to_cri).collect() }))
     }
 
     async fn image_status(
@@ -134,7 +134,7 @@ impl ImageService for Server {
             HashMap::from([("info".to_owned(), json!({"imageSpec": {"config": config}}).to_string())])
         };
         let info = found.as_ref().filter(|_| verbose).map(config).unwrap_or_default();
-        Ok(Response::new(ImageStatusResponse { image: found.as_ref().map(told), info }))
+        Ok(Response::new(ImageStatusResponse { image: found.as_ref().map(to_cri), info }))
     }
 
     async fn pull_image(&self, request: Request<PullImageRequest>) -> Result<Response<PullImageResponse>, Status> {
@@ -149,7 +149,7 @@ impl ImageService for Server {
         request: Request<RemoveImageRequest>,
     ) -> Result<Response<RemoveImageResponse>, Status> {
         if let Some(image) = self.image(&name(request.into_inner().image)?).await? {
-            let used = used(self.pods().await?);
+            let used = images_in_use(self.pods().await?);
             let used = used.iter().map(|(container, image)| (container.as_str(), image.as_str()));
             if let Some(why) = in_use(&image.id, &self.images.list().await.map_err(status)?, used) {
                 return Err(Status::failed_precondition(why));
@@ -161,14 +161,14 @@ impl ImageService for Server {
 
     async fn image_fs_info(&self, _: Request<ImageFsInfoRequest>) -> Result<Response<ImageFsInfoResponse>, Status> {
         let used = self.images.list().await.map_err(status)?.iter().map(|image| image.size).sum();
-        let own = FilesystemUsage {
+        let usage = FilesystemUsage {
             timestamp: nanoseconds(self.clock.now()),
-            fs_id: Some(FilesystemIdentifier { mountpoint: self.image_folder.to_string_lossy().into_owned() }),
+            fs_id: Some(FilesystemIdentifier { mountpoint: self.image_dir.to_string_lossy().into_owned() }),
             used_bytes: Some(UInt64Value { value: used }),
             inodes_used: None,
         };
-        let image_filesystems = vec![own.clone()];
-        Ok(Response::new(ImageFsInfoResponse { image_filesystems, container_filesystems: vec![own] }))
+        let image_filesystems = vec![usage.clone()];
+        Ok(Response::new(ImageFsInfoResponse { image_filesystems, container_filesystems: vec![usage] }))
     }
 }
 
@@ -180,10 +180,10 @@ mod tests {
     use corten_grpc::tonic::Code;
 
     use super::*;
-    use crate::server::view::Shown;
+    use crate::server::view::CriPodView;
 
     #[test]
-    fn images_of_containers_stay() {
+    fn images_in_use_cannot_be_removed() {
         let listed = ["a", "b"].map(|id| Image { id: id.to_owned(), ..Image::default() });
         let used =
             |id: &str, containers: &[(&'static str, &'static str)]| in_use(id, &listed, containers.iter().copied());
@@ -194,18 +194,18 @@ mod tests {
 
     #[test]
     fn credentials_are_used_or_refused() {
-        let told = |change: fn(&mut AuthConfig)| {
-            let mut own = AuthConfig::default();
-            change(&mut own);
-            credential(own).map_err(|status| status.code())
+        let parse = |change: fn(&mut AuthConfig)| {
+            let mut config = AuthConfig::default();
+            change(&mut config);
+            credential(config).map_err(|status| status.code())
         };
         let pair = |user: &str, password: &str| Ok(Some((user.to_owned(), password.to_owned())));
-        assert_eq!(told(|_| {}), Ok(None));
-        assert_eq!(told(|own| own.username = "me".to_owned()), pair("me", ""));
-        assert_eq!(told(|own| own.auth = STANDARD.encode("me:a:b")), pair("me", "a:b"));
-        assert_eq!(told(|own| own.auth = "me:a".to_owned()), Err(Code::InvalidArgument));
-        assert_eq!(told(|own| own.identity_token = "t".to_owned()), Err(Code::Unimplemented));
-        assert_eq!(told(|own| own.registry_token = "t".to_owned()), Err(Code::Unimplemented));
+        assert_eq!(parse(|_| {}), Ok(None));
+        assert_eq!(parse(|config| config.username = "me".to_owned()), pair("me", ""));
+        assert_eq!(parse(|config| config.auth = STANDARD.encode("me:a:b")), pair("me", "a:b"));
+        assert_eq!(parse(|config| config.auth = "me:a".to_owned()), Err(Code::InvalidArgument));
+        assert_eq!(parse(|config| config.identity_token = "t".to_owned()), Err(Code::Unimplemented));
+        assert_eq!(parse(|config| config.registry_token = "t".to_owned()), Err(Code::Unimplemented));
     }
 
     #[test]
@@ -228,8 +228,8 @@ mod tests {
         let mounts = ["c", ""].map(|image| Mount { image: spec(image), ..Mount::default() });
         let mounts = mounts.into_iter().chain([Mount::default()]).collect();
         let created = ContainerStatus { id: text("2"), image_id: text("a"), mounts, ..ContainerStatus::default() };
-        let shown = Shown { containers: vec![created], ..Shown::default() };
-        let used = used(vec![Pod { shown, state, is_made: true }]);
+        let view = CriPodView { containers: vec![created], ..CriPodView::default() };
+        let used = images_in_use(vec![Pod { view, state, is_cri_sandbox: true }]);
         let used: Vec<_> = used.iter().map(|(container, image)| (container.as_str(), image.as_str())).collect();
         assert_eq!(used, [("1", "b"), ("1", "a"), ("2", "c"), ("2", "a")]);
     }

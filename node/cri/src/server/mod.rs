@@ -5,9 +5,9 @@
 //! client stops.
 
 mod images;
-mod made;
 mod runtime;
-mod tickets;
+mod sandboxes;
+mod stream_tokens;
 mod view;
 
 use std::path::PathBuf;
@@ -24,10 +24,10 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 
 pub use images::in_use;
-pub use made::{Made, Making};
-pub use tickets::Tickets;
+pub use sandboxes::{CriSandboxDeps, CriSandboxes};
+pub use stream_tokens::StreamTokens;
 
-use view::Shown;
+use view::CriPodView;
 
 /// State of the CRI server. Clones share it.
 #[derive(Clone)]
@@ -35,17 +35,17 @@ pub struct Server {
     /// The agent's pods and their runtime.
     pub lookup: Lookup,
     /// Sandboxes created through this server; `None` if creating them is not supported.
-    pub made: Option<Arc<Made>>,
+    pub sandboxes: Option<Arc<CriSandboxes>>,
     /// Image store.
     pub images: Arc<dyn Images>,
     /// Runtime name and version, such as `corten://0.1.0`.
     pub version: String,
     /// Single-use tokens for streaming requests, which a separate server handles.
-    pub tickets: Tickets<(Lookup, String)>,
+    pub stream_tokens: StreamTokens<(Lookup, String)>,
     /// Clock.
     pub clock: Clock,
     /// Directory of the image store.
-    pub image_folder: PathBuf,
+    pub image_dir: PathBuf,
 }
 
 impl Server {
@@ -65,11 +65,11 @@ impl Server {
 /// A pod on this node.
 struct Pod {
     /// CRI representation.
-    shown: Shown,
+    view: CriPodView,
     /// State reported by the runtime.
     state: PodState,
     /// Whether it was created through this server.
-    is_made: bool,
+    is_cri_sandbox: bool,
 }
 
 fn status(error: PortError) -> Status {

@@ -18,47 +18,48 @@ use crate::labels::{CONTAINER_NAME, Labels, POD_NAME, POD_NAMESPACE, POD_UID, la
 
 /// CRI status of a pod and its containers, from which all responses are built.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct CriPodView {
     pub(super) status: PodSandboxStatus,
     pub(super) containers: Vec<ContainerStatus>,
 }
 
-impl Shown {
+impl CriPodView {
     pub(super) fn sandbox(&self) -> cri::PodSandbox {
-        let own = self.status.clone();
+        let status = self.status.clone();
         cri::PodSandbox {
-            id: own.id,
-            metadata: own.metadata,
-            state: own.state,
-            created_at: own.created_at,
-            labels: own.labels,
-            annotations: own.annotations,
-            runtime_handler: own.runtime_handler,
+            id: status.id,
+            metadata: status.metadata,
+            state: status.state,
+            created_at: status.created_at,
+            labels: status.labels,
+            annotations: status.annotations,
+            runtime_handler: status.runtime_handler,
         }
     }
 
-    pub(super) fn container(&self, own: &ContainerStatus) -> cri::Container {
-        let own = own.clone();
+    pub(super) fn container(&self, status: &ContainerStatus) -> cri::Container {
+        let status = status.clone();
         cri::Container {
-            id: own.id,
+            id: status.id,
             pod_sandbox_id: self.status.id.clone(),
-            metadata: own.metadata,
-            image: own.image,
-            image_ref: own.image_ref,
-            state: own.state,
-            created_at: own.created_at,
-            labels: own.labels,
-            annotations: own.annotations,
-            image_id: own.image_id,
+            metadata: status.metadata,
+            image: status.image,
+            image_ref: status.image_ref,
+            state: status.state,
+            created_at: status.created_at,
+            labels: status.labels,
+            annotations: status.annotations,
+            image_id: status.image_id,
         }
     }
 
     pub(super) fn stats(&self, usage: &PodUsage, now: Timestamp) -> cri::PodSandboxStats {
-        let measured = |own: &ContainerStatus| Some(container_stats(own, usage.containers.get(&own.id)?, now));
+        let measured =
+            |container: &ContainerStatus| Some(container_stats(container, usage.containers.get(&container.id)?, now));
         let mut interfaces = usage.network.iter().map(interface);
         let linux = cri::LinuxPodSandboxStats {
-            cpu: Some(cpu(&usage.whole, now)),
-            memory: Some(memory(&usage.whole, now)),
+            cpu: Some(cpu(&usage.total, now)),
+            memory: Some(memory(&usage.total, now)),
             network: Some(NetworkUsage {
                 timestamp: nanoseconds(now),
                 default_interface: interfaces.next(),
@@ -66,7 +67,7 @@ impl Shown {
             }),
             process: Some(ProcessUsage {
                 timestamp: nanoseconds(now),
-                process_count: Some(UInt64Value { value: usage.whole.processes }),
+                process_count: Some(UInt64Value { value: usage.total.processes }),
             }),
             containers: self.containers.iter().filter_map(measured).collect(),
         };
@@ -76,21 +77,21 @@ impl Shown {
     }
 }
 
-pub(super) fn container_stats(own: &ContainerStatus, usage: &Usage, now: Timestamp) -> ContainerStats {
-    let ContainerStatus { id, metadata, labels, annotations, .. } = own.clone();
+pub(super) fn container_stats(container: &ContainerStatus, usage: &Usage, now: Timestamp) -> ContainerStats {
+    let ContainerStatus { id, metadata, labels, annotations, .. } = container.clone();
     let attributes = ContainerAttributes { id, metadata, labels, annotations };
     let (cpu, memory) = (Some(cpu(usage, now)), Some(memory(usage, now)));
     ContainerStats { attributes: Some(attributes), cpu, memory, writable_layer: None }
 }
 
 /// One of the agent's pods: its runtime state, and the agent's view if the agent still tracks it.
-pub(super) struct Known<'a> {
+pub(super) struct AgentPod<'a> {
     pub(super) state: &'a PodState,
     pub(super) view: Option<Arc<PodView>>,
 }
 
-impl Known<'_> {
-    pub(super) fn shown(&self) -> Shown {
+impl AgentPod<'_> {
+    pub(super) fn to_cri(&self) -> CriPodView {
         let mut ips = self.view.iter().flat_map(|view| view.ips.iter().map(ToString::to_string));
         let network = PodSandboxNetworkStatus {
             ip: ips.next().unwrap_or_default(),
@@ -110,7 +111,10 @@ impl Known<'_> {
             annotations: self.annotations(),
             runtime_handler: String::new(),
         };
-        Shown { status, containers: self.state.containers.iter().map(|own| self.container(own)).collect() }
+        CriPodView {
+            status,
+            containers: self.state.containers.iter().map(|container| self.container(container)).collect(),
+        }
     }
 
     fn pod(&self) -> Option<&Pod> {
@@ -133,14 +137,14 @@ impl Known<'_> {
         }
     }
 
-    fn own_labels(&self) -> Labels {
+    fn standard_labels(&self) -> Labels {
         let PodState { uid, namespace, name, .. } = self.state;
         labels([(POD_NAME, name), (POD_NAMESPACE, namespace), (POD_UID, uid)])
     }
 
     fn labels(&self) -> Labels {
-        let of_pod = self.pod().and_then(|pod| pod.metadata.labels.clone()).unwrap_or_default();
-        of_pod.into_iter().chain(self.own_labels()).collect()
+        let pod_labels = self.pod().and_then(|pod| pod.metadata.labels.clone()).unwrap_or_default();
+        pod_labels.into_iter().chain(self.standard_labels()).collect()
     }
 
     fn annotations(&self) -> Labels {
@@ -150,38 +154,38 @@ impl Known<'_> {
     /// Returns the creation time in nanoseconds. Never 0, which means unset.
     fn created_at(&self) -> i64 {
         let started = self.pod().and_then(|pod| pod.status.as_ref()?.start_time.as_ref()).map(|time| time.0);
-        let first = self.state.containers.iter().map(|own| own.started_at).min();
+        let first = self.state.containers.iter().map(|container| container.started_at).min();
         started.or(first).map_or(1, nanoseconds).max(1)
     }
 
-    fn container(&self, own: &ContainerState) -> ContainerStatus {
-        let log = self.view.as_deref().and_then(|view| view.container(&own.name));
-        let log = log.map(|view| view.log_dir.join(format!("{}.log", own.attempt)));
+    fn container(&self, state: &ContainerState) -> ContainerStatus {
+        let log = self.view.as_deref().and_then(|view| view.container(&state.name));
+        let log = log.map(|view| view.log_dir.join(format!("{}.log", state.attempt)));
         // Callers in containers can reach the log directory, but not the link to it in the data directory.
         let log = log.map(|path| path.canonicalize().unwrap_or(path));
-        let mut labels = self.own_labels();
-        labels.insert(CONTAINER_NAME.to_owned(), own.name.clone());
+        let mut labels = self.standard_labels();
+        labels.insert(CONTAINER_NAME.to_owned(), state.name.clone());
         ContainerStatus {
-            metadata: Some(ContainerMetadata { name: own.name.clone(), attempt: own.attempt }),
-            created_at: nanoseconds(own.started_at),
-            image: Some(ImageSpec { image: own.image.clone(), ..ImageSpec::default() }),
-            image_ref: own.image.clone(),
-            image_id: own.image.clone(),
+            metadata: Some(ContainerMetadata { name: state.name.clone(), attempt: state.attempt }),
+            created_at: nanoseconds(state.started_at),
+            image: Some(ImageSpec { image: state.image.clone(), ..ImageSpec::default() }),
+            image_ref: state.image.clone(),
+            image_id: state.image.clone(),
             labels,
             log_path: log.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default(),
-            ..process(own)
+            ..process_status(state)
         }
     }
 }
 
 /// Returns the process-related status fields of a started container.
-pub(super) fn process(own: &ContainerState) -> ContainerStatus {
-    let user = own.user.clone().map(|user| cri::LinuxContainerUser {
+pub(super) fn process_status(container: &ContainerState) -> ContainerStatus {
+    let user = container.user.clone().map(|user| cri::LinuxContainerUser {
         uid: user.uid.into(),
         gid: user.gid.into(),
         supplemental_groups: user.groups.into_iter().map(i64::from).collect(),
     });
-    let exit = own.exit.as_ref();
+    let exit = container.exit.as_ref();
     let reason = exit.map_or("", |exit| match (exit.oom_killed, exit.code) {
         (true, _) => "OOMKilled",
         (false, 0) => "Completed",
@@ -190,9 +194,9 @@ pub(super) fn process(own: &ContainerState) -> ContainerStatus {
     let state =
         if exit.is_some() { cri::ContainerState::ContainerExited } else { cri::ContainerState::ContainerRunning };
     ContainerStatus {
-        id: own.id.clone(),
+        id: container.id.clone(),
         state: state.into(),
-        started_at: nanoseconds(own.started_at),
+        started_at: nanoseconds(container.started_at),
         finished_at: exit.map_or(0, |exit| nanoseconds(exit.at)),
         exit_code: exit.map_or(0, |exit| exit.code),
         reason: reason.to_owned(),
@@ -231,32 +235,32 @@ fn memory(usage: &Usage, now: Timestamp) -> MemoryUsage {
     }
 }
 
-fn interface(own: &Interface) -> NetworkInterfaceUsage {
+fn interface(stats: &Interface) -> NetworkInterfaceUsage {
     let number = |value| Some(UInt64Value { value });
     NetworkInterfaceUsage {
-        name: own.name.clone(),
-        rx_bytes: number(own.received[0]),
-        rx_errors: number(own.received[2]),
-        tx_bytes: number(own.sent[0]),
-        tx_errors: number(own.sent[2]),
+        name: stats.name.clone(),
+        rx_bytes: number(stats.received[0]),
+        rx_errors: number(stats.received[2]),
+        tx_bytes: number(stats.sent[0]),
+        tx_errors: number(stats.sent[2]),
     }
 }
 
 /// Returns whether `labels` contains every pair in `selector`.
-pub(super) fn has(labels: &Labels, wanted: &Labels) -> bool {
-    wanted.iter().all(|(name, value)| labels.get(name) == Some(value))
+pub(super) fn matches_labels(labels: &Labels, selector: &Labels) -> bool {
+    selector.iter().all(|(name, value)| labels.get(name) == Some(value))
 }
 
 /// Returns the item with this ID or ID prefix; `None` if the prefix is ambiguous.
 pub(super) fn by_prefix<T>(all: impl IntoIterator<Item = T>, prefix: &str, id: impl Fn(&T) -> &str) -> Option<T> {
     let mut found = None;
-    for own in all {
-        if id(&own) == prefix {
-            return Some(own);
+    for item in all {
+        if id(&item) == prefix {
+            return Some(item);
         }
-        if !prefix.is_empty() && id(&own).starts_with(prefix) {
+        if !prefix.is_empty() && id(&item).starts_with(prefix) {
             match found {
-                None => found = Some(own),
+                None => found = Some(item),
                 // The prefix is ambiguous.
                 Some(_) => return None,
             }
@@ -272,14 +276,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_may_be_cut_short_while_they_are_unique() {
+    fn unique_id_prefixes_match() {
         let find = |prefix: &str| by_prefix(["abc", "abd", "x"], prefix, |id| id);
         assert_eq!(["abc", "x", "abd"].map(find), [Some("abc"), Some("x"), Some("abd")]);
         assert_eq!(["ab", "", "y"].map(find), [None; 3]);
     }
 
     #[test]
-    fn a_pod_that_the_agent_has_forgotten_is_still_shown() {
+    fn pod_unknown_to_the_agent_is_still_listed() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let container = ContainerState {
             id: "c1".to_owned(),
@@ -300,15 +304,15 @@ mod tests {
             containers: vec![container],
             broken: true,
         };
-        let shown = Known { state: &state, view: None }.shown();
-        let sandbox = shown.sandbox();
+        let view = AgentPod { state: &state, view: None }.to_cri();
+        let sandbox = view.sandbox();
         assert_eq!((sandbox.id.as_str(), sandbox.created_at), ("u1", 5_000_000_000));
         assert_eq!(sandbox.state(), cri::PodSandboxState::SandboxNotready);
-        assert!(has(&sandbox.labels, &labels([(POD_NAME, "web"), (POD_NAMESPACE, "demo")])));
-        assert!(!has(&sandbox.labels, &labels([(POD_NAME, "other")])));
-        let status = &shown.containers[0];
+        assert!(matches_labels(&sandbox.labels, &labels([(POD_NAME, "web"), (POD_NAMESPACE, "demo")])));
+        assert!(!matches_labels(&sandbox.labels, &labels([(POD_NAME, "other")])));
+        let status = &view.containers[0];
         assert_eq!((status.state(), status.exit_code), (cri::ContainerState::ContainerExited, 137));
         assert_eq!((status.reason.as_str(), status.finished_at), ("OOMKilled", 9_000_000_000));
-        assert_eq!(shown.container(status).pod_sandbox_id, "u1");
+        assert_eq!(view.container(status).pod_sandbox_id, "u1");
     }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::blobs::Written;
 use crate::manifest::{self, Descriptor, Document, nullable};
-use crate::platform::{self, Wanted};
+use crate::platform::{self, DocumentRequest};
 use crate::{Error, Image, ImageRef, ImageStore, Origin, Result, compression};
 use files::Files;
 
@@ -74,7 +74,7 @@ impl ImageStore {
         let _lock = self.lock_exclusive(LOCK)?;
         let mut files = Files::new(&self.blobs, source.to_owned());
         let imported = read(&mut files).and_then(|()| self.add_images(&mut files, name));
-        self.give_up(files.added);
+        self.discard_leftovers(files.added);
         imported
     }
 
@@ -159,7 +159,7 @@ impl ImageStore {
 
     /// Selects the manifest for this machine, checks its blobs and returns its digest.
     fn select_manifest(&self, files: &mut Files<'_>, name: &str, roots: Vec<Descriptor>) -> Result<String> {
-        let load = |(Wanted::Manifest(digest) | Wanted::Config(Descriptor { digest, .. }))| {
+        let load = |(DocumentRequest::Manifest(digest) | DocumentRequest::Config(Descriptor { digest, .. }))| {
             std::future::ready(files.require_blob(&digest).and_then(|_| self.blobs.read(&digest)))
         };
         let selected = platform::select(name, roots, load).now_or_never().expect("`load` never waits")?;

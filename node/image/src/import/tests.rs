@@ -61,8 +61,8 @@ fn other_archive(images: &[(&str, &str)]) -> Vec<u8> {
 }
 
 /// Counts a store's references, blobs and layers.
-fn left(folder: &Path) -> [usize; 3] {
-    let count = |place: &str| fs::read_dir(folder.join("store").join(place)).expect("a folder").count();
+fn counts(dir: &Path) -> [usize; 3] {
+    let count = |subdir: &str| fs::read_dir(dir.join("store").join(subdir)).expect("a directory").count();
     ["refs", "blobs/sha256", "layers"].map(count)
 }
 
@@ -91,12 +91,12 @@ fn oci_archive(broken: bool) -> Vec<u8> {
 }
 
 fn import(bytes: &[u8]) -> (tempfile::TempDir, ImageStore, Result<Vec<(ImageRef, Image)>>) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let archive: PathBuf = folder.path().join("image.tar");
+    let dir = tempfile::tempdir().expect("a directory");
+    let archive: PathBuf = dir.path().join("image.tar");
     fs::write(&archive, bytes).expect("written");
-    let store = ImageStore::open(folder.path().join("store")).expect("a store");
+    let store = ImageStore::open(dir.path().join("store")).expect("a store");
     let imported = store.import(&archive, None);
-    (folder, store, imported)
+    (dir, store, imported)
 }
 
 #[test]
@@ -121,16 +121,16 @@ fn both_archive_formats_give_the_same_image() {
 }
 
 #[test]
-fn a_blob_that_is_not_what_its_name_says_is_refused_and_leaves_nothing() {
-    let (folder, store, imported) = import(&oci_archive(true));
+fn a_blob_with_a_wrong_digest_is_rejected_and_leaves_nothing() {
+    let (dir, store, imported) = import(&oci_archive(true));
     let error = imported.expect_err("refused").to_string();
     assert!(error.contains("the archive lacks blob sha256:"), "{error}");
     assert_eq!(store.list().expect("readable"), []);
-    assert_eq!(fs::read_dir(folder.path().join("store/blobs/sha256")).expect("a folder").count(), 0);
+    assert_eq!(fs::read_dir(dir.path().join("store/blobs/sha256")).expect("a directory").count(), 0);
 }
 
 #[test]
-fn what_fails_midway_leaves_nothing() {
+fn a_failed_import_leaves_nothing() {
     let (layer, config) = parts();
     let manifest = json!([{"Config": "config.json", "RepoTags": ["No name"], "Layers": ["layer"]}]);
     let manifest = manifest.to_string().into_bytes();
@@ -138,25 +138,25 @@ fn what_fails_midway_leaves_nothing() {
     // The first file takes two blocks and is followed by an invalid header.
     let broken = [&tar_of(&[("config.json", config)])[..1024], &[b'x'; 512][..]].concat();
     for archive in [nameless, broken] {
-        let (folder, _, imported) = import(&archive);
+        let (dir, _, imported) = import(&archive);
         imported.expect_err("refused");
-        assert_eq!(left(folder.path()), [0, 0, 0]);
+        assert_eq!(counts(dir.path()), [0, 0, 0]);
     }
 }
 
 #[test]
-fn imports_at_once_all_succeed() {
+fn concurrent_imports_succeed() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let archives = [docker_archive(), oci_archive(false), oci_archive(true), docker_archive()];
-    let paths: Vec<PathBuf> = (0..archives.len()).map(|number| folder.path().join(format!("{number}.tar"))).collect();
+    let paths: Vec<PathBuf> = (0..archives.len()).map(|number| dir.path().join(format!("{number}.tar"))).collect();
     for (path, bytes) in paths.iter().zip(&archives) {
         fs::write(path, bytes).expect("written");
     }
-    let store = ImageStore::open(folder.path().join("store")).expect("a store");
+    let store = ImageStore::open(dir.path().join("store")).expect("a store");
     let imported: Vec<bool> = std::thread::scope(|scope| {
         let tasks: Vec<_> = paths.iter().map(|path| scope.spawn(|| store.import(path, None).is_ok())).collect();
         tasks.into_iter().map(|task| task.join().expect("no panic")).collect()
@@ -169,42 +169,42 @@ fn imports_at_once_all_succeed() {
 }
 
 #[test]
-fn what_is_removed_takes_what_only_it_had() {
+fn removal_deletes_only_unshared_blobs_and_layers() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let (folder, store, imported) = import(&docker_archive());
+    let (dir, store, imported) = import(&docker_archive());
     let id = imported.expect("imported")[0].1.id.clone();
-    let other = folder.path().join("other.tar");
+    let other = dir.path().join("other.tar");
     fs::write(&other, other_archive(&[("localhost/other:1", &digest(&parts().0))])).expect("written");
     let shares_layer = store.import(&other, None).expect("imported")[0].1.id.clone();
-    let left = || left(folder.path());
-    assert_eq!(left(), [2, 5, 1], "a manifest and a config each, and one layer");
+    let counts = || counts(dir.path());
+    assert_eq!(counts(), [2, 5, 1], "a manifest and a config each, and one layer");
     store.remove(&id).expect("removed");
-    assert_eq!(left(), [1, 3, 1]);
+    assert_eq!(counts(), [1, 3, 1]);
     assert_eq!(store.layers(&shares_layer).expect("whole").len(), 1);
     store.remove(&shares_layer).expect("removed");
     store.remove(&shares_layer).expect("again");
-    assert_eq!(left(), [0, 0, 0]);
+    assert_eq!(counts(), [0, 0, 0]);
 }
 
 #[test]
-fn an_image_that_lost_its_name_is_known_until_it_is_removed() {
+fn an_untagged_image_stays_available_by_digest_until_removed() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let (folder, store, imported) = import(&docker_archive());
+    let (dir, store, imported) = import(&docker_archive());
     let old = imported.expect("imported")[0].1.id.clone();
-    let newer = folder.path().join("newer.tar");
+    let newer = dir.path().join("newer.tar");
     let (name, layer) = ("localhost/hello:1", digest(&parts().0));
     let find = |name: &str| store.find(name).expect("readable").expect("there");
     let two = other_archive(&[(name, &layer), ("localhost/broken:1", &digest(b"another"))]);
     fs::write(&newer, two).expect("written");
     let why = store.import(&newer, None).expect_err("refused").to_string();
     assert!(why.contains("its content is sha256:"), "{why}");
-    assert_eq!((find(name).id, left(folder.path())), (old.clone(), [1, 3, 1]), "all, or nothing");
+    assert_eq!((find(name).id, counts(dir.path())), (old.clone(), [1, 3, 1]), "all, or nothing");
     fs::write(&newer, other_archive(&[(name, &layer)])).expect("written");
     let new = store.import(&newer, None).expect("imported")[0].1.id.clone();
     assert_eq!(find(name).id, new);
@@ -212,58 +212,58 @@ fn an_image_that_lost_its_name_is_known_until_it_is_removed() {
     assert!(tags.is_empty() && digests.len() == 1, "{tags:?} {digests:?}");
     assert_eq!(find(&digests[0]).id, old);
     store.remove(&old).expect("removed");
-    assert_eq!(left(folder.path()), [1, 3, 1]);
+    assert_eq!(counts(dir.path()), [1, 3, 1]);
     assert_eq!(find(name).tags, [name]);
 }
 
 #[test]
-fn layers_that_were_not_on_disk_when_the_power_went_are_unpacked_again() {
+fn unsynced_layers_are_unpacked_again_after_a_reboot() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let (folder, store, imported) = import(&docker_archive());
+    let (dir, store, imported) = import(&docker_archive());
     let id = imported.expect("imported")[0].1.id.clone();
     let hello = |store: &ImageStore| store.layers(&id).expect("unpacked")[0].join("hello");
     let next_boot = || {
-        let boots = folder.path().join("store/fresh");
-        let this = fs::read_dir(&boots).expect("a folder").next().expect("a boot").expect("readable");
+        let boots = dir.path().join("store/fresh");
+        let this = fs::read_dir(&boots).expect("a directory").next().expect("a boot").expect("readable");
         fs::rename(this.path(), boots.join("earlier")).expect("renamed");
-        ImageStore::open(folder.path().join("store")).expect("a store")
+        ImageStore::open(dir.path().join("store")).expect("a store")
     };
     fs::write(hello(&store), "").expect("emptied");
     let store = next_boot();
     assert_eq!(fs::read_to_string(hello(&store)).expect("a file"), "world");
-    store.fresh.settle().expect("on disk");
+    store.unsynced.sync().expect("on disk");
     fs::write(hello(&store), "as it was").expect("written");
     assert_eq!(fs::read_to_string(hello(&next_boot())).expect("a file"), "as it was");
 }
 
 #[test]
-fn a_layer_whose_name_is_a_path_takes_nothing_with_it() {
+fn a_diff_id_that_is_a_path_deletes_nothing() {
     // Relative to the layers directory, this path is the archive itself.
-    let (folder, _, imported) = import(&other_archive(&[("localhost/evil:1", "../../image.tar")]));
+    let (dir, _, imported) = import(&other_archive(&[("localhost/evil:1", "../../image.tar")]));
     imported.expect_err("refused");
-    assert!(folder.path().join("image.tar").exists());
-    assert_eq!(left(folder.path()), [0, 0, 0]);
+    assert!(dir.path().join("image.tar").exists());
+    assert_eq!(counts(dir.path()), [0, 0, 0]);
 }
 
 #[test]
-fn what_belongs_to_no_whole_image_is_swept() {
+fn sweep_removes_unreferenced_parts_and_damaged_images() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let (folder, store, imported) = import(&docker_archive());
+    let (dir, store, imported) = import(&docker_archive());
     let id = imported.expect("imported")[0].1.id.clone();
     store.blobs.write(&mut &b"left by a pull"[..]).expect("written");
-    fs::create_dir(folder.path().join("store/layers").join(digest(b"left"))).expect("made");
+    fs::create_dir(dir.path().join("store/layers").join(digest(b"left"))).expect("created");
     store.sweep().expect("swept");
-    assert_eq!(left(folder.path()), [1, 3, 1]);
+    assert_eq!(counts(dir.path()), [1, 3, 1]);
     fs::write(store.blobs.path(&id).expect("a path"), "").expect("written");
     assert_eq!(store.list().expect("readable"), []);
     store.sweep().expect("swept");
-    assert_eq!(left(folder.path()), [0, 0, 0]);
+    assert_eq!(counts(dir.path()), [0, 0, 0]);
 }
 
 #[test]
@@ -279,18 +279,18 @@ fn a_repeated_layer_gets_a_directory_for_each_position() {
     });
     let layers = ["one", "other", "one"];
     let manifest = json!([{"Config": "config.json", "RepoTags": ["localhost/twice:1"], "Layers": layers}]);
-    let [config, manifest] = [config, manifest].map(|own| own.to_string().into_bytes());
+    let [config, manifest] = [config, manifest].map(|value| value.to_string().into_bytes());
     let files = [("config.json", config), ("one", one), ("other", other), ("manifest.json", manifest)];
-    let (_folder, store, imported) = import(&tar_of(&files));
+    let (_dir, store, imported) = import(&tar_of(&files));
     let layers = store.layers(&imported.expect("imported")[0].1.id).expect("unpacked");
-    let said = layers.iter().map(|layer| fs::read_to_string(layer.join("hello")).expect("a file"));
-    assert_eq!(said.collect::<Vec<_>>(), ["world", "other", "world"]);
+    let contents = layers.iter().map(|layer| fs::read_to_string(layer.join("hello")).expect("a file"));
+    assert_eq!(contents.collect::<Vec<_>>(), ["world", "other", "world"]);
 }
 
 #[test]
-fn junk_is_refused_with_its_name() {
+fn invalid_archives_are_rejected_with_their_file_name() {
     for junk in [b"junk".to_vec(), Vec::new(), tar_of(&[("a", Vec::new())]), vec![0x1f, 0x8b, 1, 2]] {
-        let (_folder, _, imported) = import(&junk);
+        let (_dir, _, imported) = import(&junk);
         let error = imported.expect_err("refused").to_string();
         assert!(error.contains("image.tar"), "{error}");
     }

@@ -41,11 +41,11 @@ fn root() -> bool {
 }
 
 #[test]
-fn files_folders_and_links_come_out_as_they_went_in() {
+fn files_directories_and_links_are_unpacked() {
     if !root() {
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let blob = tar_of(&[
         ("etc/", "", EntryType::Directory),
         ("etc/motd", "hello", EntryType::Regular),
@@ -53,8 +53,8 @@ fn files_folders_and_links_come_out_as_they_went_in() {
         ("etc/hard", "etc/motd", EntryType::Link),
         ("deep/er/file", "x", EntryType::Regular),
     ]);
-    layer(blob, folder.path(), &[]).expect("unpacked");
-    let at = |name: &str| folder.path().join(name);
+    layer(blob, dir.path(), &[]).expect("unpacked");
+    let at = |name: &str| dir.path().join(name);
     assert_eq!(fs::read_to_string(at("etc/link")).expect("readable"), "hello");
     assert_eq!(fs::metadata(at("etc/hard")).expect("there").nlink(), 2);
     assert_eq!(fs::metadata(at("etc")).expect("there").mtime(), 1_000_000);
@@ -66,18 +66,18 @@ fn whiteouts_take_overlayfs_form() {
     if !root() {
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let blob = tar_of(&[("a/.wh.gone", "", EntryType::Regular), ("b/.wh..wh..opq", "", EntryType::Regular)]);
-    layer(blob, folder.path(), &[]).expect("unpacked");
-    let gone = fs::symlink_metadata(folder.path().join("a/gone")).expect("there");
+    layer(blob, dir.path(), &[]).expect("unpacked");
+    let gone = fs::symlink_metadata(dir.path().join("a/gone")).expect("there");
     assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
     let mut mark = [0; 1];
-    rustix::fs::getxattr(folder.path().join("b"), "trusted.overlay.opaque", &mut mark[..]).expect("marked");
+    rustix::fs::getxattr(dir.path().join("b"), "trusted.overlay.opaque", &mut mark[..]).expect("marked");
     assert_eq!(&mark, b"y");
 }
 
 #[test]
-fn whiteouts_hide_other_layers_alone() {
+fn whiteouts_hide_only_lower_layers() {
     if !root() {
         return;
     }
@@ -85,7 +85,7 @@ fn whiteouts_hide_other_layers_alone() {
         let mut mark = [0; 1];
         rustix::fs::getxattr(path, "trusted.overlay.opaque", &mut mark[..]).is_ok_and(|_| &mark == b"y")
     };
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let blob = tar_of(&[
         (".wh.before", "", EntryType::Regular),
         ("before/", "", EntryType::Directory),
@@ -97,18 +97,18 @@ fn whiteouts_hide_other_layers_alone() {
         (".wh.file", "", EntryType::Regular),
         (".wh..wh.plnk", "", EntryType::Regular),
     ]);
-    layer(blob, folder.path(), &[]).expect("unpacked");
-    let at = |name: &str| folder.path().join(name);
+    layer(blob, dir.path(), &[]).expect("unpacked");
+    let at = |name: &str| dir.path().join(name);
     assert!(opaque(at("before")) && opaque(at("after")), "the lower layers' contents are hidden");
-    assert!(!opaque(folder.path().to_owned()));
+    assert!(!opaque(dir.path().to_owned()));
     for name in ["before/file", "after/file", "file"] {
         assert_eq!(fs::read_to_string(at(name)).expect(name), "x");
     }
-    assert_eq!(fs::read_dir(folder.path()).expect("read").count(), 3);
+    assert_eq!(fs::read_dir(dir.path()).expect("read").count(), 3);
 }
 
 #[test]
-fn attributes_are_kept_but_not_those_of_overlayfs() {
+fn overlayfs_xattrs_are_dropped() {
     if !root() {
         return;
     }
@@ -128,11 +128,11 @@ fn attributes_are_kept_but_not_those_of_overlayfs() {
     builder.append_data(&mut header, "file", &b"x"[..]).expect("an entry");
     let mut blob = builder.into_inner().expect("a tar");
     blob.rewind().expect("seekable");
-    let folder = tempfile::tempdir().expect("a folder");
-    layer(blob, folder.path(), &[]).expect("unpacked");
+    let dir = tempfile::tempdir().expect("a directory");
+    layer(blob, dir.path(), &[]).expect("unpacked");
     let has = |name: &str| {
         let mut value = [0; 16];
-        rustix::fs::getxattr(folder.path().join("file"), name, &mut value[..]).is_ok()
+        rustix::fs::getxattr(dir.path().join("file"), name, &mut value[..]).is_ok()
     };
     assert!(!has("trusted.overlay.redirect") && !has("trusted.overlay.opaque"));
     // Not every file system has them.
@@ -144,8 +144,8 @@ fn no_entry_reaches_outside() {
     if !root() {
         return;
     }
-    let outer = tempfile::tempdir().expect("a folder");
-    let folder = outer.path().join("layer");
+    let outer = tempfile::tempdir().expect("a directory");
+    let dir = outer.path().join("layer");
     let attacks: &[&[(&str, &str, EntryType)]] = &[
         &[("../escaped", "x", EntryType::Regular)],
         &[("/../escaped", "x", EntryType::Regular)],
@@ -156,11 +156,11 @@ fn no_entry_reaches_outside() {
         &[("out", "/proc/self/cwd", EntryType::Symlink), ("out/escaped", "x", EntryType::Regular)],
     ];
     for attack in attacks {
-        fs::create_dir(&folder).expect("a folder");
-        let _ = layer(tar_of(attack), &folder, &[]);
+        fs::create_dir(&dir).expect("a directory");
+        let _ = layer(tar_of(attack), &dir, &[]);
         assert!(!outer.path().join("escaped").exists(), "{attack:?}");
         assert!(!Path::new("/escaped").exists(), "{attack:?}");
-        fs::remove_dir_all(&folder).expect("removed");
+        fs::remove_dir_all(&dir).expect("removed");
     }
 }
 

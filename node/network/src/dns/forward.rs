@@ -26,7 +26,7 @@ const SLOW_PERIOD: Duration = Duration::from_secs(30);
 const MAX_SERVERS: usize = 3;
 /// Limit of concurrent forwarded queries. It also breaks forwarding loops.
 const MAX_IN_FLIGHT: usize = 512;
-const MAX_FILE: u64 = 64 << 10;
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
 pub(super) struct Forwarder {
     resolv_conf: PathBuf,
@@ -45,7 +45,8 @@ impl Forwarder {
         let _permit = self.in_flight.try_acquire().ok()?;
         // Read each time: it is small, and changes when the machine moves to another network. A missing file is empty.
         let mut text = Vec::new();
-        let _ = std::fs::File::open(&self.resolv_conf).and_then(|file| file.take(MAX_FILE).read_to_end(&mut text));
+        let _ =
+            std::fs::File::open(&self.resolv_conf).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text));
         let Upstreams { servers, tcp_only } = Upstreams::parse(&String::from_utf8_lossy(&text), self.cluster_dns);
         lock(&self.slow_since).retain(|_, since| since.elapsed() < SLOW_PERIOD);
         let (query, mut attempts, mut failure) = (Arc::<[u8]>::from(query), JoinSet::new(), None);
@@ -53,8 +54,9 @@ impl Forwarder {
         loop {
             let finished = if let Some(server) = servers.next() {
                 let query = Arc::clone(&query);
-                attempts
-                    .spawn(async move { (server, timeout(TIMEOUT, ask(server, &query, over_tcp || tcp_only)).await) });
+                attempts.spawn(async move {
+                    (server, timeout(TIMEOUT, exchange(server, &query, over_tcp || tcp_only)).await)
+                });
                 let head_start =
                     if lock(&self.slow_since).contains_key(&server) { SLOW_HEAD_START } else { HEAD_START };
                 let Ok(finished) = timeout(head_start, attempts.join_next()).await else {
@@ -82,7 +84,7 @@ fn is_failure(response: &[u8]) -> bool {
     matches!(response[3] & 0xf, 2 | 4 | 5)
 }
 
-async fn ask(server: SocketAddr, query: &[u8], over_tcp: bool) -> io::Result<Vec<u8>> {
+async fn exchange(server: SocketAddr, query: &[u8], over_tcp: bool) -> io::Result<Vec<u8>> {
     let is_response = |bytes: &Vec<u8>| bytes.len() >= 12 && bytes.get(..2) == query.get(..2) && bytes[2] & 0x80 != 0;
     if over_tcp {
         let mut stream = TcpStream::connect(server).await?;

@@ -11,8 +11,8 @@ use hickory_proto::serialize::binary::BinDecodable;
 use super::encode::fit;
 use super::forward::Forwarder;
 use super::records::{Answer, Data, Type, Zone};
-use crate::directory::{Directory, Entry};
 use crate::lock;
+use crate::service_cache::{Entry, ServiceCache};
 
 /// TTL of all records, in seconds.
 const TTL: u32 = 5;
@@ -21,17 +21,17 @@ const MAX_PAYLOAD: u16 = 1232;
 
 pub(super) struct Handler {
     zone: Zone,
-    directory: Mutex<Directory>,
+    cache: Mutex<ServiceCache>,
     forwarder: Forwarder,
 }
 
 impl Handler {
     pub(super) fn new(zone: Zone, resolv_conf: PathBuf) -> Self {
-        Self { forwarder: Forwarder::new(resolv_conf, zone.dns_address), zone, directory: Mutex::default() }
+        Self { forwarder: Forwarder::new(resolv_conf, zone.dns_address), zone, cache: Mutex::default() }
     }
 
     pub(super) fn update(&self, entry: Entry) {
-        lock(&self.directory).set_entry(entry);
+        lock(&self.cache).set_entry(entry);
     }
 
     /// `None` if the bytes are not a query.
@@ -45,7 +45,7 @@ impl Handler {
         };
         let limit = usize::from(if over_tcp { u16::MAX } else { request.max_payload().min(MAX_PAYLOAD) });
         let (question, mut reply) = (&request.queries[0], empty_response(&request));
-        reply.metadata.response_code = match self.zone.of(&plain(question.name())) {
+        reply.metadata.response_code = match self.zone.containing(&normalize(question.name())) {
             _ if header.op_code != OpCode::Query => ResponseCode::NotImp,
             _ if request.version() > 0 => ResponseCode::BADVERS,
             Some(zone) if question.query_class() == DNSClass::IN => {
@@ -67,30 +67,30 @@ impl Handler {
 
     /// Fills in the records for a name in the cluster's zones.
     async fn answer(&self, reply: &mut Message, zone: &str, question: &Query, over_tcp: bool) -> ResponseCode {
-        let answer = self.look_up(&plain(question.name()), type_of(question.query_type()));
+        let answer = self.look_up(&normalize(question.name()), type_of(question.query_type()));
         reply.metadata.authoritative = true;
         let alias =
             answer.records.iter().find_map(|data| if let Data::Cname(to) = data { Some(to.clone()) } else { None });
         reply.answers.extend(answer.records.iter().filter_map(|data| self.record(question.name().clone(), data)));
-        let helpful = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
-        reply.additionals.extend(answer.additional.iter().filter_map(helpful));
+        let additional = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
+        reply.additionals.extend(answer.additional.iter().filter_map(additional));
         if reply.answers.is_empty() {
             reply.authorities.extend(absolute(zone).and_then(|zone| self.record(zone, &Data::Soa)));
         }
         if let Some(alias) = alias.filter(|_| question.query_type() != RecordType::CNAME) {
-            self.follow(reply, &alias, question.query_type(), over_tcp).await;
+            self.follow_cname(reply, &alias, question.query_type(), over_tcp).await;
         }
         if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain }
     }
 
     fn look_up(&self, name: &str, kind: Type) -> Answer {
-        self.zone.answer(&lock(&self.directory), name, kind)
+        self.zone.answer(&lock(&self.cache), name, kind)
     }
 
     /// Adds the records of a CNAME's target, since stub resolvers do not follow CNAMEs themselves.
-    async fn follow(&self, reply: &mut Message, alias: &str, kind: RecordType, over_tcp: bool) -> Option<()> {
+    async fn follow_cname(&self, reply: &mut Message, alias: &str, kind: RecordType, over_tcp: bool) -> Option<()> {
         let name = absolute(alias)?;
-        if self.zone.of(alias).is_some() {
+        if self.zone.containing(alias).is_some() {
             let answer = self.look_up(alias, type_of(kind));
             reply.answers.extend(answer.records.iter().filter_map(|data| self.record(name.clone(), data)));
             return Some(());
@@ -113,8 +113,8 @@ impl Handler {
             Data::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
             Data::Ns(server) => RData::NS(NS(absolute(server)?)),
             Data::Soa => {
-                let (server, person) = (self.zone.server_name(), format!("hostmaster.{}", self.zone.domain));
-                RData::SOA(SOA::new(absolute(&server)?, absolute(&person)?, 1, 7200, 1800, 86_400, TTL))
+                let (server, mailbox) = (self.zone.server_name(), format!("hostmaster.{}", self.zone.domain));
+                RData::SOA(SOA::new(absolute(&server)?, absolute(&mailbox)?, 1, 7200, 1800, 86_400, TTL))
             }
         };
         Some(Record::from_rdata(name, TTL, data))
@@ -155,7 +155,7 @@ fn type_of(kind: RecordType) -> Type {
 }
 
 /// Returns the name in lower case, without the trailing dot.
-fn plain(name: &Name) -> String {
+fn normalize(name: &Name) -> String {
     let mut text = name.to_ascii().to_ascii_lowercase();
     if text.ends_with('.') {
         text.pop();

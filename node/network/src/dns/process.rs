@@ -45,7 +45,7 @@ async fn run(feed: &mut Feed) -> io::Result<()> {
     let (udp, tcp) = (UdpSocket::from_std(sockets.udp.try_clone()?)?, TcpListener::from_std(sockets.tcp.try_clone()?)?);
     let Setup { zone, resolv_conf, control_socket } = read(feed).await?;
     let handler = Arc::new(Handler::new(zone, resolv_conf));
-    follow(feed, &handler).await?;
+    apply_updates(feed, &handler).await?;
     let control = take_over(&control_socket)
         .await
         .map_err(|error| io::Error::other(format!("cannot listen on {}: {error}", control_socket.display())))?;
@@ -60,7 +60,7 @@ async fn run(feed: &mut Feed) -> io::Result<()> {
             }
         });
     });
-    let updates = stop.run_until_cancelled(follow(feed, &handler));
+    let updates = stop.run_until_cancelled(apply_updates(feed, &handler));
     tokio::join!(server::udp(udp, &handler, &stop), server::tcp(tcp, &handler, &stop), successors, updates);
     Ok(())
 }
@@ -77,7 +77,7 @@ async fn take_over(path: &std::path::Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-async fn follow(feed: &mut Feed, handler: &Handler) -> io::Result<()> {
+async fn apply_updates(feed: &mut Feed, handler: &Handler) -> io::Result<()> {
     while let Some(entry) = read::<Update>(feed).await? {
         handler.update(entry);
     }

@@ -26,7 +26,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::records::Zone;
-use crate::directory::Entry;
+use crate::service_cache::Entry;
 
 pub(super) const READY: &str = "ready\n";
 const VERSION: u8 = 1;

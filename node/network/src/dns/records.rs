@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use corten_client::Key;
 
 use crate::Range;
-use crate::directory::{Directory, Endpoint, Port, Protocol, Service};
+use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
 
 /// Query type. Types that the cluster never serves map to `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,19 +46,19 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    fn missing() -> Self {
+    fn nxdomain() -> Self {
         Self::default()
     }
 
     /// Returns the answer for an existing name, keeping only the records of type `kind`.
-    fn of(kind: Type, records: Vec<Data>) -> Self {
-        let records = records.into_iter().filter(|record| record.is(kind)).collect();
+    fn filtered(kind: Type, records: Vec<Data>) -> Self {
+        let records = records.into_iter().filter(|record| record.matches_type(kind)).collect();
         Self { exists: true, records, additional: Vec::new() }
     }
 }
 
 impl Data {
-    fn is(&self, kind: Type) -> bool {
+    fn matches_type(&self, kind: Type) -> bool {
         match self {
             Self::A(_) => kind == Type::A,
             Self::Srv { .. } => kind == Type::Srv,
@@ -84,7 +84,7 @@ pub(crate) struct Zone {
 
 impl Zone {
     /// Returns the zone that contains `name`, or `None` if the query must be forwarded.
-    pub(crate) fn of<'a>(&'a self, name: &str) -> Option<&'a str> {
+    pub(crate) fn containing<'a>(&'a self, name: &str) -> Option<&'a str> {
         if name == self.domain || name.strip_suffix(&*self.domain).is_some_and(|rest| rest.ends_with('.')) {
             return Some(&self.domain);
         }
@@ -93,24 +93,24 @@ impl Zone {
     }
 
     /// Answers a question about a name in the zone. `name` is in lower case, without the trailing dot.
-    pub(crate) fn answer(&self, directory: &Directory, name: &str, kind: Type) -> Answer {
+    pub(crate) fn answer(&self, cache: &ServiceCache, name: &str, kind: Type) -> Answer {
         if let Some(address) = reverse_address(name) {
-            return self.reverse(directory, address, kind);
+            return self.reverse(cache, address, kind);
         }
         let relative = name.strip_suffix(&*self.domain).unwrap_or(name).trim_end_matches('.');
         let labels: Vec<&str> = relative.split('.').filter(|label| !label.is_empty()).collect();
         match *labels {
-            [] => Answer::of(kind, vec![Data::Soa, Data::Ns(self.server_name())]),
-            ["dns-version"] => Answer::of(kind, vec![Data::Txt("1.1.0".to_owned())]),
-            ["dns"] | ["svc"] | ["pod"] => Answer::of(kind, Vec::new()),
-            ["ns", "dns"] => Answer::of(kind, vec![Data::A(self.dns_address)]),
-            [ref rest @ .., namespace, "svc"] => self.service(directory, rest, namespace, kind),
-            [_namespace, "pod"] => Answer::of(kind, Vec::new()),
+            [] => Answer::filtered(kind, vec![Data::Soa, Data::Ns(self.server_name())]),
+            ["dns-version"] => Answer::filtered(kind, vec![Data::Txt("1.1.0".to_owned())]),
+            ["dns"] | ["svc"] | ["pod"] => Answer::filtered(kind, Vec::new()),
+            ["ns", "dns"] => Answer::filtered(kind, vec![Data::A(self.dns_address)]),
+            [ref rest @ .., namespace, "svc"] => self.service(cache, rest, namespace, kind),
+            [_namespace, "pod"] => Answer::filtered(kind, Vec::new()),
             [pod, _namespace, "pod"] => match pod.replace('-', ".").parse() {
-                Ok(address) => Answer::of(kind, vec![Data::A(address)]),
-                Err(_) => Answer::missing(),
+                Ok(address) => Answer::filtered(kind, vec![Data::A(address)]),
+                Err(_) => Answer::nxdomain(),
             },
-            _ => Answer::missing(),
+            _ => Answer::nxdomain(),
         }
     }
 
@@ -119,79 +119,82 @@ impl Zone {
         format!("ns.dns.{}", self.domain)
     }
 
-    fn service(&self, directory: &Directory, rest: &[&str], namespace: &str, kind: Type) -> Answer {
+    fn service(&self, cache: &ServiceCache, rest: &[&str], namespace: &str, kind: Type) -> Answer {
         let Some((name, rest)) = rest.split_last() else {
-            return if directory.has_namespace(namespace) { Answer::of(kind, Vec::new()) } else { Answer::missing() };
+            return if cache.has_namespace(namespace) {
+                Answer::filtered(kind, Vec::new())
+            } else {
+                Answer::nxdomain()
+            };
         };
-        let Some((key, service)) = directory.service(namespace, name) else { return Answer::missing() };
+        let Some((key, service)) = cache.service(namespace, name) else { return Answer::nxdomain() };
         if let Some(target) = &service.external_name {
             return if rest.is_empty() {
-                Answer::of(kind, vec![Data::Cname(target.clone())])
+                Answer::filtered(kind, vec![Data::Cname(target.clone())])
             } else {
-                Answer::missing()
+                Answer::nxdomain()
             };
         }
-        let named = Named { zone: self, directory, key, service };
+        let records = ServiceRecords { zone: self, cache, key, service };
         match *rest {
-            [] if service.is_headless() => named.endpoints(|_| true, kind),
-            [] => Answer::of(kind, service.cluster_ip.map(Data::A).into_iter().collect()),
-            [protocol] if protocol.starts_with('_') => named.protocol(protocol, kind),
-            [port, protocol] if protocol.starts_with('_') => named.port(port, protocol, kind),
-            [host] => named.endpoints(|endpoint| host_name(endpoint) == host, kind),
-            _ => Answer::missing(),
+            [] if service.is_headless() => records.endpoints(|_| true, kind),
+            [] => Answer::filtered(kind, service.cluster_ip.map(Data::A).into_iter().collect()),
+            [protocol] if protocol.starts_with('_') => records.protocol(protocol, kind),
+            [port, protocol] if protocol.starts_with('_') => records.port(port, protocol, kind),
+            [host] => records.endpoints(|endpoint| host_name(endpoint) == host, kind),
+            _ => Answer::nxdomain(),
         }
     }
 
-    fn reverse(&self, directory: &Directory, address: Ipv4Addr, kind: Type) -> Answer {
+    fn reverse(&self, cache: &ServiceCache, address: Ipv4Addr, kind: Type) -> Answer {
         let service = |key: &Key| format!("{}.{}.svc.{}", key.name, key.namespace, self.domain);
-        if let Some(key) = directory.by_address(address) {
-            return Answer::of(kind, vec![Data::Ptr(service(key))]);
+        if let Some(key) = cache.by_address(address) {
+            return Answer::filtered(kind, vec![Data::Ptr(service(key))]);
         }
-        let of_headless =
-            |key: &Key| directory.service(&key.namespace, &key.name).is_some_and(|(_, s)| s.is_headless());
-        let mut names: Vec<Data> = directory
+        let is_headless = |key: &Key| cache.service(&key.namespace, &key.name).is_some_and(|(_, s)| s.is_headless());
+        let mut names: Vec<Data> = cache
             .all_slices()
             .flat_map(|(key, slice)| slice.endpoints.iter().map(move |endpoint| (key, endpoint)))
-            .filter(|(key, endpoint)| endpoint.address == address && of_headless(key))
+            .filter(|(key, endpoint)| endpoint.address == address && is_headless(key))
             .map(|(key, endpoint)| Data::Ptr(format!("{}.{}", host_name(endpoint), service(key))))
             .collect();
         names.sort();
         names.dedup();
-        if names.is_empty() { Answer::missing() } else { Answer::of(kind, names) }
+        if names.is_empty() { Answer::nxdomain() } else { Answer::filtered(kind, names) }
     }
 }
 
 /// Builds the records of one Service.
-struct Named<'a> {
+struct ServiceRecords<'a> {
     zone: &'a Zone,
-    directory: &'a Directory,
+    cache: &'a ServiceCache,
     key: &'a Key,
     service: &'a Service,
 }
 
-impl Named<'_> {
+impl ServiceRecords<'_> {
     fn name(&self) -> String {
         format!("{}.{}.svc.{}", self.key.name, self.key.namespace, self.zone.domain)
     }
 
-    fn visible(&self, endpoint: &Endpoint) -> bool {
+    fn is_published(&self, endpoint: &Endpoint) -> bool {
         endpoint.ready || self.service.publish_not_ready
     }
 
     /// Returns the A records of the published endpoints that pass `filter`; NXDOMAIN if there are none.
-    fn endpoints(&self, wanted: impl Fn(&Endpoint) -> bool, kind: Type) -> Answer {
-        let endpoints = self.directory.slices(self.key).flat_map(|slice| &slice.endpoints);
-        let chosen = endpoints.filter(|endpoint| self.visible(endpoint) && wanted(endpoint));
+    fn endpoints(&self, filter: impl Fn(&Endpoint) -> bool, kind: Type) -> Answer {
+        let endpoints = self.cache.slices(self.key).flat_map(|slice| &slice.endpoints);
+        let chosen = endpoints.filter(|endpoint| self.is_published(endpoint) && filter(endpoint));
         let mut addresses: Vec<Data> = chosen.map(|endpoint| Data::A(endpoint.address)).collect();
         addresses.sort();
         addresses.dedup();
-        if addresses.is_empty() { Answer::missing() } else { Answer::of(kind, addresses) }
+        if addresses.is_empty() { Answer::nxdomain() } else { Answer::filtered(kind, addresses) }
     }
 
     /// Answers `_tcp.SERVICE`, which exists if the Service has a port with that protocol.
     fn protocol(&self, protocol: &str, kind: Type) -> Answer {
         let found = self.ports().into_iter().any(|(_, port)| is_protocol(protocol, port.protocol));
-        if found { Answer::of(kind, Vec::new()) } else { Answer::missing() }
+        if found { Answer::filtered(kind, Vec::new()) } else { Answer::nxdomain() }
     }
 
     /// Answers the SRV name `_http._tcp.SERVICE`.
@@ -200,7 +203,7 @@ impl Named<'_> {
         let found: Vec<_> =
             self.ports().into_iter().filter(|(_, port)| !port.name.is_empty() && is_port(port)).collect();
         if found.is_empty() {
-            return Answer::missing();
+            return Answer::nxdomain();
         }
         let weight = (100 / found.len() as u16).max(1);
         let mut answer = Answer { exists: true, ..Answer::default() };
@@ -221,10 +224,10 @@ impl Named<'_> {
         if !self.service.is_headless() {
             return self.service.ports.iter().map(|port| (None, port)).collect();
         }
-        let slices = self.directory.slices(self.key);
+        let slices = self.cache.slices(self.key);
         slices
             .flat_map(|slice| slice.endpoints.iter().flat_map(|e| slice.ports.iter().map(move |port| (Some(e), port))))
-            .filter(|(endpoint, _)| endpoint.is_some_and(|endpoint| self.visible(endpoint)))
+            .filter(|(endpoint, _)| endpoint.is_some_and(|endpoint| self.is_published(endpoint)))
             .collect()
     }
 }

@@ -4,9 +4,9 @@ use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::directory::directory_of;
+use crate::service_cache::cache_of;
 
-fn directory() -> Directory {
+fn fixture() -> ServiceCache {
     let service = |name: &str, spec: Value| json!({ "kind": "Service", "metadata": { "name": name, "namespace": "demo" }, "spec": spec });
     let slice = |name: &str, endpoints: Value| {
         json!({ "kind": "EndpointSlice", "addressType": "IPv4", "endpoints": endpoints,
@@ -15,7 +15,7 @@ fn directory() -> Directory {
     };
     let ports =
         json!([{ "name": "http", "port": 80, "protocol": "TCP" }, { "name": "dns", "port": 53, "protocol": "UDP" }]);
-    directory_of(&[
+    cache_of(&[
         service("web", json!({ "clusterIP": "10.43.0.20", "ports": ports })),
         slice("web", json!([{ "addresses": ["10.42.0.9"], "hostname": "one" }])),
         service("db", json!({ "clusterIP": "None", "ports": [{ "name": "http", "port": 80 }] })),
@@ -39,12 +39,12 @@ fn check(questions: &[(&str, Type)], want: Expect) {
         dns_address: Ipv4Addr::new(10, 43, 0, 10),
         ranges: [(Ipv4Addr::new(10, 43, 0, 0), 16), (Ipv4Addr::new(10, 42, 0, 0), 16)],
     };
-    let directory = directory();
+    let fixture = fixture();
     let mut text = String::new();
     for (name, kind) in questions {
-        let answer = match zone.of(name) {
+        let answer = match zone.containing(name) {
             None => "forward".to_owned(),
-            Some(_) => render(&zone.answer(&directory, name, *kind)),
+            Some(_) => render(&zone.answer(&fixture, name, *kind)),
         };
         text += &format!("{name} {kind:?}: {answer}\n");
     }
@@ -114,7 +114,7 @@ fn headless_services() {
 }
 
 #[test]
-fn ports() {
+fn srv_records() {
     check(
         &[
             ("_http._tcp.web.demo.svc.cluster.local", Type::Srv),
@@ -138,7 +138,7 @@ fn ports() {
 }
 
 #[test]
-fn the_rest_of_the_zone() {
+fn zone_apex_pod_and_external_names() {
     check(
         &[
             ("cluster.local", Type::Soa),
@@ -178,7 +178,7 @@ fn the_rest_of_the_zone() {
 }
 
 #[test]
-fn addresses() {
+fn reverse_lookups() {
     check(
         &[
             ("20.0.43.10.in-addr.arpa", Type::Ptr),

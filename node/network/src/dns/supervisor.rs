@@ -19,9 +19,9 @@ use tokio::time::{Instant, timeout};
 use super::DNS_PROGRAM;
 use super::protocol::{Control, PORTS, READY, Setup, Sockets, Update, lock_file};
 use super::records::Zone;
-use crate::directory::Directory;
 use crate::problems::Source;
 use crate::reconcile::State;
+use crate::service_cache::ServiceCache;
 use crate::{Problem, blocking, lock};
 
 const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,14 +62,14 @@ pub async fn stop_dns(control_socket: &Path) -> io::Result<()> {
 
 pub(crate) struct Supervisor<'a> {
     state: &'a State,
-    directory: &'a RwLock<Directory>,
+    cache: &'a RwLock<ServiceCache>,
     sockets: io::Result<Sockets>,
 }
 
 impl<'a> Supervisor<'a> {
     /// Obtains the listening sockets, so that the first service rules have the port.
-    pub(crate) async fn open(state: &'a State, directory: &'a RwLock<Directory>) -> Self {
-        Self { state, directory, sockets: listen(state).await }
+    pub(crate) async fn open(state: &'a State, cache: &'a RwLock<ServiceCache>) -> Self {
+        Self { state, cache, sockets: listen(state).await }
     }
 
     /// Keeps a server running. The server outlives this future. The service cache must be synced.
@@ -100,7 +100,7 @@ impl<'a> Supervisor<'a> {
         let state = self.state;
         let (mut feed, mut child) = self.start(&state.config.dns.program, sockets).await?;
         loop {
-            let Replacement { program, done } = match self.follow(&mut feed).await {
+            let Replacement { program, done } = match self.send_updates(&mut feed).await {
                 Ok(replacement) => replacement,
                 Err(error) => return child.kill().await.and(Err(error)),
             };
@@ -132,11 +132,11 @@ impl<'a> Supervisor<'a> {
         };
         let setup =
             Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.dns.control_socket.clone() };
-        let directory = || self.directory.write().unwrap_or_else(PoisonError::into_inner);
-        directory().mark_all_changed();
+        let cache = || self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        cache().mark_all_changed();
         sockets.send(feed.get_ref()).await?;
         write(feed.get_mut(), &setup).await?;
-        let all = directory().take_changed();
+        let all = cache().take_changed();
         self.send(feed.get_mut(), all).await?;
         write(feed.get_mut(), &Update::None).await?;
         let mut status = String::new();
@@ -149,7 +149,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Sends updates until the server fails or is to be replaced.
-    async fn follow(&self, feed: &mut Feed) -> io::Result<Replacement> {
+    async fn send_updates(&self, feed: &mut Feed) -> io::Result<Replacement> {
         loop {
             if let Some(replacement) = lock(&self.state.dns_replacement).take() {
                 return Ok(replacement);
@@ -158,14 +158,14 @@ impl<'a> Supervisor<'a> {
                 () = self.state.names_changed.notified() => {}
                 _ = feed.read_u8() => return Err(io::Error::other("it exited")),
             }
-            let changed = self.directory.write().unwrap_or_else(PoisonError::into_inner).take_changed();
+            let changed = self.cache.write().unwrap_or_else(PoisonError::into_inner).take_changed();
             self.send(feed.get_mut(), changed).await?;
         }
     }
 
     async fn send(&self, feed: &mut UnixStream, services: impl IntoIterator<Item = Key>) -> io::Result<()> {
         for key in services {
-            let entry = self.directory.read().unwrap_or_else(PoisonError::into_inner).entry(key);
+            let entry = self.cache.read().unwrap_or_else(PoisonError::into_inner).entry(key);
             write(feed, &Update::Some(entry)).await?;
         }
         Ok(())

@@ -47,13 +47,13 @@ impl Accept {
     /// followed by corten's existing rules in the chain.
     pub(super) fn plan_services(chain: &Chain) -> Option<Vec<(usize, &'static Self)>> {
         let first = ALL.iter().find(|accept| accept.goes_first() && Some(accept.hook) == chain.hook)?;
-        let present = chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::of(rule)?)));
+        let present = chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::from_rule(rule)?)));
         let is_done = present.clone().any(|(index, accept)| index == 0 && accept.goes_first());
         (!is_done).then(|| [(0, first)].into_iter().chain(present.filter(|(_, accept)| !accept.goes_first())).collect())
     }
 
     /// Recognizes a rule that was added earlier.
-    pub(super) fn of(rule: &Rule) -> Option<&'static Self> {
+    pub(super) fn from_rule(rule: &Rule) -> Option<&'static Self> {
         ALL.iter().find(|accept| accept.comment == rule.comment)
     }
 

@@ -38,8 +38,8 @@ pub(super) fn command(permanent: bool) -> String {
 pub(super) fn client() -> io::Result<PathBuf> {
     let identity = |path: PathBuf| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     let shares = |process: &Path, file: &str| {
-        let ours = identity(Path::new("/proc/thread-self").join(file));
-        ours.is_some() && ours == identity(process.join(file))
+        let current = identity(Path::new("/proc/thread-self").join(file));
+        current.is_some() && current == identity(process.join(file))
     };
     let daemons: Vec<PathBuf> = fs::read_dir("/proc")?
         .flatten()

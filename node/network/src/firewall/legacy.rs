@@ -18,9 +18,9 @@ const TABLE: &str = "filter";
 const GET_INFO: i32 = 64;
 const GET_ENTRIES: i32 = 65;
 /// Size of struct ipt_entry.
-const ENTRY: usize = 112;
+const ENTRY_SIZE: usize = 112;
 /// Size of the header of a match or target.
-const EXTENSION: usize = 32;
+const EXTENSION_HEADER_SIZE: usize = 32;
 
 /// Whether the table exists. Reading one that does not would create it.
 pub(super) fn is_in_use() -> bool {
@@ -51,7 +51,7 @@ fn read_chains(info: &[u8], entries: &[u8]) -> Option<Chains> {
     let built_in = [(Hook::Input, "INPUT"), (Hook::Forward, "FORWARD"), (Hook::Output, "OUTPUT")];
     let (mut chains, mut current, mut offset) = (Chains::new(), String::new(), 0);
     while offset < entries.len() {
-        let next = offset + usize::from(u16_at(entries, offset + 90)).max(ENTRY);
+        let next = offset + usize::from(u16_at(entries, offset + 90)).max(ENTRY_SIZE);
         let (entry, target) = entries.get(offset..next)?.split_at_checked(u16_at(entries, offset + 88).into())?;
         if let Some((hook, name)) =
             built_in.iter().find(|(hook, _)| u32_at(info, 36 + 4 * *hook as usize) as usize == offset)
@@ -76,7 +76,7 @@ fn read_chains(info: &[u8], entries: &[u8]) -> Option<Chains> {
 fn read_rule(entry: &[u8], target: &[u8]) -> Option<Rule> {
     const FRAGMENT: u8 = 1;
     const GOTO: u8 = 2;
-    let (ip, mut matches) = entry.split_at_checked(ENTRY)?;
+    let (ip, mut matches) = entry.split_at_checked(ENTRY_SIZE)?;
     let (protocol, flags, is_negated) = (u16_at(ip, 80) as u8, ip[82], |bit: usize| ip[83] >> bit & 1 != 0);
     let mut rule = Rule::default();
     for (index, side) in [Side::Source, Side::Destination].into_iter().enumerate() {
@@ -91,10 +91,10 @@ fn read_rule(entry: &[u8], target: &[u8]) -> Option<Rule> {
     rule.conditions.extend((flags & FRAGMENT != 0).then_some((Condition::Unrelated, is_negated(5))));
     while !matches.is_empty() {
         let (extension, rest) = matches.split_at_checked(u16_at(matches, 0).into())?;
-        xtables::read_match(&mut rule, &extension_name(extension)?, extension.get(EXTENSION..)?);
+        xtables::read_match(&mut rule, &extension_name(extension)?, extension.get(EXTENSION_HEADER_SIZE..)?);
         matches = rest;
     }
-    rule.action = match (extension_name(target)?.as_str(), u32_at(target, EXTENSION) as i32) {
+    rule.action = match (extension_name(target)?.as_str(), u32_at(target, EXTENSION_HEADER_SIZE) as i32) {
         ("", -1) => Action::Deny,
         ("", -2) => Action::Accept,
         ("", -5) => Action::Return,
@@ -106,18 +106,18 @@ fn read_rule(entry: &[u8], target: &[u8]) -> Option<Rule> {
 }
 
 fn extension_name(extension: &[u8]) -> Option<String> {
-    extension.get(2..EXTENSION - 1).map(text)
+    extension.get(2..EXTENSION_HEADER_SIZE - 1).map(text)
 }
 
 /// Replaces our rules in a chain, in one transaction.
 pub(super) fn write(name: &str, chain: &Chain, rules: &[(usize, &Accept)]) -> io::Result<()> {
     let spec = |accept: &Accept| format!("{} -m comment --comment \"{}\"", accept.iptables(), accept.comment);
     let mut script = format!("*{TABLE}\n");
-    for accept in chain.rules.iter().filter_map(Accept::of) {
+    for accept in chain.rules.iter().filter_map(Accept::from_rule) {
         script += &format!("-D {name} {}\n", spec(accept));
     }
     for (before, accept) in rules.iter().rev() {
-        let number = 1 + chain.rules[..*before].iter().filter(|rule| Accept::of(rule).is_none()).count();
+        let number = 1 + chain.rules[..*before].iter().filter(|rule| Accept::from_rule(rule).is_none()).count();
         script += &format!("-I {name} {number} {}\n", spec(accept));
     }
     program::run(&restore_program()?, &["--noflush", "--wait"], &(script + "COMMIT\n")).map(drop)

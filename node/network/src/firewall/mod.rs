@@ -106,7 +106,7 @@ pub(crate) fn purge() -> io::Result<()> {
             continue;
         }
         for (name, chain) in &table.chains {
-            if chain.rules.iter().any(|rule| Accept::of(rule).is_some()) {
+            if chain.rules.iter().any(|rule| Accept::from_rule(rule).is_some()) {
                 table.write(&socket, name, &[])?;
             }
         }

@@ -68,7 +68,7 @@ pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize,
             a.put(7, &[&[0, accept.comment.len() as u8 + 1], accept.comment.as_bytes(), &[0]].concat());
         });
     }
-    for rule in existing.iter().filter(|rule| Accept::of(rule).is_some()) {
+    for rule in existing.iter().filter(|rule| Accept::from_rule(rule).is_some()) {
         nftables::push(&mut batch, id, DELETE_RULE, 0, |a| {
             a.text(2, name);
             a.put(3, &rule.handle.to_be_bytes());
@@ -87,7 +87,7 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, backend: Ba
             rule.xtables_match("conntrack", xtables::CONNTRACK_REVISION, &xtables::conntrack(states));
         }
         Connections::Established => rule.has_state(states.into()),
-        Connections::Redirected => rule.was_redirected(),
+        Connections::Redirected => rule.has_dnat_status(),
     }
     rule.count();
     rule.verdict(Verdict::Accept);

@@ -9,7 +9,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 const TIMEOUT: Timespec = Timespec { tv_sec: 15, tv_nsec: 0 };
-const MAX_OUTPUT: u64 = 4096;
+const MAX_OUTPUT_BYTES: u64 = 4096;
 
 /// Searches PATH and the system directories, which PATH may lack.
 pub(super) fn find(name: &str) -> io::Result<PathBuf> {
@@ -41,7 +41,7 @@ pub(super) fn run(program: &Path, arguments: &[&str], input: &str) -> io::Result
     }
     let mut bytes = Vec::new();
     output.rewind()?;
-    output.take(MAX_OUTPUT).read_to_end(&mut bytes)?;
+    output.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes).trim().replace('\n', " ");
     if status.success() {
         Ok(text)

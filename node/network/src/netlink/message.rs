@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn messages_round_trip() {
         let mut batch = Batch::default();
         batch.push(16, 1, &[7; 3], |a| {
             a.text(3, "eth0");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_off_input_is_no_danger() {
+    fn truncated_input_does_not_panic() {
         let mut batch = Batch::default();
         batch.push(16, 1, &[0; 16], |a| a.text(3, "some name"));
         for len in 0..batch.bytes().len() {

@@ -8,4 +8,4 @@ mod socket;
 
 pub(crate) use events::Events;
 pub(crate) use message::{Attributes, Batch, Message, attribute, attributes, text, u16_at, u32_at};
-pub(crate) use socket::{Socket, finish};
+pub(crate) use socket::{Socket, first_error};

@@ -62,7 +62,7 @@ impl Socket {
         while missing > 0 {
             for message in self.receive()?.into_iter().filter(|m| i32::from(m.kind) == libc::NLMSG_ERROR) {
                 if let Some(result) = results.get_mut(message.sequence as usize) {
-                    *result = outcome(&message);
+                    *result = ack_result(&message);
                     missing = missing.saturating_sub(1);
                 }
             }
@@ -76,7 +76,7 @@ impl Socket {
         let last = batch.acknowledged;
         loop {
             for message in self.receive()?.into_iter().filter(|m| i32::from(m.kind) == libc::NLMSG_ERROR) {
-                outcome(&message).map_err(|errno| {
+                ack_result(&message).map_err(|errno| {
                     let error = io::Error::from(errno);
                     io::Error::new(error.kind(), format!("{error} (message {} of {last})", message.sequence))
                 })?;
@@ -103,7 +103,7 @@ impl Socket {
             for message in self.receive()? {
                 match i32::from(message.kind) {
                     libc::NLMSG_DONE => return Ok(()),
-                    libc::NLMSG_ERROR => outcome(&message)?,
+                    libc::NLMSG_ERROR => ack_result(&message)?,
                     _ => visit(message),
                 }
             }
@@ -115,7 +115,7 @@ impl Socket {
         self.send(batch)?;
         let message = self.receive()?.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
         if i32::from(message.kind) == libc::NLMSG_ERROR {
-            outcome(&message)?;
+            ack_result(&message)?;
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(message)
@@ -142,7 +142,7 @@ impl Socket {
 }
 
 /// Decodes the result from an acknowledgement.
-fn outcome(message: &Message) -> Result<(), Errno> {
+fn ack_result(message: &Message) -> Result<(), Errno> {
     match u32_at(&message.body, 0) as i32 {
         0 => Ok(()),
         error => Err(Errno::from_raw_os_error(-error)),
@@ -150,9 +150,9 @@ fn outcome(message: &Message) -> Result<(), Errno> {
 }
 
 /// Returns the first error that is not in `ignored`.
-pub(crate) fn finish(results: Vec<Result<(), Errno>>, harmless: &[Errno]) -> io::Result<()> {
+pub(crate) fn first_error(results: Vec<Result<(), Errno>>, ignored: &[Errno]) -> io::Result<()> {
     results
         .into_iter()
-        .find_map(|result| result.err().filter(|e| !harmless.contains(e)))
+        .find_map(|result| result.err().filter(|e| !ignored.contains(e)))
         .map_or(Ok(()), |e| Err(e.into()))
 }

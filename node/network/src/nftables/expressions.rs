@@ -101,7 +101,7 @@ impl Rule<'_, '_> {
     }
 
     /// Loads the FIB address type (such as local) of the source or destination.
-    fn address_kind(&mut self, flag: u32, to: u32) {
+    fn fib_address_type(&mut self, flag: u32, to: u32) {
         self.expression("fib", |a| {
             a.number_be(1, to);
             a.number_be(2, 3); // NFT_FIB_RESULT_ADDRTYPE
@@ -110,7 +110,7 @@ impl Rule<'_, '_> {
     }
 
     /// Ends the rule unless a conntrack field has one of these bits.
-    fn connection_has(&mut self, key: i32, bits: u32) {
+    fn conntrack_has(&mut self, key: i32, bits: u32) {
         self.expression("ct", |a| {
             a.number_be(1, REGISTER);
             a.number_be(2, key as u32);
@@ -129,7 +129,7 @@ impl Rule<'_, '_> {
     }
 
     /// Computes `register & mask ^ flip`.
-    fn bits(&mut self, register: u32, mask: [u8; 4], flip: [u8; 4]) {
+    fn bitwise(&mut self, register: u32, mask: [u8; 4], flip: [u8; 4]) {
         self.expression("bitwise", |a| {
             a.number_be(1, register);
             a.number_be(2, register);
@@ -142,7 +142,7 @@ impl Rule<'_, '_> {
 
     /// Clears the bits of a register that are not in `bits`, which is in host byte order.
     pub(crate) fn mask(&mut self, register: u32, bits: u32) {
-        self.bits(register, bits.to_ne_bytes(), [0; 4]);
+        self.bitwise(register, bits.to_ne_bytes(), [0; 4]);
     }
 
     /// Ends the rule unless the key that starts at register `from` is in a set.
@@ -164,7 +164,7 @@ impl Rule<'_, '_> {
 
     /// Ends the rule unless a local socket is listening for the packet. Only meaningful for incoming packets: an
     /// outgoing packet always has its sender's socket.
-    pub(crate) fn somebody_listens(&mut self) {
+    pub(crate) fn has_local_socket(&mut self) {
         self.expression("socket", |a| {
             a.number_be(1, 0); // NFT_SOCKET_TRANSPARENT; without a socket the rule ends here
             a.number_be(2, REGISTER);
@@ -182,16 +182,16 @@ impl Rule<'_, '_> {
     }
 
     /// Adds a map element with a timeout, or refreshes the timeout if the element exists.
-    pub(crate) fn remember(&mut self, map: &str, from: u32, value: u32, seconds: u32) {
-        self.change_map(1, map, from, value, Some(seconds));
+    pub(crate) fn update_element(&mut self, map: &str, from: u32, value: u32, seconds: u32) {
+        self.dynset(1, map, from, value, Some(seconds));
     }
 
     /// Deletes an element from a map, if it exists.
-    pub(crate) fn forget(&mut self, map: &str, from: u32, value: u32) {
-        self.change_map(2, map, from, value, None);
+    pub(crate) fn delete_element(&mut self, map: &str, from: u32, value: u32) {
+        self.dynset(2, map, from, value, None);
     }
 
-    fn change_map(&mut self, operation: u32, map: &str, from: u32, value: u32, seconds: Option<u32>) {
+    fn dynset(&mut self, operation: u32, map: &str, from: u32, value: u32, seconds: Option<u32>) {
         self.expression("dynset", |a| {
             a.text(1, map);
             a.number_be(3, operation);
@@ -204,7 +204,7 @@ impl Rule<'_, '_> {
     }
 
     /// Applies DNAT to the address and port in two registers.
-    pub(crate) fn redirect(&mut self, address: u32, port: u32) {
+    pub(crate) fn dnat(&mut self, address: u32, port: u32) {
         self.expression("nat", |a| {
             a.number_be(1, 1);
             a.number_be(2, libc::NFPROTO_IPV4 as u32);
@@ -219,22 +219,22 @@ impl Rule<'_, '_> {
     }
 
     /// Rejects the packet.
-    fn reject(&mut self, how: u32, code: u8) {
+    fn reject(&mut self, reject_type: u32, code: u8) {
         self.expression("reject", |a| {
-            a.number_be(1, how);
+            a.number_be(1, reject_type);
             a.put(2, &[code]);
         });
     }
 
     /// Rejects a TCP packet with a reset. Ends the rule for other protocols.
-    pub(crate) fn reset(&mut self) {
+    pub(crate) fn reject_with_tcp_reset(&mut self) {
         self.meta(Meta::Protocol, REGISTER);
         self.compare(REGISTER, true, &[libc::IPPROTO_TCP as u8]);
         self.reject(1, 0);
     }
 
     /// Rejects the packet with ICMP port unreachable.
-    pub(crate) fn refuse(&mut self) {
+    pub(crate) fn reject_with_icmp(&mut self) {
         self.reject(0, 3);
     }
 
@@ -273,30 +273,30 @@ impl Rule<'_, '_> {
 
     fn compare_range(&mut self, (network, prefix): Range, inside: bool) {
         let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0);
-        self.bits(REGISTER, mask.to_be_bytes(), [0; 4]);
+        self.bitwise(REGISTER, mask.to_be_bytes(), [0; 4]);
         self.compare(REGISTER, inside, &Ipv4Addr::from(u32::from(network) & mask).octets());
     }
 
     /// Ends the rule unless the destination is an address of this node.
-    pub(crate) fn destination_is_here(&mut self) {
-        self.address_kind(2, REGISTER);
+    pub(crate) fn destination_is_local(&mut self) {
+        self.fib_address_type(2, REGISTER);
         self.compare(REGISTER, true, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 
     /// Ends the rule if the source is an address of this node.
-    pub(crate) fn source_is_elsewhere(&mut self) {
-        self.address_kind(1, REGISTER);
+    pub(crate) fn source_is_not_local(&mut self) {
+        self.fib_address_type(1, REGISTER);
         self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 
     /// Ends the rule unless DNAT was applied to the connection.
-    pub(crate) fn was_redirected(&mut self) {
-        self.connection_has(libc::NFT_CT_STATUS, STATUS_DNAT);
+    pub(crate) fn has_dnat_status(&mut self) {
+        self.conntrack_has(libc::NFT_CT_STATUS, STATUS_DNAT);
     }
 
     /// Ends the rule unless the connection is in one of these states.
     pub(crate) fn has_state(&mut self, states: u32) {
-        self.connection_has(libc::NFT_CT_STATE, states);
+        self.conntrack_has(libc::NFT_CT_STATE, states);
     }
 
     /// Ends the rule unless the input (or output) interface has corten's name prefix.
@@ -322,7 +322,7 @@ impl Rule<'_, '_> {
     /// Ends the rule unless the mark has a bit.
     pub(crate) fn has_mark(&mut self, bit: u32) {
         self.meta(Meta::Mark, REGISTER);
-        self.bits(REGISTER, bit.to_ne_bytes(), [0; 4]);
+        self.bitwise(REGISTER, bit.to_ne_bytes(), [0; 4]);
         self.compare(REGISTER, true, &bit.to_ne_bytes());
     }
 
@@ -330,7 +330,7 @@ impl Rule<'_, '_> {
     pub(crate) fn change_mark(&mut self, bit: u32, set: bool, register: u32) {
         self.meta(Meta::Mark, register);
         let flip = if set { bit } else { 0 };
-        self.bits(register, (!bit).to_ne_bytes(), flip.to_ne_bytes());
+        self.bitwise(register, (!bit).to_ne_bytes(), flip.to_ne_bytes());
         self.set_mark(register);
     }
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use self::pods::Failure;
 pub(crate) use self::pods::remove_links;
-use crate::directory::Directory;
 use crate::links::PREFIX;
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::State;
+use crate::service_cache::ServiceCache;
 use crate::{Problem, blocking, firewall};
 
 /// Limits the rate on hosts whose firewall changes all the time.
@@ -24,7 +24,7 @@ const MIN_RETRY: Duration = Duration::from_secs(5);
 const MAX_RETRY: Duration = Duration::from_secs(300);
 
 /// Returns only if it cannot subscribe to changes.
-pub(crate) async fn run(state: &Arc<State>, directory: &RwLock<Directory>) -> io::Result<()> {
+pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<()> {
     let (mut rules, mut problems) = (Events::route(&[libc::RTNLGRP_IPV4_RULE])?, state.problems.subscribe());
     let (mut reconciles, mut retry) = (state.firewall.reconciled.subscribe(), MIN_RETRY);
     loop {
@@ -32,7 +32,7 @@ pub(crate) async fn run(state: &Arc<State>, directory: &RwLock<Directory>) -> io
         // The report of a reconcile loop names the cause, so it is the better one.
         let is_healthy = state.problems.loops_are_healthy().await;
         reconciles.mark_unchanged();
-        let problem = if is_healthy { check(state, directory).await? } else { None };
+        let problem = if is_healthy { check(state, cache).await? } else { None };
         let failed = problem.is_some();
         state.problems.report(Source::Probe, problem);
         tokio::time::sleep(MIN_INTERVAL).await;
@@ -47,9 +47,9 @@ pub(crate) async fn run(state: &Arc<State>, directory: &RwLock<Directory>) -> io
 }
 
 /// A first failure may be a repair in progress, or a deny rule that the firewall loop can get past.
-async fn check(state: &Arc<State>, directory: &RwLock<Directory>) -> io::Result<Option<Problem>> {
+async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<Option<Problem>> {
     let probe = || {
-        let (state, api) = (Arc::clone(state), api_service(&directory.read().unwrap_or_else(PoisonError::into_inner)));
+        let (state, api) = (Arc::clone(state), api_service(&cache.read().unwrap_or_else(PoisonError::into_inner)));
         blocking(move || Ok(pods::probe(&state.config, api).err()))
     };
     match probe().await? {
@@ -62,9 +62,9 @@ async fn check(state: &Arc<State>, directory: &RwLock<Directory>) -> io::Result<
 }
 
 /// The address of the `kubernetes` Service, if it has an endpoint.
-fn api_service(directory: &Directory) -> Option<SocketAddr> {
-    let (key, service) = directory.service("default", "kubernetes")?;
-    directory.slices(key).flat_map(|slice| &slice.endpoints).find(|endpoint| endpoint.ready)?;
+fn api_service(cache: &ServiceCache) -> Option<SocketAddr> {
+    let (key, service) = cache.service("default", "kubernetes")?;
+    cache.slices(key).flat_map(|slice| &slice.endpoints).find(|endpoint| endpoint.ready)?;
     Some((service.cluster_ip?, service.ports.first()?.port).into())
 }
 

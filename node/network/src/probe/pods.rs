@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 
-use crate::links::{self, inside};
+use crate::links::{self, in_namespace};
 use crate::netlink::Socket;
 use crate::{Config, dns, host, routing, sys};
 
 /// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.
 const LINKS: [&str; 2] = ["corten-probe0", "corten-probe1"];
 /// Timeout of each attempt of one connection.
-const ATTEMPTS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(900)];
+const ATTEMPT_TIMEOUTS: [Duration; 3] =
+    [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(900)];
 /// Any port works; a fixed one keeps the reports stable.
 const PORT: u16 = 8080;
 
@@ -61,9 +62,9 @@ impl TestPod {
     fn new(config: &Config, index: u8) -> io::Result<Self> {
         let address = Ipv4Addr::from(u32::from(config.cluster_range.0) + u32::from(index));
         let current = || File::open("/proc/thread-self/ns/net");
-        let namespace = inside(&current()?, || sys::unshare_network().and_then(|()| current()))?;
+        let namespace = in_namespace(&current()?, || sys::unshare_network().and_then(|()| current()))?;
         let socket = Socket::route()?;
-        let source = host::own_address(&socket, config.node_ip)?;
+        let source = host::assigned_node_ip(&socket, config.node_ip)?;
         links::create(&socket, LINKS[usize::from(index)], "connectivity probe", address, &namespace, source)?;
         Ok(Self { namespace, address })
     }
@@ -77,26 +78,26 @@ fn try_connections(
 ) -> Result<(), Failure> {
     let (pod, dns) = (SocketAddr::from((server.address, PORT)), SocketAddr::from((config.dns_address, dns::PORT)));
     // The kernel completes the handshakes; nothing needs to accept them.
-    let _listener = inside(&server.namespace, || TcpListener::bind(pod)).map_err(Failure::Setup)?;
+    let _listener = in_namespace(&server.namespace, || TcpListener::bind(pod)).map_err(Failure::Setup)?;
     let connect = |to: SocketAddr| retry(|timeout| TcpStream::connect_timeout(&to, timeout).map(drop));
     let failed = |path: &str, is_service| {
         let path = path.to_owned();
         move |error| Failure::Unreachable { path, is_service, error }
     };
-    inside(&client.namespace, || retry(|timeout| query(dns, &config.cluster_domain, timeout)))
+    in_namespace(&client.namespace, || retry(|timeout| query(dns, &config.cluster_domain, timeout)))
         .map_err(failed(&format!("from a pod to the cluster's DNS ({dns})"), true))?;
     if let Some(api) = api {
-        inside(&client.namespace, || connect(api))
+        in_namespace(&client.namespace, || connect(api))
             .map_err(failed(&format!("from a pod to the kubernetes Service ({api})"), true))?;
     }
-    inside(&client.namespace, || connect(pod)).map_err(failed("from one pod to another", false))?;
+    in_namespace(&client.namespace, || connect(pod)).map_err(failed("from one pod to another", false))?;
     connect(pod).map_err(failed("from the node to a pod", false))
 }
 
 /// A refused attempt takes its full time too, so that a repair in progress can finish.
 fn retry(attempt: impl Fn(Duration) -> io::Result<()>) -> io::Result<()> {
     let mut result = Ok(());
-    for timeout in ATTEMPTS {
+    for timeout in ATTEMPT_TIMEOUTS {
         let start = Instant::now();
         result = attempt(timeout);
         if result.is_ok() {

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
-use super::Ranges;
+use super::RuleConfig;
 use super::tables::{Element, Frontend, SetId, Tables, Target};
-use crate::directory::Protocol;
-use crate::netlink::{Batch, Socket, attribute, finish};
+use crate::netlink::{Batch, Socket, attribute, first_error};
+use crate::service_cache::Protocol;
 use crate::{in_range, routing};
 
 /// Deletions per request; their acknowledgements have to fit the socket's buffer.
-const BATCH: usize = 128;
+const BATCH_SIZE: usize = 128;
 const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
 const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
 const ORIGINAL: u16 = 1;
@@ -33,7 +33,7 @@ struct Tuple {
 struct Redirects(BTreeMap<Frontend, BTreeSet<Target>>);
 
 impl Redirects {
-    fn of(tables: &Tables) -> Self {
+    fn from_tables(tables: &Tables) -> Self {
         let mut all = Self::default();
         for (frontend, target) in tables.slots().filter(|(frontend, _)| frontend.protocol == Protocol::Udp) {
             all.0.entry(frontend).or_default().insert(target);
@@ -53,8 +53,8 @@ impl Redirects {
 }
 
 /// Deletes the entries that the new rules would not have created. `old` is `None` if the earlier rules are unknown.
-pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, ranges: &Ranges) -> io::Result<()> {
-    let (old, new) = (old.map(Redirects::of), Redirects::of(new));
+pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, ranges: &RuleConfig) -> io::Result<()> {
+    let (old, new) = (old.map(Redirects::from_tables), Redirects::from_tables(new));
     if old.as_ref() == Some(&new) {
         return Ok(());
     }
@@ -65,19 +65,19 @@ pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, 
         let tuple = |kind| attribute(message.body.get(4..)?, kind);
         if let (Some(original), Some(reply)) = (tuple(ORIGINAL).and_then(read_tuple), tuple(REPLY).and_then(read_tuple))
             && original.protocol == Protocol::Udp as u8
-            && change.outdates(&original, &reply)
+            && change.is_stale(&original, &reply)
         {
             stale.extend(tuple(ORIGINAL).map(<[u8]>::to_vec));
         }
     })?;
-    stale.chunks(BATCH).try_for_each(|tuples| {
+    stale.chunks(BATCH_SIZE).try_for_each(|tuples| {
         let mut batch = Batch::default();
         for tuple in tuples {
             batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &HEADER, |a| {
                 a.nest(ORIGINAL, |a| copy_nested(a, tuple));
             });
         }
-        finish(socket.call(&batch)?, &[rustix::io::Errno::NOENT])
+        first_error(socket.call(&batch)?, &[rustix::io::Errno::NOENT])
     })
 }
 
@@ -85,11 +85,11 @@ struct Change {
     old: Redirects,
     new: Redirects,
     local: BTreeSet<Ipv4Addr>,
-    ranges: Ranges,
+    ranges: RuleConfig,
 }
 
 impl Change {
-    fn outdates(&self, original: &Tuple, reply: &Tuple) -> bool {
+    fn is_stale(&self, original: &Tuple, reply: &Tuple) -> bool {
         let (address, port) = original.destination;
         let frontend = Frontend { address, protocol: Protocol::Udp, port };
         let target = Target { address: reply.source.0, port: reply.source.1 };

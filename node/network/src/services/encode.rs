@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::tables::{Changes, Element, Front, Frontend, SetId, Tables, Target};
+use super::tables::{Changes, Element, Frontend, SetId, Tables, Target, TrafficClass};
 use crate::Range;
 use crate::netlink::{Attributes, Batch};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
@@ -15,22 +15,22 @@ use crate::nftables::{
 pub(crate) struct Table {
     pub(super) name: &'static str,
     /// Added to the priorities of its chains. Chains with a higher value see a packet later.
-    lateness: i32,
+    priority_offset: i32,
 }
 
 /// The main table.
-pub(crate) const TABLE: Table = Table { name: "corten", lateness: 0 };
+pub(crate) const TABLE: Table = Table { name: "corten", priority_offset: 0 };
 /// Temporary copy of the main table, for packets that miss it while it is being replaced.
-pub(crate) const STAND_IN: Table = Table { name: "corten-stand-in", lateness: 1 };
+pub(crate) const STAND_IN: Table = Table { name: "corten-stand-in", priority_offset: 1 };
 /// Never committed.
-pub(crate) const DRY_RUN: Table = Table { name: "corten-dry-run", lateness: 2 };
+pub(crate) const DRY_RUN: Table = Table { name: "corten-dry-run", priority_offset: 2 };
 
 /// Name of the session affinity map, from client to endpoint tag.
-const STICKY: &str = "sticky";
+const AFFINITY_MAP: &str = "sticky";
 /// Packet mark bit that requests masquerading; the same as kube-proxy's.
-const MASQUERADE: u32 = 0x4000;
+const MASQUERADE_MARK: u32 = 0x4000;
 /// Maximum set elements per message, because an attribute's length has 16 bits.
-const ELEMENTS: usize = 400;
+const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
 const LOOPBACK: Range = (Ipv4Addr::LOCALHOST, 8);
 
@@ -44,7 +44,7 @@ const PORT: u32 = 13;
 const NUMBER: u32 = 19;
 
 /// Flags of a set of concatenated intervals (`NFT_SET_INTERVAL | NFT_SET_CONCAT`).
-const RANGES: u32 = 0x4 | 0x80;
+const INTERVAL_SET_FLAGS: u32 = 0x4 | 0x80;
 
 /// Chain names. The first five chains are rewritten when the list of maps changes.
 const SERVICES: &str = "services";
@@ -57,12 +57,12 @@ const LOOPBACK_GUARD: &str = "loopback-guard";
 
 /// The cluster addresses and kernel features that the rules depend on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ranges {
+pub(crate) struct RuleConfig {
     pub(crate) cluster: Range,
     pub(crate) services: Range,
     pub(crate) dns_address: Ipv4Addr,
     /// Whether the kernel supports the socket expression (`nft_socket`), which detects host listeners.
-    pub(crate) knows_listeners: bool,
+    pub(crate) has_socket_match: bool,
 }
 
 /// A transaction on one table.
@@ -95,7 +95,7 @@ impl Transaction {
     }
 
     /// Creates the table, which must not exist, with its chains and the sets and rules that do not depend on Services.
-    pub(crate) fn create_frame(&mut self, ranges: &Ranges) {
+    pub(crate) fn create_skeleton(&mut self, ranges: &RuleConfig) {
         self.push(NEW_TABLE, CREATE | libc::NLM_F_EXCL, |_| {});
         for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, REFUSE] {
             self.chain(chain, None);
@@ -109,23 +109,23 @@ impl Transaction {
             ("forward", "filter", libc::NF_INET_FORWARD, 0),
             ("output", "filter", libc::NF_INET_LOCAL_OUT, 0),
         ] {
-            self.chain(chain, Some((kind, hook as u32, priority + self.table.lateness)));
+            self.chain(chain, Some((kind, hook as u32, priority + self.table.priority_offset)));
         }
-        let standing =
+        let static_sets =
             [SetId::Hairpin, SetId::Refused, SetId::Dropped, SetId::Guarded, SetId::Allowed, SetId::Excluded];
-        standing.into_iter().for_each(|id| self.set(id));
-        self.sticky_map();
+        static_sets.into_iter().for_each(|id| self.set(id));
+        self.affinity_map();
         self.loopback_rules();
         for chain in ["prerouting", "nat-output"] {
             self.rule(chain, |rule| rule.verdict(Verdict::Jump(SERVICES)));
         }
-        if ranges.knows_listeners {
+        if ranges.has_socket_match {
             // A Service without endpoints must not reject traffic for a host listener on the same port.
             self.rule("input", |rule| {
-                frontend(rule, false);
+                load_frontend(rule, false);
                 rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
-                rule.source_is_elsewhere();
-                rule.somebody_listens();
+                rule.source_is_not_local();
+                rule.has_local_socket();
                 rule.verdict(Verdict::Return);
             });
         }
@@ -133,7 +133,7 @@ impl Transaction {
             self.rule(chain, |rule| rule.verdict(Verdict::Jump(REFUSE)));
         }
         self.masquerade_rules(ranges);
-        self.refuse_rules(ranges);
+        self.reject_rules(ranges);
         self.service_rules(&[], ranges);
     }
 
@@ -158,29 +158,29 @@ impl Transaction {
     }
 
     /// Applies changes to the sets, and rewrites the dispatch rules if needed.
-    pub(crate) fn apply(&mut self, changes: &Changes, new: &Tables, ranges: &Ranges) {
+    pub(crate) fn apply(&mut self, changes: &Changes, new: &Tables, ranges: &RuleConfig) {
         changes.new_sets.iter().for_each(|id| self.set(*id));
         changes.removed.iter().for_each(|(id, elements)| self.elements(DELETE_ELEMENT, *id, elements));
         changes.added.iter().for_each(|(id, elements)| self.elements(NEW_ELEMENT, *id, elements));
-        if changes.rules {
+        if changes.rewrite_rules {
             for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL] {
                 self.push(DELETE_RULE, 0, |a| a.text(2, chain));
             }
-            self.service_rules(&new.dispatched(), ranges);
+            self.service_rules(&new.dispatch_sets(), ranges);
         }
-        for id in &changes.gone_sets {
+        for id in &changes.deleted_sets {
             self.push(DELETE_SET, 0, |a| a.text(2, &id.to_string()));
         }
     }
 
     /// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
-    fn service_rules(&mut self, sets: &[SetId], ranges: &Ranges) {
-        self.dispatch(SERVICES, sets, Front::Internal, false);
+    fn service_rules(&mut self, sets: &[SetId], ranges: &RuleConfig) {
+        self.dispatch(SERVICES, sets, TrafficClass::Internal, false);
         self.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
         self.rule(SERVICES, |rule| {
             rule.destination_in((ranges.dns_address, 32), false);
-            rule.destination_is_here();
-            frontend(rule, false);
+            rule.destination_is_local();
+            load_frontend(rule, false);
             rule.not_in_set(&SetId::Excluded.to_string(), REGISTER + 1);
             rule.verdict(Verdict::Jump(NODE_PORTS));
         });
@@ -189,34 +189,34 @@ impl Transaction {
             // Traffic from pods and from the node itself counts as internal, and may reach any endpoint.
             self.rule(chain, |rule| {
                 rule.source_in(ranges.cluster, false);
-                rule.source_is_elsewhere();
+                rule.source_is_not_local();
                 rule.verdict(Verdict::Jump(local));
             });
-            self.dispatch(local, sets, Front::ExternalLocal, any_address);
+            self.dispatch(local, sets, TrafficClass::ExternalLocal, any_address);
             self.rule(local, |rule| {
-                frontend(rule, any_address);
+                load_frontend(rule, any_address);
                 rule.in_set(&SetId::Dropped.to_string(), REGISTER + 1);
                 rule.verdict(Verdict::Drop);
             });
-            self.dispatch(chain, sets, Front::External, any_address);
+            self.dispatch(chain, sets, TrafficClass::External, any_address);
         }
     }
 
     /// Writes the rules that exempt host listeners and enforce `loadBalancerSourceRanges`.
-    fn guard_rules(&mut self, ranges: &Ranges) {
-        if ranges.knows_listeners {
+    fn guard_rules(&mut self, ranges: &RuleConfig) {
+        if ranges.has_socket_match {
             // Host listeners on a node address, such as sshd, take precedence over Services.
             self.rule(EXTERNAL, |rule| {
-                rule.source_is_elsewhere();
-                rule.destination_is_here();
-                rule.somebody_listens();
+                rule.source_is_not_local();
+                rule.destination_is_local();
+                rule.has_local_socket();
                 rule.verdict(Verdict::Return);
             });
         }
         for (chain, any_address) in [(EXTERNAL, false), (NODE_PORTS, true)] {
             self.rule(chain, |rule| {
                 rule.source_address(REGISTER);
-                frontend(rule, any_address);
+                load_frontend(rule, any_address);
                 rule.in_set(&SetId::Guarded.to_string(), REGISTER + 1);
                 rule.not_in_set(&SetId::Allowed.to_string(), REGISTER);
                 rule.verdict(Verdict::Drop);
@@ -226,10 +226,10 @@ impl Transaction {
 
     /// Writes the map lookup rules for one traffic class. The registers hold, in order: client address, service
     /// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
-    fn dispatch(&mut self, chain: &str, sets: &[SetId], wanted: Front, any_address: bool) {
+    fn dispatch(&mut self, chain: &str, sets: &[SetId], selected: TrafficClass, any_address: bool) {
         let mark = |rule: &mut Rule<'_, '_>| {
-            if wanted == Front::External {
-                rule.change_mark(MASQUERADE, true, REGISTER + 8);
+            if selected == TrafficClass::External {
+                rule.change_mark(MASQUERADE_MARK, true, REGISTER + 8);
             }
         };
         // The looked-up tag is passed through the packet mark, which is restored immediately. `nft` 1.0.6, even `nft
@@ -244,53 +244,53 @@ impl Transaction {
         };
         // A client with affinity to an endpoint that still exists is sent there.
         for id in sets {
-            if let SetId::Sticky { front, affinity } = *id
-                && front == wanted
+            if let SetId::Sticky { class: front, affinity } = *id
+                && front == selected
             {
                 self.rule(chain, |rule| {
                     rule.source_address(REGISTER);
-                    frontend(rule, any_address);
-                    tag(rule, STICKY, REGISTER);
+                    load_frontend(rule, any_address);
+                    tag(rule, AFFINITY_MAP, REGISTER);
                     rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
-                    rule.remember(STICKY, REGISTER, REGISTER + 4, affinity);
+                    rule.update_element(AFFINITY_MAP, REGISTER, REGISTER + 4, affinity);
                     mark(rule);
-                    rule.redirect(REGISTER + 5, REGISTER + 6);
+                    rule.dnat(REGISTER + 5, REGISTER + 6);
                 });
             }
         }
         for id in sets {
-            if let SetId::Slots { front, count, affinity } = *id
-                && front == wanted
+            if let SetId::Slots { class: front, count, affinity } = *id
+                && front == selected
             {
                 self.rule(chain, |rule| {
                     rule.source_address(REGISTER);
-                    frontend(rule, any_address);
+                    load_frontend(rule, any_address);
                     rule.random(REGISTER + 4, count);
                     if let Some(affinity) = affinity {
                         tag(rule, &id.to_string(), REGISTER + 1);
-                        rule.look_up(&SetId::Sticky { front, affinity }.to_string(), REGISTER + 1, REGISTER + 5);
-                        rule.forget(STICKY, REGISTER, REGISTER + 4); // any existing entry refers to a removed endpoint
-                        rule.remember(STICKY, REGISTER, REGISTER + 4, affinity);
+                        rule.look_up(&SetId::Sticky { class: front, affinity }.to_string(), REGISTER + 1, REGISTER + 5);
+                        rule.delete_element(AFFINITY_MAP, REGISTER, REGISTER + 4); // any existing entry refers to a removed endpoint
+                        rule.update_element(AFFINITY_MAP, REGISTER, REGISTER + 4, affinity);
                     } else {
                         rule.look_up(&id.to_string(), REGISTER + 1, REGISTER + 5);
                     }
                     mark(rule);
-                    rule.redirect(REGISTER + 5, REGISTER + 6);
+                    rule.dnat(REGISTER + 5, REGISTER + 6);
                 });
             }
         }
     }
 
-    fn masquerade_rules(&mut self, ranges: &Ranges) {
+    fn masquerade_rules(&mut self, ranges: &RuleConfig) {
         const MULTICAST: Range = (Ipv4Addr::new(224, 0, 0, 0), 4);
         self.rule("postrouting", |rule| {
-            rule.has_mark(MASQUERADE);
-            rule.change_mark(MASQUERADE, false, REGISTER);
+            rule.has_mark(MASQUERADE_MARK);
+            rule.change_mark(MASQUERADE_MARK, false, REGISTER);
             rule.masquerade();
         });
         // Hairpin: a pod that reaches itself through a Service would drop packets with its own source address.
         self.rule("postrouting", |rule| {
-            rule.was_redirected();
+            rule.has_dnat_status();
             rule.source_address(REGISTER);
             rule.destination_address(REGISTER + 1);
             rule.in_set(&SetId::Hairpin.to_string(), REGISTER);
@@ -306,36 +306,36 @@ impl Transaction {
     }
 
     /// Rejects Service traffic that was not redirected. It has no endpoint, and should fail fast instead of timing out.
-    fn refuse_rules(&mut self, ranges: &Ranges) {
+    fn reject_rules(&mut self, ranges: &RuleConfig) {
         self.rule(REFUSE, |rule| {
-            rule.was_redirected();
+            rule.has_dnat_status();
             rule.verdict(Verdict::Return);
         });
-        let kinds: [&dyn Fn(&mut Rule<'_, '_>); 3] = [
+        let matchers: [&dyn Fn(&mut Rule<'_, '_>); 3] = [
             &|rule| {
                 rule.destination_in(ranges.services, true);
                 rule.destination_in((ranges.dns_address, 32), false);
             },
             &|rule| {
-                frontend(rule, false);
+                load_frontend(rule, false);
                 rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
             },
             &|rule| {
                 rule.destination_in(LOOPBACK, false);
                 rule.destination_in((ranges.dns_address, 32), false);
-                rule.destination_is_here();
-                frontend(rule, true);
+                rule.destination_is_local();
+                load_frontend(rule, true);
                 rule.in_set(&SetId::Refused.to_string(), REGISTER + 1);
             },
         ];
-        for kind in kinds {
+        for matcher in matchers {
             self.rule(REFUSE, |rule| {
-                kind(rule);
-                rule.reset();
+                matcher(rule);
+                rule.reject_with_tcp_reset();
             });
             self.rule(REFUSE, |rule| {
-                kind(rule);
-                rule.refuse();
+                matcher(rule);
+                rule.reject_with_icmp();
             });
         }
     }
@@ -375,36 +375,38 @@ impl Transaction {
             SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded => (&[ADDRESS, PROTOCOL, PORT], &[]),
             SetId::Allowed => (&[ADDRESS, ADDRESS, PROTOCOL, PORT], &[]),
         };
-        let flags = if id == SetId::Allowed { RANGES } else { 0 };
-        self.any_set(&id.to_string(), flags, key, value);
+        let flags = if id == SetId::Allowed { INTERVAL_SET_FLAGS } else { 0 };
+        self.create_set(&id.to_string(), flags, key, value);
     }
 
     /// Creates the session affinity map: client address, service address, protocol and port → endpoint tag. Rules add
     /// its elements, which expire.
-    fn sticky_map(&mut self) {
-        const WITH_TIMEOUTS_AND_WRITTEN_BY_RULES: u32 = 0x10 | 0x20;
-        self.any_set(STICKY, WITH_TIMEOUTS_AND_WRITTEN_BY_RULES, &[ADDRESS, ADDRESS, PROTOCOL, PORT], &[NUMBER]);
+    fn affinity_map(&mut self) {
+        const TIMEOUT_AND_DYNAMIC: u32 = 0x10 | 0x20;
+        self.create_set(AFFINITY_MAP, TIMEOUT_AND_DYNAMIC, &[ADDRESS, ADDRESS, PROTOCOL, PORT], &[NUMBER]);
     }
 
     /// Creates a set, or a map if `value` is not empty.
-    fn any_set(&mut self, name: &str, flags: u32, key: &[u32], value: &[u32]) {
+    fn create_set(&mut self, name: &str, flags: u32, key: &[u32], value: &[u32]) {
         const IS_MAP: u32 = 8;
-        let joined = |types: &[u32]| types.iter().fold(0, |all, one| all << 6 | one);
+        let concat_type = |types: &[u32]| types.iter().fold(0, |all, one| all << 6 | one);
         let flags = if value.is_empty() { flags } else { flags | IS_MAP };
         // The kernel requires a set ID for references within a transaction, although the rules use names.
         let identifier = self.batch.len();
         self.push(NEW_SET, CREATE, |a| {
             a.text(2, name);
             a.number_be(3, flags);
-            a.number_be(4, joined(key));
+            a.number_be(4, concat_type(key));
             a.number_be(5, key.len() as u32 * 4);
             if !value.is_empty() {
-                a.number_be(6, joined(value));
+                a.number_be(6, concat_type(value));
                 a.number_be(7, value.len() as u32 * 4);
             }
-            if flags & RANGES != 0 {
+            if flags & INTERVAL_SET_FLAGS != 0 {
                 // Concatenated intervals need the length of each field.
-                a.nest(9, |a| a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, length(*part))))));
+                a.nest(9, |a| {
+                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, field_length(*part)))))
+                });
             }
             a.number_be(10, identifier);
         });
@@ -417,7 +419,7 @@ impl Transaction {
             SetId::Slots { affinity: Some(_), .. } => target.tag().to_ne_bytes().to_vec(),
             _ => target_bytes(target).to_vec(),
         };
-        for chunk in elements.chunks(ELEMENTS) {
+        for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             self.push(kind, flags, |a| {
                 a.text(2, &name);
                 a.nest(3, |a| {
@@ -425,7 +427,7 @@ impl Transaction {
                         a.nest(1, |a| {
                             a.nest(1, |a| a.put(1, &key_bytes(element)));
                             if let Element::Clients(range, frontend) = element {
-                                a.nest(10, |a| a.put(1, &client_bytes(last(*range), frontend)));
+                                a.nest(10, |a| a.put(1, &client_bytes(last_address(*range), frontend)));
                             }
                             if let Some(target) = target.filter(|_| kind == NEW_ELEMENT) {
                                 a.nest(2, |a| a.put(1, &value_bytes(&target)));
@@ -439,16 +441,16 @@ impl Transaction {
 }
 
 /// Returns a transaction that replaces the whole table.
-pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &Ranges) -> Batch {
+pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &RuleConfig) -> Batch {
     let mut transaction = Transaction::new(table);
     transaction.delete_table();
-    transaction.create_frame(ranges);
+    transaction.create_skeleton(ranges);
     transaction.apply(&Tables::default().changes_to(tables), tables, ranges);
     transaction.finish()
 }
 
 /// Loads the destination address, protocol and port, starting at the second register.
-fn frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
+fn load_frontend(rule: &mut Rule<'_, '_>, any_address: bool) {
     rule.destination_address(REGISTER + 1);
     if any_address {
         rule.mask(REGISTER + 1, 0); // a constant would also work, but `nft` could not infer its type
@@ -478,12 +480,12 @@ fn client_bytes(client: Ipv4Addr, frontend: &Frontend) -> Vec<u8> {
 }
 
 /// The last address of a range.
-fn last((network, length): Range) -> Ipv4Addr {
+fn last_address((network, length): Range) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(network) | u32::MAX.checked_shr(length.into()).unwrap_or(0))
 }
 
 /// Returns the length of a key field in bytes, before padding to four.
-fn length(part: u32) -> u32 {
+fn field_length(part: u32) -> u32 {
     match part {
         PROTOCOL => 1,
         PORT => 2,
@@ -509,13 +511,13 @@ mod tests {
 
     /// Kernels without `nft_socket` would reject the whole table.
     #[test]
-    fn kernels_that_know_no_sockets_are_not_asked_for_them() {
-        for knows_listeners in [true, false] {
+    fn socket_expression_is_omitted_without_kernel_support() {
+        for has_socket_match in [true, false] {
             let (cluster, services) = ((Ipv4Addr::new(10, 42, 0, 0), 16), (Ipv4Addr::new(10, 43, 0, 0), 16));
-            let ranges = Ranges { cluster, services, dns_address: Ipv4Addr::new(10, 43, 0, 10), knows_listeners };
+            let ranges = RuleConfig { cluster, services, dns_address: Ipv4Addr::new(10, 43, 0, 10), has_socket_match };
             let batch = replace_all(TABLE, &Tables::default(), &ranges);
-            let asks = batch.bytes().windows(7).any(|bytes| bytes == b"socket\0");
-            assert_eq!(asks, knows_listeners);
+            let uses_socket = batch.bytes().windows(7).any(|bytes| bytes == b"socket\0");
+            assert_eq!(uses_socket, has_socket_match);
         }
     }
 }

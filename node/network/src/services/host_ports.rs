@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::plan::add_slots;
-use super::tables::{Element, Front, Frontend, SetId, Tables, Target};
-use crate::directory::Protocol;
+use super::tables::{Element, Frontend, SetId, Tables, Target, TrafficClass};
+use crate::service_cache::Protocol;
 
 /// A host port that is forwarded to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub(crate) fn add(tables: &mut Tables, pods: &HostPorts) {
     for (address, ports) in pods.values() {
         for port in ports {
             let target = Target { address: *address, port: port.target };
-            let front = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-            let frontend = Frontend { address: front, protocol: port.protocol, port: port.port };
-            if tables.has(frontend) {
+            let host_ip = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+            let frontend = Frontend { address: host_ip, protocol: port.protocol, port: port.port };
+            if tables.handles(frontend) {
                 continue;
             }
             tables.add(SetId::Hairpin, Element::Pair(*address), None);
-            for front in [Front::External, Front::ExternalLocal] {
-                add_slots(tables, front, frontend, &BTreeSet::from([target]), None);
+            for class in [TrafficClass::External, TrafficClass::ExternalLocal] {
+                add_slots(tables, class, frontend, &BTreeSet::from([target]), None);
             }
         }
     }
@@ -50,7 +50,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn one_port_on_several_addresses_leads_to_several_pods() {
+    fn one_port_on_different_addresses_maps_to_different_pods() {
         let port = |address: Option<&str>, protocol| HostPort {
             address: address.map(|text| text.parse().expect("an address")),
             protocol,
@@ -81,11 +81,11 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_its_port() {
+    fn a_service_takes_precedence_over_a_host_port() {
         let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port: 30080 };
         let mut tables = Tables::default();
         let target = |last| Target { address: Ipv4Addr::new(10, 42, 0, last), port: 80 };
-        add_slots(&mut tables, Front::External, frontend, &BTreeSet::from([target(8), target(9)]), None);
+        add_slots(&mut tables, TrafficClass::External, frontend, &BTreeSet::from([target(8), target(9)]), None);
         let before = tables.clone();
         let port = HostPort { address: None, protocol: Protocol::Tcp, port: 30080, target: 80 };
         add(&mut tables, &HostPorts::from([("a".to_owned(), (Ipv4Addr::new(10, 42, 0, 2), vec![port]))]));

@@ -6,11 +6,11 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::tables::Frontend;
-use crate::directory::Protocol;
 use crate::netlink::{Socket, attribute};
+use crate::service_cache::Protocol;
 
 /// The kernel has no notification for a new listener.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BY_FAMILY: u16 = 20;
 const LISTENING: u32 = 1 << 10;
 const UNCONNECTED: u32 = 1 << 7;
@@ -26,7 +26,7 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(super) fn find(ports: Ports) -> Self {
-        Self { found: on(&ports), ports }
+        Self { found: listening_on(&ports), ports }
     }
 
     /// Returns when the snapshot is outdated. Costs nothing without ports.
@@ -35,9 +35,9 @@ impl Listeners {
             return std::future::pending().await;
         }
         loop {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let ports = self.ports.clone();
-            if crate::blocking(move || Ok(on(&ports))).await.is_ok_and(|found| found != self.found) {
+            if crate::blocking(move || Ok(listening_on(&ports))).await.is_ok_and(|found| found != self.found) {
                 return;
             }
         }
@@ -45,10 +45,10 @@ impl Listeners {
 }
 
 /// Returns the sockets that accept IPv4 traffic on one of these ports. Empty on a kernel without sock_diag.
-fn on(ports: &Ports) -> BTreeSet<Frontend> {
+fn listening_on(ports: &Ports) -> BTreeSet<Frontend> {
     let mut found = BTreeSet::new();
     for (protocol, states) in [(Protocol::Tcp, LISTENING), (Protocol::Udp, UNCONNECTED)] {
-        if ports.iter().all(|(wanted, _)| *wanted != protocol) {
+        if ports.iter().all(|(candidate, _)| *candidate != protocol) {
             continue;
         }
         for family in [libc::AF_INET, libc::AF_INET6] {

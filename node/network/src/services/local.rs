@@ -5,12 +5,11 @@ use std::net::Ipv4Addr;
 
 use super::listeners::Ports;
 use super::tables::{Element, Frontend, SetId, Tables};
-use crate::directory::Directory;
+use crate::service_cache::ServiceCache;
 
 /// The load balancer frontends on the node's primary address.
-pub(super) fn balancers(directory: &Directory, address: Ipv4Addr) -> BTreeSet<Frontend> {
-    let services =
-        directory.services().filter(|(_, service)| !service.foreign && service.balancer_ips.contains(&address));
+pub(super) fn balancers(cache: &ServiceCache, address: Ipv4Addr) -> BTreeSet<Frontend> {
+    let services = cache.services().filter(|(_, service)| !service.foreign && service.balancer_ips.contains(&address));
     let ports = services.flat_map(|(_, service)| &service.ports);
     ports.map(|port| Frontend { address, protocol: port.protocol, port: port.port }).collect()
 }
@@ -27,7 +26,7 @@ pub(super) fn add(tables: &mut Tables, balancers: &BTreeSet<Frontend>, listeners
     let extended: BTreeMap<Frontend, Frontend> = balancers
         .iter()
         .map(|balancer| (balancer.on_any_address(), *balancer))
-        .filter(|(any, _)| !tables.has(*any) && !listeners.contains(any))
+        .filter(|(any, _)| !tables.handles(*any) && !listeners.contains(any))
         .collect();
     for listener in listeners {
         if listener.address.is_unspecified() {

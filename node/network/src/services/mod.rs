@@ -15,21 +15,21 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-pub(crate) use self::encode::Ranges;
+pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
 use self::listeners::Listeners;
 use self::plan::Node;
 use self::tables::Tables;
-use crate::directory::Directory;
 use crate::netlink::{Batch, Message, Socket};
+use crate::service_cache::ServiceCache;
 use crate::{Config, Problem, Range, nftables};
 
 /// Keeps the nftables table in sync with the service cache.
-pub(crate) struct Services {
+pub(crate) struct ServiceProxy {
     node: Node,
     node_ip: IpAddr,
-    ranges: Ranges,
+    ranges: RuleConfig,
     /// Kept open: a transaction takes effect within microseconds, but closing the socket that sent it waits for the
     /// kernel to free what the transaction removed, which takes some 14 ms.
     socket: Socket,
@@ -37,7 +37,7 @@ pub(crate) struct Services {
     programmed: Option<Tables>,
 }
 
-impl Services {
+impl ServiceProxy {
     /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
         let node = Node { name: config.node_name.clone(), dns_address: config.dns_address };
@@ -56,14 +56,14 @@ impl Services {
     }
 
     /// The desired contents of the table, and the host listeners that they depend on.
-    pub(crate) fn plan(&self, directory: &Directory, pods: &HostPorts, dns_port: Option<u16>) -> (Tables, Listeners) {
-        let mut tables = plan::plan(directory, &self.node);
+    pub(crate) fn plan(&self, cache: &ServiceCache, pods: &HostPorts, dns_port: Option<u16>) -> (Tables, Listeners) {
+        let mut tables = plan::plan(cache, &self.node);
         if let Some(port) = dns_port {
             plan::redirect_dns(&mut tables, self.node.dns_address, port);
         }
         host_ports::add(&mut tables, pods);
         let balancers = match self.node_ip {
-            IpAddr::V4(address) => local::balancers(directory, address),
+            IpAddr::V4(address) => local::balancers(cache, address),
             IpAddr::V6(_) => BTreeSet::new(),
         };
         let listeners = Listeners::find(local::ports(&tables, &balancers));
@@ -80,9 +80,9 @@ impl Services {
     pub(crate) fn program(&mut self, tables: Tables) -> io::Result<()> {
         // After a failure the kernel's state is unknown, and the whole table is replaced.
         let old = self.programmed.take().filter(|old| {
-            let between = old.between(&tables);
-            change(&self.socket, old, &between, &self.ranges)
-                .and_then(|()| change(&self.socket, &between, &tables, &self.ranges))
+            let intermediate = old.intermediate(&tables);
+            commit_changes(&self.socket, old, &intermediate, &self.ranges)
+                .and_then(|()| commit_changes(&self.socket, &intermediate, &tables, &self.ranges))
                 .inspect_err(|error| tracing::warn!(%error, "cannot update the service rules; replacing them"))
                 .is_ok()
         });
@@ -118,12 +118,12 @@ pub(crate) fn is_about_our_tables(message: &Message) -> bool {
 
 /// Checks kernel support by validating a table with one service, without committing it.
 pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
-    let ranges = Ranges { cluster, services: cluster, dns_address: cluster.0, knows_listeners: false };
+    let ranges = RuleConfig { cluster, services: cluster, dns_address: cluster.0, has_socket_match: false };
     let port = crate::HostPort { address: None, protocol: crate::Protocol::Tcp, port: 1, target: 1 };
     let mut tables = Tables::default();
     host_ports::add(&mut tables, &HostPorts::from([(String::new(), (cluster.0, vec![port]))]));
     let mut transaction = encode::Transaction::new(encode::DRY_RUN);
-    transaction.create_frame(&ranges);
+    transaction.create_skeleton(&ranges);
     transaction.apply(&Tables::default().changes_to(&tables), &tables, &ranges);
     Socket::netfilter()?.commit(&transaction.dry_run())
 }
@@ -140,16 +140,16 @@ pub(crate) fn problem(error: &io::Error) -> Problem {
     Problem { reason: "ServiceRulesRefused", message, remedy: remedy.to_owned() }
 }
 
-fn ranges(config: &Config) -> Ranges {
-    Ranges {
+fn ranges(config: &Config) -> RuleConfig {
+    RuleConfig {
         cluster: config.cluster_range,
         services: config.service_range,
         dns_address: config.dns_address,
-        knows_listeners: true,
+        has_socket_match: true,
     }
 }
 
-fn change(socket: &Socket, old: &Tables, new: &Tables, ranges: &Ranges) -> io::Result<()> {
+fn commit_changes(socket: &Socket, old: &Tables, new: &Tables, ranges: &RuleConfig) -> io::Result<()> {
     let changes = old.changes_to(new);
     if changes.is_empty() {
         return Ok(());
@@ -161,24 +161,24 @@ fn change(socket: &Socket, old: &Tables, new: &Tables, ranges: &Ranges) -> io::R
 
 /// Creates the table if it is missing, so that pods have masquerading before the first Service is synced.
 pub(crate) fn open(config: &Config) -> io::Result<()> {
-    let frame = |ranges: &Ranges| {
+    let skeleton = |ranges: &RuleConfig| {
         let mut transaction = encode::Transaction::new(TABLE);
-        transaction.create_frame(ranges);
+        transaction.create_skeleton(ranges);
         transaction.finish()
     };
-    match commit_all(&Socket::netfilter()?, &mut ranges(config), frame) {
+    match commit_all(&Socket::netfilter()?, &mut ranges(config), skeleton) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
 }
 
 /// Commits a whole table. Retries without the socket expression if the kernel lacks `nft_socket`, as WSL 2's does.
-fn commit_all(socket: &Socket, ranges: &mut Ranges, table: impl Fn(&Ranges) -> Batch) -> io::Result<()> {
-    let commit = |ranges: &Ranges| socket.commit(&table(ranges));
+fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConfig) -> Batch) -> io::Result<()> {
+    let commit = |ranges: &RuleConfig| socket.commit(&table(ranges));
     match commit(ranges) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && ranges.knows_listeners => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && ranges.has_socket_match => {
             tracing::warn!(%error, "the kernel seems to lack nft_socket: Services may shadow listeners on this node");
-            ranges.knows_listeners = false;
+            ranges.has_socket_match = false;
             commit(ranges)
         }
         result => result,

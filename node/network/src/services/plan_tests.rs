@@ -4,11 +4,11 @@ use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::directory::{Protocol, directory_of};
+use crate::service_cache::{Protocol, cache_of};
 
 fn check(objects: &[Value], want: Expect) {
     let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-    want.assert_eq(&plan(&directory_of(objects), &node).to_string());
+    want.assert_eq(&plan(&cache_of(objects), &node).to_string());
 }
 
 fn service(spec: Value) -> Value {
@@ -61,7 +61,7 @@ fn each_ready_endpoint_has_one_slot() {
 }
 
 #[test]
-fn endpoints_that_end_are_the_last_resort() {
+fn terminating_endpoints_are_the_fallback() {
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
     check(
         &[
@@ -79,7 +79,7 @@ fn endpoints_that_end_are_the_last_resort() {
 }
 
 #[test]
-fn traffic_from_outside_has_ways_of_its_own() {
+fn node_ports_and_external_ips_use_external_maps() {
     let spec = json!({ "clusterIP": "10.43.0.5", "externalIPs": ["192.0.2.1"], "ports": port(80) });
     check(
         &[service(spec.clone()), slice("web-1", &["10.42.1.9 there ready"])],
@@ -104,7 +104,7 @@ fn traffic_from_outside_has_ways_of_its_own() {
 }
 
 #[test]
-fn load_balancers_serve_whom_they_should() {
+fn load_balancer_source_ranges_are_enforced() {
     let balanced = |ranges: &[&str]| {
         let spec = json!({ "type": "LoadBalancer", "clusterIP": "10.43.0.5", "externalIPs": ["192.0.2.9"],
             "ports": [{ "name": "http", "port": 80 }], "loadBalancerSourceRanges": ranges });
@@ -140,14 +140,14 @@ fn load_balancers_serve_whom_they_should() {
     );
     for (ranges, guarded) in [(&[][..], false), (&["10.0.0.0/8", "0.0.0.0/0"], false), (&["fd00::/8"], true)] {
         let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-        let tables = plan(&directory_of(&[balanced(ranges)]), &node);
+        let tables = plan(&cache_of(&[balanced(ranges)]), &node);
         assert_eq!(tables.0.contains_key(&SetId::Guarded), guarded, "{ranges:?}");
         assert!(!tables.0.contains_key(&SetId::Allowed), "{ranges:?}");
     }
 }
 
 #[test]
-fn local_traffic_policies_keep_to_this_node() {
+fn local_traffic_policies_use_local_endpoints() {
     let spec = json!({ "clusterIP": "10.43.0.5", "ports": port(80),
         "internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local" });
     check(
@@ -179,7 +179,7 @@ fn local_traffic_policies_keep_to_this_node() {
 }
 
 #[test]
-fn hints_choose_who_serves_this_node() {
+fn topology_hints_select_endpoints() {
     let node =
         json!({ "kind": "Node", "metadata": { "name": "here", "labels": { "topology.kubernetes.io/zone": "z" } } });
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
@@ -195,14 +195,14 @@ fn hints_choose_who_serves_this_node() {
         let mut slice = slice("web-1", &["10.42.0.1 here ready", "10.42.0.2 there ready", "10.42.0.3 far ready"]);
         let endpoints = slice["endpoints"].as_array_mut().expect("endpoints");
         for (endpoint, hints) in endpoints.iter_mut().zip(hints.split(' ')) {
-            let place = |name: &str| if name == "-" { json!([]) } else { json!([{ "name": name }]) };
+            let hint = |name: &str| if name == "-" { json!([]) } else { json!([{ "name": name }]) };
             let (zone, node) = hints.split_once('/').expect("a zone and a node");
-            endpoint["hints"] = json!({ "forZones": place(zone), "forNodes": place(node) });
+            endpoint["hints"] = json!({ "forZones": hint(zone), "forNodes": hint(node) });
         }
         // An endpoint that is not ready has no hints, and is ignored.
         endpoints.push(json!({ "addresses": ["10.42.0.4"], "conditions": { "ready": false } }));
         let here = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-        let tables = plan(&directory_of(&[node.clone(), service.clone(), slice]), &here);
+        let tables = plan(&cache_of(&[node.clone(), service.clone(), slice]), &here);
         let slots = tables.0.iter().filter(|(id, _)| matches!(id, SetId::Slots { .. }));
         let reached = slots.flat_map(|(_, elements)| elements.values().flatten());
         let reached: Vec<String> = reached.map(|target| target.address.octets()[3].to_string()).collect();
@@ -211,7 +211,7 @@ fn hints_choose_who_serves_this_node() {
 }
 
 #[test]
-fn endpoints_here_serve_those_from_outside_though_meant_for_others() {
+fn external_local_policy_ignores_topology_hints() {
     let mut endpoints = slice("web-1", &["10.42.0.7 here ready", "10.42.1.9 there ready"]);
     endpoints["endpoints"][0]["hints"] = json!({ "forZones": [{ "name": "y" }] });
     endpoints["endpoints"][1]["hints"] = json!({ "forZones": [{ "name": "z" }] });
@@ -236,7 +236,7 @@ fn endpoints_here_serve_those_from_outside_though_meant_for_others() {
 }
 
 #[test]
-fn clients_that_stick_have_maps_of_their_own() {
+fn session_affinity_uses_separate_maps() {
     let spec = json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }], "sessionAffinity": "ClientIP",
         "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 60 } } });
     check(
@@ -294,53 +294,53 @@ fn some_services_have_no_rules() {
 }
 
 /// Returns the tables of one Service with these endpoints.
-fn of_endpoints(endpoints: &[&str]) -> Tables {
+fn tables_with_endpoints(endpoints: &[&str]) -> Tables {
     let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
-    plan(&directory_of(&[service, slice("web-1", endpoints)]), &node)
+    plan(&cache_of(&[service, slice("web-1", endpoints)]), &node)
 }
 
 #[test]
-fn a_packet_on_its_way_finds_an_endpoint_in_every_set() {
+fn intermediate_state_keeps_old_and_new_maps() {
     let (two, one) = (&["10.42.0.7 here ready", "10.42.0.8 here ready"][..], &["10.42.0.9 here ready"][..]);
     for (old, new) in [(two, one), (one, two)] {
-        let (old, new) = (of_endpoints(old), of_endpoints(new));
-        let between = old.between(&new);
+        let (old, new) = (tables_with_endpoints(old), tables_with_endpoints(new));
+        let intermediate = old.intermediate(&new);
         for state in [&old, &new] {
             for (id, elements) in state.0.iter().filter(|(id, _)| matches!(id, SetId::Slots { .. })) {
-                assert_eq!(between.0[id], *elements, "{id}");
+                assert_eq!(intermediate.0[id], *elements, "{id}");
             }
         }
-        assert_eq!(between.between(&new), between);
+        assert_eq!(intermediate.intermediate(&new), intermediate);
     }
 }
 
 #[test]
-fn a_way_that_stays_for_a_moment_is_guarded_as_it_was() {
+fn intermediate_state_keeps_source_ranges() {
     let frontend = Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 80 };
     let range = (Ipv4Addr::new(198, 51, 100, 0), 24);
-    let mut guarded = of_endpoints(&["10.42.0.7 here ready"]);
+    let mut guarded = tables_with_endpoints(&["10.42.0.7 here ready"]);
     guarded.add(SetId::Guarded, Element::Frontend(frontend), None);
     guarded.add(SetId::Allowed, Element::Clients(range, frontend), None);
-    let gone = Tables::default();
-    assert_eq!(guarded.between(&gone), guarded);
+    let empty = Tables::default();
+    assert_eq!(guarded.intermediate(&empty), guarded);
     // Intervals must not overlap, so new source ranges replace the old ones.
     let mut wider = guarded.clone();
     wider.0.insert(SetId::Allowed, [(Element::Clients((range.0, 16), frontend), None)].into());
-    assert_eq!(guarded.between(&wider), wider);
+    assert_eq!(guarded.intermediate(&wider), wider);
 }
 
 /// An endpoint change touches only a few elements.
 #[test]
-fn a_change_is_a_few_elements() {
-    let before = of_endpoints(&["10.42.0.7 here ready", "10.42.0.8 here ready"]);
+fn endpoint_changes_are_incremental() {
+    let before = tables_with_endpoints(&["10.42.0.7 here ready", "10.42.0.8 here ready"]);
     assert!(before.changes_to(&before).is_empty());
 
-    let same_count = before.changes_to(&of_endpoints(&["10.42.0.7 here ready", "10.42.0.9 here ready"]));
-    assert!(!same_count.rules && same_count.new_sets.is_empty() && same_count.gone_sets.is_empty());
+    let same_count = before.changes_to(&tables_with_endpoints(&["10.42.0.7 here ready", "10.42.0.9 here ready"]));
+    assert!(!same_count.rewrite_rules && same_count.new_sets.is_empty() && same_count.deleted_sets.is_empty());
     let count = |list: &[(SetId, Vec<_>)]| list.iter().map(|(_, elements)| elements.len()).sum::<usize>();
     assert_eq!((count(&same_count.removed), count(&same_count.added)), (2, 2), "a slot and a hairpin pair");
 
-    let fewer = before.changes_to(&of_endpoints(&["10.42.0.7 here ready"]));
-    assert!(fewer.rules && fewer.new_sets.len() == 1 && fewer.gone_sets.len() == 1);
+    let fewer = before.changes_to(&tables_with_endpoints(&["10.42.0.7 here ready"]));
+    assert!(fewer.rewrite_rules && fewer.new_sets.len() == 1 && fewer.deleted_sets.len() == 1);
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use crate::Range;
-use crate::directory::Protocol;
+use crate::service_cache::Protocol;
 
 /// Identifies an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,7 +14,7 @@ pub(crate) enum SetId {
     /// distributed.
     Slots {
         /// Traffic class that it applies to.
-        front: Front,
+        class: TrafficClass,
         /// Number of endpoints.
         count: u32,
         /// Session affinity timeout in seconds.
@@ -23,7 +23,7 @@ pub(crate) enum SetId {
     /// Endpoints that are valid session affinity targets, by tag.
     Sticky {
         /// Traffic class that it applies to.
-        front: Front,
+        class: TrafficClass,
         /// Session affinity timeout in seconds.
         affinity: u32,
     },
@@ -43,7 +43,7 @@ pub(crate) enum SetId {
 
 /// The class of traffic that a map applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Front {
+pub(crate) enum TrafficClass {
     /// Traffic to cluster IPs.
     Internal,
     /// Traffic to node ports and external IPs. It is masqueraded, so that replies return through this node.
@@ -125,36 +125,36 @@ impl Tables {
     }
 
     /// Whether external traffic to this frontend is already redirected, rejected or dropped.
-    pub(crate) fn has(&self, frontend: Frontend) -> bool {
+    pub(crate) fn handles(&self, frontend: Frontend) -> bool {
         self.0.iter().any(|(id, elements)| match id {
-            SetId::Slots { front: Front::External, .. } => elements.contains_key(&Element::Slot(frontend, 0)),
+            SetId::Slots { class: TrafficClass::External, .. } => elements.contains_key(&Element::Slot(frontend, 0)),
             SetId::Refused | SetId::Dropped => elements.contains_key(&Element::Frontend(frontend)),
             _ => false,
         })
     }
 
     /// Returns the maps that have dispatch rules: those per endpoint count or affinity timeout.
-    pub(crate) fn dispatched(&self) -> Vec<SetId> {
+    pub(crate) fn dispatch_sets(&self) -> Vec<SetId> {
         self.0.keys().copied().filter(|id| matches!(id, SetId::Slots { .. } | SetId::Sticky { .. })).collect()
     }
 
     /// Returns the intermediate state of an update: `new` plus the old endpoint maps. A packet sees the rules from when
     /// it arrived, but each set as of the lookup, so after a single-step update it could find its Service in neither.
-    pub(crate) fn between(&self, new: &Self) -> Self {
+    pub(crate) fn intermediate(&self, new: &Self) -> Self {
         let mut both = new.clone();
         let is_guarded = |frontend: &Frontend| {
             new.0.get(&SetId::Guarded).is_some_and(|all| all.contains_key(&Element::Frontend(*frontend)))
         };
         for (id, elements) in &self.0 {
             for (element, target) in elements {
-                let stays = match (id, element) {
+                let retained = match (id, element) {
                     // A retained frontend keeps its source ranges.
                     (SetId::Guarded, Element::Frontend(frontend)) | (SetId::Allowed, Element::Clients(_, frontend)) => {
                         !is_guarded(frontend)
                     }
                     _ => is_dynamic(*id) || matches!(id, SetId::Hairpin | SetId::Excluded),
                 };
-                if stays {
+                if retained {
                     both.add(*id, *element, *target);
                 }
             }
@@ -164,7 +164,7 @@ impl Tables {
 
     /// Returns the changes that turn this state into `new`.
     pub(crate) fn changes_to(&self, new: &Self) -> Changes {
-        let mut changes = Changes { rules: self.dispatched() != new.dispatched(), ..Changes::default() };
+        let mut changes = Changes { rewrite_rules: self.dispatch_sets() != new.dispatch_sets(), ..Changes::default() };
         let none = Elements::new();
         for (id, elements) in &new.0 {
             let old = self.0.get(id).unwrap_or(&none);
@@ -173,14 +173,14 @@ impl Tables {
             }
             let missing = |(key, target): &(&Element, &Option<Target>)| old.get(*key) != Some(*target);
             let added: Vec<_> = elements.iter().filter(missing).map(|(key, target)| (*key, *target)).collect();
-            let gone = |(key, target): &(&Element, &Option<Target>)| elements.get(*key) != Some(*target);
-            let removed: Vec<_> = old.iter().filter(gone).map(|(key, target)| (*key, *target)).collect();
+            let obsolete = |(key, target): &(&Element, &Option<Target>)| elements.get(*key) != Some(*target);
+            let removed: Vec<_> = old.iter().filter(obsolete).map(|(key, target)| (*key, *target)).collect();
             changes.added.extend((!added.is_empty()).then_some((*id, added)));
             changes.removed.extend((!removed.is_empty()).then_some((*id, removed)));
         }
         for (id, elements) in self.0.iter().filter(|(id, _)| !new.0.contains_key(id)) {
             if is_dynamic(*id) {
-                changes.gone_sets.push(*id);
+                changes.deleted_sets.push(*id);
             } else {
                 changes.removed.push((*id, elements.iter().map(|(key, target)| (*key, *target)).collect()));
             }
@@ -209,8 +209,8 @@ pub(crate) struct Changes {
     pub(crate) removed: Vec<(SetId, Vec<Change>)>,
     pub(crate) added: Vec<(SetId, Vec<Change>)>,
     /// Whether the dispatch rules must be rewritten.
-    pub(crate) rules: bool,
-    pub(crate) gone_sets: Vec<SetId>,
+    pub(crate) rewrite_rules: bool,
+    pub(crate) deleted_sets: Vec<SetId>,
 }
 
 impl Changes {
@@ -220,7 +220,7 @@ impl Changes {
     }
 }
 
-impl fmt::Display for Front {
+impl fmt::Display for TrafficClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Internal => "internal",
@@ -234,9 +234,11 @@ impl fmt::Display for Front {
 impl fmt::Display for SetId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Slots { front, count, affinity: None } => write!(f, "{front}-{count}"),
-            Self::Slots { front, count, affinity: Some(seconds) } => write!(f, "{front}-{count}-sticky-{seconds}"),
-            Self::Sticky { front, affinity } => write!(f, "{front}-sticky-{affinity}"),
+            Self::Slots { class: front, count, affinity: None } => write!(f, "{front}-{count}"),
+            Self::Slots { class: front, count, affinity: Some(seconds) } => {
+                write!(f, "{front}-{count}-sticky-{seconds}")
+            }
+            Self::Sticky { class: front, affinity } => write!(f, "{front}-sticky-{affinity}"),
             Self::Hairpin => f.write_str("hairpin"),
             Self::Refused => f.write_str("refused"),
             Self::Dropped => f.write_str("dropped"),

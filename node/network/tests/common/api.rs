@@ -41,7 +41,7 @@ impl FakeApi {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.answer(&request)) }
+            async move { Ok::<_, Infallible>(api.handle(&request)) }
         });
         kube::Client::new(service, "default")
     }
@@ -70,7 +70,7 @@ impl FakeApi {
         }
     }
 
-    fn answer(&self, request: &Request<Body>) -> Response<http_body_util::combinators::BoxBody<Bytes, Infallible>> {
+    fn handle(&self, request: &Request<Body>) -> Response<http_body_util::combinators::BoxBody<Bytes, Infallible>> {
         let state = self.0.lock().expect("state");
         let (kind, version) = match request.uri().path().rsplit('/').next() {
             Some("services") => ("Service", "v1"),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::api::{FakeApi, service, slice};
-use super::talk::{ask_tcp, serve_tcp, serve_udp};
+use super::echo::{request_tcp, serve_tcp, serve_udp};
 use super::{DNS, NODE, Namespace, OUTSIDE, POD_RANGE, Pod, config};
 
 pub(crate) const API: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 1), 443);
@@ -36,7 +36,7 @@ impl Cluster {
         serve_tcp("node", 9000);
         serve_tcp("api", 6443);
         let api = FakeApi::new();
-        api.apply(balanced("web", 20, json!({ "ports": [{ "port": 80, "nodePort": 30080 }] }), "VIP"));
+        api.apply(load_balancer("web", 20, json!({ "ports": [{ "port": 80, "nodePort": 30080 }] }), "VIP"));
         api.apply(slice("web", "TCP", 8080, &[("10.42.0.2", true)]));
         let endpoints = slice("kubernetes", "TCP", 6443, &[(&NODE.to_string(), true)]);
         for mut object in [service("kubernetes", "10.43.0.1", 443, json!({})), endpoints] {
@@ -50,13 +50,13 @@ impl Cluster {
     pub(crate) fn check_paths(&self, outside: &Namespace) {
         let pod = (self.pods[0].address, 8080);
         self.pods[1].namespace.run(move || {
-            let answers = [pod, WEB, API, (NODE, 9000), (OUTSIDE, 9000)].map(ask_tcp).map(first_word);
-            assert_eq!(answers, ["a", "a", "api", "node", "outside"], "from a pod");
+            let responses = [pod, WEB, API, (NODE, 9000), (OUTSIDE, 9000)].map(request_tcp).map(first_word);
+            assert_eq!(responses, ["a", "a", "api", "node", "outside"], "from a pod");
             TcpStream::connect_timeout(&(DNS, 53).into(), Duration::from_secs(2)).expect("DNS");
         });
-        assert_eq!([pod, WEB].map(ask_tcp).map(first_word), ["a", "a"], "from the node");
+        assert_eq!([pod, WEB].map(request_tcp).map(first_word), ["a", "a"], "from the node");
         assert_eq!(
-            outside.run(|| [(NODE, 80), (NODE, 30080)].map(ask_tcp)).map(first_word),
+            outside.run(|| [(NODE, 80), (NODE, 30080)].map(request_tcp)).map(first_word),
             ["a", "a"],
             "from outside"
         );
@@ -94,33 +94,33 @@ impl Cluster {
     }
 
     /// Sets a Service's endpoints from (pod index, ready) pairs.
-    pub(crate) fn endpoints(&self, service: &str, protocol: &str, ready: &[(usize, bool)]) {
+    pub(crate) fn set_endpoints(&self, service: &str, protocol: &str, ready: &[(usize, bool)]) {
         let addresses: Vec<String> = self.pods.iter().map(|pod| pod.address.to_string()).collect();
         let list: Vec<_> = ready.iter().map(|(pod, ready)| (addresses[*pod].as_str(), *ready)).collect();
         self.api.apply(slice(service, protocol, 8080, &list));
     }
 
     /// Sends `times` requests from a pod and counts the responses per server.
-    pub(crate) fn ask_often(&self, from: usize, to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
-        self.pods[from].namespace.run(move || count(to, times))
+    pub(crate) fn count_from_pod(&self, from: usize, to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
+        self.pods[from].namespace.run(move || count_responses(to, times))
     }
 }
 
-pub(crate) fn count(to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
-    let mut answers = BTreeMap::new();
+pub(crate) fn count_responses(to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
     for _ in 0..times {
-        let answer = ask_tcp(to).expect("a response");
-        *answers.entry(answer.split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
+        let response = request_tcp(to).expect("a response");
+        *counts.entry(response.split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
     }
-    answers
+    counts
 }
 
-pub(crate) fn first_word(answer: std::io::Result<String>) -> String {
-    answer.map(|text| text.split(' ').next().unwrap_or_default().to_owned()).unwrap_or_else(|error| error.to_string())
+pub(crate) fn first_word(response: std::io::Result<String>) -> String {
+    response.map(|text| text.split(' ').next().unwrap_or_default().to_owned()).unwrap_or_else(|error| error.to_string())
 }
 
 /// Builds a LoadBalancer Service whose ingress IP is the node's address.
-pub(crate) fn balanced(name: &str, port: u8, spec: Value, mode: &str) -> Value {
+pub(crate) fn load_balancer(name: &str, port: u8, spec: Value, mode: &str) -> Value {
     let mut service = service(name, &format!("10.43.0.{port}"), port.into(), spec);
     service["spec"]["type"] = json!("LoadBalancer");
     service["status"] = json!({ "loadBalancer": { "ingress": [{ "ip": NODE.to_string(), "ipMode": mode }] } });

@@ -4,9 +4,9 @@
 
 pub(crate) mod api;
 pub(crate) mod cluster;
+pub(crate) mod echo;
 mod namespace;
 pub(crate) mod shell;
-pub(crate) mod talk;
 
 use std::future::Future;
 use std::net::Ipv4Addr;
@@ -43,10 +43,10 @@ impl Machine {
                 let far = index(&handle, "far").await;
                 let moved = LinkUnspec::new_with_index(far).setns_by_fd(file.as_raw_fd()).build();
                 handle.link().set(moved).execute().await.expect("move a link");
-                give(&handle, "uplink", NODE).await;
+                configure_link(&handle, "uplink", NODE).await;
             });
         });
-        outside.run(|| block_on(async { give(&routing(), "far", OUTSIDE).await }));
+        outside.run(|| block_on(async { configure_link(&routing(), "far", OUTSIDE).await }));
         Some(Self { node, outside })
     }
 
@@ -86,7 +86,7 @@ async fn index(handle: &Handle, name: &str) -> u32 {
     link.expect("the link").header.index
 }
 
-async fn give(handle: &Handle, name: &str, address: Ipv4Addr) {
+async fn configure_link(handle: &Handle, name: &str, address: Ipv4Addr) {
     let index = index(handle, name).await;
     handle.address().add(index, address.into(), 24).execute().await.expect("an address");
     for index in [1, index] {
@@ -152,7 +152,7 @@ pub(crate) async fn until(what: &str, mut check: impl FnMut() -> bool) -> Durati
 }
 
 /// Dumps the links, addresses, routes and nftables tables as text, to detect leftovers.
-pub(crate) async fn traces() -> String {
+pub(crate) async fn dump_network_state() -> String {
     let handle = routing();
     let addresses: Vec<_> = handle.address().get().execute().try_collect().await.expect("addresses");
     let addresses =

@@ -20,10 +20,10 @@ impl Namespace {
         let (ready, is_ready) = mpsc::channel();
         std::thread::spawn(move || {
             // SAFETY: only the network namespace is unshared, which no pointer or descriptor of others depends on.
-            let made = unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) };
+            let unshared = unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) };
             let (process, thread) = (std::process::id(), rustix::thread::gettid());
             let path = format!("/proc/{process}/task/{}/ns/net", thread.as_raw_nonzero());
-            let _ = ready.send(made.map(|()| PathBuf::from(path)));
+            let _ = ready.send(unshared.map(|()| PathBuf::from(path)));
             work.into_iter().for_each(|job| job());
         });
         match is_ready.recv().ok()? {

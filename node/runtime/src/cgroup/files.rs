@@ -5,35 +5,37 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Cgroups, Hierarchy, below};
+use super::{Cgroups, Hierarchy, subtree};
 
 impl Cgroups {
     /// Writes values to a cgroup's files, in whichever hierarchy has them. Fails if the kernel rejects one.
     pub(crate) fn write(&self, path: &Path, values: &[(String, String)]) -> io::Result<()> {
         // Retry rejected values once: they may depend on a later file, such as a memory limit on the memory-plus-swap
         // limit.
-        let refused: Vec<_> = values.iter().filter(|own| self.write_one(path, own).is_err()).collect();
-        refused.into_iter().try_for_each(|own| self.write_one(path, own))
+        let refused: Vec<_> = values.iter().filter(|setting| self.write_one(path, setting).is_err()).collect();
+        refused.into_iter().try_for_each(|setting| self.write_one(path, setting))
     }
 
     fn write_one(&self, path: &Path, (file, value): &(String, String)) -> io::Result<()> {
-        let mut places = self.hierarchies.iter().map(|own| own.place().join(path).join(file));
+        let mut candidates = self.hierarchies.iter().map(|hierarchy| hierarchy.mount_point().join(path).join(file));
         let failed = |why: String| io::Error::other(format!("cannot write {value:?} to {file} of the cgroup: {why}"));
-        let place = places.find(|place| place.exists());
-        let place = place.ok_or_else(|| failed("this machine has no such setting".to_owned()))?;
-        fs::write(place, value).map_err(|error| failed(error.to_string()))
+        let target = candidates.find(|target| target.exists());
+        let target = target.ok_or_else(|| failed("this machine has no such setting".to_owned()))?;
+        fs::write(target, value).map_err(|error| failed(error.to_string()))
     }
 
     /// Reads a cgroup's file from whichever hierarchy has it.
     pub(crate) fn read(&self, path: &Path, file: &str) -> Option<String> {
-        let text =
-            self.hierarchies.iter().find_map(|own| fs::read_to_string(own.place().join(path).join(file)).ok())?;
+        let text = self
+            .hierarchies
+            .iter()
+            .find_map(|hierarchy| fs::read_to_string(hierarchy.mount_point().join(path).join(file)).ok())?;
         Some(text.trim().to_owned())
     }
 
     /// Returns the PIDs in a cgroup and its descendants. A systemd unit may have processes in only one hierarchy.
     pub(crate) fn processes(&self, path: &Path) -> Vec<i32> {
-        let dirs = self.hierarchies.iter().flat_map(|own| below(&own.place().join(path)));
+        let dirs = self.hierarchies.iter().flat_map(|hierarchy| subtree(&hierarchy.mount_point().join(path)));
         let texts = dirs.filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
         let pids = texts.flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>());
         // PID 0 is a process outside this PID namespace. Signalling it would hit the caller's own process group.
@@ -45,7 +47,7 @@ impl Cgroups {
 
     /// Returns the freezer's control file, its freeze and thaw values, and the status file and line that mean frozen.
     fn freezer(&self) -> [&'static str; 5] {
-        if self.hierarchies.iter().any(|own| matches!(own, Hierarchy::V2(_))) {
+        if self.hierarchies.iter().any(|hierarchy| matches!(hierarchy, Hierarchy::V2(_))) {
             ["cgroup.freeze", "1", "0", "cgroup.events", "frozen 1"]
         } else {
             ["freezer.state", "FROZEN", "THAWED", "freezer.state", "FROZEN"]
@@ -68,7 +70,7 @@ impl Cgroups {
     /// Returns whether the cgroup is frozen.
     pub(crate) fn is_frozen(&self, path: &Path) -> bool {
         let [.., file, line] = self.freezer();
-        self.read(path, file).is_some_and(|text| text.lines().any(|own| own == line))
+        self.read(path, file).is_some_and(|text| text.lines().any(|candidate| candidate == line))
     }
 }
 
@@ -78,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_go_where_the_kernel_has_them_and_nowhere_else() {
+    fn settings_are_written_only_to_existing_files() {
         let (dir, cgroups) = fake(&[("pids", "cgroup", "rw,pids"), ("cpu", "cgroup", "rw,cpu")]);
-        for place in ["pids/a/b", "cpu/a/b"] {
-            fs::create_dir_all(dir.path().join(place)).expect("made");
+        for path in ["pids/a/b", "cpu/a/b"] {
+            fs::create_dir_all(dir.path().join(path)).expect("created");
         }
         fs::write(dir.path().join("cpu/a/cpu.shares"), "").expect("written");
         fs::write(dir.path().join("pids/a/cgroup.procs"), "7\n12\n").expect("written");
@@ -96,9 +98,9 @@ mod tests {
     }
 
     #[test]
-    fn a_frozen_cgroup_is_told_by_its_file() {
+    fn freezer_state_is_read_from_its_file() {
         let (dir, cgroups) = fake(&[("freezer", "cgroup", "rw,freezer")]);
-        fs::create_dir_all(dir.path().join("freezer/a")).expect("made");
+        fs::create_dir_all(dir.path().join("freezer/a")).expect("created");
         fs::write(dir.path().join("freezer/a/freezer.state"), "THAWED\n").expect("written");
         assert!(!cgroups.is_frozen(Path::new("a")));
         cgroups.freeze(Path::new("a"), true).expect("frozen");

@@ -8,16 +8,16 @@ use super::{Hierarchy, set};
 impl Hierarchy {
     /// Sets a cgroup's huge page limits. Does nothing if `limits` is empty.
     pub(super) fn limit_huge_pages(&self, path: &Path, limits: &[(String, u64)]) {
-        let dir = self.place().join(path);
+        let dir = self.mount_point().join(path);
         for (size, limit) in limits {
             let files = match self {
                 Self::V1(..) => {
                     [format!("hugetlb.{size}.limit_in_bytes"), format!("hugetlb.{size}.rsvd.limit_in_bytes")]
                 }
-                Self::V2(place) => {
+                Self::V2(mount) => {
                     let files = [format!("hugetlb.{size}.max"), format!("hugetlb.{size}.rsvd.max")];
                     if !dir.join(&files[0]).exists() {
-                        delegate(place, path);
+                        enable_hugetlb(mount, path);
                     }
                     files
                 }
@@ -32,12 +32,12 @@ impl Hierarchy {
 /// Enables the v2 hugetlb controller on all ancestors of a cgroup. This is done on demand, because it adds dozens of
 /// files to each cgroup. It includes cgroups that systemd manages: systemd ignores this controller and neither enables
 /// nor disables it.
-fn delegate(place: &Path, path: &Path) {
-    let mut above: Vec<&Path> = path.ancestors().skip(1).collect();
-    above.reverse();
-    for parent in above {
+fn enable_hugetlb(mount: &Path, path: &Path) {
+    let mut ancestors: Vec<&Path> = path.ancestors().skip(1).collect();
+    ancestors.reverse();
+    for parent in ancestors {
         // The caller detects failure by the missing files.
-        let _ = fs::write(place.join(parent).join("cgroup.subtree_control"), "+hugetlb");
+        let _ = fs::write(mount.join(parent).join("cgroup.subtree_control"), "+hugetlb");
     }
 }
 
@@ -55,21 +55,21 @@ mod tests {
         let path = cgroups.pod("Burstable", "u");
         let (first, second) = (dir.path().join("huge").join(&path), dir.path().join("unified").join(&path));
         for dir in [&first, &second] {
-            fs::create_dir_all(dir).expect("made");
+            fs::create_dir_all(dir).expect("created");
         }
         let files = ["hugetlb.2MB.limit_in_bytes", "hugetlb.2MB.rsvd.limit_in_bytes", "hugetlb.1GB.limit_in_bytes"];
         for file in files.map(|file| first.join(file)).into_iter().chain([second.join("hugetlb.2MB.max")]) {
             fs::write(file, "max").expect("written");
         }
-        cgroups.make(&path, &resources).expect("made");
+        cgroups.create(&path, &resources).expect("created");
         let read = |file: &str| fs::read_to_string(first.join(file)).expect("written");
         assert_eq!(files.map(read), ["4194304", "4194304", "0"]);
         assert_eq!(fs::read_to_string(second.join("hugetlb.2MB.max")).expect("written"), "4194304");
         assert!(!second.join("hugetlb.1GB.max").exists());
         // The controller was enabled at every level, including the root.
         for parent in ["", "corten", "corten/pods", "corten/pods/burstable"] {
-            let asked = dir.path().join("unified").join(parent).join("cgroup.subtree_control");
-            assert_eq!(fs::read_to_string(asked).expect("written"), "+hugetlb", "{parent:?}");
+            let subtree_control = dir.path().join("unified").join(parent).join("cgroup.subtree_control");
+            assert_eq!(fs::read_to_string(subtree_control).expect("written"), "+hugetlb", "{parent:?}");
         }
     }
 }

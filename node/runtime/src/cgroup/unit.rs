@@ -19,38 +19,38 @@ use super::{Cgroups, Hierarchy, Settings};
 
 /// Mount point of cgroup v2 in unified mode. On a hybrid host it contains the hierarchies, and systemd does not remove
 /// v1 limits.
-const ALONE: &str = "/sys/fs/cgroup";
+const UNIFIED_MOUNT: &str = "/sys/fs/cgroup";
 /// By convention, this directory exists if systemd is the host's init.
-const SYSTEMD: &str = "/run/systemd/system";
+const SYSTEMD_RUN_DIR: &str = "/run/systemd/system";
 /// Keeps a scope alive, since systemd removes a scope when its last process exits.
-const KEEPER: &str = "sleep infinity >/dev/null 2>&1 &";
+const KEEPALIVE_COMMAND: &str = "sleep infinity >/dev/null 2>&1 &";
 
 /// Serializes the creation of scopes.
-static ASKING: Mutex<()> = Mutex::new(());
+static SCOPE_CREATION: Mutex<()> = Mutex::new(());
 
 /// Returns the cgroup root to use for a configured path: a systemd scope if systemd manages that path, otherwise the
 /// path itself.
 #[must_use]
-pub fn cgroup_root(wanted: &Path) -> PathBuf {
-    let top = Path::new(ALONE);
-    let systemd = Path::new(SYSTEMD).is_dir() && top.join("cgroup.controllers").exists();
-    place(wanted, systemd, |path| {
+pub fn cgroup_root(configured: &Path) -> PathBuf {
+    let top = Path::new(UNIFIED_MOUNT);
+    let systemd = Path::new(SYSTEMD_RUN_DIR).is_dir() && top.join("cgroup.controllers").exists();
+    choose_root(configured, systemd, |path| {
         let dir = top.join(path.strip_prefix("/").unwrap_or(path));
         // Pods that an earlier version put here stay until they are stopped.
         is_delegated(&dir) || dir.join("pods").is_dir()
     })
 }
 
-fn place(wanted: &Path, systemd: bool, is_ours: impl Fn(&Path) -> bool) -> PathBuf {
+fn choose_root(configured: &Path, systemd: bool, is_owned: impl Fn(&Path) -> bool) -> PathBuf {
     // The top cgroup never counts: in a container it is delegated to the systemd inside.
-    let ours = || wanted.ancestors().any(|path| path.parent().is_some() && is_ours(path));
-    let scope = if systemd && !ours() { scope(wanted) } else { None };
-    scope.unwrap_or_else(|| wanted.to_owned())
+    let owned = || configured.ancestors().any(|path| path.parent().is_some() && is_owned(path));
+    let scope = if systemd && !owned() { scope(configured) } else { None };
+    scope.unwrap_or_else(|| configured.to_owned())
 }
 
 /// Returns the scope that corresponds to a cgroup path: in the same slices, and named after the rest of the path.
-fn scope(wanted: &Path) -> Option<PathBuf> {
-    let mut parts = wanted.components();
+fn scope(configured: &Path) -> Option<PathBuf> {
+    let mut parts = configured.components();
     parts.next().filter(|first| *first == Component::RootDir)?;
     let names = parts.map(|part| match part {
         Component::Normal(name) => name.to_str(),
@@ -65,10 +65,10 @@ fn scope(wanted: &Path) -> Option<PathBuf> {
         // Units cannot nest under a scope, so the path is flattened.
         _ => rest.join(":"),
     };
-    let mut place = PathBuf::from("/");
-    place.extend(slices);
-    place.push(if is_kind(&name, "scope") { name } else { format!("{name}.scope") });
-    Some(place)
+    let mut path = PathBuf::from("/");
+    path.extend(slices);
+    path.push(if is_kind(&name, "scope") { name } else { format!("{name}.scope") });
+    Some(path)
 }
 
 fn is_kind(name: &str, kind: &str) -> bool {
@@ -95,7 +95,7 @@ pub(super) struct Unit<'a> {
 impl<'a> Unit<'a> {
     /// Returns the scope whose cgroup is `path`, relative to the mount point, or `None` if it is not a scope's own
     /// cgroup.
-    pub(super) fn of(path: &'a Path) -> Option<Self> {
+    pub(super) fn from_path(path: &'a Path) -> Option<Self> {
         let name = path.file_name()?.to_str().filter(|name| is_kind(name, "scope"))?;
         let slice = match path.parent().and_then(Path::file_name) {
             Some(parent) => parent.to_str().filter(|name| is_kind(name, "slice"))?,
@@ -105,7 +105,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Returns the arguments of `systemd-run`, which exits once the scope exists.
-    fn start(self) -> Vec<String> {
+    fn start_args(self) -> Vec<String> {
         let Self { slice, name } = self;
         let options = [
             "--scope",
@@ -120,11 +120,11 @@ impl<'a> Unit<'a> {
             // Otherwise host shutdown would kill the pods while `corten shutdown` is stopping them gracefully.
             "--property=DefaultDependencies=no",
         ];
-        options.into_iter().chain(["--", "sh", "-c", KEEPER]).map(str::to_owned).collect()
+        options.into_iter().chain(["--", "sh", "-c", KEEPALIVE_COMMAND]).map(str::to_owned).collect()
     }
 
     /// Returns the `systemctl` arguments that apply these settings to the scope, or `None` if there is nothing to set.
-    fn change(self, settings: &Settings) -> Option<Vec<String>> {
+    fn set_property_args(self, settings: &Settings) -> Option<Vec<String>> {
         let properties = settings.iter().filter_map(|(file, value)| {
             let property = match *file {
                 "cpu.weight" => "CPUWeight",
@@ -141,8 +141,9 @@ impl<'a> Unit<'a> {
 
     /// Has systemd apply the settings that differ from the current values. Failures are only logged.
     pub(super) fn set(self, dir: &Path, mut settings: Settings) {
-        settings.retain(|(file, value)| fs::read_to_string(dir.join(file)).is_ok_and(|own| own.trim() != value));
-        if let Some(command) = self.change(&settings)
+        settings
+            .retain(|(file, value)| fs::read_to_string(dir.join(file)).is_ok_and(|current| current.trim() != value));
+        if let Some(command) = self.set_property_args(&settings)
             && let Err(error) = run("systemctl", &command)
         {
             tracing::warn!(unit = self.name, ?settings, %error, "cannot set a limit");
@@ -152,12 +153,13 @@ impl<'a> Unit<'a> {
 
 impl Cgroups {
     /// Has systemd create the root if it is a missing scope: at the first start, or after the scope was stopped.
-    pub(super) fn ask_for_root(&self) {
-        let Some(unit) = Unit::of(&self.root) else { return };
-        let _one = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_missing = |own: &Hierarchy| matches!(own, Hierarchy::V2(place) if !place.join(&self.root).exists());
+    pub(super) fn ensure_scope(&self) {
+        let Some(unit) = Unit::from_path(&self.root) else { return };
+        let _guard = SCOPE_CREATION.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_missing =
+            |hierarchy: &Hierarchy| matches!(hierarchy, Hierarchy::V2(mount) if !mount.join(&self.root).exists());
         if self.hierarchies.iter().any(is_missing)
-            && let Err(error) = run("systemd-run", &unit.start())
+            && let Err(error) = run("systemd-run", &unit.start_args())
         {
             // The caller creates the cgroup directly, which works unless systemd interferes.
             tracing::warn!(unit = unit.name, %error, "cannot create a systemd scope for pods");
@@ -165,10 +167,13 @@ impl Cgroups {
     }
 
     /// Stops the root's scope, if systemd created it.
-    pub(super) fn return_root(&self) -> io::Result<()> {
-        let is_given = |own: &Hierarchy| matches!(own, Hierarchy::V2(place) if is_delegated(&place.join(&self.root)));
-        match Unit::of(&self.root) {
-            Some(unit) if self.hierarchies.iter().any(is_given) => run("systemctl", &["stop".into(), unit.name.into()]),
+    pub(super) fn stop_scope(&self) -> io::Result<()> {
+        let has_delegated_root =
+            |hierarchy: &Hierarchy| matches!(hierarchy, Hierarchy::V2(mount) if is_delegated(&mount.join(&self.root)));
+        match Unit::from_path(&self.root) {
+            Some(unit) if self.hierarchies.iter().any(has_delegated_root) => {
+                run("systemctl", &["stop".into(), unit.name.into()])
+            }
             _ => Ok(()),
         }
     }
@@ -180,8 +185,8 @@ fn run(program: &str, arguments: &[String]) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program} failed with {}: {}", output.status, said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("{program} failed with {}: {}", output.status, stderr.trim())))
 }
 
 #[cfg(test)]
@@ -189,9 +194,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_systemd_writes_pods_have_a_scope() {
-        let ours = ["/corten", "/system.slice/own.service", "/given.scope"].map(Path::new);
-        for (wanted, with_systemd) in [
+    fn paths_managed_by_systemd_map_to_a_scope() {
+        let owned = ["/corten", "/system.slice/own.service", "/given.scope"].map(Path::new);
+        for (configured, with_systemd) in [
             ("/other", "/other.scope"),
             ("/other.scope", "/other.scope"),
             ("/a/b", "/a:b.scope"),
@@ -206,14 +211,14 @@ mod tests {
             ("/a/../b", "/a/../b"),
             ("corten", "corten"),
         ] {
-            let found = |systemd| place(Path::new(wanted), systemd, |path| ours.contains(&path));
-            assert_eq!((found(true), found(false)), (with_systemd.into(), wanted.into()), "{wanted}");
+            let found = |systemd| choose_root(Path::new(configured), systemd, |path| owned.contains(&path));
+            assert_eq!((found(true), found(false)), (with_systemd.into(), configured.into()), "{configured}");
         }
     }
 
     #[test]
-    fn a_scope_is_known_by_its_name_and_place() {
-        let unit = |path| Unit::of(Path::new(path)).map(|own| (own.slice, own.name));
+    fn scopes_are_recognized_by_name_and_parent() {
+        let unit = |path| Unit::from_path(Path::new(path)).map(|found| (found.slice, found.name));
         assert_eq!(unit("corten.scope"), Some(("-.slice", "corten.scope")));
         assert_eq!(unit("a.slice/a-b.slice/corten.scope"), Some(("a-b.slice", "corten.scope")));
         for other in ["corten", "corten.scope/pods", "own.service/corten.scope", "a.slice", ""] {
@@ -222,19 +227,19 @@ mod tests {
     }
 
     #[test]
-    fn systemd_is_told_what_it_has_to_know() {
+    fn systemd_commands_have_the_expected_arguments() {
         let unit = Unit { slice: "-.slice", name: "corten.scope" };
         assert_eq!(
-            unit.start().join(" "),
+            unit.start_args().join(" "),
             "--scope --quiet --collect --unit=corten.scope --slice=-.slice --description=Containers of corten \
              --property=Delegate=yes --property=TasksMax=infinity --property=DefaultDependencies=no \
              -- sh -c sleep infinity >/dev/null 2>&1 &"
         );
         let setting = |file, value: &str| (file, value.to_owned());
         let settings = vec![setting("cpu.weight", "174"), setting("memory.min", "0"), setting("memory.low", "23")];
-        let told = unit.change(&settings).map(|words| words.join(" "));
-        let wanted = "set-property --runtime corten.scope CPUWeight=174 MemoryMin=0 MemoryLow=23";
-        assert_eq!(told.as_deref(), Some(wanted));
-        assert_eq!(unit.change(&Settings::new()), None);
+        let command = unit.set_property_args(&settings).map(|words| words.join(" "));
+        let expected = "set-property --runtime corten.scope CPUWeight=174 MemoryMin=0 MemoryLow=23";
+        assert_eq!(command.as_deref(), Some(expected));
+        assert_eq!(unit.set_property_args(&Settings::new()), None);
     }
 }

@@ -16,10 +16,12 @@ impl Cgroups {
     pub(crate) fn usage(&self, path: &Path) -> Usage {
         let mut usage = Usage::default();
         for hierarchy in &self.hierarchies {
-            let files = Files(hierarchy.place().join(path));
+            let files = Files(hierarchy.mount_point().join(path));
             match hierarchy {
-                Hierarchy::V1(_, controllers) => controllers.iter().for_each(|own| files.version_1(own, &mut usage)),
-                Hierarchy::V2(_) => files.version_2(&mut usage),
+                Hierarchy::V1(_, controllers) => {
+                    controllers.iter().for_each(|controller| files.read_v1(controller, &mut usage))
+                }
+                Hierarchy::V2(_) => files.read_v2(&mut usage),
             }
         }
         usage
@@ -27,25 +29,25 @@ impl Cgroups {
 
     /// Returns whether the cgroup exists in any hierarchy.
     pub(crate) fn exists(&self, path: &Path) -> bool {
-        self.hierarchies.iter().any(|hierarchy| hierarchy.place().join(path).is_dir())
+        self.hierarchies.iter().any(|hierarchy| hierarchy.mount_point().join(path).is_dir())
     }
 
     /// Returns the names of a cgroup's children.
     pub(crate) fn children(&self, path: &Path) -> Vec<String> {
         let Some(hierarchy) = self.hierarchies.first() else { return Vec::new() };
-        let entries = fs::read_dir(hierarchy.place().join(path)).into_iter().flatten().flatten();
-        let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+        let entries = fs::read_dir(hierarchy.mount_point().join(path)).into_iter().flatten().flatten();
+        let subdirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        subdirs.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
     /// Returns the first PID that is directly in a cgroup.
     pub(crate) fn first_process(&self, path: &Path) -> Option<i32> {
-        let place = self.hierarchies.first()?.place().join(path);
-        fs::read_to_string(place.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
+        let dir = self.hierarchies.first()?.mount_point().join(path);
+        fs::read_to_string(dir.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
     }
 }
 
-/// A cgroup's folder in one hierarchy.
+/// A cgroup's directory in one hierarchy.
 struct Files(PathBuf);
 
 impl Files {
@@ -57,7 +59,7 @@ impl Files {
         Table(fs::read_to_string(self.0.join(file)).unwrap_or_default())
     }
 
-    fn version_1(&self, controller: &str, usage: &mut Usage) {
+    fn read_v1(&self, controller: &str, usage: &mut Usage) {
         match controller {
             "cpuacct" => {
                 usage.cpu_nanos = self.number("cpuacct.usage");
@@ -89,7 +91,7 @@ impl Files {
     }
 
     /// On a hybrid host v2 has few or no controllers, and v1 supplies the rest.
-    fn version_2(&self, usage: &mut Usage) {
+    fn read_v2(&self, usage: &mut Usage) {
         let has = |file: &str| self.0.join(file).exists();
         if usage.cpu_nanos == 0 {
             let stat = self.table("cpu.stat");
@@ -126,7 +128,7 @@ struct Table(String);
 impl Table {
     fn get(&self, name: &str) -> u64 {
         let mut lines = self.0.lines().filter_map(|line| line.split_once(' '));
-        lines.find(|(own, _)| *own == name).and_then(|(_, value)| value.trim().parse().ok()).unwrap_or(0)
+        lines.find(|(key, _)| *key == name).and_then(|(_, value)| value.trim().parse().ok()).unwrap_or(0)
     }
 }
 
@@ -136,21 +138,21 @@ mod tests {
 
     /// Creates fake hierarchies made of regular files, with the given files in them.
     fn fake(mounts: &[(&str, &str, &str)], files: &[(&str, &str)]) -> (tempfile::TempDir, Cgroups) {
-        let dir = tempfile::tempdir().expect("a folder");
-        let line = |(place, kind, options): &(&str, &str, &str)| {
-            format!("30 20 0:25 / {} rw - {kind} cgroup {options}\n", dir.path().join(place).display())
+        let dir = tempfile::tempdir().expect("a directory");
+        let line = |(mount, kind, options): &(&str, &str, &str)| {
+            format!("30 20 0:25 / {} rw - {kind} cgroup {options}\n", dir.path().join(mount).display())
         };
         let mountinfo: String = mounts.iter().map(line).collect();
         for (path, text) in files {
             let path = dir.path().join(path);
-            fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+            fs::create_dir_all(path.parent().expect("a directory")).expect("created");
             fs::write(path, text).expect("written");
         }
         (dir, Cgroups::parse(&mountinfo, Path::new("/corten")))
     }
 
     #[test]
-    fn version_1_tells_by_controller_and_the_empty_version_2_beside_it_spoils_nothing() {
+    fn v1_usage_is_not_overwritten_by_an_empty_v2_hierarchy() {
         let (_dir, cgroups) = fake(
             &[("cpu", "cgroup", "rw,cpu,cpuacct"), ("mem", "cgroup", "rw,memory"), ("unified", "cgroup2", "rw")],
             &[
@@ -164,7 +166,7 @@ mod tests {
             ],
         );
         let usage = cgroups.usage(Path::new("a"));
-        let wanted = Usage {
+        let expected = Usage {
             cpu_nanos: 1_500_000_000,
             user_nanos: 1_000_000_000,
             system_nanos: 500_000_000,
@@ -178,7 +180,7 @@ mod tests {
             oom_kills: 2,
             ..Usage::default()
         };
-        assert_eq!(usage, wanted);
+        assert_eq!(usage, expected);
     }
 
     #[test]
@@ -190,13 +192,13 @@ mod tests {
         let v2 =
             fake(&[("u", "cgroup2", "rw")], &[("u/memory.stat", "anon 300\nfile 500\nslab 90\ninactive_file 350\n")]);
         for (dir, cgroups) in [v1, v2] {
-            let node = crate::machine::look(&cgroups, dir.path(), dir.path()).whole;
+            let node = crate::machine::read_usage(&cgroups, dir.path(), dir.path()).total;
             assert_eq!((node.memory, node.working_set), (800, 450));
         }
     }
 
     #[test]
-    fn version_2_tells_everything_in_one_folder() {
+    fn v2_usage_is_read_from_one_directory() {
         let (_dir, cgroups) = fake(
             &[("unified", "cgroup2", "rw")],
             &[

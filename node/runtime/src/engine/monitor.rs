@@ -12,9 +12,9 @@ use futures::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{Engine, SHIM_GROUP, blocking};
-use crate::folders::{self, Folders, Record, is_name};
 use crate::process::Init;
-use crate::shim::{Connection, GONE, SHORT_TIMEOUT, UNRESPONSIVE, ask, ask_briefly, connection_error};
+use crate::shim::{Connection, GONE, SHORT_TIMEOUT, UNRESPONSIVE, call, call_with_short_timeout, connection_error};
+use crate::state_dirs::{self, Record, StateDirs, is_valid_id};
 use crate::types::{ContainerState, Error, Event, Exit, PodSpec, PodState, Result};
 
 /// UIDs of the pods whose shim has an overdue response, so that only the first caller waits for it.
@@ -30,7 +30,7 @@ impl Overdue {
 impl Engine {
     /// All pods, including those of an earlier engine. Under an unresponsive shim, a container without a record has only its id.
     pub async fn list(&self) -> Result<Vec<PodState>> {
-        let uids: Vec<String> = self.folders.pods().into_iter().filter(|uid| self.folders.is_kept(uid)).collect();
+        let uids: Vec<String> = self.dirs.pods().into_iter().filter(|uid| self.dirs.is_active(uid)).collect();
         let mut pods = Vec::new();
         for (uid, state) in uids.iter().zip(join_all(uids.iter().map(|uid| self.last_known_state(uid))).await) {
             match state {
@@ -44,18 +44,18 @@ impl Engine {
     /// Watches the pods that an earlier engine started. Call it once, before reading `events`.
     pub async fn adopt(&self) -> Result<()> {
         // A pod whose shim is gone is listed as broken.
-        join_all(self.folders.pods().iter().map(|uid| self.watch(uid))).await;
+        join_all(self.dirs.pods().iter().map(|uid| self.watch(uid))).await;
         Ok(())
     }
 
     /// Sends a signal to a container's init process.
     pub async fn signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<()> {
-        let dir = self.folders.pod(pod_uid);
+        let dir = self.dirs.pod(pod_uid);
         if !self.probe(pod_uid).await.is_err_and(|error| error.reason == UNRESPONSIVE) {
-            return ask(&dir, &Request::Signal { id: id.to_owned(), signal }).await.map(drop);
+            return call(&dir, &Request::Signal { id: id.to_owned(), signal }).await.map(drop);
         }
         let init = Init::find(&self.cgroups, &self.cgroup_of(pod_uid, id)?).inspect(|init| init.signal(signal));
-        let folders = self.folders.clone();
+        let dirs = self.dirs.clone();
         let (events, pod_uid, id) = (self.events.clone(), pod_uid.to_owned(), id.to_owned());
         tokio::spawn(async move {
             // A killed process lingers until the shim has reaped the commands in its PID namespace.
@@ -63,9 +63,9 @@ impl Engine {
                 init.exited().await;
             }
             // Only the shim can read the exit code, so it gets one more chance.
-            if ask_briefly(&dir, &Request::List).await.is_err_and(|error| error.reason == UNRESPONSIVE) {
+            if call_with_short_timeout(&dir, &Request::List).await.is_err_and(|error| error.reason == UNRESPONSIVE) {
                 let exit = unknown_exit();
-                record_exit(&folders, &pod_uid, &id, exit.clone());
+                record_exit(&dirs, &pod_uid, &id, exit.clone());
                 let _ = events.send(Event::Exited { pod_uid, id, exit });
             }
         });
@@ -81,15 +81,15 @@ impl Engine {
     }
 
     fn cgroup_of(&self, pod_uid: &str, id: &str) -> Result<PathBuf> {
-        if !is_name(id) {
+        if !is_valid_id(id) {
             return Err(Error::new("ContainerNotFound", format!("container {id} not found")));
         }
-        Ok(self.cgroups.pod(&self.folders.spec(pod_uid)?.qos, pod_uid).join(id))
+        Ok(self.cgroups.pod(&self.dirs.spec(pod_uid)?.qos, pod_uid).join(id))
     }
 
     /// A pod's state; an error if its shim is unresponsive.
     pub(super) async fn state(&self, uid: &str) -> Result<PodState> {
-        self.state_from(uid, ask(&self.folders.pod(uid), &Request::List).await)
+        self.state_from(uid, call(&self.dirs.pod(uid), &Request::List).await)
     }
 
     /// A pod's state; from its records if its shim is unresponsive.
@@ -97,7 +97,7 @@ impl Engine {
         let response = match self.probe(uid).await {
             Err(error) if error.reason == UNRESPONSIVE => {
                 let pid = self.cgroups.first_process(&self.cgroup_of(uid, SHIM_GROUP)?).unwrap_or(0);
-                Ok(Reply::Pod(Pod { pid, containers: recorded(&self.folders.pod(uid)) }))
+                Ok(Reply::Pod(Pod { pid, containers: recorded(&self.dirs.pod(uid)) }))
             }
             response => response,
         };
@@ -105,11 +105,11 @@ impl Engine {
     }
 
     fn state_from(&self, uid: &str, response: Result<Reply>) -> Result<PodState> {
-        let PodSpec { uid, namespace, name, host_network, .. } = self.folders.spec(uid)?;
+        let PodSpec { uid, namespace, name, host_network, .. } = self.dirs.spec(uid)?;
         let (shim, containers) = match response {
             Ok(Reply::Pod(pod)) => (Some(pod.pid), pod.containers),
             Err(error) if error.reason != GONE => return Err(error),
-            _ => (None, folders::exits_in(&self.folders.pod(&uid))),
+            _ => (None, state_dirs::exits_in(&self.dirs.pod(&uid))),
         };
         let netns = shim.filter(|_| !host_network).map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
         let containers = containers.into_iter().map(ContainerState::from).collect();
@@ -121,8 +121,8 @@ impl Engine {
         if self.overdue.uids().contains(uid) {
             return Err(Error::new(UNRESPONSIVE, "the pod's shim does not respond"));
         }
-        let mut connection = Connection::open(&self.folders.pod(uid)).await.map_err(connection_error)?;
-        let response = connection.ask_within(SHORT_TIMEOUT, &Request::List).await;
+        let mut connection = Connection::open(&self.dirs.pod(uid)).await.map_err(connection_error)?;
+        let response = connection.call_with_timeout(SHORT_TIMEOUT, &Request::List).await;
         if let Err(error) = &response
             && error.reason == UNRESPONSIVE
             && self.overdue.uids().insert(uid.to_owned())
@@ -139,8 +139,8 @@ impl Engine {
 
     /// Reports every exit in a pod, and the loss of its shim.
     pub(super) async fn watch(&self, uid: &str) -> Result<()> {
-        let (folders, events, pod_uid) = (self.folders.clone(), self.events.clone(), uid.to_owned());
-        let dir = folders.pod(uid);
+        let (dirs, events, pod_uid) = (self.dirs.clone(), self.events.clone(), uid.to_owned());
+        let dir = dirs.pod(uid);
         let connection = match subscribe(&dir).await {
             Err(error) if error.reason == GONE => return Err(error),
             result => result.ok(),
@@ -158,7 +158,7 @@ impl Engine {
                 }
             }
             // A pod that is being removed is not lost.
-            if folders.is_kept(&pod_uid) {
+            if dirs.is_active(&pod_uid) {
                 let _ = events.send(Event::PodLost { pod_uid });
             }
         });
@@ -168,7 +168,7 @@ impl Engine {
 
 async fn subscribe(dir: &Path) -> Result<Connection> {
     let mut connection = Connection::open(dir).await.map_err(connection_error)?;
-    connection.ask_within(SHORT_TIMEOUT, &Request::Watch).await?;
+    connection.call_with_timeout(SHORT_TIMEOUT, &Request::Watch).await?;
     Ok(connection)
 }
 
@@ -182,7 +182,7 @@ async fn subscribe_late(dir: &Path, uid: &str, events: &UnboundedSender<Event>) 
     };
     connection.send(&Request::Watch).await.ok()?;
     connection.receive().await.ok()?;
-    for (id, exit) in folders::exits_in(dir).into_iter().filter_map(|state| Some((state.id, state.exit?))) {
+    for (id, exit) in state_dirs::exits_in(dir).into_iter().filter_map(|state| Some((state.id, state.exit?))) {
         let _ = events.send(Event::Exited { pod_uid: uid.to_owned(), id, exit });
     }
     Some(connection)
@@ -190,19 +190,19 @@ async fn subscribe_late(dir: &Path, uid: &str, events: &UnboundedSender<Event>) 
 
 /// A pod's containers according to its directory. Each counts as running until its exit is recorded.
 fn recorded(dir: &Path) -> Vec<State> {
-    let exits = folders::exits_in(dir);
+    let exits = state_dirs::exits_in(dir);
     let state = |id: String| {
         let exited = exits.iter().find(|state| state.id == id).cloned();
-        exited.or_else(|| folders::record_in(dir, &id)?.state).unwrap_or(State { id, ..State::default() })
+        exited.or_else(|| state_dirs::record_in(dir, &id)?.state).unwrap_or(State { id, ..State::default() })
     };
-    folders::claimed_in(dir).into_iter().map(state).collect()
+    state_dirs::claimed_in(dir).into_iter().map(state).collect()
 }
 
 /// Records an exit that the shim has not reported, so that the list of pods agrees with the events.
-fn record_exit(folders: &Folders, uid: &str, id: &str, exit: Exit) {
-    let Some(state) = recorded(&folders.pod(uid)).into_iter().find(|state| state.id == id) else { return };
+fn record_exit(dirs: &StateDirs, uid: &str, id: &str, exit: Exit) {
+    let Some(state) = recorded(&dirs.pod(uid)).into_iter().find(|state| state.id == id) else { return };
     let record = Record { stop_signal: libc::SIGKILL, state: Some(State { pid: None, exit: Some(exit), ..state }) };
-    if let Err(error) = folders.claim(uid, id, &record) {
+    if let Err(error) = dirs.claim(uid, id, &record) {
         tracing::warn!(container = id, %error, "cannot record the exit of a container");
     }
 }

@@ -16,7 +16,7 @@ const NAME: &str = "corten-self-test";
 impl Engine {
     /// Starts and removes a test pod, unless other pods exist. Call it before anything else uses the engine.
     pub async fn self_test(&self) {
-        if self.folders.pods().iter().all(|uid| uid == NAME) {
+        if self.dirs.pods().iter().all(|uid| uid == NAME) {
             let result = self.start_test_container().await;
             *self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
         }
@@ -32,7 +32,7 @@ impl Engine {
 
     async fn start_test_container(&self) -> Result<()> {
         self.create_pod(pod()).await?;
-        let directory = self.folders.pod(NAME);
+        let directory = self.dirs.pod(NAME);
         std::fs::create_dir_all(directory.join("layer"))
             .map_err(Error::io("CreateContainerError", "cannot create the test image"))?;
         match self.start_container(container(&directory)).await {

@@ -11,10 +11,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// The fields of a section that have no struct field here.
-type Others = BTreeMap<String, Value>;
+type ExtraFields = BTreeMap<String, Value>;
 
 /// Fields of the specification that this runtime does not support, by section.
-const REFUSED: [(&str, &[&str]); 5] = [
+const UNSUPPORTED: [(&str, &[&str]); 5] = [
     ("process", &["selinuxLabel", "scheduler", "ioPriority", "execCPUAffinity"]),
     ("linux", &["mountLabel", "intelRdt", "personality", "netDevices", "memoryPolicy"]),
     ("linux.resources", &["rdma"]),
@@ -71,7 +71,7 @@ pub(super) struct Process {
     pub(super) apparmor_profile: String,
     pub(super) oom_score_adj: Option<i32>,
     #[serde(flatten)]
-    others: Others,
+    others: ExtraFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -124,7 +124,7 @@ pub(super) struct Linux {
     pub(super) masked_paths: Vec<PathBuf>,
     pub(super) readonly_paths: Vec<PathBuf>,
     #[serde(flatten)]
-    others: Others,
+    others: ExtraFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -161,7 +161,7 @@ pub(super) struct Resources {
     pub(super) network: Network,
     pub(super) unified: BTreeMap<String, String>,
     #[serde(flatten)]
-    others: Others,
+    others: ExtraFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -187,7 +187,7 @@ pub(super) struct Memory {
     pub(super) disable_oom_killer: bool,
     pub(super) check_before_update: bool,
     #[serde(flatten)]
-    others: Others,
+    others: ExtraFields,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -221,7 +221,7 @@ pub(super) struct BlockIo {
     #[serde(rename = "throttleWriteIOPSDevice")]
     pub(super) throttle_write_iops_device: Vec<Throttle>,
     #[serde(flatten)]
-    others: Others,
+    others: ExtraFields,
 }
 
 #[derive(Debug, Deserialize)]
@@ -261,47 +261,47 @@ impl Config {
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        let own: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if !own.oci_version.starts_with("1.") {
-            return Err(format!("version {:?} of the specification is not supported", own.oci_version));
+        let config: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        if !config.oci_version.starts_with("1.") {
+            return Err(format!("version {:?} of the specification is not supported", config.oci_version));
         }
-        own.process.as_ref().map_or(Ok(()), Process::check)?;
-        refuse("linux", &own.linux.others)?;
-        own.linux.resources.as_ref().map_or(Ok(()), Resources::check)?;
-        Ok(own)
+        config.process.as_ref().map_or(Ok(()), Process::check)?;
+        reject_unsupported("linux", &config.linux.others)?;
+        config.linux.resources.as_ref().map_or(Ok(()), Resources::check)?;
+        Ok(config)
     }
 }
 
 impl Process {
     /// Parses a standalone process specification.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        let own: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        own.check().map(|()| own)
+        let process: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        process.check().map(|()| process)
     }
 
     fn check(&self) -> Result<(), String> {
-        refuse("process", &self.others)
+        reject_unsupported("process", &self.others)
     }
 }
 
 impl Resources {
     /// Parses a standalone resources specification.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        let own: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        own.check().map(|()| own)
+        let resources: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        resources.check().map(|()| resources)
     }
 
     fn check(&self) -> Result<(), String> {
-        refuse("linux.resources", &self.others)?;
-        refuse("linux.resources.memory", &self.memory.others)?;
-        refuse("linux.resources.blockIO", &self.block_io.others)
+        reject_unsupported("linux.resources", &self.others)?;
+        reject_unsupported("linux.resources.memory", &self.memory.others)?;
+        reject_unsupported("linux.resources.blockIO", &self.block_io.others)
     }
 }
 
 /// Rejects unsupported fields that are set. Zero values are accepted, because Go callers often serialize them.
-fn refuse(section: &str, others: &Others) -> Result<(), String> {
-    let mut names = REFUSED.iter().filter(|(own, _)| *own == section).flat_map(|(_, names)| *names);
-    let asks = |value: &Value| match value {
+fn reject_unsupported(section: &str, others: &ExtraFields) -> Result<(), String> {
+    let mut names = UNSUPPORTED.iter().filter(|(candidate, _)| *candidate == section).flat_map(|(_, names)| *names);
+    let is_set = |value: &Value| match value {
         Value::Null => false,
         Value::Bool(value) => *value,
         Value::Number(value) => value.as_f64() != Some(0.0),
@@ -309,7 +309,7 @@ fn refuse(section: &str, others: &Others) -> Result<(), String> {
         Value::Array(value) => !value.is_empty(),
         Value::Object(value) => !value.is_empty(),
     };
-    match names.find(|name| others.get(**name).is_some_and(asks)) {
+    match names.find(|name| others.get(**name).is_some_and(is_set)) {
         Some(name) => Err(format!("{section}.{name} is not supported")),
         None => Ok(()),
     }
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_done_is_refused_by_name() {
+    fn unsupported_fields_are_rejected_by_name() {
         let check = |config: Value| Config::parse(config.to_string().as_bytes()).map(drop);
         let refused = |what: &str| Err(format!("{what} is not supported"));
         assert_eq!(check(json!({"ociVersion": "1.2.1", "vm": {}, "x": 1})), Ok(()));

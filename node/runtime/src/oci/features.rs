@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::{SPECIFICATION, mounts};
+use super::{SPEC_VERSION, mounts};
 use crate::capabilities;
 
 /// Returns the output of the `features` command.
@@ -12,9 +12,9 @@ use crate::capabilities;
 pub fn features() -> Value {
     json!({
         "ociVersionMin": "1.0.0",
-        "ociVersionMax": SPECIFICATION,
+        "ociVersionMax": SPEC_VERSION,
         "hooks": ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"],
-        "mountOptions": mounts::words(),
+        "mountOptions": mounts::supported_options(),
         "linux": {
             "namespaces": ["cgroup", "ipc", "mount", "network", "pid", "time", "user", "uts"],
             "capabilities": capabilities::names(),

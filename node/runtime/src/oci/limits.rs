@@ -4,19 +4,19 @@
 //! when it is written.
 
 use super::config::{DeviceRule, Resources, Throttle};
-use crate::cgroup::{most, weight};
-use crate::devices::{ANY, Allowed};
+use crate::cgroup::{format_limit, weight};
+use crate::devices::{ANY, AllowedDevice};
 
 /// Default CFS period in microseconds.
-const PERIOD: u64 = 100_000;
+const DEFAULT_PERIOD_MICROS: u64 = 100_000;
 
 /// Cgroup file names and values.
 type Values = Vec<(String, String)>;
 
 /// Returns the values to write to a cgroup's files, for v2 if `is_v2` and otherwise for v1. Huge pages are excluded,
 /// because the other version may control them.
-pub(super) fn values(resources: &Resources, second: bool) -> Result<Values, String> {
-    let mut values = if second { second_version(resources)? } else { first_version(resources) };
+pub(super) fn values(resources: &Resources, is_v2: bool) -> Result<Values, String> {
+    let mut values = if is_v2 { values_v2(resources)? } else { values_v1(resources) };
     let Resources { cpu, pids, network, unified, .. } = resources;
     let mut add = |file: &str, value: String| values.push((file.to_owned(), value));
     for (file, value) in [("cpuset.cpus", &cpu.cpus), ("cpuset.mems", &cpu.mems)] {
@@ -29,19 +29,19 @@ pub(super) fn values(resources: &Resources, second: bool) -> Result<Values, Stri
     }
     // Callers use 0 for no limit.
     if let Some(limit) = pids.limit.filter(|limit| *limit != 0) {
-        add("pids.max", most(limit));
+        add("pids.max", format_limit(limit));
     }
     if let Some(class) = network.class_id {
         add("net_cls.classid", class.to_string());
     }
-    for own in &network.priorities {
-        add("net_prio.ifpriomap", format!("{} {}", own.name, own.priority));
+    for entry in &network.priorities {
+        add("net_prio.ifpriomap", format!("{} {}", entry.name, entry.priority));
     }
     unified.iter().for_each(|(file, value)| add(file, value.clone()));
     Ok(values)
 }
 
-fn first_version(resources: &Resources) -> Values {
+fn values_v1(resources: &Resources) -> Values {
     let Resources { cpu, memory, block_io, .. } = resources;
     let text = |value: Option<i64>| value.map(|value| value.to_string());
     let positive = |value: Option<u64>| value.filter(|value| *value != 0).map(|value| value.to_string());
@@ -72,21 +72,21 @@ fn first_version(resources: &Resources) -> Values {
     values
 }
 
-fn second_version(resources: &Resources) -> Result<Values, String> {
+fn values_v2(resources: &Resources) -> Result<Values, String> {
     let Resources { cpu, memory, block_io, .. } = resources;
-    let unknown = [
+    let v1_only = [
         ("cpu.realtimeRuntime", cpu.realtime_runtime.is_some_and(|value| value != 0)),
         ("cpu.realtimePeriod", cpu.realtime_period.is_some_and(|value| value != 0)),
         ("memory.swappiness", memory.swappiness.is_some()),
         ("memory.disableOOMKiller", memory.disable_oom_killer),
     ];
-    if let Some((name, _)) = unknown.iter().find(|(_, is_asked)| *is_asked) {
+    if let Some((name, _)) = v1_only.iter().find(|(_, is_set)| *is_set) {
         return Err(format!("linux.resources.{name} requires cgroup v1"));
     }
-    let bytes = |value: Option<i64>| value.filter(|value| *value != 0).map(most);
+    let bytes = |value: Option<i64>| value.filter(|value| *value != 0).map(format_limit);
     let time = (cpu.quota.is_some_and(|quota| quota != 0) || cpu.period.is_some_and(|period| period != 0)).then(|| {
         let quota = cpu.quota.filter(|quota| *quota > 0).map_or("max".to_owned(), |quota| quota.to_string());
-        format!("{quota} {}", cpu.period.filter(|period| *period != 0).unwrap_or(PERIOD))
+        format!("{quota} {}", cpu.period.filter(|period| *period != 0).unwrap_or(DEFAULT_PERIOD_MICROS))
     });
     let swap = match (memory.swap, memory.limit) {
         (None | Some(0), _) => None,
@@ -122,8 +122,8 @@ fn second_version(resources: &Resources) -> Result<Values, String> {
 
 /// Returns the devices allowed in addition to the defaults, or `None` if all are allowed. Rules apply in order,
 /// starting from allow-all.
-pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<Allowed>>, String> {
-    let mut allowed: Option<Vec<Allowed>> = None;
+pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<AllowedDevice>>, String> {
+    let mut allowed: Option<Vec<AllowedDevice>> = None;
     for rule in rules {
         let number = |number: Option<i64>| match number {
             None | Some(-1) => Ok(ANY),
@@ -144,10 +144,10 @@ pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<Allowed>>, Stri
         match (&mut allowed, rule.allow) {
             (None, true) => {}
             (Some(list), true) => {
-                list.extend(kinds.iter().map(|&is_block| Allowed { is_block, number, access: access.clone() }));
+                list.extend(kinds.iter().map(|&is_block| AllowedDevice { is_block, number, access: access.clone() }));
             }
             (Some(list), false)
-                if !list.iter().any(|own| kinds.contains(&own.is_block) && meets(own.number, number)) => {}
+                if !list.iter().any(|entry| kinds.contains(&entry.is_block) && overlaps(entry.number, number)) => {}
             (_, false) => return Err("a rule that denies a device after it was allowed is not supported".to_owned()),
         }
     }
@@ -155,7 +155,7 @@ pub(super) fn devices(rules: &[DeviceRule]) -> Result<Option<Vec<Allowed>>, Stri
 }
 
 /// Returns whether two device numbers, which may contain wildcards, match a common device.
-fn meets(one: (u32, u32), other: (u32, u32)) -> bool {
+fn overlaps(one: (u32, u32), other: (u32, u32)) -> bool {
     let same = |one: u32, other: u32| one == other || one == ANY || other == ANY;
     same(one.0, other.0) && same(one.1, other.1)
 }
@@ -170,20 +170,20 @@ mod tests {
         Resources::parse(value.to_string().as_bytes()).expect("resources")
     }
 
-    fn lines(value: &Value, second: bool) -> Vec<String> {
-        let values = values(&resources(value), second).expect("values");
+    fn lines(value: &Value, is_v2: bool) -> Vec<String> {
+        let values = values(&resources(value), is_v2).expect("values");
         values.into_iter().map(|(file, value)| format!("{file}={value}")).collect()
     }
 
     #[test]
-    fn each_version_gets_limits_in_its_own_words() {
-        let asked = json!({
+    fn limits_are_translated_for_each_cgroup_version() {
+        let requested = json!({
             "cpu": {"shares": 1024, "quota": 50000, "period": 20000, "cpus": "0-1"},
             "memory": {"limit": 1000, "swap": 1500, "reservation": 500}, "pids": {"limit": 7},
             "blockIO": {"throttleReadBpsDevice": [{"major": 8, "minor": 0, "rate": 100}]},
         });
         assert_eq!(
-            lines(&asked, false),
+            lines(&requested, false),
             [
                 "cpu.shares=1024",
                 "cpu.cfs_period_us=20000",
@@ -197,7 +197,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            lines(&asked, true),
+            lines(&requested, true),
             [
                 "cpu.weight=100",
                 "cpu.max=50000 20000",
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_callers_write_without_a_limit_sets_none() {
+    fn zero_values_set_no_limit() {
         let nothing =
             json!({"cpu": {"shares": 0, "quota": 0}, "memory": {"disableOOMKiller": false}, "pids": {"limit": 0}});
         assert!(lines(&nothing, false).is_empty() && lines(&nothing, true).is_empty());
@@ -223,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_allowed_one_by_one_after_all_were_forbidden() {
+    fn allow_rules_add_devices_after_a_deny_all() {
         let check = |rules: Value| {
             let rules = resources(&json!({ "devices": rules })).devices;
-            devices(&rules).map(|all| all.map(|all| all.iter().map(Allowed::line).collect::<Vec<_>>()))
+            devices(&rules).map(|all| all.map(|all| all.iter().map(AllowedDevice::line).collect::<Vec<_>>()))
         };
         let none = json!({"allow": false, "access": "rwm"});
         assert_eq!(check(json!([])), Ok(None));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use corten_shim::bundle::{Change, FileSystem};
+use corten_shim::bundle::{FileSystem, MountAttrs};
 
 use super::config::Mount;
 
@@ -17,7 +17,7 @@ const ATTRIBUTES: [(&str, &str, u64); 6] = [
 ];
 
 /// Access time options, which are mutually exclusive.
-const TIMES: [(&str, u64); 6] = [
+const ATIME_OPTIONS: [(&str, u64); 6] = [
     ("relatime", libc::MOUNT_ATTR_RELATIME),
     ("noatime", libc::MOUNT_ATTR_NOATIME),
     ("strictatime", libc::MOUNT_ATTR_STRICTATIME),
@@ -34,17 +34,18 @@ const PROPAGATIONS: [(&str, u64); 4] = [
 ];
 
 /// Options that only restate the default.
-const USUAL: [&str; 8] = ["defaults", "async", "nomand", "noiversion", "nolazytime", "loud", "silent", "notmpcopyup"];
+const NO_OP_OPTIONS: [&str; 8] =
+    ["defaults", "async", "nomand", "noiversion", "nolazytime", "loud", "silent", "notmpcopyup"];
 
 /// Options that other runtimes accept but this one does not support.
-const REFUSED: [&str; 6] = ["remount", "sync", "dirsync", "mand", "iversion", "lazytime"];
+const UNSUPPORTED_OPTIONS: [&str; 6] = ["remount", "sync", "dirsync", "mand", "iversion", "lazytime"];
 
 /// Option that fills a tmpfs with a copy of its mount point.
-const COPIES: &str = "tmpcopyup";
+const COPY_UP: &str = "tmpcopyup";
 
 /// Translates a mount of `config.json`.
 pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, String> {
-    let has = |word: &str| mount.options.iter().any(|own| own == word);
+    let has = |word: &str| mount.options.iter().any(|option| option == word);
     let is_bind = mount.kind == "bind" || has("bind") || has("rbind");
     let target = Path::new("/").join(&mount.destination);
     let failed = |why: String| format!("mount on {}: {why}", target.display());
@@ -52,23 +53,24 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
         return Err(failed("it has no type".to_owned()));
     }
     // Non-recursive and recursive attributes.
-    let mut changes = [Change::default(), Change { recursive: true, ..Change::default() }];
-    let mut tie = is_bind.then_some(Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() });
+    let mut changes = [MountAttrs::default(), MountAttrs { recursive: true, ..MountAttrs::default() }];
+    let mut propagation_change =
+        is_bind.then_some(MountAttrs { propagation: libc::MS_PRIVATE, recursive: true, ..MountAttrs::default() });
     let (mut data, mut maps_owners) = (Vec::new(), false);
     for word in &mount.options {
-        let whole = word.strip_prefix('r').filter(|_| attribute(word, &mut Change::default()).is_none());
+        let recursive_option = word.strip_prefix('r').filter(|_| attribute(word, &mut MountAttrs::default()).is_none());
         if attribute(word, &mut changes[0]).is_some()
-            || whole.is_some_and(|word| attribute(word, &mut changes[1]).is_some())
-            || ["bind", "rbind", COPIES].contains(&word.as_str())
-            || USUAL.contains(&word.as_str())
+            || recursive_option.is_some_and(|word| attribute(word, &mut changes[1]).is_some())
+            || ["bind", "rbind", COPY_UP].contains(&word.as_str())
+            || NO_OP_OPTIONS.contains(&word.as_str())
         {
             continue;
         }
         if let Some(found) = propagation(word) {
-            tie = Some(found);
+            propagation_change = Some(found);
         } else if ["idmap", "ridmap"].contains(&word.as_str()) {
             maps_owners = true;
-        } else if REFUSED.contains(&word.as_str()) {
+        } else if UNSUPPORTED_OPTIONS.contains(&word.as_str()) {
             return Err(failed(format!("the option {word} is not supported")));
         } else if is_bind {
             return Err(failed(format!("invalid bind mount option {word}")));
@@ -80,17 +82,18 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
         // Cgroup v1 is a tree of several mounts.
         changes[0].recursive = true;
     }
-    let changes = changes.into_iter().filter(|own| own.set | own.clear != 0).chain(tie).collect();
-    let own_kind = mount.kind.clone();
+    let changes =
+        changes.into_iter().filter(|change| change.set | change.clear != 0).chain(propagation_change).collect();
+    let fs_type = mount.kind.clone();
     Ok(FileSystem {
         source: match (is_bind, mount.source.as_os_str().is_empty()) {
             (true, _) => bundle.join(&mount.source),
-            (false, true) => own_kind.clone().into(),
+            (false, true) => fs_type.clone().into(),
             (false, false) => mount.source.clone(),
         },
-        kind: (!is_bind).then_some(own_kind),
+        kind: (!is_bind).then_some(fs_type),
         whole: has("rbind"),
-        copies: has(COPIES) && mount.kind == "tmpfs",
+        copies: has(COPY_UP) && mount.kind == "tmpfs",
         maps_owners: maps_owners || !mount.uid_mappings.is_empty() || !mount.gid_mappings.is_empty(),
         data: data.join(","),
         changes,
@@ -99,29 +102,31 @@ pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, St
 }
 
 /// Returns all supported mount options.
-pub(super) fn words() -> Vec<String> {
+pub(super) fn supported_options() -> Vec<String> {
     let attributes = ATTRIBUTES.iter().flat_map(|(set, clear, _)| [*set, *clear]);
-    let own = attributes.chain(TIMES.iter().map(|(own, _)| *own)).chain(PROPAGATIONS.iter().map(|(own, _)| *own));
-    let own = own.flat_map(|word| [word.to_owned(), format!("r{word}")]);
-    let mut all: Vec<String> = own.chain(["bind", "rbind", "idmap", "ridmap", COPIES].map(str::to_owned)).collect();
-    all.extend(USUAL.map(str::to_owned));
+    let names = attributes
+        .chain(ATIME_OPTIONS.iter().map(|(names, _)| *names))
+        .chain(PROPAGATIONS.iter().map(|(names, _)| *names));
+    let names = names.flat_map(|word| [word.to_owned(), format!("r{word}")]);
+    let mut all: Vec<String> = names.chain(["bind", "rbind", "idmap", "ridmap", COPY_UP].map(str::to_owned)).collect();
+    all.extend(NO_OP_OPTIONS.map(str::to_owned));
     all.sort_unstable();
     all
 }
 
 /// Parses a propagation option.
-pub(super) fn propagation(word: &str) -> Option<Change> {
-    let find = |word: &str| PROPAGATIONS.iter().find(|(own, _)| *own == word).map(|(_, kind)| *kind);
+pub(super) fn propagation(word: &str) -> Option<MountAttrs> {
+    let find = |word: &str| PROPAGATIONS.iter().find(|(name, _)| *name == word).map(|(_, kind)| *kind);
     let (kind, recursive) = match find(word) {
         Some(kind) => (kind, false),
         None => (find(word.strip_prefix('r')?)?, true),
     };
-    Some(Change { propagation: kind, recursive, ..Change::default() })
+    Some(MountAttrs { propagation: kind, recursive, ..MountAttrs::default() })
 }
 
 /// Adds an attribute option to `change`; later options override earlier ones. Returns `None` for any other option.
-fn attribute(word: &str, change: &mut Change) -> Option<()> {
-    if let Some((_, value)) = TIMES.iter().find(|(own, _)| *own == word) {
+fn attribute(word: &str, change: &mut MountAttrs) -> Option<()> {
+    if let Some((_, value)) = ATIME_OPTIONS.iter().find(|(name, _)| *name == word) {
         change.clear |= libc::MOUNT_ATTR__ATIME;
         change.set = (change.set & !libc::MOUNT_ATTR__ATIME) | value;
         return Some(());
@@ -154,38 +159,45 @@ mod tests {
     }
 
     #[test]
-    fn binds_are_private_copies_unless_they_say_otherwise() {
-        let private = Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() };
+    fn bind_mounts_are_private_by_default() {
+        let private = MountAttrs { propagation: libc::MS_PRIVATE, recursive: true, ..MountAttrs::default() };
         let plain = check("bind", "data", &["rbind", "rw"]).expect("a mount");
         assert_eq!((plain.kind, plain.whole, plain.source), (None, true, "/bundle/data".into()));
-        assert_eq!(plain.changes, [Change { clear: libc::MOUNT_ATTR_RDONLY, ..Change::default() }, private]);
-        let tied = check("none", "/srv", &["bind", "rslave", "rro", "nosuid"]).expect("a mount");
-        assert_eq!((tied.whole, tied.changes.len()), (false, 3));
-        assert_eq!(tied.changes[0], Change { set: libc::MOUNT_ATTR_NOSUID, ..Change::default() });
-        assert_eq!(tied.changes[1], Change { set: libc::MOUNT_ATTR_RDONLY, recursive: true, ..Change::default() });
-        assert_eq!(tied.changes[2], Change { propagation: libc::MS_SLAVE, recursive: true, ..Change::default() });
+        assert_eq!(plain.changes, [MountAttrs { clear: libc::MOUNT_ATTR_RDONLY, ..MountAttrs::default() }, private]);
+        let slave = check("none", "/srv", &["bind", "rslave", "rro", "nosuid"]).expect("a mount");
+        assert_eq!((slave.whole, slave.changes.len()), (false, 3));
+        assert_eq!(slave.changes[0], MountAttrs { set: libc::MOUNT_ATTR_NOSUID, ..MountAttrs::default() });
+        assert_eq!(
+            slave.changes[1],
+            MountAttrs { set: libc::MOUNT_ATTR_RDONLY, recursive: true, ..MountAttrs::default() }
+        );
+        assert_eq!(
+            slave.changes[2],
+            MountAttrs { propagation: libc::MS_SLAVE, recursive: true, ..MountAttrs::default() }
+        );
     }
 
     #[test]
-    fn other_types_get_their_own_options_and_the_last_word_counts() {
-        let made = check("tmpfs", "", &["nosuid", "strictatime", "mode=755", "size=64k", "ro", "rw"]).expect("a mount");
-        assert_eq!((made.kind.as_deref(), made.data.as_str()), (Some("tmpfs"), "mode=755,size=64k"));
-        assert_eq!((made.source.as_path(), made.copies), (Path::new("tmpfs"), false));
+    fn other_types_keep_their_data_options_and_the_last_flag_wins() {
+        let tmpfs =
+            check("tmpfs", "", &["nosuid", "strictatime", "mode=755", "size=64k", "ro", "rw"]).expect("a mount");
+        assert_eq!((tmpfs.kind.as_deref(), tmpfs.data.as_str()), (Some("tmpfs"), "mode=755,size=64k"));
+        assert_eq!((tmpfs.source.as_path(), tmpfs.copies), (Path::new("tmpfs"), false));
         assert!(check("tmpfs", "", &["tmpcopyup"]).expect("a mount").copies);
         let set = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_STRICTATIME;
         let clear = libc::MOUNT_ATTR__ATIME | libc::MOUNT_ATTR_RDONLY;
-        assert_eq!(made.changes, [Change { set, clear, ..Change::default() }]);
+        assert_eq!(tmpfs.changes, [MountAttrs { set, clear, ..MountAttrs::default() }]);
         assert!(check("cgroup", "cgroup", &["ro"]).expect("a mount").changes[0].recursive);
     }
 
     #[test]
-    fn what_is_not_understood_is_said() {
-        for (made, why) in [
+    fn invalid_mounts_are_rejected() {
+        for (result, why) in [
             (check("", "", &[]), "it has no type"),
             (check("tmpfs", "", &["lazytime"]), "the option lazytime is not supported"),
             (check("bind", "/a", &["size=5"]), "invalid bind mount option size=5"),
         ] {
-            assert_eq!(made, Err(format!("mount on /there: {why}")));
+            assert_eq!(result, Err(format!("mount on /there: {why}")));
         }
     }
 }

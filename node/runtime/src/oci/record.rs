@@ -10,18 +10,19 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use corten_shim::bundle::{Process, START, State, Status, TOLD};
+use corten_shim::bundle::{PROCESS_FILE, Process, START_SOCKET, State, Status};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::place::Place;
+use super::cgroup_paths::CgroupPaths;
 
 const RECORD: &str = "record.json";
 
 /// A container's init process and cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    pub(super) place: Place,
+    #[serde(rename = "place")]
+    pub(super) paths: CgroupPaths,
     /// PID of the init process; 0 until it exists.
     pub(super) pid: i32,
     /// Start time in clock ticks since boot, to detect PID reuse.
@@ -30,11 +31,11 @@ pub(super) struct Record {
 
 /// A container's state directory.
 #[derive(Clone, Debug)]
-pub(super) struct Folder(pub(super) PathBuf);
+pub(super) struct StateDir(pub(super) PathBuf);
 
-impl Folder {
+impl StateDir {
     pub(super) fn process(&self) -> Result<Process, String> {
-        read(&self.0.join(TOLD))
+        read(&self.0.join(PROCESS_FILE))
     }
 
     pub(super) fn record(&self) -> Result<Record, String> {
@@ -42,8 +43,8 @@ impl Folder {
     }
 
     /// Writes the record. `pid` is 0 if there is no init process yet.
-    pub(super) fn keep(&self, place: &Place, pid: i32) -> io::Result<()> {
-        let record = Record { place: place.clone(), pid, since: look(pid).map_or(0, |life| life.since) };
+    pub(super) fn save(&self, paths: &CgroupPaths, pid: i32) -> io::Result<()> {
+        let record = Record { paths: paths.clone(), pid, since: read_stat(pid).map_or(0, |stat| stat.start_time) };
         let temporary = self.0.join("record.tmp");
         fs::write(&temporary, serde_json::to_vec(&record)?)?;
         fs::rename(&temporary, self.0.join(RECORD))
@@ -51,13 +52,13 @@ impl Folder {
 
     /// Returns the container's current state. `frozen` reports whether a cgroup is frozen.
     pub(super) fn state(&self, frozen: impl Fn(&Path) -> bool) -> Result<State, String> {
-        let (told, record) = (self.process()?.state, self.record()?);
-        let waits = self.0.join(START).exists();
-        let status = match status(&record, look(record.pid), waits) {
-            Status::Running if frozen(&record.place.own) => Status::Paused,
+        let (initial, record) = (self.process()?.state, self.record()?);
+        let awaits_start = self.0.join(START_SOCKET).exists();
+        let status = match status(&record, read_stat(record.pid), awaits_start) {
+            Status::Running if frozen(&record.paths.container) => Status::Paused,
             status => status,
         };
-        Ok(told.at(status, if status == Status::Stopped { 0 } else { record.pid }))
+        Ok(initial.with_status(status, if status == Status::Stopped { 0 } else { record.pid }))
     }
 }
 
@@ -71,30 +72,30 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
 
 /// Fields of `/proc/<pid>/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct ProcStat {
     /// The process has exited but has not been reaped.
-    pub(super) is_over: bool,
-    pub(super) since: u64,
+    pub(super) is_zombie: bool,
+    pub(super) start_time: u64,
 }
 
-pub(super) fn look(pid: i32) -> Option<Life> {
+pub(super) fn read_stat(pid: i32) -> Option<ProcStat> {
     parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-fn parse(stat: &str) -> Option<Life> {
+fn parse(stat: &str) -> Option<ProcStat> {
     // Skip the command name, which is in parentheses and may contain any character.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    let is_over = matches!(fields.next()?, "Z" | "X");
-    Some(Life { is_over, since: fields.nth(18)?.parse().ok()? })
+    let is_zombie = matches!(fields.next()?, "Z" | "X");
+    Some(ProcStat { is_zombie, start_time: fields.nth(18)?.parse().ok()? })
 }
 
 /// Derives a container's status from its record and its init process.
-fn status(record: &Record, life: Option<Life>, waits: bool) -> Status {
-    match life {
+fn status(record: &Record, stat: Option<ProcStat>, awaits_start: bool) -> Status {
+    match stat {
         _ if record.pid == 0 => Status::Creating,
-        Some(life) if life.is_over || life.since != record.since => Status::Stopped,
+        Some(stat) if stat.is_zombie || stat.start_time != record.since => Status::Stopped,
         None => Status::Stopped,
-        Some(_) if waits => Status::Created,
+        Some(_) if awaits_start => Status::Created,
         Some(_) => Status::Running,
     }
 }
@@ -104,29 +105,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_where_its_first_process_is() {
-        let record = |pid| Record { place: Place::default(), pid, since: 70 };
-        let life = |is_over, since| Some(Life { is_over, since });
-        for (pid, life, waits, expected) in [
+    fn status_follows_the_init_process() {
+        let record = |pid| Record { paths: CgroupPaths::default(), pid, since: 70 };
+        let stat = |is_zombie, since| Some(ProcStat { is_zombie, start_time: since });
+        for (pid, stat, awaits_start, expected) in [
             (0, None, false, Status::Creating),
-            (0, life(false, 70), true, Status::Creating),
-            (5, life(false, 70), true, Status::Created),
-            (5, life(false, 70), false, Status::Running),
-            (5, life(true, 70), false, Status::Stopped),
-            (5, life(true, 70), true, Status::Stopped),
-            (5, life(false, 71), false, Status::Stopped),
+            (0, stat(false, 70), true, Status::Creating),
+            (5, stat(false, 70), true, Status::Created),
+            (5, stat(false, 70), false, Status::Running),
+            (5, stat(true, 70), false, Status::Stopped),
+            (5, stat(true, 70), true, Status::Stopped),
+            (5, stat(false, 71), false, Status::Stopped),
             (5, None, true, Status::Stopped),
         ] {
-            assert_eq!(status(&record(pid), life, waits), expected, "{pid} {life:?} {waits}");
+            assert_eq!(status(&record(pid), stat, awaits_start), expected, "{pid} {stat:?} {awaits_start}");
         }
     }
 
     #[test]
-    fn processes_are_read_whatever_their_names() {
+    fn stat_is_parsed_with_any_command_name() {
         let fields: Vec<String> = (4..=52).map(|number| number.to_string()).collect();
         let stat = |state: &str| format!("7 (a) Z (b) {state} {}", fields.join(" "));
-        assert_eq!(parse(&stat("S")), Some(Life { is_over: false, since: 22 }));
-        assert_eq!(parse(&stat("Z")), Some(Life { is_over: true, since: 22 }));
+        assert_eq!(parse(&stat("S")), Some(ProcStat { is_zombie: false, start_time: 22 }));
+        assert_eq!(parse(&stat("Z")), Some(ProcStat { is_zombie: true, start_time: 22 }));
         assert_eq!(parse("nothing"), None);
     }
 }

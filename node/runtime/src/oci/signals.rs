@@ -21,7 +21,7 @@ pub fn signal(text: &str) -> Option<i32> {
         let distance: i32 = if distance.is_empty() { 0 } else { distance.strip_prefix('+')?.parse().ok()? };
         return REAL_TIME.0.checked_add(distance).filter(|number| (REAL_TIME.0..=REAL_TIME.1).contains(number));
     }
-    NAMES.iter().zip(1..).find(|(own, _)| **own == name).map(|(_, number)| number)
+    NAMES.iter().zip(1..).find(|(candidate, _)| **candidate == name).map(|(_, number)| number)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use corten_shim::bundle::{Change, Kind, Namespace, Process, Root, State};
+use corten_shim::bundle::{Kind, MountAttrs, Namespace, Process, Root, State};
 use corten_shim::{CapabilitySets, Container, Device, Limit, SeccompProfile, User};
 
 use super::config::{self, Config};
@@ -32,7 +32,7 @@ const LIMITS: [&str; 16] = [
 const UMASK: u32 = 0o022;
 
 /// Returns the specification of a bundle's init process. The caller fills in the cgroups.
-pub(super) fn first_process(config: Config, id: &str, bundle: &Path) -> Result<Process, String> {
+pub(super) fn init_process(config: Config, id: &str, bundle: &Path) -> Result<Process, String> {
     let root = root(&config, bundle)?;
     check_namespaces(&config)?;
     let Config { oci_version, process, hostname, domainname, hooks, annotations, linux, root: given, .. } = config;
@@ -44,11 +44,12 @@ pub(super) fn first_process(config: Config, id: &str, bundle: &Path) -> Result<P
         seccomp: linux.seccomp.is_some(),
         seccomp_profile: linux
             .seccomp
-            .map(|own| SeccompProfile { path: "linux.seccomp".into(), text: own.to_string() }),
+            .map(|profile| SeccompProfile { path: "linux.seccomp".into(), text: profile.to_string() }),
         ..Container::default()
     };
-    let window = describe(first, &mut container)?;
-    let offsets = linux.time_offsets.iter().map(|(clock, own)| format!("{clock} {} {}\n", own.secs, own.nanosecs));
+    let window = apply_process(first, &mut container)?;
+    let offsets =
+        linux.time_offsets.iter().map(|(clock, offset)| format!("{clock} {} {}\n", offset.secs, offset.nanosecs));
     Ok(Process {
         clocks: offsets.collect(),
         ids: linux.uid_mappings,
@@ -66,18 +67,18 @@ pub(super) fn first_process(config: Config, id: &str, bundle: &Path) -> Result<P
 }
 
 /// Copies a process specification into `container`, and returns the terminal size.
-pub(super) fn describe(process: config::Process, container: &mut Container) -> Result<Option<(u16, u16)>, String> {
+pub(super) fn apply_process(process: config::Process, container: &mut Container) -> Result<Option<(u16, u16)>, String> {
     let config::Process { user, capabilities, rlimits, console_size, apparmor_profile, .. } = process;
     if process.args.is_empty() {
         return Err("process.args is empty".to_owned());
     }
     let sets = capabilities.unwrap_or_default();
-    container.capabilities = numbers(&sets.bounding);
+    container.capabilities = capability_numbers(&sets.bounding);
     container.capability_sets = Some(CapabilitySets {
-        effective: numbers(&sets.effective),
-        permitted: numbers(&sets.permitted),
-        inheritable: numbers(&sets.inheritable),
-        ambient: numbers(&sets.ambient),
+        effective: capability_numbers(&sets.effective),
+        permitted: capability_numbers(&sets.permitted),
+        inheritable: capability_numbers(&sets.inheritable),
+        ambient: capability_numbers(&sets.ambient),
     });
     container.limits = rlimits.iter().map(limit).collect::<Result<_, _>>()?;
     container.user = User {
@@ -103,7 +104,7 @@ pub(super) fn describe(process: config::Process, container: &mut Container) -> R
 }
 
 /// Converts capability names to numbers. Unknown names, which may exist on other kernels, are logged and ignored.
-fn numbers(names: &[String]) -> Vec<u32> {
+fn capability_numbers(names: &[String]) -> Vec<u32> {
     let (known, unknown): (Vec<_>, Vec<_>) = names.iter().partition(|name| capabilities::number(name).is_some());
     if !unknown.is_empty() {
         tracing::warn!(?unknown, "ignoring unknown capabilities");
@@ -111,45 +112,54 @@ fn numbers(names: &[String]) -> Vec<u32> {
     known.into_iter().filter_map(|name| capabilities::number(name)).collect()
 }
 
-fn limit(own: &config::Rlimit) -> Result<Limit, String> {
-    let found = LIMITS.iter().zip(0..).find(|(name, _)| **name == own.kind);
-    let (_, resource) = found.ok_or_else(|| format!("unknown rlimit {:?}", own.kind))?;
-    Ok(Limit { resource, soft: own.soft, hard: own.hard })
+fn limit(rlimit: &config::Rlimit) -> Result<Limit, String> {
+    let found = LIMITS.iter().zip(0..).find(|(name, _)| **name == rlimit.kind);
+    let (_, resource) = found.ok_or_else(|| format!("unknown rlimit {:?}", rlimit.kind))?;
+    Ok(Limit { resource, soft: rlimit.soft, hard: rlimit.hard })
 }
 
-fn device(own: &config::Device) -> Result<Device, String> {
-    let is_block = match own.kind.as_str() {
+fn device(spec: &config::Device) -> Result<Device, String> {
+    let is_block = match spec.kind.as_str() {
         "b" => true,
         "c" | "u" => false,
-        other => return Err(format!("the device {} of type {other:?} is not supported", own.path.display())),
+        other => return Err(format!("the device {} of type {other:?} is not supported", spec.path.display())),
     };
-    let mode = own.file_mode.unwrap_or(0o666) & 0o7777;
-    Ok(Device { target: own.path.clone(), is_block, number: (own.major, own.minor), mode, owner: (own.uid, own.gid) })
+    let mode = spec.file_mode.unwrap_or(0o666) & 0o7777;
+    Ok(Device {
+        target: spec.path.clone(),
+        is_block,
+        number: (spec.major, spec.minor),
+        mode,
+        owner: (spec.uid, spec.gid),
+    })
 }
 
 fn root(config: &Config, bundle: &Path) -> Result<Root, String> {
     let given = config.root.as_ref().ok_or("config.json has no root")?;
     let word = config.linux.rootfs_propagation.as_str();
-    let tie = match propagation(word) {
-        None if word.is_empty() => Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() },
+    let requested = match propagation(word) {
+        None if word.is_empty() => {
+            MountAttrs { propagation: libc::MS_PRIVATE, recursive: true, ..MountAttrs::default() }
+        }
         None => return Err(format!("linux.rootfsPropagation cannot be {word:?}")),
-        Some(tie) => tie,
+        Some(parsed) => parsed,
     };
     // `pivot_root` fails on a shared mount, so these types are applied after entering the root.
-    let is_late = [libc::MS_SHARED, libc::MS_UNBINDABLE].contains(&tie.propagation);
-    let private = Change { propagation: libc::MS_PRIVATE, recursive: true, ..Change::default() };
+    let is_late = [libc::MS_SHARED, libc::MS_UNBINDABLE].contains(&requested.propagation);
+    let private = MountAttrs { propagation: libc::MS_PRIVATE, recursive: true, ..MountAttrs::default() };
     let map = &config.linux.uid_mappings;
-    let has_other =
-        |own: &config::Mount| [&own.uid_mappings, &own.gid_mappings].iter().any(|own| !own.is_empty() && *own != map);
+    let has_other = |entry: &config::Mount| {
+        [&entry.uid_mappings, &entry.gid_mappings].iter().any(|entry| !entry.is_empty() && *entry != map)
+    };
     if config.mounts.iter().any(has_other) {
         return Err("uidMappings of a mount other than those of the container are not supported".to_owned());
     }
-    let mounts = config.mounts.iter().map(|own| file_system(own, bundle)).collect::<Result<Vec<_>, _>>()?;
+    let mounts = config.mounts.iter().map(|mount| file_system(mount, bundle)).collect::<Result<Vec<_>, _>>()?;
     Ok(Root {
         path: bundle.join(&given.path),
-        ties: if is_late { [private, tie] } else { [tie, Change::default()] },
+        ties: if is_late { [private, requested] } else { [requested, MountAttrs::default()] },
         // Do not create device nodes in a bind-mounted host /dev.
-        own_devices: !mounts.iter().any(|own| own.kind.is_none() && own.target == Path::new("/dev")),
+        own_devices: !mounts.iter().any(|mount| mount.kind.is_none() && mount.target == Path::new("/dev")),
         mounts,
         hidden: config.linux.masked_paths.clone(),
         protected: config.linux.readonly_paths.clone(),
@@ -160,10 +170,11 @@ fn root(config: &Config, bundle: &Path) -> Result<Root, String> {
 /// Rejects configurations that would modify the host through a shared namespace.
 fn check_namespaces(config: &Config) -> Result<(), String> {
     let linux = &config.linux;
-    let find = |kind: Kind| linux.namespaces.iter().find(|own| own.kind == kind);
-    let twice = |own: &&Namespace| linux.namespaces.iter().filter(|other| other.kind == own.kind).count() > 1;
-    if let Some(own) = linux.namespaces.iter().find(twice) {
-        return Err(format!("linux.namespaces has more than one {:?}", own.kind.file()));
+    let find = |kind: Kind| linux.namespaces.iter().find(|namespace| namespace.kind == kind);
+    let twice =
+        |namespace: &&Namespace| linux.namespaces.iter().filter(|other| other.kind == namespace.kind).count() > 1;
+    if let Some(duplicate) = linux.namespaces.iter().find(twice) {
+        return Err(format!("linux.namespaces has more than one {:?}", duplicate.kind.file()));
     }
     match find(Kind::Mount) {
         Some(Namespace { path: None, .. }) => {}
@@ -188,8 +199,8 @@ fn check_namespaces(config: &Config) -> Result<(), String> {
     }
     for name in linux.sysctl.keys() {
         let path = sysctl_path(name);
-        let is_own = sysctl_namespace(&path).is_some_and(|kind| find(kind).is_some());
-        if !is_own || Path::new(&path).components().any(|part| part.as_os_str() == "..") {
+        let is_namespaced = sysctl_namespace(&path).is_some_and(|kind| find(kind).is_some());
+        if !is_namespaced || Path::new(&path).components().any(|part| part.as_os_str() == "..") {
             return Err(format!("the sysctl {name:?} is not in one of the container's namespaces"));
         }
     }
@@ -215,10 +226,11 @@ fn sysctl_namespace(path: &str) -> Option<Kind> {
 }
 
 /// Returns the specification of an exec process that joins the namespaces of the init process `pid`.
-pub(super) fn command(first: &Process, pid: i32, container: Container) -> Process {
-    let place = |kind: Kind| Some(PathBuf::from(format!("/proc/{pid}/ns/{}", kind.file())));
-    let namespaces = first.namespaces.iter().map(|own| Namespace { kind: own.kind, path: place(own.kind) });
-    Process { namespaces: namespaces.collect(), state: first.state.clone(), container, ..Process::default() }
+pub(super) fn exec_process(init: &Process, pid: i32, container: Container) -> Process {
+    let ns_path = |kind: Kind| Some(PathBuf::from(format!("/proc/{pid}/ns/{}", kind.file())));
+    let namespaces =
+        init.namespaces.iter().map(|namespace| Namespace { kind: namespace.kind, path: ns_path(namespace.kind) });
+    Process { namespaces: namespaces.collect(), state: init.state.clone(), container, ..Process::default() }
 }
 
 #[cfg(test)]
@@ -233,17 +245,18 @@ mod tests {
             "ociVersion": "1.0.2", "root": {"path": "rootfs", "readonly": true},
             "process": {"args": ["true"], "cwd": "/", "user": {"uid": 5, "gid": 6, "additionalGids": [7]}},
         });
-        let mut own = json!({"namespaces": [{"type": "mount"}, {"type": "pid"}, {"type": "network", "path": "/n"}]});
-        for (to, from) in [(&mut own, linux), (&mut config, top)] {
+        let mut base_linux =
+            json!({"namespaces": [{"type": "mount"}, {"type": "pid"}, {"type": "network", "path": "/n"}]});
+        for (to, from) in [(&mut base_linux, linux), (&mut config, top)] {
             let Value::Object(from) = from else { panic!("no object") };
             to.as_object_mut().expect("an object").extend(from);
         }
-        config["linux"] = own;
-        first_process(Config::parse(config.to_string().as_bytes())?, "a", Path::new("/bundle"))
+        config["linux"] = base_linux;
+        init_process(Config::parse(config.to_string().as_bytes())?, "a", Path::new("/bundle"))
     }
 
     #[test]
-    fn a_bundle_becomes_what_the_shim_knows() {
+    fn a_bundle_is_translated_for_the_shim() {
         let process = json!({
             "args": ["sh"], "env": ["A=b"], "cwd": "/srv", "terminal": true, "consoleSize": {"height": 24, "width": 80},
             "user": {"uid": 5, "gid": 6, "additionalGids": [7]}, "noNewPrivileges": true, "oomScoreAdj": 100,
@@ -254,35 +267,36 @@ mod tests {
             "devices": [{"path": "/dev/fuse", "type": "c", "major": 10, "minor": 229, "fileMode": 438}],
             "sysctl": {"net.ipv4.ip_forward": "1"}, "maskedPaths": ["/proc/kcore"],
         });
-        let made = translate(json!({"process": process, "annotations": {"x": "y"}}), linux).expect("a container");
-        let Process { container, root, state, .. } = &made;
+        let translated = translate(json!({"process": process, "annotations": {"x": "y"}}), linux).expect("a container");
+        let Process { container, root, state, .. } = &translated;
         assert_eq!((container.capabilities.as_slice(), container.cwd.as_path()), (&[5, 0][..], Path::new("/srv")));
         let sets = container.capability_sets.as_ref().expect("sets");
         assert_eq!((&sets.permitted[..], &sets.effective[..], &sets.ambient[..]), (&[5][..], &[][..], &[5][..]));
         assert_eq!(container.limits, [Limit { resource: 7, soft: 10, hard: 20 }]);
-        assert_eq!((container.umask, container.oom_score_adj, made.window), (Some(0o022), 100, Some((80, 24))));
+        assert_eq!((container.umask, container.oom_score_adj, translated.window), (Some(0o022), 100, Some((80, 24))));
         assert!(container.read_only_root && container.tty && container.no_new_privileges && !container.seccomp);
         assert_eq!((container.devices[0].number, container.devices[0].mode), ((10, 229), 0o666));
-        assert_eq!(made.sysctls, [("net/ipv4/ip_forward".to_owned(), "1".to_owned())]);
+        assert_eq!(translated.sysctls, [("net/ipv4/ip_forward".to_owned(), "1".to_owned())]);
         let root = root.as_ref().expect("a root");
         assert_eq!((root.path.as_path(), root.own_devices), (Path::new("/bundle/rootfs"), true));
         assert_eq!((state.id.as_str(), state.annotations["x"].as_str()), ("a", "y"));
     }
 
     #[test]
-    fn commands_go_where_the_container_is() {
+    fn exec_joins_the_namespaces_of_the_init_process() {
         let first = translate(json!({}), json!({})).expect("a container");
-        let command = command(&first, 7, Container::default());
-        let places: Vec<_> = command.namespaces.iter().filter_map(|own| own.path.as_ref()?.to_str()).collect();
-        assert_eq!(places, ["/proc/7/ns/mnt", "/proc/7/ns/pid", "/proc/7/ns/net"]);
+        let command = exec_process(&first, 7, Container::default());
+        let paths: Vec<_> =
+            command.namespaces.iter().filter_map(|namespace| namespace.path.as_ref()?.to_str()).collect();
+        assert_eq!(paths, ["/proc/7/ns/mnt", "/proc/7/ns/pid", "/proc/7/ns/net"]);
         assert!(command.root.is_none());
     }
 
     #[test]
-    fn a_root_that_is_shared_becomes_so_when_it_was_entered() {
+    fn shared_propagation_is_applied_after_entering_the_root() {
         let ties = |word: &str| {
-            let made = translate(json!({}), json!({ "rootfsPropagation": word })).expect("a container");
-            made.root.expect("a root").ties.map(|own| (own.propagation, own.recursive))
+            let translated = translate(json!({}), json!({ "rootfsPropagation": word })).expect("a container");
+            translated.root.expect("a root").ties.map(|attrs| (attrs.propagation, attrs.recursive))
         };
         assert_eq!(ties(""), [(libc::MS_PRIVATE, true), (0, false)]);
         assert_eq!(ties("slave"), [(libc::MS_SLAVE, false), (0, false)]);
@@ -290,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_change_the_machine_is_refused() {
+    fn unsafe_or_invalid_configurations_are_rejected() {
         let map = json!([{"containerID": 0, "hostID": 1000, "size": 10}]);
         for (top, linux, expected) in [
             (json!({"hostname": "a"}), json!({}), "hostname and domainname need"),

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use corten_runtime::{AppArmor, ExecSpec, PodSpec};
 
-use crate::place::{Place, read, run};
+use crate::fixture::{Fixture, read, run};
 
 /// A profile that stays loaded until it is dropped.
 struct Profile(String);
@@ -39,17 +39,17 @@ impl Drop for Profile {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_and_its_commands_are_held_to_their_app_armor_profile() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn a_container_and_its_exec_processes_run_under_its_app_armor_profile() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
     let name = format!("corten-test-{}", std::process::id());
     let confined = |id: &str, args: &[&str]| {
-        let mut spec = place.container(id, args);
+        let mut spec = fixture.container(id, args);
         spec.app_armor = AppArmor::Profile(name.clone());
         spec
     };
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let error = engine.start_container(confined("early", &["testbox", "id"])).await.expect_err("refused");
     if std::fs::read_to_string("/sys/module/apparmor/parameters/enabled").map_or(true, |text| text.trim() != "Y") {
         assert!(error.message.contains("this machine has no AppArmor"), "{error}");
@@ -60,14 +60,14 @@ async fn a_container_and_its_commands_are_held_to_their_app_armor_profile() {
 
     let _profile = Profile::load(name.clone());
     for own_users in [false, true] {
-        engine.create_pod(PodSpec { own_users, ..Place::pod("u") }).await.expect("a pod");
+        engine.create_pod(PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
         for (user, no_new_privileges) in [("", true), ("", false), ("app", true), ("app", false)] {
             let id = format!("c-{own_users}-{user}-{no_new_privileges}");
             let mut spec = confined(&id, &["testbox", "cat", "/proc/self/attr/current", "/etc/passwd"]);
             (spec.user.name, spec.no_new_privileges) = (user.to_owned(), no_new_privileges);
-            let (code, said) = run(&place, &engine, &mut events, spec).await;
-            assert!(said.starts_with(&format!("{name} (enforce)")), "{id}: {said}");
-            assert!(code != 0 && said.contains("Permission denied"), "{id}: {said}");
+            let (code, output) = run(&fixture, &engine, &mut events, spec).await;
+            assert!(output.starts_with(&format!("{name} (enforce)")), "{id}: {output}");
+            assert!(code != 0 && output.contains("Permission denied"), "{id}: {output}");
         }
         engine.start_container(confined("stay", &["testbox", "sleep"])).await.expect("starts");
         let args = ["testbox", "cat", "/proc/self/attr/current"].map(str::to_owned).into();
@@ -79,20 +79,20 @@ async fn a_container_and_its_commands_are_held_to_their_app_armor_profile() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_default_profile_confines_unprivileged_containers_where_the_host_supports_it() {
-    let Some(place) = Place::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let is_supported = std::fs::read("/sys/kernel/security/apparmor/profiles").is_ok()
         && std::path::Path::new("/sbin/apparmor_parser").exists()
         && std::env::var_os("container").is_none();
     assert!(is_supported || std::env::var_os("CORTEN_VM").is_none(), "the virtual machine has AppArmor");
-    let engine = place.engine().await;
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     for (id, app_armor, privileged, is_confined) in [
         ("default", AppArmor::Default, false, is_supported),
         ("privileged", AppArmor::Default, true, false),
         ("unconfined", AppArmor::Unconfined, false, false),
     ] {
-        let mut spec = place.container(id, &["testbox", "sleep"]);
+        let mut spec = fixture.container(id, &["testbox", "sleep"]);
         (spec.app_armor, spec.privileged, spec.unmasked) = (app_armor, privileged, true);
         let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
         // A setting of the pod's own network namespace, which only the profile protects when /proc is unmasked.
@@ -102,6 +102,6 @@ async fn the_default_profile_confines_unprivileged_containers_where_the_host_sup
         let label = std::fs::read_to_string(format!("/proc/{pid}/attr/current")).unwrap_or_default();
         assert_eq!(label.trim() == "corten-default (enforce)", is_confined, "{id}: {label}");
         engine.signal("u", id, libc::SIGKILL).await.expect("the shim may signal it");
-        assert_eq!(crate::place::ended(&mut events, id).await.code, 137);
+        assert_eq!(crate::fixture::wait_for_exit(&mut events, id).await.code, 137);
     }
 }

@@ -4,22 +4,22 @@ use std::path::PathBuf;
 
 use corten_runtime::{ExecSpec, Mount, PodSpec, User, purge};
 
-use crate::place::{Place, ended, read};
+use crate::fixture::{Fixture, read, wait_for_exit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_runs_says_something_and_ends() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn a_container_runs_logs_and_exits() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    engine.create_pod(Place::pod("u")).await.expect("creation is idempotent");
-    let state = engine.start_container(place.container("one", &["testbox", "env"])).await.expect("starts");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("creation is idempotent");
+    let state = engine.start_container(fixture.container("one", &["testbox", "env"])).await.expect("starts");
     assert!(state.pid.is_some());
-    assert_eq!(ended(&mut events, "one").await.code, 0);
-    assert!(place.said("one").contains("COLOR=rust"), "{}", place.said("one"));
-    engine.start_container(place.container("two", &["/testbox", "exit", "3"])).await.expect("starts");
-    assert_eq!(ended(&mut events, "two").await.code, 3);
-    let error = engine.start_container(place.container("three", &["nothing"])).await.expect_err("no such program");
+    assert_eq!(wait_for_exit(&mut events, "one").await.code, 0);
+    assert!(fixture.output("one").contains("COLOR=rust"), "{}", fixture.output("one"));
+    engine.start_container(fixture.container("two", &["/testbox", "exit", "3"])).await.expect("starts");
+    assert_eq!(wait_for_exit(&mut events, "two").await.code, 3);
+    let error = engine.start_container(fixture.container("three", &["nothing"])).await.expect_err("no such program");
     assert_eq!(
         (error.reason.as_str(), error.message.as_str()),
         ("StartError", "exec: \"nothing\": executable file not found in $PATH")
@@ -34,26 +34,27 @@ async fn a_container_runs_says_something_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_list_of_processes_names_the_pod() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    let netns = engine.create_pod(Place::pod("u")).await.expect("a pod").netns.expect("a network namespace");
+async fn the_shim_command_line_names_the_pod() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    let netns = engine.create_pod(Fixture::pod("u")).await.expect("a pod").netns.expect("a network namespace");
     let command = netns.ancestors().nth(2).expect("its process").join("cmdline");
     assert_eq!(std::fs::read_to_string(command).expect("readable"), "corten-shim\0a/p\0");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_has_the_machines_namespaces_if_it_asks_for_them() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    let of = |process: &str, kind: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}")).expect("a namespace");
+async fn a_pod_shares_host_namespaces_on_request() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    let namespace_of =
+        |process: &str, kind: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}")).expect("a namespace");
     for shared in [false, true] {
-        let pod = PodSpec { host_network: shared, host_pid: shared, host_ipc: shared, ..Place::pod("u") };
+        let pod = PodSpec { host_network: shared, host_pid: shared, host_ipc: shared, ..Fixture::pod("u") };
         engine.create_pod(pod).await.expect("a pod");
-        let state = engine.start_container(place.container("c", &["testbox", "sleep"])).await.expect("starts");
+        let state = engine.start_container(fixture.container("c", &["testbox", "sleep"])).await.expect("starts");
         let pid = state.pid.expect("it runs").to_string();
         for kind in ["net", "pid", "ipc"] {
-            assert_eq!(of(&pid, kind) == of("self", kind), shared, "{kind}");
+            assert_eq!(namespace_of(&pid, kind) == namespace_of("self", kind), shared, "{kind}");
         }
         engine.remove_pod("u").await.expect("removed");
     }
@@ -61,57 +62,57 @@ async fn a_pod_has_the_machines_namespaces_if_it_asks_for_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_is_confined() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let mut spec = place.container("id", &["testbox", "id"]);
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let mut spec = fixture.container("id", &["testbox", "id"]);
     spec.user = User { name: "app".to_owned(), ..User::default() };
     engine.start_container(spec).await.expect("starts");
-    ended(&mut events, "id").await;
-    let said = place.said("id");
-    assert!(said.contains("1000"), "{said}");
-    let mut spec = place.container("ro", &["testbox", "write", "/file", "x"]);
+    wait_for_exit(&mut events, "id").await;
+    let output = fixture.output("id");
+    assert!(output.contains("1000"), "{output}");
+    let mut spec = fixture.container("ro", &["testbox", "write", "/file", "x"]);
     spec.read_only_root = true;
     engine.start_container(spec).await.expect("starts");
-    assert_ne!(ended(&mut events, "ro").await.code, 0, "the root is read-only");
+    assert_ne!(wait_for_exit(&mut events, "ro").await.code, 0, "the root is read-only");
     engine
-        .start_container(place.container("proc", &["testbox", "write", "/proc/sys/kernel/panic", "0"]))
+        .start_container(fixture.container("proc", &["testbox", "write", "/proc/sys/kernel/panic", "0"]))
         .await
         .expect("starts");
-    assert_ne!(ended(&mut events, "proc").await.code, 0, "kernel settings are read-only");
-    engine.start_container(place.container("ls", &["testbox", "ls", "/proc"])).await.expect("starts");
-    ended(&mut events, "ls").await;
-    let processes = place.said("ls").split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
+    assert_ne!(wait_for_exit(&mut events, "proc").await.code, 0, "kernel settings are read-only");
+    engine.start_container(fixture.container("ls", &["testbox", "ls", "/proc"])).await.expect("starts");
+    wait_for_exit(&mut events, "ls").await;
+    let processes = fixture.output("ls").split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
     assert_eq!(processes, 1, "it sees only its own process");
-    let volume = place.folder.path().join("volume");
-    std::fs::create_dir_all(&volume).expect("made");
+    let volume = fixture.dir.path().join("volume");
+    std::fs::create_dir_all(&volume).expect("created");
     std::fs::write(volume.join("greeting"), "hello").expect("written");
-    let mut spec = place.container("mount", &["testbox", "cat", "/deep/down/greeting"]);
+    let mut spec = fixture.container("mount", &["testbox", "cat", "/deep/down/greeting"]);
     spec.mounts =
         vec![Mount { source: volume, target: PathBuf::from("/deep/down"), read_only: true, ..Mount::default() }];
     engine.start_container(spec).await.expect("starts");
-    ended(&mut events, "mount").await;
-    assert_eq!(place.said("mount"), "hello");
+    wait_for_exit(&mut events, "mount").await;
+    assert_eq!(fixture.output("mount"), "hello");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_much_memory_is_an_oom_kill() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    engine.start_container(place.container("hungry", &["testbox", "memory", "200"])).await.expect("starts");
-    let exit = ended(&mut events, "hungry").await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    engine.start_container(fixture.container("hungry", &["testbox", "memory", "200"])).await.expect("starts");
+    let exit = wait_for_exit(&mut events, "hungry").await;
     assert_eq!((exit.code, exit.oom_killed), (137, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_run_inside_and_streams_are_attached() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let mut spec = place.container("main", &["testbox", "cat-stdin"]);
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let mut spec = fixture.container("main", &["testbox", "cat-stdin"]);
     spec.stdin = true;
     engine.start_container(spec).await.expect("starts");
     let run =
@@ -137,21 +138,21 @@ async fn commands_run_inside_and_streams_are_attached() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_outlive_the_engine_and_leave_nothing_behind() {
-    let Some(place) = Place::new() else { return };
-    let first = place.engine().await;
-    first.create_pod(Place::pod("u")).await.expect("a pod");
-    let pid = first.start_container(place.container("long", &["testbox", "sleep"])).await.expect("starts").pid;
+    let Some(fixture) = Fixture::new() else { return };
+    let first = fixture.engine().await;
+    first.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let pid = first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts").pid;
     drop(first);
-    let second = place.engine().await;
+    let second = fixture.engine().await;
     second.adopt().await.expect("adopts");
     let mut events = second.events();
     let pods = second.list().await.expect("lists");
     assert_eq!((pods.len(), pods[0].containers[0].pid), (1, pid), "the same process");
     second.signal("u", "long", 9).await.expect("signalled");
-    assert_eq!(ended(&mut events, "long").await.code, 137);
-    second.start_container(place.container("other", &["testbox", "sleep"])).await.expect("starts");
-    purge(&place.config).await.expect("purged");
-    let root = place.config.cgroup_root.display().to_string();
+    assert_eq!(wait_for_exit(&mut events, "long").await.code, 137);
+    second.start_container(fixture.container("other", &["testbox", "sleep"])).await.expect("starts");
+    purge(&fixture.config).await.expect("purged");
+    let root = fixture.config.cgroup_root.display().to_string();
     for entry in std::fs::read_dir("/proc").expect("processes").flatten() {
         let cgroup = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
         // An exited shim may not have been reaped yet; its cgroup is already deleted.
@@ -159,5 +160,5 @@ async fn containers_outlive_the_engine_and_leave_nothing_behind() {
         assert!(!left, "{} is left", entry.path().display());
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    assert!(!mounts.contains(&place.folder.path().display().to_string()), "a mount is left");
+    assert!(!mounts.contains(&fixture.dir.path().display().to_string()), "a mount is left");
 }

@@ -7,19 +7,19 @@ use std::process::Command;
 use corten_runtime::PodSpec;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 
-use crate::place::{Place, run};
+use crate::fixture::{Fixture, run};
 
 /// Runs the current test again in a child process started through `wrapper`. Returns true in that child.
 fn under(wrapper: &[&str]) -> bool {
-    const MARK: &str = "CORTEN_TEST_WRAPPED";
-    if std::env::var_os(MARK).is_some() {
+    const WRAPPED_VARIABLE: &str = "CORTEN_TEST_WRAPPED";
+    if std::env::var_os(WRAPPED_VARIABLE).is_some() {
         return true;
     }
-    if Place::new().is_some() {
+    if Fixture::new().is_some() {
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]).arg(std::env::current_exe().expect("the test program"));
         command.args(["--exact", std::thread::current().name().expect("the test's name")]);
-        let output = command.env(MARK, "1").output().expect("the wrapper runs");
+        let output = command.env(WRAPPED_VARIABLE, "1").output().expect("the wrapper runs");
         let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(stdout.contains("ok. 1 passed"), "{stdout}{stderr}");
     }
@@ -28,12 +28,12 @@ fn under(wrapper: &[&str]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_run_directory_may_be_longer_than_a_socket_address() {
-    let Some(mut place) = Place::new() else { return };
-    place.config.run_dir.push("d".repeat(120));
-    let engine = place.engine().await;
+    let Some(mut fixture) = Fixture::new() else { return };
+    fixture.config.run_dir.push("d".repeat(120));
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let result = run(&place, &engine, &mut events, place.container("c", &["testbox", "echo", "runs"])).await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let result = run(&fixture, &engine, &mut events, fixture.container("c", &["testbox", "echo", "runs"])).await;
     assert_eq!(result, (0, "runs".to_owned()));
 }
 
@@ -50,15 +50,15 @@ async fn pods_run_with_noexec_directories_under_every_memfd_policy() {
         if sysctl.exists() {
             fs::write(sysctl, policy.to_string()).expect("set");
         }
-        let place = Place::new().expect("a fixture");
-        let directory = place.folder.path();
+        let fixture = Fixture::new().expect("a fixture");
+        let directory = fixture.dir.path();
         mount_bind(directory, directory).expect("mounted");
         let flags = MountFlags::BIND | MountFlags::NOEXEC | MountFlags::NOSUID | MountFlags::NODEV;
         mount_remount(directory, flags, "").expect("restricted");
-        let engine = place.engine().await;
+        let engine = fixture.engine().await;
         let mut events = engine.events();
-        let pod = engine.create_pod(PodSpec { share_pid: true, ..Place::pod("u") }).await.expect("a pod");
-        let result = run(&place, &engine, &mut events, place.container("c", &["testbox", "echo", "runs"])).await;
+        let pod = engine.create_pod(PodSpec { share_pid: true, ..Fixture::pod("u") }).await.expect("a pod");
+        let result = run(&fixture, &engine, &mut events, fixture.container("c", &["testbox", "echo", "runs"])).await;
         assert_eq!(result, (0, "runs".to_owned()), "policy {policy}");
         let name = fs::read_to_string(pod.netns.expect("a namespace").with_file_name("../comm"));
         assert_eq!(name.expect("readable"), "corten-shim\n");
@@ -74,14 +74,14 @@ async fn containers_inherit_nothing_from_the_engines_parent() {
     if !under(&["sh", "-c", script, "sh"]) {
         return;
     }
-    let place = Place::new().expect("a fixture");
-    let engine = place.engine().await;
+    let fixture = Fixture::new().expect("a fixture");
+    let engine = fixture.engine().await;
     let mut one_cpu = rustix::thread::CpuSet::new();
     let cpus = rustix::thread::sched_getaffinity(None).expect("read").count();
     one_cpu.set(rustix::thread::sched_getcpu());
     rustix::thread::sched_setaffinity(None, &one_cpu).expect("pinned");
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let spec = corten_runtime::ContainerSpec { oom_score_adj: 900, ..place.container("c", &["testbox", "sleep"]) };
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let spec = corten_runtime::ContainerSpec { oom_score_adj: 900, ..fixture.container("c", &["testbox", "sleep"]) };
     let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
     let read = |file: &str| {
         let text = fs::read_to_string(format!("/proc/{pid}/{file}")).expect(file);

@@ -7,33 +7,33 @@ use std::path::PathBuf;
 use corten_runtime::{ContainerSpec, Engine, Mount, PodSpec};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 
-use crate::place::Place;
+use crate::fixture::Fixture;
 
 /// Starts a container with a read-only root and returns that root.
-async fn start(place: &Place, engine: &Engine, volumes: &[&str], mounts: Vec<Mount>) -> PathBuf {
+async fn start(fixture: &Fixture, engine: &Engine, volumes: &[&str], mounts: Vec<Mount>) -> PathBuf {
     let image_volumes = volumes.iter().map(|path| (*path).to_owned()).collect();
     let spec =
-        ContainerSpec { image_volumes, mounts, read_only_root: true, ..place.container("c", &["testbox", "sleep"]) };
+        ContainerSpec { image_volumes, mounts, read_only_root: true, ..fixture.container("c", &["testbox", "sleep"]) };
     format!("/proc/{}/root", engine.start_container(spec).await.expect("starts").pid.expect("runs")).into()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_is_a_writable_copy_that_ends_with_its_container() {
-    let Some(place) = Place::new() else { return };
-    let data = place.layer.join("srv/data");
+    let Some(fixture) = Fixture::new() else { return };
+    let data = fixture.layer.join("srv/data");
     fs::create_dir_all(&data).expect("created");
     fs::write(data.join("seed"), "seed").expect("written");
     fs::hard_link(data.join("seed"), data.join("twin")).expect("linked");
     symlink("/nowhere", data.join("link")).expect("linked");
-    symlink("/srv/data", place.layer.join("data")).expect("linked");
+    symlink("/srv/data", fixture.layer.join("data")).expect("linked");
     rustix::fs::mknodat(CWD, data.join("fifo"), FileType::Fifo, Mode::RUSR, 0).expect("created");
     rustix::fs::setxattr(data.join("seed"), "user.note", b"kept", XattrFlags::empty()).expect("set");
     chown(&data, Some(999), Some(998)).expect("changed");
     fs::set_permissions(&data, fs::Permissions::from_mode(0o2770)).expect("changed");
-    let engine = place.engine().await;
-    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS)] {
-        engine.create_pod(PodSpec { own_users, ..Place::pod("u") }).await.expect("a pod");
-        let root = start(&place, &engine, &["/data/", "../new/./dir", "/"], Vec::new()).await;
+    let engine = fixture.engine().await;
+    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
+        engine.create_pod(PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
+        let root = start(&fixture, &engine, &["/data/", "../new/./dir", "/"], Vec::new()).await;
         let volume = root.join("srv/data");
         for name in ["", "seed", "link", "fifo"] {
             let describe = |path: PathBuf, first_id: u32| {
@@ -56,24 +56,24 @@ async fn a_volume_is_a_writable_copy_that_ends_with_its_container() {
         assert_eq!(fs::metadata(root.join("new/dir")).expect("created").uid(), first_id);
         fs::write(root.join("file"), "").expect_err("the root is read-only");
         engine.remove_pod("u").await.expect("removed");
-        assert!(!place.config.data_dir.join("containers/c").exists());
+        assert!(!fixture.config.data_dir.join("containers/c").exists());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_hides_no_mount_and_no_data_of_the_pod() {
-    let Some(place) = Place::new() else { return };
-    let host = place.folder.path().join("host");
+    let Some(fixture) = Fixture::new() else { return };
+    let host = fixture.dir.path().join("host");
     fs::create_dir_all(host.join("used")).expect("created");
     fs::write(host.join("used/file"), "").expect("written");
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mounts = ["/same", "/parent", "/outer/inner"].map(|target| Mount {
         source: host.clone(),
         target: target.into(),
         ..Mount::default()
     });
-    let root = start(&place, &engine, &["/same/", "/outer", "/parent/used", "/parent/new"], mounts.into()).await;
+    let root = start(&fixture, &engine, &["/same/", "/outer", "/parent/used", "/parent/new"], mounts.into()).await;
     for target in ["same", "parent", "outer/inner"] {
         assert!(root.join(target).join("used/file").exists(), "{target}");
     }

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use corten_runtime::{ExecSpec, ImageFiles, Mount, Propagation};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
 
-use crate::place::{Place, read, run};
+use crate::fixture::{Fixture, read, run};
 
 /// A tmpfs on the host that is unmounted on drop.
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    fn on(place: PathBuf) -> Self {
-        std::fs::create_dir_all(&place).expect("made");
-        mount("tmpfs", &place, "tmpfs", MountFlags::empty(), c"").expect("mounted");
-        Self(place)
+    fn mount_at(path: PathBuf) -> Self {
+        std::fs::create_dir_all(&path).expect("created");
+        mount("tmpfs", &path, "tmpfs", MountFlags::empty(), c"").expect("mounted");
+        Self(path)
     }
 
     fn path(&self) -> &Path {
@@ -33,56 +33,56 @@ fn volume(source: &Path) -> Mount {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_below_a_read_only_mount_is_so_if_asked() {
-    let Some(place) = Place::new() else { return };
-    let outer = place.folder.path().join("volume");
-    let _below = Tmpfs::on(outer.join("below"));
-    let engine = place.engine().await;
+async fn submounts_are_read_only_only_if_recursive() {
+    let Some(fixture) = Fixture::new() else { return };
+    let outer = fixture.dir.path().join("volume");
+    let _below = Tmpfs::mount_at(outer.join("below"));
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     for (name, file, recursive, works) in [
         ("top", "/v/file", false, false),
         ("below", "/v/below/file", false, true),
         ("all", "/v/below/other", true, false),
     ] {
-        let mut spec = place.container(name, &["testbox", "write", file, "x"]);
+        let mut spec = fixture.container(name, &["testbox", "write", file, "x"]);
         spec.mounts = vec![Mount { read_only: true, recursive, ..volume(&outer) }];
-        let (code, said) = run(&place, &engine, &mut events, spec).await;
-        assert_eq!(code == 0, works, "{name}: {said}");
+        let (code, output) = run(&fixture, &engine, &mut events, spec).await;
+        assert_eq!(code == 0, works, "{name}: {output}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn later_mounts_are_seen_by_who_is_to_see_them() {
-    let Some(place) = Place::new() else { return };
-    let shared = Tmpfs::on(place.folder.path().join("shared"));
+async fn host_mounts_propagate_according_to_the_mode() {
+    let Some(fixture) = Fixture::new() else { return };
+    let shared = Tmpfs::mount_at(fixture.dir.path().join("shared"));
     mount_change(shared.path(), MountPropagationFlags::SHARED).expect("shared");
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let kinds = [
         ("none", Propagation::None, None),
         ("one", Propagation::HostToContainer, Some(" master:")),
         ("both", Propagation::Bidirectional, Some(" shared:")),
     ];
     for (name, propagation, _) in kinds {
-        let mut spec = place.container(name, &["testbox", "sleep"]);
+        let mut spec = fixture.container(name, &["testbox", "sleep"]);
         spec.mounts = vec![Mount { propagation, ..volume(shared.path()) }];
         engine.start_container(spec).await.expect("starts");
     }
-    let later = Tmpfs::on(shared.path().join("later"));
+    let later = Tmpfs::mount_at(shared.path().join("later"));
     std::fs::write(later.path().join("greeting"), "hello").expect("written");
-    let ask = async |name: &str, path: &str| {
+    let cat = async |name: &str, path: &str| {
         let args = ["testbox", "cat", path].map(str::to_owned).into();
         let session = engine.exec("u", name, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
         read(session.stdout.expect("stdout")).await
     };
-    for (name, _, tie) in kinds {
-        let seen = ask(name, "/v/later/greeting").await;
-        assert_eq!(seen, if tie.is_some() { "hello" } else { "" }, "{name}");
-        let mounts = ask(name, "/proc/self/mountinfo").await;
-        let own = mounts.lines().find(|line| line.contains(" /v ")).expect("its mount");
-        let ties = [" master:", " shared:"].map(|kind| own.contains(kind));
-        assert_eq!(ties, [tie == Some(" master:"), tie == Some(" shared:")], "{own}");
+    for (name, _, tag) in kinds {
+        let seen = cat(name, "/v/later/greeting").await;
+        assert_eq!(seen, if tag.is_some() { "hello" } else { "" }, "{name}");
+        let mounts = cat(name, "/proc/self/mountinfo").await;
+        let entry = mounts.lines().find(|line| line.contains(" /v ")).expect("its mount");
+        let tags = [" master:", " shared:"].map(|kind| entry.contains(kind));
+        assert_eq!(tags, [tag == Some(" master:"), tag == Some(" shared:")], "{entry}");
     }
     for name in ["none", "one", "both"] {
         engine.kill("u", name).await.expect("killed");
@@ -90,16 +90,16 @@ async fn later_mounts_are_seen_by_who_is_to_see_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mount_that_tells_nobody_cannot_be_followed() {
-    let Some(place) = Place::new() else { return };
-    let alone = Tmpfs::on(place.folder.path().join("alone"));
+async fn propagation_from_a_private_mount_is_rejected() {
+    let Some(fixture) = Fixture::new() else { return };
+    let alone = Tmpfs::mount_at(fixture.dir.path().join("alone"));
     mount_change(alone.path(), MountPropagationFlags::PRIVATE).expect("private");
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     for (propagation, what) in
         [(Propagation::HostToContainer, "a shared or slave mount"), (Propagation::Bidirectional, "a shared mount")]
     {
-        let mut spec = place.container("c", &["testbox", "sleep"]);
+        let mut spec = fixture.container("c", &["testbox", "sleep"]);
         spec.mounts = vec![Mount { propagation, ..volume(alone.path()) }];
         let error = engine.start_container(spec).await.expect_err("refused");
         let path = alone.path();
@@ -108,50 +108,53 @@ async fn a_mount_that_tells_nobody_cannot_be_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_of_images_can_be_looked_at_and_nothing_else() {
-    let Some(place) = Place::new() else { return };
-    let layers = ["top", "bottom"].map(|name| place.folder.path().join(name));
+async fn image_volumes_are_read_only_and_noexec() {
+    let Some(fixture) = Fixture::new() else { return };
+    let layers = ["top", "bottom"].map(|name| fixture.dir.path().join(name));
     for layer in &layers {
-        std::fs::create_dir_all(layer.join("data")).expect("made");
+        std::fs::create_dir_all(layer.join("data")).expect("created");
         std::fs::write(layer.join("data").join(layer.file_name().expect("a name")), "x").expect("written");
     }
-    let engine = place.engine().await;
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let image = |layers: &[PathBuf], part: &str| Mount {
         image: Some(ImageFiles { id: "tools".to_owned(), layers: layers.to_vec(), path: PathBuf::from(part) }),
         read_only: true,
         ..volume(Path::new(""))
     };
-    for (name, args, mount, wanted) in [
+    for (name, args, mount, expected) in [
         ("whole", ["ls", "/v/data"], image(&layers, ""), (0, "bottom\ntop")),
         ("part", ["ls", "/v"], image(&layers, "data"), (0, "bottom\ntop")),
         ("one", ["ls", "/v"], image(&layers[..1], "data"), (0, "top")),
         ("file", ["cat", "/v"], image(&layers[..1], "data/top"), (0, "x")),
         ("empty", ["ls", "/v"], image(&[], ""), (0, "")),
     ] {
-        let mut spec = place.container(name, &["testbox", args[0], args[1]]);
+        let mut spec = fixture.container(name, &["testbox", args[0], args[1]]);
         spec.mounts = vec![mount];
-        let (code, said) = run(&place, &engine, &mut events, spec).await;
-        assert_eq!((code, said.as_str()), wanted, "{name}");
+        let (code, output) = run(&fixture, &engine, &mut events, spec).await;
+        assert_eq!((code, output.as_str()), expected, "{name}");
     }
-    let told = engine.list().await.expect("pods").remove(0).containers;
-    assert!(!told.is_empty() && told.iter().all(|own| own.mounted == ["tools"]), "{told:?}");
+    let containers = engine.list().await.expect("pods").remove(0).containers;
+    assert!(
+        !containers.is_empty() && containers.iter().all(|container| container.mounted == ["tools"]),
+        "{containers:?}"
+    );
     for (name, path, layers) in [("write", "/v/data/new", &layers[..]), ("fill", "/v/new", &[])] {
-        let mut spec = place.container(name, &["testbox", "write", path, "x"]);
+        let mut spec = fixture.container(name, &["testbox", "write", path, "x"]);
         spec.mounts = vec![image(layers, "")];
-        assert_ne!(run(&place, &engine, &mut events, spec).await.0, 0, "{name}: it is read-only");
+        assert_ne!(run(&fixture, &engine, &mut events, spec).await.0, 0, "{name}: it is read-only");
     }
-    let mut spec = place.container("run", &["/v/testbox", "id"]);
-    spec.mounts = vec![image(std::slice::from_ref(&place.layer), "")];
+    let mut spec = fixture.container("run", &["/v/testbox", "id"]);
+    spec.mounts = vec![image(std::slice::from_ref(&fixture.layer), "")];
     let error = engine.start_container(spec).await.expect_err("no programs");
     assert!(error.message.contains("permission denied"), "{error}");
     // A subpath never resolves on the host, even for an image without layers.
     for (layers, part) in [(&layers[..], "none"), (&layers[..1], "etc"), (&[], "etc"), (&[], "proc/self/root")] {
-        let mut spec = place.container("missing", &["testbox", "id"]);
+        let mut spec = fixture.container("missing", &["testbox", "id"]);
         spec.mounts = vec![image(layers, part)];
         let error = engine.start_container(spec).await.expect_err("nothing there");
-        let wanted = format!("ImageVolumeMountFailed: cannot find {part} in the image: ");
-        assert!(error.reason == "CreateContainerError" && error.message.starts_with(&wanted), "{error}");
+        let expected = format!("ImageVolumeMountFailed: cannot find {part} in the image: ");
+        assert!(error.reason == "CreateContainerError" && error.message.starts_with(&expected), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corten_runtime::{AppArmor, ContainerSpec, Engine, ImageFiles, Mount, Propagation, Seccomp};
 
-use crate::place::{Place, ended, run};
+use crate::fixture::{Fixture, run, wait_for_exit};
 
 fn processes_in(cgroup: &str) -> usize {
     let entries = std::fs::read_dir("/proc").expect("processes").flatten();
@@ -19,30 +19,30 @@ fn count(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_that_was_cut_short_is_finished() {
-    let Some(place) = Place::new() else { return };
-    let root = place.config.cgroup_root.display().to_string();
-    let first = place.engine().await;
-    first.create_pod(Place::pod("u")).await.expect("a pod");
-    first.start_container(place.container("long", &["testbox", "sleep"])).await.expect("starts");
-    let dir = place.config.run_dir.join("pods/u");
+async fn an_interrupted_removal_is_finished() {
+    let Some(fixture) = Fixture::new() else { return };
+    let root = fixture.config.cgroup_root.display().to_string();
+    let first = fixture.engine().await;
+    first.create_pod(Fixture::pod("u")).await.expect("a pod");
+    first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts");
+    let dir = fixture.config.run_dir.join("pods/u");
     std::fs::rename(dir.join("pod.json"), dir.join("removing.json")).expect("marked for removal");
     drop(first);
-    let second = place.engine().await;
+    let second = fixture.engine().await;
     assert!(second.list().await.expect("lists").is_empty());
     assert!(!dir.exists());
-    assert_eq!(count(&place.config.data_dir.join("containers")), 0);
+    assert_eq!(count(&fixture.config.data_dir.join("containers")), 0);
     assert_eq!(processes_in(&root), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_was_not_made_to_the_end_is_made_anew() {
-    let Some(place) = Place::new() else { return };
-    let first = place.engine().await;
-    let state = first.create_pod(Place::pod("u")).await.expect("a pod");
+async fn a_broken_pod_is_recreated() {
+    let Some(fixture) = Fixture::new() else { return };
+    let first = fixture.engine().await;
+    let state = first.create_pod(Fixture::pod("u")).await.expect("a pod");
     let netns = state.netns.expect("a network namespace");
     let shim: i32 = netns.components().nth(2).and_then(|part| part.as_os_str().to_str()?.parse().ok()).expect("a pid");
-    first.start_container(place.container("long", &["testbox", "sleep"])).await.expect("starts");
+    first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts");
     let mut events = first.events();
     rustix::process::kill_process(rustix::process::Pid::from_raw(shim).expect("a pid"), rustix::process::Signal::KILL)
         .expect("killed");
@@ -52,32 +52,32 @@ async fn a_pod_that_was_not_made_to_the_end_is_made_anew() {
     assert!(listed[0].broken);
     drop(first);
     // Add the leftovers of a power loss.
-    std::fs::create_dir_all(place.config.data_dir.join("containers/lost/upper")).expect("made");
-    std::fs::create_dir_all(place.config.run_dir.join("pods/half")).expect("made");
-    let second = place.engine().await;
-    assert!(!place.config.data_dir.join("containers/lost").exists());
-    assert!(!place.config.run_dir.join("pods/half").exists());
-    let again = second.create_pod(Place::pod("u")).await.expect("a pod");
+    std::fs::create_dir_all(fixture.config.data_dir.join("containers/lost/upper")).expect("created");
+    std::fs::create_dir_all(fixture.config.run_dir.join("pods/half")).expect("created");
+    let second = fixture.engine().await;
+    assert!(!fixture.config.data_dir.join("containers/lost").exists());
+    assert!(!fixture.config.run_dir.join("pods/half").exists());
+    let again = second.create_pod(Fixture::pod("u")).await.expect("a pod");
     assert!(!again.broken && again.containers.is_empty());
     let mut events = second.events();
-    second.start_container(place.container("long", &["testbox", "exit", "4"])).await.expect("the same id is free");
-    assert_eq!(ended(&mut events, "long").await.code, 4);
+    second.start_container(fixture.container("long", &["testbox", "exit", "4"])).await.expect("the same id is free");
+    assert_eq!(wait_for_exit(&mut events, "long").await.code, 4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_at_once_leaves_nothing() {
-    let Some(place) = Place::new() else { return };
-    let root = place.config.cgroup_root.display().to_string();
-    let engine = place.engine().await;
+async fn concurrent_operations_leave_nothing_behind() {
+    let Some(fixture) = Fixture::new() else { return };
+    let root = fixture.config.cgroup_root.display().to_string();
+    let engine = fixture.engine().await;
     let mut tasks = Vec::new();
     for number in 0..24 {
         let engine: Arc<Engine> = Arc::clone(&engine);
-        let mut spec = place.container(&format!("c{number}"), &["testbox", "sleep"]);
+        let mut spec = fixture.container(&format!("c{number}"), &["testbox", "sleep"]);
         let uid = format!("u{}", number % 2);
         spec.pod_uid.clone_from(&uid);
         tasks.push(tokio::spawn(async move {
             match number % 4 {
-                0 | 1 => drop(engine.create_pod(Place::pod(&uid)).await),
+                0 | 1 => drop(engine.create_pod(Fixture::pod(&uid)).await),
                 2 => drop(engine.remove_pod(&uid).await),
                 _ => {}
             }
@@ -93,38 +93,38 @@ async fn everything_at_once_leaves_nothing() {
     for uid in ["u0", "u1"] {
         engine.remove_pod(uid).await.expect("removed");
     }
-    assert_eq!(count(&place.config.data_dir.join("containers")), 0);
-    assert_eq!(count(&place.config.run_dir.join("pods")), 0);
+    assert_eq!(count(&fixture.config.data_dir.join("containers")), 0);
+    assert_eq!(count(&fixture.config.run_dir.join("pods")), 0);
     assert_eq!(processes_in(&format!("{root}/pods/burstable/pod")), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_pid_namespace_children_end_with_their_container() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    let mut pod = Place::pod("u");
+    let mut pod = Fixture::pod("u");
     pod.host_pid = true;
     engine.create_pod(pod).await.expect("a pod");
-    engine.start_container(place.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
     let command = ["testbox", "sleep"].map(str::to_owned).to_vec();
     let spec = corten_runtime::ExecSpec { args: command, tty: false, stdin: false };
     let session = engine.exec("u", "main", spec).await.expect("runs");
     engine.signal("u", "main", 9).await.expect("signalled");
-    assert_eq!(ended(&mut events, "main").await.code, 137);
+    assert_eq!(wait_for_exit(&mut events, "main").await.code, 137);
     let code = tokio::time::timeout(Duration::from_secs(5), session.exit).await.expect("it ends as well");
     assert_eq!(code, Ok(137));
 }
 
 /// Enables a feature in a container spec.
-type Ask = fn(&mut ContainerSpec);
+type EnableFeature = fn(&mut ContainerSpec);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_pod_is_not_asked_for_what_it_would_leave_out() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn features_that_an_older_shim_lacks_are_rejected() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    let asks: [(&str, Ask); 6] = [
+    let features: [(&str, EnableFeature); 6] = [
         ("a custom seccomp profile", |spec| spec.seccomp = Seccomp::File("/none".into())),
         ("supplementalGroupsPolicy Strict", |spec| spec.user.strict = true),
         ("recursiveReadOnly", |spec| spec.mounts[0].recursive = true),
@@ -133,60 +133,60 @@ async fn an_older_pod_is_not_asked_for_what_it_would_leave_out() {
         ("an image as a volume", |spec| spec.mounts[0].image = Some(ImageFiles::default())),
     ];
     let container = |id: &str| {
-        let mut spec = place.container(id, &["testbox", "id"]);
+        let mut spec = fixture.container(id, &["testbox", "id"]);
         spec.mounts = vec![Mount { target: "/v".into(), ..Mount::default() }];
         spec
     };
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mut spec = container("new");
-    asks[1].1(&mut spec);
-    asks[5].1(&mut spec);
-    assert_eq!(run(&place, &engine, &mut events, spec).await.0, 0, "a pod with the current shim");
-    let file = place.config.run_dir.join("pods/u/pod.json");
-    let mut kept: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).expect("read")).expect("JSON");
-    kept.as_object_mut().expect("an object").remove("shim").expect("a version");
-    std::fs::write(&file, kept.to_string()).expect("written");
-    assert_eq!(run(&place, &engine, &mut events, container("old")).await.0, 0, "no new feature is needed");
-    for (what, ask) in asks {
+    features[1].1(&mut spec);
+    features[5].1(&mut spec);
+    assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0, "a pod with the current shim");
+    let file = fixture.config.run_dir.join("pods/u/pod.json");
+    let mut stored: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).expect("read")).expect("JSON");
+    stored.as_object_mut().expect("an object").remove("shim").expect("a version");
+    std::fs::write(&file, stored.to_string()).expect("written");
+    assert_eq!(run(&fixture, &engine, &mut events, container("old")).await.0, 0, "no new feature is needed");
+    for (what, enable) in features {
         let mut spec = container("refused");
-        ask(&mut spec);
+        enable(&mut spec);
         let error = engine.start_container(spec).await.expect_err("refused");
-        let wanted = format!("container \"c\" needs {what}, but its pod was created by an older corten");
-        assert!(error.message.starts_with(&wanted), "{error}");
+        let expected = format!("container \"c\" needs {what}, but its pod was created by an older corten");
+        assert!(error.message.starts_with(&expected), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_purged_may_end_by_itself_first() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn a_purge_honors_grace_periods() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let grace = Duration::from_secs(30);
     for (uid, id, grace, program) in [
         ("u", "well-behaved", grace, "serve"),
         ("v", "stubborn", Duration::from_secs(1), "stubborn"),
         ("w", "hasty", Duration::ZERO, "stubborn"),
     ] {
-        engine.create_pod(corten_runtime::PodSpec { grace, ..Place::pod(uid) }).await.expect("a pod");
-        let mut spec = place.container(id, &["testbox", program]);
+        engine.create_pod(corten_runtime::PodSpec { grace, ..Fixture::pod(uid) }).await.expect("a pod");
+        let mut spec = fixture.container(id, &["testbox", program]);
         spec.pod_uid = uid.to_owned();
         engine.start_container(spec).await.expect("starts");
     }
     let listening = async {
-        while !place.said("well-behaved").contains("serves") {
+        while !fixture.output("well-behaved").contains("serves") {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(5), listening).await.expect("it is up");
     drop(engine);
-    assert_eq!(corten_runtime::running_pods(&place.config).await, 3);
+    assert_eq!(corten_runtime::running_pods(&fixture.config).await, 3);
     let start = std::time::Instant::now();
-    corten_runtime::purge(&place.config).await.expect("purged");
+    corten_runtime::purge(&fixture.config).await.expect("purged");
     let took = start.elapsed().as_secs_f64();
-    assert!(place.said("well-behaved").contains("got SIGTERM"), "{}", place.said("well-behaved"));
-    assert!(place.said("stubborn").contains("ignored SIGTERM"), "{}", place.said("stubborn"));
+    assert!(fixture.output("well-behaved").contains("got SIGTERM"), "{}", fixture.output("well-behaved"));
+    assert!(fixture.output("stubborn").contains("ignored SIGTERM"), "{}", fixture.output("stubborn"));
     assert!((1.0..6.0).contains(&took), "stopped concurrently, within their grace periods: {took} s");
-    assert_eq!(corten_runtime::running_pods(&place.config).await, 0);
-    assert_eq!(processes_in(&place.config.cgroup_root.display().to_string()), 0);
+    assert_eq!(corten_runtime::running_pods(&fixture.config).await, 0);
+    assert_eq!(processes_in(&fixture.config.cgroup_root.display().to_string()), 0);
 }
 
 /// Kills the processes in the cgroup of a pod's shim, `delay` after the shim starts listening.
@@ -197,9 +197,9 @@ fn kill_shim(config: &corten_runtime::EngineConfig, delay: Duration) {
         std::hint::spin_loop();
     }
     let start = std::time::Instant::now();
-    let places = std::fs::read_dir("/sys/fs/cgroup").expect("cgroups").flatten().map(|entry| entry.path().join(&root));
-    let mut texts = places.chain([Path::new("/sys/fs/cgroup").join(&root)]);
-    let pids = texts.find_map(|place| std::fs::read_to_string(place.join("cgroup.procs")).ok()).unwrap_or_default();
+    let dirs = std::fs::read_dir("/sys/fs/cgroup").expect("cgroups").flatten().map(|entry| entry.path().join(&root));
+    let mut texts = dirs.chain([Path::new("/sys/fs/cgroup").join(&root)]);
+    let pids = texts.find_map(|dir| std::fs::read_to_string(dir.join("cgroup.procs")).ok()).unwrap_or_default();
     while start.elapsed() < delay {
         std::hint::spin_loop();
     }
@@ -209,16 +209,16 @@ fn kill_shim(config: &corten_runtime::EngineConfig, delay: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shim_that_dies_while_its_pod_is_made_is_told_of() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn a_shim_that_dies_during_pod_creation_is_reported() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
     for attempt in 0..60 {
-        let config = place.config.clone();
+        let config = fixture.config.clone();
         let killer = std::thread::spawn(move || kill_shim(&config, Duration::from_micros(attempt * 50)));
-        let made = engine.create_pod(Place::pod("u")).await;
+        let created = engine.create_pod(Fixture::pod("u")).await;
         killer.join().expect("killed");
-        if made.is_ok() {
+        if created.is_ok() {
             let event = tokio::time::timeout(Duration::from_secs(5), events.recv()).await;
             let lost = corten_runtime::Event::PodLost { pod_uid: "u".to_owned() };
             assert_eq!(event.expect("an event"), Some(lost), "attempt {attempt}");

@@ -4,31 +4,31 @@ use std::time::Duration;
 
 use corten_runtime::{ExecSpec, Session};
 
-use crate::place::{Place, ended, read, run};
+use crate::fixture::{Fixture, read, run, wait_for_exit};
 
 fn command(args: &[&str], tty: bool, stdin: bool) -> ExecSpec {
     ExecSpec { args: args.iter().map(|&arg| arg.to_owned()).collect(), tty, stdin }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_line_is_lost_when_a_container_ends_at_once() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn no_line_is_lost_when_a_container_exits_immediately() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let spec = place.container("talk", &["testbox", "log", "20000", "100"]);
-    let (code, said) = run(&place, &engine, &mut events, spec).await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let spec = fixture.container("talk", &["testbox", "log", "20000", "100"]);
+    let (code, output) = run(&fixture, &engine, &mut events, spec).await;
     // The exit is reported only after all output is in the log.
-    assert_eq!((code, said.lines().count()), (0, 20_000));
+    assert_eq!((code, output.lines().count()), (0, 20_000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_sees_the_end_of_the_first_attached_input() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
+async fn stdin_once_closes_stdin_after_the_first_attach() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
     let mut events = engine.events();
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let mut spec = place.container("cat", &["testbox", "cat-stdin"]);
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let mut spec = fixture.container("cat", &["testbox", "cat-stdin"]);
     (spec.stdin, spec.stdin_once) = (true, true);
     engine.start_container(spec).await.expect("starts");
     let Session { stdin, stdout, exit, .. } = engine.attach("u", "cat").await.expect("attaches");
@@ -38,15 +38,15 @@ async fn a_container_sees_the_end_of_the_first_attached_input() {
     let waited = tokio::time::timeout(Duration::from_secs(5), exit).await.expect("it ends with its input");
     assert_eq!(waited, Ok(0));
     assert_eq!(read(stdout.expect("stdout")).await, "all there is\n");
-    ended(&mut events, "cat").await;
+    wait_for_exit(&mut events, "cat").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_who_is_attached_gets_all_of_it_however_slow() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    let mut spec = place.container("cat", &["testbox", "cat-stdin"]);
+async fn a_slow_attached_reader_gets_all_output() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let mut spec = fixture.container("cat", &["testbox", "cat-stdin"]);
     (spec.stdin, spec.stdin_once) = (true, true);
     engine.start_container(spec).await.expect("starts");
     let Session { stdin, stdout, exit, .. } = engine.attach("u", "cat").await.expect("attaches");
@@ -57,19 +57,19 @@ async fn one_who_is_attached_gets_all_of_it_however_slow() {
         move || std::io::Write::write_all(&mut std::fs::File::from(stdin.expect("stdin")), all.as_bytes())
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let heard = read(stdout.expect("stdout")).await;
+    let received = read(stdout.expect("stdout")).await;
     writing.await.expect("done").expect("written");
-    assert!(heard == all, "{} of {} bytes", heard.len(), all.len());
+    assert!(received == all, "{} of {} bytes", received.len(), all.len());
     assert_eq!(exit.await, Ok(0));
-    assert_eq!(place.said("cat").lines().count(), 600);
+    assert_eq!(fixture.output("cat").lines().count(), 600);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_that_nobody_waits_for_is_killed() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    engine.start_container(place.container("main", &["testbox", "sleep"])).await.expect("starts");
+async fn an_abandoned_exec_process_is_killed() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
     let count = async || {
         let session = engine.exec("u", "main", command(&["testbox", "ls", "/proc"], false, false)).await.expect("runs");
         let text = read(session.stdout.expect("stdout")).await;
@@ -89,10 +89,10 @@ async fn a_command_that_nobody_waits_for_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_terminal_has_a_size() {
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    engine.create_pod(Place::pod("u")).await.expect("a pod");
-    engine.start_container(place.container("main", &["testbox", "sleep"])).await.expect("starts");
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
     let session = engine.exec("u", "main", command(&["testbox", "shell"], true, true)).await.expect("runs");
     let (stdin, stdout) = (session.stdin.expect("stdin"), session.stdout.expect("stdout"));
     session.resize.send((97, 31)).await.expect("sent");
@@ -113,11 +113,11 @@ async fn a_terminal_has_a_size() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn terminals_come_from_the_containers_devpts() {
     use std::os::unix::fs::MetadataExt;
-    let Some(place) = Place::new() else { return };
-    let engine = place.engine().await;
-    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS)] {
-        engine.create_pod(corten_runtime::PodSpec { own_users, ..Place::pod("u") }).await.expect("a pod");
-        let mut spec = place.container("c", &["testbox", "sleep"]);
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
+        engine.create_pod(corten_runtime::PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
+        let mut spec = fixture.container("c", &["testbox", "sleep"]);
         (spec.tty, spec.read_only_root, spec.user.uid) = (true, true, Some(1000));
         let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
         let args = ["testbox", "sleep"].map(str::to_owned).into();

@@ -18,13 +18,13 @@ use rustix::io::Errno;
 use super::layers;
 
 /// Copies a directory's contents with owners, modes, times, extended attributes and hard links. No symbolic link is followed.
-pub(super) fn folder(from: &OwnedFd, to: &Path) -> io::Result<()> {
+pub(super) fn directory(from: &OwnedFd, to: &Path) -> io::Result<()> {
     contents(from, to, &mut BTreeMap::new())
 }
 
 /// `copies` has the first copy of each file with several links, by device and inode.
 fn contents(from: &OwnedFd, to: &Path, copies: &mut BTreeMap<(u64, u64), PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(layers::name(from))? {
+    for entry in fs::read_dir(layers::fd_path(from))? {
         let name = entry?.file_name();
         let target = to.join(&name);
         let source = openat(from, &name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
@@ -42,7 +42,7 @@ fn contents(from: &OwnedFd, to: &Path, copies: &mut BTreeMap<(u64, u64), PathBuf
                 contents(&source, &target, copies)?;
             }
             FileType::RegularFile => {
-                io::copy(&mut File::open(layers::name(&source))?, &mut File::create(&target)?)?;
+                io::copy(&mut File::open(layers::fd_path(&source))?, &mut File::create(&target)?)?;
             }
             FileType::Symlink => symlink(OsStr::from_bytes(readlinkat(&source, "", Vec::new())?.as_bytes()), &target)?,
             kind => mknodat(CWD, &target, kind, Mode::empty(), metadata.rdev())?,
@@ -59,7 +59,7 @@ pub(super) fn attributes(from: &OwnedFd, to: &Path) -> io::Result<()> {
     lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
     if !metadata.is_symlink() {
         fs::set_permissions(to, metadata.permissions())?;
-        extended_attributes(&layers::name(from), to)?;
+        extended_attributes(&layers::fd_path(from), to)?;
     }
     let times = Timestamps {
         last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: metadata.atime_nsec() },
@@ -99,15 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_links_and_not_what_they_lead_to() {
+    fn symlinks_are_copied_without_being_followed() {
         let outer = std::env::temp_dir().join(format!("corten-shim-copy-{}", std::process::id()));
         let (from, to) = (outer.join("from"), outer.join("to"));
-        fs::create_dir_all(from.join("deep")).expect("made");
-        fs::create_dir_all(&to).expect("made");
+        fs::create_dir_all(from.join("deep")).expect("created");
+        fs::create_dir_all(&to).expect("created");
         fs::write(from.join("deep/file"), "text").expect("written");
         fs::set_permissions(from.join("deep/file"), Permissions::from_mode(0o640)).expect("changed");
         symlink("/etc/hostname", from.join("away")).expect("linked");
-        let copied = folder(&layers::folder(&from).expect("opened"), &to);
+        let copied = directory(&layers::open_dir(&from).expect("opened"), &to);
         let file = fs::read_to_string(to.join("deep/file"));
         let mode = fs::metadata(to.join("deep/file")).map(|meta| meta.permissions().mode() & 0o7777);
         let link = fs::read_link(to.join("away"));

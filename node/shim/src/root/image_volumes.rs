@@ -6,11 +6,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use corten_shim::bundle::Change;
+use corten_shim::bundle::MountAttrs;
 use corten_shim::{Container, Mount};
 use rustix::io::Errno;
 
-use super::{Result, clone_of, copy, layers, place, said_io};
+use super::{Result, clone_tree, copy, io_context, layers, mount_point};
 use crate::sys;
 
 /// Creates the volumes and returns their detached mounts with their targets. The image is mounted on the container's
@@ -21,8 +21,8 @@ pub(super) fn create(container: &Container, storage: &OwnedFd, owner: u32) -> Re
         |target: &PathBuf| target.parent().is_some() && !container.mounts.iter().any(|mount| replaces(mount, target));
     let mut volumes = Vec::new();
     for (index, target) in targets.into_iter().filter(is_needed).enumerate() {
-        let directory = Path::new(&layers::name(storage)).join(format!("volume-{index}"));
-        let failed = said_io(format!("cannot create the image's volume {}", target.display()));
+        let directory = Path::new(&layers::fd_path(storage)).join(format!("volume-{index}"));
+        let failed = io_context(format!("cannot create the image's volume {}", target.display()));
         volumes.push((populate(container, &target, &directory, owner).map_err(failed)?, target));
     }
     Ok(volumes)
@@ -30,19 +30,19 @@ pub(super) fn create(container: &Container, storage: &OwnedFd, owner: u32) -> Re
 
 fn populate(container: &Container, target: &Path, directory: &Path, owner: u32) -> io::Result<OwnedFd> {
     fs::create_dir(directory)?;
-    match place::find(&container.dir, target) {
-        Ok(source) => copy::folder(&source, directory).and_then(|()| copy::attributes(&source, directory))?,
+    match mount_point::find(&container.dir, target) {
+        Ok(source) => copy::directory(&source, directory).and_then(|()| copy::attributes(&source, directory))?,
         Err(Errno::NOENT) => std::os::unix::fs::chown(directory, Some(owner), Some(owner))?,
         Err(error) => return Err(error.into()),
     }
-    let mount = clone_of(directory)?;
+    let mount = clone_tree(directory)?;
     // The image's files behave as in the root file system, whatever options the data directory is mounted with.
     let set = if container.no_devices { libc::MOUNT_ATTR_NODEV } else { 0 };
-    sys::change(mount.as_fd(), &Change { set, ..Change::default() })?;
+    sys::set_mount_attrs(mount.as_fd(), &MountAttrs { set, ..MountAttrs::default() })?;
     // Refused where the options are locked, as in an unprivileged system container.
-    let _ = sys::change(
+    let _ = sys::set_mount_attrs(
         mount.as_fd(),
-        &Change { clear: libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID, ..Change::default() },
+        &MountAttrs { clear: libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID, ..MountAttrs::default() },
     );
     Ok(mount)
 }
@@ -51,8 +51,8 @@ fn populate(container: &Container, target: &Path, directory: &Path, owner: u32) 
 fn replaces(mount: &Mount, target: &Path) -> bool {
     let Ok(rest) = target.strip_prefix(normalize(&mount.target)) else { return false };
     let has_files =
-        |directory| fs::read_dir(layers::name(&directory)).is_ok_and(|mut entries| entries.next().is_some());
-    rest.as_os_str().is_empty() || place::find(&mount.source, rest).is_ok_and(has_files)
+        |directory| fs::read_dir(layers::fd_path(&directory)).is_ok_and(|mut entries| entries.next().is_some());
+    rest.as_os_str().is_empty() || mount_point::find(&mount.source, rest).is_ok_and(has_files)
 }
 
 /// An absolute path without `.` and `..`.

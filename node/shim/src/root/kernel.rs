@@ -5,11 +5,11 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use corten_shim::{Container, MASKED, READ_ONLY};
+use corten_shim::{Container, MASKED_PATHS, READ_ONLY_PATHS};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 
 use super::devices::{self, Device};
-use super::{Result, clone_of, clone_of_file, move_to, said, said_io};
+use super::{Result, clone_file_mount, clone_tree, errno_context, io_context, move_to};
 use crate::sys;
 
 /// Cgroup v1 controller names, to separate them from other mount options.
@@ -33,40 +33,46 @@ const CONTROLLERS: [&str; 15] = [
 
 /// Mounts the kernel file systems. `owner` is the host ID of container root. Runs in the new root, before any other
 /// mount.
-pub(super) fn file_systems(
+pub(super) fn mount_all(
     container: &Container,
     devices: &[Device],
     hierarchies: &[Hierarchy],
     owner: u32,
 ) -> Result<()> {
     let safe = MountFlags::NOSUID | MountFlags::NOEXEC | MountFlags::NODEV;
-    let put = |source: &str, target: &str, kind: &str, flags: MountFlags, options: &str| {
-        folder(target)?;
+    let mount_fs = |source: &str, target: &str, kind: &str, flags: MountFlags, options: &str| {
+        ensure_dir(target)?;
         mount(source, target, kind, flags, &*sys::c_string(options))
-            .map_err(said(format!("cannot mount {kind} on {target}")))
+            .map_err(errno_context(format!("cannot mount {kind} on {target}")))
     };
-    let own = |options: &str| format!("{options},uid={owner},gid={owner}");
-    put("proc", "/proc", "proc", safe, "")?;
-    put("tmpfs", "/dev", "tmpfs", MountFlags::NOSUID | MountFlags::STRICTATIME, &own("mode=755,size=65536k"))?;
-    devices::make(devices)?;
-    put(
+    let with_owner = |options: &str| format!("{options},uid={owner},gid={owner}");
+    mount_fs("proc", "/proc", "proc", safe, "")?;
+    mount_fs(
+        "tmpfs",
+        "/dev",
+        "tmpfs",
+        MountFlags::NOSUID | MountFlags::STRICTATIME,
+        &with_owner("mode=755,size=65536k"),
+    )?;
+    devices::create_all(devices)?;
+    mount_fs(
         "devpts",
         "/dev/pts",
         "devpts",
         MountFlags::NOSUID | MountFlags::NOEXEC,
         &format!("newinstance,ptmxmode=0666,mode=0620,gid={}", owner + 5),
     )?;
-    put("shm", "/dev/shm", "tmpfs", safe, &own("mode=1777,size=65536k"))?;
-    put("mqueue", "/dev/mqueue", "mqueue", safe, "")?;
-    links()?;
+    mount_fs("shm", "/dev/shm", "tmpfs", safe, &with_owner("mode=1777,size=65536k"))?;
+    mount_fs("mqueue", "/dev/mqueue", "mqueue", safe, "")?;
+    create_dev_symlinks()?;
     let read_only = if container.privileged { MountFlags::empty() } else { MountFlags::RDONLY };
-    put("sysfs", "/sys", "sysfs", safe | read_only, "")?;
-    cgroups(Path::new(CGROUPS), hierarchies, safe | read_only);
+    mount_fs("sysfs", "/sys", "sysfs", safe | read_only, "")?;
+    mount_cgroups(Path::new(CGROUPS), hierarchies, safe | read_only);
     Ok(())
 }
 
 /// Creates the standard symlinks in /dev, unless they exist.
-pub(super) fn links() -> Result<()> {
+pub(super) fn create_dev_symlinks() -> Result<()> {
     for (link, target) in [
         ("/dev/ptmx", "pts/ptmx"),
         ("/dev/fd", "/proc/self/fd"),
@@ -76,7 +82,7 @@ pub(super) fn links() -> Result<()> {
     ] {
         match std::os::unix::fs::symlink(target, link) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(said_io(format!("cannot create {link}")))?,
+            result => result.map_err(io_context(format!("cannot create {link}")))?,
         }
     }
     Ok(())
@@ -84,12 +90,12 @@ pub(super) fn links() -> Result<()> {
 
 /// Ensures that a directory exists. A symlink is rejected, because it would redirect the mount and leave kernel files
 /// unmasked (CVE-2019-19921).
-fn folder(path: &str) -> Result<()> {
+fn ensure_dir(path: &str) -> Result<()> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => Ok(()),
-        Ok(_) => Err(format!("{path} of the image must be an ordinary folder")),
+        Ok(_) => Err(format!("{path} of the image must be an ordinary directory")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            fs::create_dir(path).map_err(said_io(format!("cannot create {path}")))
+            fs::create_dir(path).map_err(io_context(format!("cannot create {path}")))
         }
         Err(error) => Err(format!("cannot stat {path}: {error}")),
     }
@@ -98,49 +104,49 @@ fn folder(path: &str) -> Result<()> {
 /// Applies the default masked and read-only paths of an unprivileged container.
 pub(super) fn confine() -> Result<()> {
     let processors = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-    let heat = processors.map(|processor| processor.path().join("thermal_throttle"));
-    hide(MASKED.into_iter().map(PathBuf::from).chain(heat))?;
-    protect(READ_ONLY)
+    let thermal = processors.map(|processor| processor.path().join("thermal_throttle"));
+    mask_paths(MASKED_PATHS.into_iter().map(PathBuf::from).chain(thermal))?;
+    make_read_only(READ_ONLY_PATHS)
 }
 
 /// Masks these paths.
-pub(super) fn hide(paths: impl IntoIterator<Item = PathBuf>) -> Result<()> {
+pub(super) fn mask_paths(paths: impl IntoIterator<Item = PathBuf>) -> Result<()> {
     // Reuse one empty tmpfs, because there may be hundreds of CPUs.
-    let mut empty_folder: Option<PathBuf> = None;
+    let mut empty_dir: Option<PathBuf> = None;
     for path in paths {
-        let hidden = match (fs::metadata(&path), &empty_folder) {
+        let hidden = match (fs::metadata(&path), &empty_dir) {
             (Err(_), _) => continue,
-            (Ok(meta), _) if !meta.is_dir() => cover(&path),
+            (Ok(meta), _) if !meta.is_dir() => mask_file(&path),
             (Ok(_), Some(empty)) => mount_bind(empty, &path).map_err(io::Error::from),
             (Ok(_), None) => {
-                empty_folder = Some(path.clone());
+                empty_dir = Some(path.clone());
                 mount("tmpfs", &path, "tmpfs", MountFlags::RDONLY, c"size=0,nr_inodes=2").map_err(io::Error::from)
             }
         };
-        hidden.map_err(said_io(format!("cannot mask {}", path.display())))?;
+        hidden.map_err(io_context(format!("cannot mask {}", path.display())))?;
     }
     Ok(())
 }
 
 /// Mounts /dev/null over a file. The device is verified, because a root with its own /dev could have a symlink there to
 /// a file that the container must not write (CVE-2025-31133).
-fn cover(path: &Path) -> io::Result<()> {
-    let copy = clone_of_file(&sys::open_null()?)?;
-    Ok(move_to(&copy, &super::place::in_container(path, false, 0)?)?)
+fn mask_file(path: &Path) -> io::Result<()> {
+    let copy = clone_file_mount(&sys::open_null()?)?;
+    Ok(move_to(&copy, &super::mount_point::in_container(path, false, 0)?)?)
 }
 
 /// Makes these paths read-only.
-pub(super) fn protect(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<()> {
+pub(super) fn make_read_only(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<()> {
     for path in paths {
         let path = path.as_ref();
         let what = || format!("cannot make {} read-only", path.display());
-        let copy = match clone_of(path) {
+        let copy = match clone_tree(path) {
             Err(rustix::io::Errno::NOENT) => continue,
-            other => other.map_err(said(what()))?,
+            other => other.map_err(errno_context(what()))?,
         };
-        sys::read_only(copy.as_fd(), false).map_err(said_io(what()))?;
-        let place = super::place::in_container(path, true, 0);
-        place.and_then(|place| move_to(&copy, &place)).map_err(said(what()))?;
+        sys::read_only(copy.as_fd(), false).map_err(io_context(what()))?;
+        let destination = super::mount_point::in_container(path, true, 0);
+        destination.and_then(|destination| move_to(&copy, &destination)).map_err(errno_context(what()))?;
     }
     Ok(())
 }
@@ -154,14 +160,15 @@ pub(super) fn cgroup_hierarchies() -> Vec<Hierarchy> {
     text.lines()
         .filter_map(|line| {
             let (left, right) = line.split_once(" - ")?;
-            let place = PathBuf::from(left.split(' ').nth(4)?);
+            let path = PathBuf::from(left.split(' ').nth(4)?);
             let mut right = right.split(' ');
             let (kind, options) = (right.next()?, right.nth(1)?);
             match kind {
-                "cgroup2" => Some((place, String::new())),
+                "cgroup2" => Some((path, String::new())),
                 "cgroup" => {
-                    let own: Vec<&str> = options.split(',').filter(|option| CONTROLLERS.contains(option)).collect();
-                    Some((place, own.join(",")))
+                    let controllers: Vec<&str> =
+                        options.split(',').filter(|option| CONTROLLERS.contains(option)).collect();
+                    Some((path, controllers.join(",")))
                 }
                 _ => None,
             }
@@ -173,10 +180,10 @@ pub(super) fn cgroup_hierarchies() -> Vec<Hierarchy> {
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Mounts the container's cgroups at `top`, so that programs can read their limits. Best effort.
-pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) {
-    if let [(place, controllers)] = hierarchies
+pub(super) fn mount_cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) {
+    if let [(path, controllers)] = hierarchies
         && controllers.is_empty()
-        && place == Path::new(CGROUPS)
+        && path == Path::new(CGROUPS)
     {
         let _ = mount("cgroup", top, "cgroup2", flags, c"");
         return;
@@ -184,8 +191,8 @@ pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) 
     if mount("tmpfs", top, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=755").is_err() {
         return;
     }
-    for (place, controllers) in with_limits(hierarchies) {
-        let Some(name) = place.strip_prefix(CGROUPS).ok().filter(|name| !name.as_os_str().is_empty()) else { continue };
+    for (path, controllers) in with_limits(hierarchies) {
+        let Some(name) = path.strip_prefix(CGROUPS).ok().filter(|name| !name.as_os_str().is_empty()) else { continue };
         let target = top.join(name);
         if fs::create_dir_all(&target).is_err() {
             continue;
@@ -205,8 +212,8 @@ pub(super) fn cgroups(top: &Path, hierarchies: &[Hierarchy], flags: MountFlags) 
 /// programs look for them there.
 fn with_limits(hierarchies: &[Hierarchy]) -> impl Iterator<Item = &Hierarchy> {
     let is_limit = |controller: &str| ["cpu", "memory"].contains(&controller);
-    let in_first = hierarchies.iter().any(|(_, controllers)| controllers.split(',').any(is_limit));
-    hierarchies.iter().filter(move |(_, controllers)| !in_first || !controllers.is_empty())
+    let limits_in_v1 = hierarchies.iter().any(|(_, controllers)| controllers.split(',').any(is_limit));
+    hierarchies.iter().filter(move |(_, controllers)| !limits_in_v1 || !controllers.is_empty())
 }
 
 /// Returns the controllers whose names differ from their hierarchy's directory name.
@@ -220,11 +227,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_shown_the_cgroups_that_limit_it() {
+    fn only_hierarchies_with_limits_are_mounted() {
         let check = |all: &[(&str, &str)], expected: &[&str]| {
             let all: Vec<Hierarchy> =
-                all.iter().map(|(place, controllers)| (PathBuf::from(place), (*controllers).to_owned())).collect();
-            let shown: Vec<&str> = with_limits(&all).filter_map(|(place, _)| place.to_str()).collect();
+                all.iter().map(|(path, controllers)| (PathBuf::from(path), (*controllers).to_owned())).collect();
+            let shown: Vec<&str> = with_limits(&all).filter_map(|(path, _)| path.to_str()).collect();
             assert_eq!(shown, expected);
         };
         check(&[("/c/cpu", "cpu"), ("/c/systemd", "name=systemd"), ("/c/unified", "")], &["/c/cpu", "/c/systemd"]);
@@ -233,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn each_controller_is_found_by_its_own_name() {
+    fn co_mounted_controllers_get_aliases() {
         let check = |name: &str, controllers: &str, expected: &[&str]| {
             assert_eq!(aliases(Path::new(name), controllers).collect::<Vec<_>>(), expected, "{name}");
         };

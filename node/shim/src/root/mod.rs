@@ -10,7 +10,7 @@ mod devices;
 mod image_volumes;
 mod kernel;
 mod layers;
-mod place;
+mod mount_point;
 mod source;
 
 use std::fs;
@@ -26,37 +26,37 @@ use rustix::mount::{
 };
 
 use crate::sys;
-use crate::users::Users;
+use crate::user_namespace::UserNamespace;
 
-pub(crate) use bundle::{enter as enter_bundle, mount as mount_bundle, show_terminal};
+pub(crate) use bundle::{enter as enter_bundle, mount as mount_bundle, mount_console};
 
 type Result<T, E = String> = std::result::Result<T, E>;
 
-fn said(what: impl std::fmt::Display) -> impl FnOnce(rustix::io::Errno) -> String {
+fn errno_context(what: impl std::fmt::Display) -> impl FnOnce(rustix::io::Errno) -> String {
     move |error| format!("{what}: {}", io::Error::from(error))
 }
 
-fn said_io(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String {
+fn io_context(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }
 
 /// Builds the root file system and pivots into it. Runs in the container's new mount namespace, as host root.
-pub(crate) fn enter(container: &Container, users: Option<&Users>) -> Result<()> {
-    let found = container.mounts.iter().map(|spec| source::of_machine(spec, users)).collect::<Result<Vec<_>>>()?;
+pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Result<()> {
+    let found = container.mounts.iter().map(|spec| source::clone_host_path(spec, users)).collect::<Result<Vec<_>>>()?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
-        .map_err(said("cannot make mounts private"))?;
+        .map_err(errno_context("cannot make mounts private"))?;
     // Mount over the container's directory, in this namespace only. That saves a mkdir, which costs more than a mount.
     let root = &container.dir;
-    fs::create_dir_all(root).map_err(said_io(format!("cannot create {}", root.display())))?;
-    let new = |spec| source::new(spec, root, users);
+    fs::create_dir_all(root).map_err(io_context(format!("cannot create {}", root.display())))?;
+    let new = |spec| source::create(spec, root, users);
     let sources = found.into_iter().zip(&container.mounts).map(|(found, spec)| found.map_or_else(|| new(spec), Ok));
     let sources = sources.collect::<Result<Vec<_>>>()?;
-    let storage = layers::folder(root)?;
+    let storage = layers::open_dir(root)?;
     overlay(container, root, users)?;
     let hierarchies = kernel::cgroup_hierarchies();
     // Host ID of container root, which owns everything created here.
-    let owner = users.map_or(0, |users| users.on_machine(0));
-    let devices = if container.privileged { devices::of_machine() } else { devices::usual() };
+    let owner = users.map_or(0, |users| users.host_id(0));
+    let devices = if container.privileged { devices::host_devices() } else { devices::defaults() };
     let mut mounts = image_volumes::create(container, &storage, owner)?;
     drop(storage);
     mounts.extend(sources.into_iter().zip(container.mounts.iter().map(|spec| spec.target.clone())));
@@ -65,64 +65,65 @@ pub(crate) fn enter(container: &Container, users: Option<&Users>) -> Result<()> 
         mounts.sort_by_key(|(_, target)| image_volumes::normalize(target).components().count());
     }
     change_root(root)?;
-    kernel::file_systems(container, &devices, &hierarchies, owner)?;
+    kernel::mount_all(container, &devices, &hierarchies, owner)?;
     if !container.privileged && !container.unmasked {
         kernel::confine()?;
     }
     // Before mounting the volumes, so that no device node is left in one.
-    container.devices.iter().try_for_each(|device| devices::give(device, owner))?;
+    container.devices.iter().try_for_each(|device| devices::create_allocated(device, owner))?;
     for (source, target) in &mounts {
         attach(source, Path::new("/"), target, owner)?;
     }
-    if container.read_only_root { protect_root() } else { Ok(()) }
+    if container.read_only_root { make_root_read_only() } else { Ok(()) }
 }
 
 /// Pivots to the mount at `root` and detaches the old root.
 fn change_root(root: &Path) -> Result<()> {
-    std::env::set_current_dir(root).map_err(said_io("cannot enter the root"))?;
+    std::env::set_current_dir(root).map_err(io_context("cannot enter the root"))?;
     // The old root is stacked on the new one: "." and "/.." refer to it until it is unmounted.
-    rustix::process::pivot_root(".", ".").map_err(said("cannot change the root"))?;
-    unmount(".", UnmountFlags::DETACH).map_err(said("cannot unmount the old root"))?;
-    std::env::set_current_dir("/").map_err(said_io("cannot enter the new root"))
+    rustix::process::pivot_root(".", ".").map_err(errno_context("cannot change the root"))?;
+    unmount(".", UnmountFlags::DETACH).map_err(errno_context("cannot unmount the old root"))?;
+    std::env::set_current_dir("/").map_err(io_context("cannot enter the new root"))
 }
 
 /// Opens the current root with `O_PATH`, for changing its mount attributes.
 fn open_root() -> Result<OwnedFd> {
-    rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(said("cannot open the root"))
+    rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(errno_context("cannot open the root"))
 }
 
-fn protect_root() -> Result<()> {
-    sys::read_only(open_root()?.as_fd(), false).map_err(said_io("cannot make the root read-only"))
+fn make_root_read_only() -> Result<()> {
+    sys::read_only(open_root()?.as_fd(), false).map_err(io_context("cannot make the root read-only"))
 }
 
-fn overlay(container: &Container, root: &Path, users: Option<&Users>) -> Result<()> {
+fn overlay(container: &Container, root: &Path, users: Option<&UserNamespace>) -> Result<()> {
     let (upper, work) = (container.dir.join("upper"), container.dir.join("work"));
     for dir in [&upper, &work] {
-        fs::create_dir_all(dir).map_err(said_io(format!("cannot create {}", dir.display())))?;
+        fs::create_dir_all(dir).map_err(io_context(format!("cannot create {}", dir.display())))?;
     }
-    if let Some(owner) = users.map(|users| users.on_machine(0)) {
-        std::os::unix::fs::chown(&upper, Some(owner), Some(owner)).map_err(said_io("cannot change the owner of the root"))?;
+    if let Some(owner) = users.map(|users| users.host_id(0)) {
+        std::os::unix::fs::chown(&upper, Some(owner), Some(owner))
+            .map_err(io_context("cannot change the owner of the root"))?;
     }
     let lower = layers::open(&container.layers, root, users)?;
-    let (upper, work) = (layers::folder(&upper)?, layers::folder(&work)?);
-    let lowerdir = layers::option(&lower);
-    let options = format!("{lowerdir},upperdir={},workdir={}", layers::name(&upper), layers::name(&work));
+    let (upper, work) = (layers::open_dir(&upper)?, layers::open_dir(&work)?);
+    let lowerdir = layers::lowerdir_option(&lower);
+    let options = format!("{lowerdir},upperdir={},workdir={}", layers::fd_path(&upper), layers::fd_path(&work));
     // The upper directory is never mounted again, so `volatile` can skip all syncs, including the one at unmount.
     let volatile = sys::c_string(format!("{options},volatile"));
     let plain = sys::c_string(&options);
     let flags = if container.no_devices { MountFlags::NODEV } else { MountFlags::empty() };
     mount("overlay", root, "overlay", flags, &*volatile)
         .or_else(|_| mount("overlay", root, "overlay", flags, &*plain))
-        .map_err(said(format!("cannot mount the image's {} layers", lower.len())))
+        .map_err(errno_context(format!("cannot mount the image's {} layers", lower.len())))
 }
 
-fn clone_of(path: &Path) -> rustix::io::Result<OwnedFd> {
+fn clone_tree(path: &Path) -> rustix::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     open_tree(CWD, path, flags)
 }
 
 /// Returns a detached bind mount of the file that a descriptor refers to.
-fn clone_of_file(file: &OwnedFd) -> rustix::io::Result<OwnedFd> {
+fn clone_file_mount(file: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     open_tree(file, "", flags)
 }
@@ -130,14 +131,14 @@ fn clone_of_file(file: &OwnedFd) -> rustix::io::Result<OwnedFd> {
 /// Attaches a mount at `target` under `root`. A missing mount point is created as a file or directory to match the
 /// source.
 fn attach(source: &OwnedFd, root: &Path, target: &Path, owner: u32) -> Result<()> {
-    let stat = rustix::fs::fstat(source).map_err(said("cannot stat the mount source"))?;
-    let is_folder = rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir();
-    let place = place::open_place(root, target, is_folder, owner)
-        .map_err(said(format!("cannot create the mount point {}", target.display())))?;
-    move_to(source, &place).map_err(said(format!("cannot mount on {}", target.display())))
+    let stat = rustix::fs::fstat(source).map_err(errno_context("cannot stat the mount source"))?;
+    let is_dir = rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir();
+    let destination = mount_point::open_or_create(root, target, is_dir, owner)
+        .map_err(errno_context(format!("cannot create the mount point {}", target.display())))?;
+    move_to(source, &destination).map_err(errno_context(format!("cannot mount on {}", target.display())))
 }
 
-fn move_to(source: &OwnedFd, place: &OwnedFd) -> rustix::io::Result<()> {
+fn move_to(source: &OwnedFd, destination: &OwnedFd) -> rustix::io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
-    move_mount(source, "", place, "", flags)
+    move_mount(source, "", destination, "", flags)
 }

@@ -11,110 +11,113 @@ use rustix::mount::{
     fsopen, mount, unmount,
 };
 
-use super::{Result, clone_of, clone_of_file, layers, said, said_io};
+use super::{Result, clone_file_mount, clone_tree, errno_context, io_context, layers};
 use crate::sys;
-use crate::users::Users;
+use crate::user_namespace::UserNamespace;
 
 /// Returns a detached clone of a host path, or `None` for other sources. Must be called before this mount namespace is
 /// made private, so that the clone can keep its propagation.
-pub(super) fn of_machine(spec: &Mount, users: Option<&Users>) -> Result<Option<OwnedFd>> {
+pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>) -> Result<Option<OwnedFd>> {
     let path = &spec.source;
     if path.as_os_str().is_empty() || spec.image.is_some() {
         return Ok(None);
     }
-    let (tie, wanted) = match spec.propagation {
+    let (propagation, required) = match spec.propagation {
         Propagation::None => (libc::MS_PRIVATE, None),
         Propagation::HostToContainer => {
             (libc::MS_SLAVE, Some((&["shared:", "master:"][..], "a shared or slave mount")))
         }
         Propagation::Bidirectional => (libc::MS_SHARED, Some((&["shared:"][..], "a shared mount"))),
     };
-    if let Some((tags, what)) = wanted
-        && let Some(place) = untied(path, tags)?
+    if let Some((tags, what)) = required
+        && let Some(mounted_on) = mount_without_tags(path, tags)?
     {
-        return Err(format!("path {path:?} is mounted on {place:?} but it is not {what}"));
+        return Err(format!("path {path:?} is mounted on {mounted_on:?} but it is not {what}"));
     }
-    let made = clone_of(path).map_err(said(format!("cannot mount {}", path.display())))?;
-    sys::propagate(made.as_fd(), tie).map_err(said_io(format!("cannot set the mount propagation of {}", path.display())))?;
+    let detached = clone_tree(path).map_err(errno_context(format!("cannot mount {}", path.display())))?;
+    sys::set_propagation(detached.as_fd(), propagation)
+        .map_err(io_context(format!("cannot set the mount propagation of {}", path.display())))?;
     if let Some(users) = users {
-        users.map(made.as_fd(), path)?;
+        users.idmap_mount(detached.as_fd(), path)?;
     }
-    protect(&made, spec)?;
-    Ok(Some(made))
+    apply_read_only(&detached, spec)?;
+    Ok(Some(detached))
 }
 
 /// Returns the mount point of the mount that contains `path`, if its mountinfo entry has none of these propagation
 /// tags.
-fn untied(path: &Path, tags: &[&str]) -> Result<Option<String>> {
-    let failed = |what: &str| said_io(format!("cannot read {what}"));
+fn mount_without_tags(path: &Path, tags: &[&str]) -> Result<Option<String>> {
+    let failed = |what: &str| io_context(format!("cannot read {what}"));
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
-        .map_err(said(format!("cannot mount {}", path.display())))?;
-    let about = format!("/proc/self/fdinfo/{}", file.as_raw_fd());
-    let about = fs::read_to_string(&about).map_err(failed(&about))?;
-    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
+        .map_err(errno_context(format!("cannot mount {}", path.display())))?;
+    let fdinfo = format!("/proc/self/fdinfo/{}", file.as_raw_fd());
+    let fdinfo = fs::read_to_string(&fdinfo).map_err(failed(&fdinfo))?;
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
     let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("/proc/self/mountinfo"))?;
-    let own =
+    let entry =
         table.lines().map(|line| line.split(' ').collect::<Vec<_>>()).find(|fields| fields.first().copied() == id);
-    let Some(own) = own else { return Ok(Some("a mount that is not visible in this namespace".to_owned())) };
-    let is_tied = |tag: &&str| tags.iter().any(|wanted| tag.starts_with(wanted));
-    let tied = own.iter().skip(6).take_while(|tag| **tag != "-").any(is_tied);
-    Ok((!tied).then(|| own.get(4).copied().unwrap_or_default().to_owned()))
+    let Some(entry) = entry else { return Ok(Some("a mount that is not visible in this namespace".to_owned())) };
+    let is_required = |tag: &&str| tags.iter().any(|prefix| tag.starts_with(prefix));
+    let has_tag = entry.iter().skip(6).take_while(|tag| **tag != "-").any(is_required);
+    Ok((!has_tag).then(|| entry.get(4).copied().unwrap_or_default().to_owned()))
 }
 
 /// Creates an image volume or tmpfs mount. `dir` is a temporary mount point for the image.
-pub(super) fn new(spec: &Mount, dir: &Path, users: Option<&Users>) -> Result<OwnedFd> {
+pub(super) fn create(spec: &Mount, dir: &Path, users: Option<&UserNamespace>) -> Result<OwnedFd> {
     if let Some(files) = &spec.image {
         return image(files, dir, users).map_err(|why| format!("ImageVolumeMountFailed: {why}"));
     }
-    let made = tmpfs().map_err(said("cannot mount a tmpfs"))?;
-    protect(&made, spec)?;
-    Ok(made)
+    let detached = tmpfs().map_err(errno_context("cannot mount a tmpfs"))?;
+    apply_read_only(&detached, spec)?;
+    Ok(detached)
 }
 
-fn protect(mount: &OwnedFd, spec: &Mount) -> Result<()> {
+fn apply_read_only(mount: &OwnedFd, spec: &Mount) -> Result<()> {
     if spec.read_only {
         sys::read_only(mount.as_fd(), spec.recursive)
-            .map_err(said_io(format!("cannot make {} read-only", spec.target.display())))?;
+            .map_err(io_context(format!("cannot make {} read-only", spec.target.display())))?;
     }
     Ok(())
 }
 
 /// Returns a read-only mount of an image or of a subpath in it.
-fn image(files: &ImageFiles, dir: &Path, users: Option<&Users>) -> Result<OwnedFd> {
+fn image(files: &ImageFiles, dir: &Path, users: Option<&UserNamespace>) -> Result<OwnedFd> {
     let all = layers::open(&files.layers, dir, users)?;
     match &all[..] {
         [] => {
-            let nothing = tmpfs().map_err(said("cannot mount a tmpfs"))?;
-            find(&nothing, &files.path)?;
-            return only_look(nothing);
+            let empty = tmpfs().map_err(errno_context("cannot mount a tmpfs"))?;
+            find(&empty, &files.path)?;
+            return restricted(empty);
         }
         [layer] => return part(layer, &files.path),
         _ => {}
     }
     // An overlay without an upper directory needs at least two layers.
-    let options = sys::c_string(layers::option(&all));
+    let options = sys::c_string(layers::lowerdir_option(&all));
     mount("overlay", dir, "overlay", MountFlags::RDONLY, &*options)
-        .map_err(said(format!("cannot mount the image's {} layers", all.len())))?;
-    let whole = rustix::fs::open(dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-    let part = whole.map_err(said("cannot open the image")).and_then(|whole| part(&whole, &files.path));
-    unmount(dir, UnmountFlags::DETACH).map_err(said("cannot unmount the image"))?;
+        .map_err(errno_context(format!("cannot mount the image's {} layers", all.len())))?;
+    let image_root = rustix::fs::open(dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+    let part = image_root
+        .map_err(errno_context("cannot open the image"))
+        .and_then(|image_root| part(&image_root, &files.path));
+    unmount(dir, UnmountFlags::DETACH).map_err(errno_context("cannot unmount the image"))?;
     part
 }
 
-fn part(whole: &OwnedFd, path: &Path) -> Result<OwnedFd> {
-    only_look(clone_of_file(&find(whole, path)?).map_err(said("cannot mount the image path"))?)
+fn part(image_root: &OwnedFd, path: &Path) -> Result<OwnedFd> {
+    restricted(clone_file_mount(&find(image_root, path)?).map_err(errno_context("cannot mount the image path"))?)
 }
 
 /// Opens a path in an image. Symlinks cannot leave the image.
-fn find(whole: &OwnedFd, path: &Path) -> Result<OwnedFd> {
+fn find(image_root: &OwnedFd, path: &Path) -> Result<OwnedFd> {
     let name = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    openat2(whole, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
-        .map_err(said(format!("cannot find {} in the image", name.display())))
+    openat2(image_root, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
+        .map_err(errno_context(format!("cannot find {} in the image", name.display())))
 }
 
-fn only_look(mount: OwnedFd) -> Result<OwnedFd> {
-    sys::only_look(mount.as_fd()).map_err(said_io("cannot make the image read-only"))?;
+fn restricted(mount: OwnedFd) -> Result<OwnedFd> {
+    sys::restrict_mount(mount.as_fd()).map_err(io_context("cannot make the image read-only"))?;
     Ok(mount)
 }
 

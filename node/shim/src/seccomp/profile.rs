@@ -11,12 +11,12 @@ use serde::Deserialize;
 
 use super::abi::{self, Abi, COMPAT, NATIVE};
 use super::{
-    ALLOW, AND, ARCH, FIRST_ARGUMENT, Filter, IF_AT_LEAST, IF_EQUAL, LOAD, LOAD_CONSTANT, NUMBER, OTHER_CONVENTION,
-    RETURN, UNKNOWN, by_number, step,
+    ALLOW, AND, ARCH, FIRST_ARGUMENT, Filter, JEQ, JGE, LOAD, LOAD_CONSTANT, NUMBER, RETURN, UNKNOWN, X32_SYSCALL_BIT,
+    by_number, instruction,
 };
 
 // Classic BPF opcodes.
-const IF_GREATER: u16 = 0x25;
+const JGT: u16 = 0x25;
 const JUMP: u16 = 0x05;
 
 const KILL_THREAD: u32 = 0;
@@ -28,7 +28,7 @@ const LOG: u32 = 0x7ffc_0000;
 const EPERM: u32 = 1;
 
 /// The kernel's limit on filter length.
-const MAX_STEPS: usize = 4096;
+const MAX_INSTRUCTIONS: usize = 4096;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -85,10 +85,10 @@ pub(super) struct Rule<'a> {
 /// Compiles a JSON profile to a filter.
 pub(super) fn compile(text: &str) -> Result<Filter, String> {
     let profile: Profile = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let otherwise = answer(&profile.default_action, profile.default_errno_ret)?;
+    let otherwise = parse_action(&profile.default_action, profile.default_errno_ret)?;
     let mut rules = Vec::new();
     for entry in profile.syscalls.iter().flatten() {
-        let action = answer(&entry.action, entry.errno_ret)?;
+        let action = parse_action(&entry.action, entry.errno_ret)?;
         for name in &entry.names {
             let alternatives = alternatives(entry.args.as_deref().unwrap_or_default());
             rules.extend(alternatives.into_iter().map(|conditions| Rule { name, conditions, action }));
@@ -100,21 +100,24 @@ pub(super) fn compile(text: &str) -> Result<Filter, String> {
     }
     let allows_32_bit = profile.architectures.iter().flatten().any(|name| name == COMPAT.name);
     let flags = profile.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|flag| all | flag))?;
-    Ok(Filter { steps: Policy { rules, otherwise, allows_32_bit }.compile()?, flags })
+    Ok(Filter { instructions: Policy { rules, otherwise, allows_32_bit }.compile()?, flags })
 }
 
 impl Policy<'_> {
     /// Compiles to classic BPF, one section for each ABI.
     pub(super) fn compile(&self) -> Result<Vec<libc::sock_filter>, String> {
-        let mut steps = vec![step(LOAD, ARCH, 0, 0)];
+        let mut instructions = vec![instruction(LOAD, ARCH, 0, 0)];
         for abi in [NATIVE, COMPAT].iter().filter(|abi| !abi.is_32_bit || self.allows_32_bit) {
-            steps.extend(if_equal(abi.arch, self.section(abi)?));
+            instructions.extend(if_equal(abi.arch, self.section(abi)?));
         }
-        steps.push(step(RETURN, UNKNOWN, 0, 0));
-        if steps.len() > MAX_STEPS {
-            return Err(format!("the filter has {} instructions; the kernel allows {MAX_STEPS}", steps.len()));
+        instructions.push(instruction(RETURN, UNKNOWN, 0, 0));
+        if instructions.len() > MAX_INSTRUCTIONS {
+            return Err(format!(
+                "the filter has {} instructions; the kernel allows {MAX_INSTRUCTIONS}",
+                instructions.len()
+            ));
         }
-        Ok(steps)
+        Ok(instructions)
     }
 
     fn section(&self, abi: &Abi) -> Result<Vec<libc::sock_filter>, String> {
@@ -122,11 +125,15 @@ impl Policy<'_> {
         for (number, rule) in self.rules.iter().filter_map(|rule| Some(((abi.number)(rule.name)?, rule))) {
             by_call.entry(number).or_default().push(rule);
         }
-        let (unknown, otherwise) = (step(RETURN, UNKNOWN, 0, 0), step(RETURN, self.otherwise, 0, 0));
-        let mut steps = vec![step(LOAD, NUMBER, 0, 0), step(IF_AT_LEAST, OTHER_CONVENTION, 0, 1), unknown];
-        let is_permissive = [ALLOW, LOG].contains(&self.otherwise) || traces(self.otherwise);
+        let (unknown, otherwise) = (instruction(RETURN, UNKNOWN, 0, 0), instruction(RETURN, self.otherwise, 0, 0));
+        let mut instructions = vec![instruction(LOAD, NUMBER, 0, 0), instruction(JGE, X32_SYSCALL_BIT, 0, 1), unknown];
+        let is_permissive = [ALLOW, LOG].contains(&self.otherwise) || is_trace(self.otherwise);
         if let Some((newest, _)) = by_call.range(..abi::ARM_PRIVATE).next_back().filter(|_| !is_permissive) {
-            steps.extend([step(IF_AT_LEAST, abi::ARM_PRIVATE, 2, 0), step(IF_AT_LEAST, newest + 1, 0, 1), unknown]);
+            instructions.extend([
+                instruction(JGE, abi::ARM_PRIVATE, 2, 0),
+                instruction(JGE, newest + 1, 0, 1),
+                unknown,
+            ]);
         }
         let mut unconditional = Vec::new();
         for (number, rules) in by_call {
@@ -139,26 +146,26 @@ impl Policy<'_> {
                 block.extend(conditional(abi, &rule.conditions, rule.action)?);
             }
             block.push(otherwise);
-            steps.extend(if_equal(number, block));
+            instructions.extend(if_equal(number, block));
         }
-        steps.extend(by_number(unconditional, self.otherwise));
-        steps.push(otherwise);
-        Ok(steps)
+        instructions.extend(by_number(unconditional, self.otherwise));
+        instructions.push(otherwise);
+        Ok(instructions)
     }
 }
 
 /// Runs `block` if the loaded word equals `value`, and skips it otherwise.
 fn if_equal(value: u32, block: Vec<libc::sock_filter>) -> impl Iterator<Item = libc::sock_filter> {
     let length = u32::try_from(block.len()).unwrap_or(u32::MAX);
-    [step(IF_EQUAL, value, 1, 0), step(JUMP, length, 0, 0)].into_iter().chain(block)
+    [instruction(JEQ, value, 1, 0), instruction(JUMP, length, 0, 0)].into_iter().chain(block)
 }
 
-fn traces(answer: u32) -> bool {
-    answer & 0xffff_0000 == TRACE
+fn is_trace(action: u32) -> bool {
+    action & 0xffff_0000 == TRACE
 }
 
 /// Converts an action name to the filter's return value.
-fn answer(action: &str, errno: Option<u32>) -> Result<u32, String> {
+fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, String> {
     let errno = errno.unwrap_or(EPERM) & 0xffff;
     Ok(match action {
         "SCMP_ACT_ALLOW" => ALLOW,
@@ -168,7 +175,9 @@ fn answer(action: &str, errno: Option<u32>) -> Result<u32, String> {
         "SCMP_ACT_KILL_PROCESS" => KILL_PROCESS,
         "SCMP_ACT_TRAP" => TRAP,
         "SCMP_ACT_TRACE" => TRACE | errno,
-        "SCMP_ACT_NOTIFY" => return Err("SCMP_ACT_NOTIFY is not supported: there is no notification listener".to_owned()),
+        "SCMP_ACT_NOTIFY" => {
+            return Err("SCMP_ACT_NOTIFY is not supported: there is no notification listener".to_owned());
+        }
         other => return Err(format!("unknown action {other:?}")),
     })
 }
@@ -184,22 +193,22 @@ fn flag(name: &str) -> Result<libc::c_ulong, String> {
 }
 
 fn alternatives(conditions: &[Condition]) -> Vec<Vec<Condition>> {
-    let repeats = |own: &Condition| conditions.iter().filter(|other| other.index == own.index).count() > 1;
+    let repeats = |condition: &Condition| conditions.iter().filter(|other| other.index == condition.index).count() > 1;
     if conditions.iter().any(repeats) {
-        return conditions.iter().map(|own| vec![own.clone()]).collect();
+        return conditions.iter().map(|condition| vec![condition.clone()]).collect();
     }
     vec![conditions.to_vec()]
 }
 
 /// Returns instructions that return `action` if all conditions hold, and fall through otherwise.
-fn conditional(abi: &Abi, conditions: &[Condition], answer: u32) -> Result<Vec<libc::sock_filter>, String> {
-    let mut steps = vec![step(RETURN, answer, 0, 0)];
+fn conditional(abi: &Abi, conditions: &[Condition], action: u32) -> Result<Vec<libc::sock_filter>, String> {
+    let mut instructions = vec![instruction(RETURN, action, 0, 0)];
     for condition in conditions.iter().rev() {
         // At most six arguments, of six instructions each.
-        let rest = u8::try_from(steps.len()).map_err(|_| "a rule has too many conditions".to_owned())?;
-        steps.splice(0..0, test(abi, condition, rest)?);
+        let rest = u8::try_from(instructions.len()).map_err(|_| "a rule has too many conditions".to_owned())?;
+        instructions.splice(0..0, test(abi, condition, rest)?);
     }
-    Ok(steps)
+    Ok(instructions)
 }
 
 /// Returns instructions that fall through if the condition holds, and otherwise skip the next `rest`. BPF compares 32
@@ -209,34 +218,49 @@ fn test(abi: &Abi, condition: &Condition, rest: u8) -> Result<Vec<libc::sock_fil
     if *index > 5 {
         return Err(format!("invalid argument index {index}: must be 0 to 5"));
     }
-    let low = step(LOAD, FIRST_ARGUMENT + 8 * index, 0, 0);
+    let low = instruction(LOAD, FIRST_ARGUMENT + 8 * index, 0, 0);
     // A 32-bit call ignores the upper half of a register, so the filter must too.
-    let high =
-        if abi.is_32_bit { step(LOAD_CONSTANT, 0, 0, 0) } else { step(LOAD, FIRST_ARGUMENT + 8 * index + 4, 0, 0) };
+    let high = if abi.is_32_bit {
+        instruction(LOAD_CONSTANT, 0, 0, 0)
+    } else {
+        instruction(LOAD, FIRST_ARGUMENT + 8 * index + 4, 0, 0)
+    };
     let halves = |value: u64| (if abi.is_32_bit { 0 } else { (value >> 32) as u32 }, (value & 0xffff_ffff) as u32);
     let (upper, lower) = halves(*value);
     let at_least = |code| {
-        [high, step(IF_GREATER, upper, 3, 0), step(IF_EQUAL, upper, 0, rest + 2), low, step(code, lower, 0, rest)]
+        [
+            high,
+            instruction(JGT, upper, 3, 0),
+            instruction(JEQ, upper, 0, rest + 2),
+            low,
+            instruction(code, lower, 0, rest),
+        ]
     };
     let less = |code| {
-        [high, step(IF_GREATER, upper, rest + 3, 0), step(IF_EQUAL, upper, 0, 2), low, step(code, lower, rest, 0)]
+        [
+            high,
+            instruction(JGT, upper, rest + 3, 0),
+            instruction(JEQ, upper, 0, 2),
+            low,
+            instruction(code, lower, rest, 0),
+        ]
     };
     Ok(match op.as_str() {
-        "SCMP_CMP_EQ" => vec![high, step(IF_EQUAL, upper, 0, rest + 2), low, step(IF_EQUAL, lower, 0, rest)],
-        "SCMP_CMP_NE" => vec![high, step(IF_EQUAL, upper, 0, 2), low, step(IF_EQUAL, lower, rest, 0)],
-        "SCMP_CMP_GE" => at_least(IF_AT_LEAST).into(),
-        "SCMP_CMP_GT" => at_least(IF_GREATER).into(),
-        "SCMP_CMP_LT" => less(IF_AT_LEAST).into(),
-        "SCMP_CMP_LE" => less(IF_GREATER).into(),
+        "SCMP_CMP_EQ" => vec![high, instruction(JEQ, upper, 0, rest + 2), low, instruction(JEQ, lower, 0, rest)],
+        "SCMP_CMP_NE" => vec![high, instruction(JEQ, upper, 0, 2), low, instruction(JEQ, lower, rest, 0)],
+        "SCMP_CMP_GE" => at_least(JGE).into(),
+        "SCMP_CMP_GT" => at_least(JGT).into(),
+        "SCMP_CMP_LT" => less(JGE).into(),
+        "SCMP_CMP_LE" => less(JGT).into(),
         "SCMP_CMP_MASKED_EQ" => {
-            let wanted = halves(*value_two);
+            let expected = halves(*value_two);
             vec![
                 high,
-                step(AND, upper, 0, 0),
-                step(IF_EQUAL, wanted.0, 0, rest + 3),
+                instruction(AND, upper, 0, 0),
+                instruction(JEQ, expected.0, 0, rest + 3),
                 low,
-                step(AND, lower, 0, 0),
-                step(IF_EQUAL, wanted.1, 0, rest),
+                instruction(AND, lower, 0, 0),
+                instruction(JEQ, expected.1, 0, rest),
             ]
         }
         other => return Err(format!("unknown comparison operator {other:?}")),
@@ -254,14 +278,14 @@ mod tests {
 
     fn check(profile: &Value, rows: &[(&str, [u64; 2], u32)]) {
         let filter = compile(&profile.to_string()).expect("a profile");
-        for (name, arguments, wanted) in rows {
+        for (name, arguments, expected) in rows {
             let number = (NATIVE.number)(name).expect("a call");
-            assert_eq!(run(&filter.steps, NATIVE.arch, number, arguments), *wanted, "{name} {arguments:x?}");
+            assert_eq!(run(&filter.instructions, NATIVE.arch, number, arguments), *expected, "{name} {arguments:x?}");
         }
     }
 
     #[test]
-    fn calls_are_answered_by_their_rules() {
+    fn calls_get_the_action_of_their_rule() {
         let profile = json!({
             "defaultAction": "SCMP_ACT_ERRNO", "architectures": [NATIVE.name],
             "syscalls": [
@@ -287,8 +311,8 @@ mod tests {
             ],
         );
         let filter = compile(&profile.to_string()).expect("a profile");
-        assert_eq!(run(&filter.steps, COMPAT.arch, 3, &none), UNKNOWN, "the 32-bit ABI is not listed");
-        assert_eq!(run(&filter.steps, NATIVE.arch, OTHER_CONVENTION, &none), UNKNOWN);
+        assert_eq!(run(&filter.instructions, COMPAT.arch, 3, &none), UNKNOWN, "the 32-bit ABI is not listed");
+        assert_eq!(run(&filter.instructions, NATIVE.arch, X32_SYSCALL_BIT, &none), UNKNOWN);
     }
 
     #[test]
@@ -307,12 +331,12 @@ mod tests {
             ("kill", 2, ALLOW),
         ] {
             let number = (COMPAT.number)(name).expect("a call");
-            assert_eq!(run(&filter.steps, COMPAT.arch, number, &[argument]), action, "{name} {argument:#x}");
+            assert_eq!(run(&filter.instructions, COMPAT.arch, number, &[argument]), action, "{name} {argument:#x}");
         }
     }
 
     #[test]
-    fn what_is_not_named_passes_where_that_is_the_default() {
+    fn unlisted_calls_get_a_permissive_default_action() {
         let profile = json!({"defaultAction": "SCMP_ACT_LOG", "flags": ["SECCOMP_FILTER_FLAG_LOG"],
             "syscalls": [{"names": ["chdir"], "action": "SCMP_ACT_ERRNO"}]});
         check(&profile, &[("chdir", [0, 0], REFUSED), ("read", [0, 0], LOG), ("file_setattr", [0, 0], LOG)]);
@@ -328,7 +352,7 @@ mod tests {
         };
         // Values: smaller in the upper half, smaller, equal, greater, greater in the upper half.
         let values = [5, BIG - 1, BIG, BIG + 1, 0x8_0000_0000];
-        for (op, wanted) in [
+        for (op, expected) in [
             ("SCMP_CMP_LT", [true, true, false, false, false]),
             ("SCMP_CMP_LE", [true, true, true, false, false]),
             ("SCMP_CMP_EQ", [false, false, true, false, false]),
@@ -336,7 +360,7 @@ mod tests {
             ("SCMP_CMP_GE", [false, false, true, true, true]),
             ("SCMP_CMP_GT", [false, false, false, true, true]),
         ] {
-            for (value, holds) in values.iter().zip(wanted) {
+            for (value, holds) in values.iter().zip(expected) {
                 check(&with(op, BIG), &[("ioctl", [0, *value], if holds { ALLOW } else { REFUSED })]);
             }
         }
@@ -348,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_hold_together_unless_they_are_about_one_argument() {
+    fn conditions_are_anded_unless_they_share_an_argument() {
         let with = |second: u32| {
             let args = json!([{"index": 0, "value": 1, "op": "SCMP_CMP_EQ"}, {"index": second, "value": 2, "op": "SCMP_CMP_EQ"}]);
             json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{"names": ["socket"], "action": "SCMP_ACT_ALLOW", "args": args}]})
@@ -358,11 +382,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_said() {
+    fn invalid_profiles_are_rejected() {
         let rule = |rule: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]});
         let test = |condition| rule(json!({"names": ["read"], "action": "SCMP_ACT_LOG", "args": [condition]}));
-        for (profile, wanted) in [
-            (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "SCMP_ACT_NOTIFY is not supported: there is no notification listener"),
+        for (profile, expected) in [
+            (
+                json!({"defaultAction": "SCMP_ACT_NOTIFY"}),
+                "SCMP_ACT_NOTIFY is not supported: there is no notification listener",
+            ),
             (json!({"defaultAction": "allow"}), "unknown action \"allow\""),
             (json!({"syscalls": []}), "missing field `defaultAction`"),
             (json!({"defaultAction": "SCMP_ACT_ALLOW", "flags": ["X"]}), "the flag \"X\" is not supported"),
@@ -371,7 +398,7 @@ mod tests {
             (test(json!({"index": 0, "value": 1, "op": "="})), "unknown comparison operator \"=\""),
         ] {
             let why = compile(&profile.to_string()).err().expect("refused");
-            assert!(why.starts_with(wanted), "{why}");
+            assert!(why.starts_with(expected), "{why}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Figure {
     /// Row in the results table.
-    place: usize,
+    row: usize,
     /// Label in the results table.
     name: &'static str,
     unit: &'static str,
@@ -19,23 +19,23 @@ enum Goal {
     AtMost(f64),
     AtLeast(f64),
     /// No target; the figure is a baseline for others.
-    Nothing,
+    None,
 }
 
 impl Figure {
     /// Creates a figure where lower is better.
-    pub(super) const fn at_most(place: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
-        Self { place, name, unit, goal: Goal::AtMost(goal) }
+    pub(super) const fn at_most(row: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
+        Self { row, name, unit, goal: Goal::AtMost(goal) }
     }
 
     /// Creates a figure where higher is better.
-    pub(super) const fn at_least(place: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
-        Self { place, name, unit, goal: Goal::AtLeast(goal) }
+    pub(super) const fn at_least(row: usize, name: &'static str, unit: &'static str, goal: f64) -> Self {
+        Self { row, name, unit, goal: Goal::AtLeast(goal) }
     }
 
     /// Creates a figure without a goal.
-    pub(super) const fn plain(place: usize, name: &'static str, unit: &'static str) -> Self {
-        Self { place, name, unit, goal: Goal::Nothing }
+    pub(super) const fn without_goal(row: usize, name: &'static str, unit: &'static str) -> Self {
+        Self { row, name, unit, goal: Goal::None }
     }
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Figures(BTreeMap<usize, (Figure, Vec<f64>)>);
 
 impl Figures {
     pub(super) fn add(&mut self, figure: Figure, value: f64) {
-        self.0.entry(figure.place).or_insert_with(|| (figure, Vec::new())).1.push(value);
+        self.0.entry(figure.row).or_insert_with(|| (figure, Vec::new())).1.push(value);
     }
 
     /// Renders the medians as a Markdown table.
@@ -57,7 +57,7 @@ impl Figures {
             let (goal, missed) = match *goal {
                 Goal::AtMost(goal) => (format!("≤ {goal} {unit}"), median > goal),
                 Goal::AtLeast(goal) => (format!("≥ {goal} {unit}"), median < goal),
-                Goal::Nothing => (String::new(), false),
+                Goal::None => (String::new(), false),
             };
             let missed = if missed { " (missed)" } else { "" };
             text += &format!("| {name} | {goal} | {median:.1} {unit}{missed} | {} |\n", all.join(", "));
@@ -79,14 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_values_that_were_measured() {
+    fn percentile_uses_nearest_rank() {
         let values = [5.0, 1.0, 4.0, 2.0, 3.0];
         assert_eq!([50, 99, 1].map(|percent| percentile(&values, percent)), [3.0, 5.0, 1.0]);
         assert_eq!(percentile(&[], 50), 0.0);
     }
 
     #[test]
-    fn a_missed_goal_is_said() {
+    fn table_marks_missed_goals() {
         let mut figures = Figures::default();
         figures.add(Figure::at_most(0, "start", "ms", 10.0), 12.0);
         figures.add(Figure::at_least(1, "writes", "/s", 10.0), 12.0);

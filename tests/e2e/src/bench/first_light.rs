@@ -16,16 +16,16 @@ const API: Figure = Figure::at_most(0, "exec to /readyz", "ms", 300.0);
 const NODE: Figure = Figure::at_most(1, "exec to node Ready", "ms", 600.0);
 const FIRST: Figure = Figure::at_most(2, "exec to first pod Ready", "ms", 1000.0);
 const POD: Figure = Figure::at_most(3, "POST of a pod to Ready, median of 50", "ms", 100.0);
-const SLOWEST: Figure = Figure::at_most(4, "POST of a pod to Ready, p99 of 50", "ms", 200.0);
-const AT_ONCE: Figure = Figure::at_most(5, "50 pods at once to all Ready", "ms", 1500.0);
+const POD_P99: Figure = Figure::at_most(4, "POST of a pod to Ready, p99 of 50", "ms", 200.0);
+const BURST: Figure = Figure::at_most(5, "50 pods at once to all Ready", "ms", 1500.0);
 const MEMORY: Figure = Figure::at_most(6, "idle memory of corten and corten-dns (PSS)", "MiB", 50.0);
 const SHIM: Figure = Figure::at_most(7, "memory of a shim (PSS)", "MiB", 1.5);
 const CPU: Figure = Figure::at_most(8, "idle CPU of corten, of a core", "%", 0.5);
 
 const COUNT: usize = 50;
-const SETTLE: Duration = Duration::from_secs(5);
-const IDLE: Duration = Duration::from_secs(20);
-const PATIENCE: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+const IDLE_TIME: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark `runs` times, each in a fresh sandbox. Returns a Markdown table.
 pub fn first_light(runs: usize) -> Result<String> {
@@ -39,7 +39,7 @@ pub fn first_light(runs: usize) -> Result<String> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(measure(&sandbox, &process, start, &mut figures))
         });
-        measured.with_context(|| std::fs::read_to_string(sandbox.folder().join("run.log")).unwrap_or_default())?;
+        measured.with_context(|| std::fs::read_to_string(sandbox.dir().join("run.log")).unwrap_or_default())?;
         eprintln!("run {run} of {runs} is done");
     }
     Ok(figures.table())
@@ -50,7 +50,7 @@ pub(super) fn milliseconds(since: Instant, until: Instant) -> f64 {
 }
 
 async fn measure(sandbox: &Sandbox, process: &Background, start: Instant, figures: &mut Figures) -> Result<()> {
-    let client = serving(sandbox).await?;
+    let client = wait_for_api(sandbox).await?;
     figures.add(API, milliseconds(start, Instant::now()));
     let mut pods = Pods::new(&client, 0).await?;
     let node = async {
@@ -75,35 +75,35 @@ async fn measure(sandbox: &Sandbox, process: &Background, start: Instant, figure
         times.push(milliseconds(posted, ready.get(&name).copied().context("no Ready event for the pod")?));
     }
     figures.add(POD, percentile(&times, 50));
-    figures.add(SLOWEST, percentile(&times, 99));
+    figures.add(POD_P99, percentile(&times, 99));
     pods.clear("first").await?;
 
     let names: Vec<String> = (0..COUNT).map(|number| format!("many-{number}")).collect();
     let posted = Instant::now();
     try_join_all(names.iter().map(|name| pods.create(name))).await?;
     pods.ready(&names).await?;
-    figures.add(AT_ONCE, milliseconds(posted, Instant::now()));
+    figures.add(BURST, milliseconds(posted, Instant::now()));
     pods.clear("first").await?;
 
     drop((pods, client));
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let before = machine::cpu(process.pid())?;
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(IDLE_TIME).await;
     let used = machine::cpu(process.pid())? - before;
-    figures.add(CPU, used.as_secs_f64() / IDLE.as_secs_f64() * 100.0);
+    figures.add(CPU, used.as_secs_f64() / IDLE_TIME.as_secs_f64() * 100.0);
     let dns = crate::cluster::processes(sandbox.name())?
         .into_iter()
         .find(|pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "corten-dns"));
     let dns = u32::try_from(dns.context("the DNS server is not running")?)?;
     figures.add(MEMORY, machine::pss(process.pid())? + machine::pss(dns)?);
-    for shim in machine::shims(&sandbox.folder().display().to_string()) {
+    for shim in machine::shims(&sandbox.dir().display().to_string()) {
         figures.add(SHIM, machine::pss(shim)?);
     }
     Ok(())
 }
 
 /// Waits until `/readyz` succeeds and returns a client.
-pub(super) async fn serving(sandbox: &Sandbox) -> Result<Client> {
+pub(super) async fn wait_for_api(sandbox: &Sandbox) -> Result<Client> {
     let attempt = async {
         loop {
             if let Ok(client) = connect(sandbox).await {
@@ -112,7 +112,7 @@ pub(super) async fn serving(sandbox: &Sandbox) -> Result<Client> {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, attempt).await.context("timed out waiting for the API server to be ready")
+    tokio::time::timeout(TIMEOUT, attempt).await.context("timed out waiting for the API server to be ready")
 }
 
 async fn connect(sandbox: &Sandbox) -> Result<Client> {

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Read buffer size in bytes.
-const READ: usize = 64 << 10;
+const READ_BUFFER_SIZE: usize = 64 << 10;
 
 /// HTTP version of the load clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -42,7 +42,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Reads the sandbox's admin kubeconfig.
-    pub(super) async fn of(sandbox: &Sandbox, protocol: Protocol) -> Result<Self> {
+    pub(super) async fn from_sandbox(sandbox: &Sandbox, protocol: Protocol) -> Result<Self> {
         let file = Kubeconfig::read_from(sandbox.kubeconfig())?;
         let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
         let host = config.cluster_url.host().context("the kubeconfig has no server host")?.to_owned();
@@ -61,7 +61,7 @@ impl Target {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         // rustls reads 4 KiB at a time, which is five system calls for a record.
-        let stream = BufReader::with_capacity(READ, stream);
+        let stream = BufReader::with_capacity(READ_BUFFER_SIZE, stream);
         let name = self.address.ip().into();
         let stream = TokioIo::new(self.tls.connect(name, stream).await?);
         let sender = match self.protocol {
@@ -105,23 +105,23 @@ impl Connection {
             request = request.header(HOST, &self.authority);
         }
         let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body))?;
-        let answer = match &mut self.sender {
+        let response = match &mut self.sender {
             Sender::Http1(sender) => {
                 sender.ready().await?;
                 sender.send_request(request).await?
             }
             Sender::Http2(sender) => sender.send_request(request).await?,
         };
-        let status = answer.status();
+        let status = response.status();
         if !status.is_success() {
-            let text = answer.into_body().collect().await?.to_bytes();
+            let text = response.into_body().collect().await?.to_bytes();
             anyhow::bail!("{path}: {status}: {}", String::from_utf8_lossy(&text));
         }
-        Ok(answer.into_body())
+        Ok(response.into_body())
     }
 
     /// Sends a request, reads the whole response body and returns its size.
-    pub(super) async fn size(&mut self, method: Method, path: &str, accept: &str, body: Bytes) -> Result<usize> {
+    pub(super) async fn fetch(&mut self, method: Method, path: &str, accept: &str, body: Bytes) -> Result<usize> {
         let mut incoming = self.send(method, path, accept, body).await?;
         let mut size = 0;
         while let Some(frame) = incoming.frame().await {

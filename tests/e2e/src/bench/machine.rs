@@ -25,12 +25,12 @@ pub(super) fn cpu(pid: u32) -> Result<Duration> {
     Ok(Duration::from_secs(1) * u32::try_from(ticks).context("tick count overflows")? / u32::try_from(per_second)?)
 }
 
-/// Shims whose run directory is below `folder`.
-pub(super) fn shims(folder: &str) -> Vec<u32> {
+/// Shims whose run directory is below `dir`.
+pub(super) fn shims(dir: &str) -> Vec<u32> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let is_shim = |pid: &u32| {
         let log = fs::read_link(format!("/proc/{pid}/fd/2")).unwrap_or_default();
-        log.starts_with(folder) && log.ends_with("shim.log")
+        log.starts_with(dir) && log.ends_with("shim.log")
     };
     processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_shim).collect()
 }

@@ -16,7 +16,7 @@ pub use api::api;
 pub use first_light::first_light;
 pub use load::Protocol;
 pub use node::node;
-pub use oci::{Lives, lives};
+pub use oci::{LifecycleArgs, lifecycles};
 pub use runtime::runtime;
 pub use scheduler::scheduler;
 pub use workloads::workloads;

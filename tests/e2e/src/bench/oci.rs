@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use corten_runtime::{MASKED, READ_ONLY};
+use corten_runtime::{MASKED_PATHS, READ_ONLY_PATHS};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
 use serde_json::{Value, json};
@@ -47,11 +47,11 @@ pub(super) struct Container<'a> {
 
 /// Arguments for running container lifecycles in sequence under another runtime.
 #[derive(clap::Args)]
-pub struct Lives {
+pub struct LifecycleArgs {
     /// Path of the runtime binary
     program: PathBuf,
     /// Directory that contains `bundle/config.json`
-    folder: PathBuf,
+    dir: PathBuf,
     /// The image's only layer
     layer: PathBuf,
     /// Number of containers to run
@@ -59,67 +59,67 @@ pub struct Lives {
 }
 
 /// Writes the OCI bundle for a runtime's containers.
-pub(super) fn prepare(folder: &Path, container: &Container<'_>) -> Result<()> {
+pub(super) fn prepare(dir: &Path, container: &Container<'_>) -> Result<()> {
     let profile = fs::read(container.seccomp).context("cannot read the seccomp profile")?;
     let profile = seccomp(&serde_json::from_slice(&profile)?);
-    fs::create_dir_all(folder.join("bundle/rootfs"))?;
-    fs::write(folder.join("bundle/config.json"), config(container, &profile).to_string())?;
+    fs::create_dir_all(dir.join("bundle/rootfs"))?;
+    fs::write(dir.join("bundle/config.json"), config(container, &profile).to_string())?;
     Ok(())
 }
 
 /// Runs `count` lifecycles in a subprocess, which isolates their mounts and child processes. Returns the milliseconds
 /// each took.
-pub(super) fn time(program: &Path, folder: &Path, layer: &Path, count: usize) -> Result<Vec<f64>> {
+pub(super) fn time(program: &Path, dir: &Path, layer: &Path, count: usize) -> Result<Vec<f64>> {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private"]);
     if program.ends_with("crun") && Path::new(UNIFIED).exists() {
         // crun rejects hybrid cgroup hosts, so hide the v2 hierarchy.
         command.args(["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\"", UNIFIED]);
     }
-    command.arg(std::env::current_exe()?).arg("lives").args([program, folder, layer]).arg(count.to_string());
+    command.arg(std::env::current_exe()?).arg("lives").args([program, dir, layer]).arg(count.to_string());
     let output = command.stderr(Stdio::inherit()).output().context("cannot run unshare")?;
     ensure!(output.status.success(), "{} cannot run containers on this host", program.display());
-    let said = String::from_utf8(output.stdout)?;
-    said.lines().map(|line| line.parse().with_context(|| format!("{line:?} is not a duration"))).collect()
+    let stdout = String::from_utf8(output.stdout)?;
+    stdout.lines().map(|line| line.parse().with_context(|| format!("{line:?} is not a duration"))).collect()
 }
 
 /// Entry point of the subprocess. Prints one duration per lifecycle.
-pub fn lives(lives: &Lives) -> Result<()> {
+pub fn lifecycles(lives: &LifecycleArgs) -> Result<()> {
     // Containers are children of `create`, which exits before they do.
     set_child_subreaper(Some(getpid())).context("cannot become a child subreaper")?;
     for number in 0..lives.count {
-        let begun = Instant::now();
-        life(lives, &format!("life-{number}"))?;
-        println!("{}", begun.elapsed().as_secs_f64() * 1000.0);
+        let started = Instant::now();
+        run_lifecycle(lives, &format!("life-{number}"))?;
+        println!("{}", started.elapsed().as_secs_f64() * 1000.0);
     }
     Ok(())
 }
 
-fn life(lives: &Lives, id: &str) -> Result<()> {
-    let Lives { program, folder, layer, .. } = lives;
-    let (bundle, own, pid_file) = (folder.join("bundle"), folder.join(id), folder.join("pid"));
+fn run_lifecycle(args: &LifecycleArgs, id: &str) -> Result<()> {
+    let LifecycleArgs { program, dir, layer, .. } = args;
+    let (bundle, container_dir, pid_file) = (dir.join("bundle"), dir.join(id), dir.join("pid"));
     let rootfs = bundle.join("rootfs");
-    for part in ["upper", "work"] {
-        fs::create_dir_all(own.join(part))?;
+    for name in ["upper", "work"] {
+        fs::create_dir_all(container_dir.join(name))?;
     }
-    let of = |path: &Path| path.display().to_string();
-    let (upper, work) = (own.join("upper"), own.join("work"));
-    let options = format!("lowerdir={},upperdir={},workdir={}", of(layer), of(&upper), of(&work));
+    let display = |path: &Path| path.display().to_string();
+    let (upper, work) = (container_dir.join("upper"), container_dir.join("work"));
+    let options = format!("lowerdir={},upperdir={},workdir={}", display(layer), display(&upper), display(&work));
     let options = std::ffi::CString::new(options)?;
     mount("overlay", &rootfs, "overlay", MountFlags::empty(), &*options).context("cannot mount the layer")?;
-    let run = |words: &[&str]| -> Result<()> {
+    let run = |runtime_args: &[&str]| -> Result<()> {
         let mut command = Command::new(program);
-        command.arg("--root").arg(folder.join("state")).args(words).stdin(Stdio::null()).stdout(Stdio::null());
-        ensure!(command.status()?.success(), "{} {} failed", program.display(), words.join(" "));
+        command.arg("--root").arg(dir.join("state")).args(runtime_args).stdin(Stdio::null()).stdout(Stdio::null());
+        ensure!(command.status()?.success(), "{} {} failed", program.display(), runtime_args.join(" "));
         Ok(())
     };
-    run(&["create", "--bundle", &of(&bundle), "--pid-file", &of(&pid_file), id])?;
+    run(&["create", "--bundle", &display(&bundle), "--pid-file", &display(&pid_file), id])?;
     run(&["start", id])?;
     let pid = fs::read_to_string(&pid_file)?.trim().parse().ok().and_then(Pid::from_raw).context("no process id")?;
     waitpid(Some(pid), WaitOptions::empty()).context("cannot wait for the container")?;
     run(&["delete", id])?;
     unmount(&rootfs, UnmountFlags::DETACH)?;
-    Ok(fs::remove_dir_all(&own)?)
+    Ok(fs::remove_dir_all(&container_dir)?)
 }
 
 /// Returns the container's OCI runtime configuration.
@@ -155,15 +155,15 @@ fn config(container: &Container<'_>, seccomp: &Value) -> Value {
             },
             "namespaces": [{"type": "pid"}, {"type": "mount"}, {"type": "cgroup"},
                 shared("network", "net"), shared("ipc", "ipc"), shared("uts", "uts")],
-            "maskedPaths": MASKED, "readonlyPaths": READ_ONLY, "seccomp": seccomp,
+            "maskedPaths": MASKED_PATHS, "readonlyPaths": READ_ONLY_PATHS, "seccomp": seccomp,
         },
     })
 }
 
 /// Resolves the conditional rules of a seccomp profile for the default capabilities on amd64.
 fn seccomp(profile: &Value) -> Value {
-    let any = |list: &Value, own: &[&str]| {
-        list.as_array().into_iter().flatten().any(|name| name.as_str().is_some_and(|name| own.contains(&name)))
+    let any = |list: &Value, candidates: &[&str]| {
+        list.as_array().into_iter().flatten().any(|name| name.as_str().is_some_and(|name| candidates.contains(&name)))
     };
     let applies = |rule: &&Value| {
         let (with, without) = (&rule["includes"], &rule["excludes"]);
@@ -172,10 +172,10 @@ fn seccomp(profile: &Value) -> Value {
             && !any(&without["caps"], &CAPABILITIES)
             && !any(&without["arches"], &["amd64"])
     };
-    let plain = |rule: &Value| {
+    let unconditional = |rule: &Value| {
         let mut plain = json!({"names": rule["names"], "action": rule["action"]});
-        for part in ["args", "errnoRet"].into_iter().filter(|part| !rule[part].is_null()) {
-            plain[part] = rule[part].clone();
+        for key in ["args", "errnoRet"].into_iter().filter(|key| !rule[key].is_null()) {
+            plain[key] = rule[key].clone();
         }
         plain
     };
@@ -183,7 +183,7 @@ fn seccomp(profile: &Value) -> Value {
     json!({
         "defaultAction": profile["defaultAction"], "defaultErrnoRet": profile["defaultErrnoRet"],
         "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
-        "syscalls": rules.filter(applies).map(plain).collect::<Vec<_>>(),
+        "syscalls": rules.filter(applies).map(unconditional).collect::<Vec<_>>(),
     })
 }
 
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_comes_to_what_an_ordinary_container_may_do() {
+    fn seccomp_rules_are_filtered_by_capabilities_and_architecture() {
         let rule = |name: &str, with: Value, without: Value| json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": null, "includes": with, "excludes": without});
         let profile = json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": 38, "syscalls": [
             rule("read", json!({}), json!({})),

@@ -14,47 +14,47 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::figures::{Figure, Figures, percentile};
 use super::{machine, oci};
 
-const OWN: Figure = Figure::plain(0, "container lifecycle, Corten", "ms");
-const POD: Figure = Figure::plain(1, "pod sandbox creation, Corten, without network setup", "ms");
+const LIFECYCLE: Figure = Figure::without_goal(0, "container lifecycle, Corten", "ms");
+const POD: Figure = Figure::without_goal(1, "pod sandbox creation, Corten, without network setup", "ms");
 const SHIM: Figure = Figure::at_most(2, "memory of the pod's shim (PSS)", "MiB", 1.5);
 /// For each other runtime: the environment variable with its path, its lifecycle time, and Corten's time relative to
 /// it.
-const OTHERS: [(&str, Figure, Figure); 2] = [
+const OTHER_RUNTIMES: [(&str, Figure, Figure); 2] = [
     (
         "CORTEN_RUNC",
-        Figure::plain(3, "container lifecycle, runc", "ms"),
+        Figure::without_goal(3, "container lifecycle, runc", "ms"),
         Figure::at_most(5, "Corten's time relative to runc", "%", 40.0),
     ),
     (
         "CORTEN_CRUN",
-        Figure::plain(4, "container lifecycle, crun", "ms"),
+        Figure::without_goal(4, "container lifecycle, crun", "ms"),
         Figure::at_most(6, "Corten's time relative to crun", "%", 80.0),
     ),
 ];
 
-const LIVES: usize = 30;
+const ITERATIONS: usize = 30;
 const ARGS: [&str; 3] = ["/testbox", "exit", "0"];
 /// Files that the kubelet mounts into every container.
 const FILES: [&str; 4] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/termination-log"];
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark `runs` times and returns a Markdown table. Each run reports the median of 30 lifecycles.
 pub fn runtime(runs: usize) -> Result<String> {
-    let folder = tempfile::Builder::new().prefix("corten-bench-").tempdir()?;
+    let dir = tempfile::Builder::new().prefix("corten-bench-").tempdir()?;
     let config = EngineConfig {
-        data_dir: folder.path().join("data"),
-        run_dir: folder.path().join("run"),
+        data_dir: dir.path().join("data"),
+        run_dir: dir.path().join("run"),
         cgroup_root: PathBuf::from(format!("/corten-bench-{}", std::process::id())),
         logs: LogLimits::default(),
         is_inner: false,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let measured = runtime.block_on(measure(folder.path(), &config, runs));
+    let measured = runtime.block_on(measure(dir.path(), &config, runs));
     runtime.block_on(corten_runtime::purge(&config)).context("cannot clean up")?;
     measured
 }
 
-fn given(variable: &str) -> Result<PathBuf> {
+fn path_from_env(variable: &str) -> Result<PathBuf> {
     std::env::var_os(variable)
         .map(PathBuf::from)
         .with_context(|| format!("${variable} is not set: cargo xtask sets it"))
@@ -64,34 +64,34 @@ fn milliseconds(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1000.0
 }
 
-async fn measure(folder: &Path, config: &EngineConfig, runs: usize) -> Result<String> {
-    let layer = folder.join("layer");
+async fn measure(dir: &Path, config: &EngineConfig, runs: usize) -> Result<String> {
+    let layer = dir.join("layer");
     fs::create_dir_all(&layer)?;
-    fs::copy(given("CORTEN_TESTBOX")?.join("testbox"), layer.join("testbox"))?;
-    let files = FILES.map(|target| (folder.join(target.replace('/', "-")), target));
+    fs::copy(path_from_env("CORTEN_TESTBOX")?.join("testbox"), layer.join("testbox"))?;
+    let files = FILES.map(|target| (dir.join(target.replace('/', "-")), target));
     for (path, _) in &files {
         fs::write(path, "")?;
     }
     let engine = Engine::open(config.clone()).await?;
     let mut events = engine.events();
-    let (mut figures, mut made) = (Figures::default(), Vec::new());
-    for number in 0..LIVES {
+    let (mut figures, mut create_times) = (Figures::default(), Vec::new());
+    for number in 0..ITERATIONS {
         let uid = format!("pod-{number}");
-        let begun = Instant::now();
+        let started = Instant::now();
         engine.create_pod(pod(&uid)).await?;
-        made.push(milliseconds(begun));
+        create_times.push(milliseconds(started));
         engine.remove_pod(&uid).await?;
     }
-    figures.add(POD, percentile(&made, 50));
+    figures.add(POD, percentile(&create_times, 50));
 
     let netns = engine.create_pod(pod("pod")).await?.netns.context("the pod has no network")?;
     // `/proc/PID/ns/net`
     let shim = netns.iter().nth(2).and_then(|pid| pid.to_str()?.parse::<u32>().ok()).context("the pod has no shim")?;
-    let seccomp = given("CORTEN_SECCOMP")?;
+    let seccomp = path_from_env("CORTEN_SECCOMP")?;
     let mut others = Vec::new();
-    for (variable, life, part) in OTHERS {
-        let program = given(variable)?;
-        let own = folder.join(variable);
+    for (variable, lifecycle, ratio) in OTHER_RUNTIMES {
+        let program = path_from_env(variable)?;
+        let runtime_dir = dir.join(variable);
         let cgroup = config.cgroup_root.join(variable);
         let container = oci::Container {
             pod: i32::try_from(shim)?,
@@ -100,22 +100,22 @@ async fn measure(folder: &Path, config: &EngineConfig, runs: usize) -> Result<St
             cgroup: &cgroup,
             seccomp: &seccomp,
         };
-        oci::prepare(&own, &container)?;
-        others.push((program, own, life, part));
+        oci::prepare(&runtime_dir, &container)?;
+        others.push((program, runtime_dir, lifecycle, ratio));
     }
     for run in 1..=runs {
         let mut times = Vec::new();
-        for number in 0..LIVES {
-            let spec = container(format!("life-{run}-{number}"), &layer, &files, folder);
-            times.push(life(&engine, &mut events, spec).await?);
+        for number in 0..ITERATIONS {
+            let spec = container(format!("life-{run}-{number}"), &layer, &files, dir);
+            times.push(time_lifecycle(&engine, &mut events, spec).await?);
         }
         let ours = percentile(&times, 50);
-        figures.add(OWN, ours);
+        figures.add(LIFECYCLE, ours);
         figures.add(SHIM, machine::pss(shim)?);
-        for (program, own, life, part) in &others {
-            let theirs = percentile(&oci::time(program, own, &layer, LIVES)?, 50);
-            figures.add(*life, theirs);
-            figures.add(*part, ours / theirs * 100.0);
+        for (program, runtime_dir, lifecycle, ratio) in &others {
+            let theirs = percentile(&oci::time(program, runtime_dir, &layer, ITERATIONS)?, 50);
+            figures.add(*lifecycle, theirs);
+            figures.add(*ratio, ours / theirs * 100.0);
         }
         eprintln!("run {run} of {runs} is done");
     }
@@ -123,9 +123,9 @@ async fn measure(folder: &Path, config: &EngineConfig, runs: usize) -> Result<St
 }
 
 /// Runs one container lifecycle and returns its duration in milliseconds.
-async fn life(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: ContainerSpec) -> Result<f64> {
+async fn time_lifecycle(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: ContainerSpec) -> Result<f64> {
     let id = spec.id.clone();
-    let begun = Instant::now();
+    let started = Instant::now();
     engine.start_container(spec).await?;
     let end = async {
         while let Some(event) = events.recv().await {
@@ -137,10 +137,10 @@ async fn life(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: Cont
         }
         bail!("the engine's event stream closed")
     };
-    let code = tokio::time::timeout(PATIENCE, end).await.context("timed out waiting for the container to exit")??;
+    let code = tokio::time::timeout(TIMEOUT, end).await.context("timed out waiting for the container to exit")??;
     engine.remove_container("pod", &id).await?;
     anyhow::ensure!(code == 0, "the container exited with {code}");
-    Ok(milliseconds(begun))
+    Ok(milliseconds(started))
 }
 
 fn pod(uid: &str) -> PodSpec {
@@ -161,7 +161,7 @@ fn pod(uid: &str) -> PodSpec {
     }
 }
 
-fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], folder: &Path) -> ContainerSpec {
+fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], dir: &Path) -> ContainerSpec {
     let mount = |(source, target): &(PathBuf, &str)| Mount {
         source: source.clone(),
         target: PathBuf::from(target),
@@ -195,7 +195,7 @@ fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], folder: &Path)
             memory_limit: Some(64 << 20),
             ..Resources::default()
         },
-        log_path: folder.join("log"),
+        log_path: dir.join("log"),
         tty: false,
         stdin: false,
         stdin_once: false,

@@ -25,7 +25,7 @@ use super::figures::{Figure, Figures, percentile};
 const PLAIN: Figure = Figure::at_least(0, "pods without constraints, scheduled", "/s", 3000.0);
 const SPREAD: Figure = Figure::at_least(1, "pods with topology spread and anti-affinity, scheduled", "/s", 1000.0);
 const MEDIAN: Figure = Figure::at_most(2, "created to scheduled at 500 pods/s, median", "ms", 10.0);
-const SLOWEST: Figure = Figure::at_most(3, "created to scheduled at 500 pods/s, p99", "ms", 20.0);
+const P99: Figure = Figure::at_most(3, "created to scheduled at 500 pods/s, p99", "ms", 20.0);
 
 const NAMESPACE: &str = "bench";
 const CLIENTS: usize = 64;
@@ -33,10 +33,10 @@ const ZONES: usize = 10;
 /// Pods per application.
 const REPLICAS: usize = 300;
 /// Timeout of a step, sized for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Steady load: pods per second, and pods in total.
 const RATE: u32 = 500;
-const STEADY: usize = 10_000;
+const STEADY_PODS: usize = 10_000;
 
 /// Runs the benchmark `runs` times, each on a fresh control plane. Returns a Markdown table.
 pub fn scheduler(runs: usize, nodes: usize, pods: usize) -> Result<String> {
@@ -45,9 +45,9 @@ pub fn scheduler(runs: usize, nodes: usize, pods: usize) -> Result<String> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         figures.add(PLAIN, runtime.block_on(throughput(nodes, pods, plain))?);
         figures.add(SPREAD, runtime.block_on(throughput(nodes, pods, spread))?);
-        let times = runtime.block_on(latency(nodes, STEADY.min(pods)))?;
+        let times = runtime.block_on(latency(nodes, STEADY_PODS.min(pods)))?;
         figures.add(MEDIAN, percentile(&times, 50));
-        figures.add(SLOWEST, percentile(&times, 99));
+        figures.add(P99, percentile(&times, 99));
         runtime.shutdown_timeout(Duration::from_secs(5));
         eprintln!("run {run} of {runs} is done");
     }
@@ -76,22 +76,22 @@ fn app(number: usize) -> String {
 }
 
 /// Starts a control plane with `nodes` nodes.
-async fn control_plane(folder: &tempfile::TempDir, nodes: usize) -> Result<Cluster> {
-    let cluster = Cluster::bare(folder.path()).await?;
+async fn control_plane(dir: &tempfile::TempDir, nodes: usize) -> Result<Cluster> {
+    let cluster = Cluster::api_server_only(dir.path()).await?;
     let client = cluster.client();
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
     Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
     let account: ServiceAccount = serde_json::from_value(json!({"metadata": {"name": "default"}}))?;
     Api::namespaced(client.clone(), NAMESPACE).create(&PostParams::default(), &account).await?;
     let api: Api<Node> = Api::all(client);
-    each(nodes, |number| {
+    run_concurrently(nodes, |number| {
         let api = api.clone();
         async move {
             let name = format!("node-{number}");
             let labels = json!({"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": format!("zone-{}", number % ZONES)});
             create(&api, json!({"metadata": {"name": name, "labels": labels}})).await?;
-            let has = json!({"cpu": "32", "memory": "256Gi", "pods": "110", "ephemeral-storage": "100Gi"});
-            let status = json!({"status": {"capacity": has, "allocatable": has,
+            let resources = json!({"cpu": "32", "memory": "256Gi", "pods": "110", "ephemeral-storage": "100Gi"});
+            let status = json!({"status": {"capacity": resources, "allocatable": resources,
                 "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady", "message": ""}]}});
             api.patch_status(&name, &PatchParams::default(), &Patch::Merge(status)).await?;
             // No controller is running to remove the not-ready taint.
@@ -104,7 +104,10 @@ async fn control_plane(folder: &tempfile::TempDir, nodes: usize) -> Result<Clust
 }
 
 /// Runs `work` for each index in `0..count`, with bounded concurrency.
-pub(super) async fn each<F: Future<Output = Result<()>>>(count: usize, work: impl Fn(usize) -> F) -> Result<()> {
+pub(super) async fn run_concurrently<F: Future<Output = Result<()>>>(
+    count: usize,
+    work: impl Fn(usize) -> F,
+) -> Result<()> {
     stream::iter((0..count).map(work)).buffer_unordered(CLIENTS).try_collect::<Vec<()>>().await?;
     Ok(())
 }
@@ -119,7 +122,7 @@ where
 
 async fn fill(client: &Client, count: usize, pod: fn(usize) -> Value) -> Result<()> {
     let api: Api<Pod> = Api::namespaced(client.clone(), NAMESPACE);
-    each(count, |number| {
+    run_concurrently(count, |number| {
         let api = api.clone();
         async move { create(&api, pod(number)).await }
     })
@@ -128,61 +131,62 @@ async fn fill(client: &Client, count: usize, pod: fn(usize) -> Value) -> Result<
 
 /// Records when each pod was first seen bound to a node, and how many are bound.
 #[derive(Clone)]
-struct Placed {
+struct ScheduledPods {
     times: Arc<Mutex<HashMap<String, Instant>>>,
     count: watch::Receiver<usize>,
 }
 
-impl Placed {
+impl ScheduledPods {
     fn watch(informers: &corten_testkit::Informers) -> Self {
         let (sender, count) = watch::channel(0);
         let times: Arc<Mutex<HashMap<String, Instant>>> = Arc::default();
         let seen = Arc::clone(&times);
-        informers.of::<Pod>().on_change(move |_, new| {
+        informers.get::<Pod>().on_change(move |_, new| {
             let node = new.and_then(|pod| pod.spec.as_ref()?.node_name.as_ref());
             if let Some(name) = node.and(new).and_then(|pod| pod.metadata.name.clone()) {
                 let mut times = seen.lock().unwrap_or_else(PoisonError::into_inner);
                 times.entry(name).or_insert_with(Instant::now);
-                let placed = times.len();
+                let scheduled = times.len();
                 drop(times);
-                sender.send_replace(placed);
+                sender.send_replace(scheduled);
             }
         });
         Self { times, count }
     }
 
-    async fn wait(&mut self, all: usize) -> Result<()> {
-        let enough = tokio::time::timeout(PATIENCE, self.count.wait_for(|placed| *placed >= all)).await.is_ok();
-        ensure!(enough, "{} of {all} pods were scheduled", *self.count.borrow());
+    async fn wait(&mut self, expected: usize) -> Result<()> {
+        let enough =
+            tokio::time::timeout(TIMEOUT, self.count.wait_for(|scheduled| *scheduled >= expected)).await.is_ok();
+        ensure!(enough, "{} of {expected} pods were scheduled", *self.count.borrow());
         Ok(())
     }
 }
 
 /// Returns the pods scheduled per second.
 async fn throughput(nodes: usize, pods: usize, pod: fn(usize) -> Value) -> Result<f64> {
-    let folder = tempfile::tempdir()?;
-    let cluster = control_plane(&folder, nodes).await?;
+    let dir = tempfile::tempdir()?;
+    let cluster = control_plane(&dir, nodes).await?;
     fill(&cluster.client(), pods, pod).await?;
     let informers = cluster.informers();
-    informers.of::<Node>().synced().await;
-    informers.of::<Pod>().synced().await;
-    let mut placed = Placed::watch(&informers);
+    informers.get::<Node>().synced().await;
+    informers.get::<Pod>().synced().await;
+    let mut scheduled = ScheduledPods::watch(&informers);
     let start = Instant::now();
     cluster.start_scheduler(informers);
-    placed.wait(pods).await?;
+    scheduled.wait(pods).await?;
     Ok(pods as f64 / start.elapsed().as_secs_f64())
 }
 
 /// Returns, for each pod under steady load, the milliseconds from the create response until its binding is observed.
 async fn latency(nodes: usize, pods: usize) -> Result<Vec<f64>> {
-    let folder = tempfile::tempdir()?;
-    let cluster = control_plane(&folder, nodes).await?;
+    let dir = tempfile::tempdir()?;
+    let cluster = control_plane(&dir, nodes).await?;
     let informers = cluster.informers();
-    let mut placed = Placed::watch(&informers);
+    let mut scheduled = ScheduledPods::watch(&informers);
     cluster.start_scheduler(informers);
     // The first pod absorbs the wait for the informer caches to sync.
     fill(&cluster.client(), 1, plain).await?;
-    placed.wait(1).await?;
+    scheduled.wait(1).await?;
     let api: Api<Pod> = Api::namespaced(cluster.client(), NAMESPACE);
     let mut tick = tokio::time::interval(Duration::from_secs(1) / RATE);
     let mut created = tokio::task::JoinSet::new();
@@ -199,8 +203,8 @@ async fn latency(nodes: usize, pods: usize) -> Result<Vec<f64>> {
         let (name, at) = result??;
         since.insert(name, at);
     }
-    placed.wait(pods).await?;
-    let times = placed.times.lock().unwrap_or_else(PoisonError::into_inner);
+    scheduled.wait(pods).await?;
+    let times = scheduled.times.lock().unwrap_or_else(PoisonError::into_inner);
     // The binding can be observed before the create response arrives.
     let wait = |(name, at): (&String, &Instant)| Some(times.get(name)?.saturating_duration_since(*at));
     Ok(since.iter().filter_map(wait).map(|time| time.as_secs_f64() * 1000.0).collect())

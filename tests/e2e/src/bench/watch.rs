@@ -10,7 +10,7 @@ use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Events = std::pin::Pin<Box<dyn Stream<Item = kube::Result<WatchEvent<Pod>>> + Send>>;
 
@@ -41,14 +41,14 @@ fn is_ready(conditions: Option<impl IntoIterator<Item = (String, String)>>) -> b
 
 fn is_pod_ready(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.clone());
-    is_ready(conditions.map(|all| all.into_iter().map(|own| (own.type_, own.status))))
+    is_ready(conditions.map(|all| all.into_iter().map(|condition| (condition.type_, condition.status))))
 }
 
 /// Waits until the node is Ready.
 pub(super) async fn node_ready(client: &Client) -> Result<()> {
     let ready = |node: &Node| {
         let conditions = node.status.as_ref().and_then(|status| status.conditions.clone());
-        is_ready(conditions.map(|all| all.into_iter().map(|own| (own.type_, own.status))))
+        is_ready(conditions.map(|all| all.into_iter().map(|condition| (condition.type_, condition.status))))
     };
     let api: Api<Node> = Api::all(client.clone());
     let mut events = api.watch(&WatchParams::default(), "0").await?.boxed();
@@ -62,7 +62,7 @@ pub(super) async fn node_ready(client: &Client) -> Result<()> {
         }
         bail!("the watch ended")
     };
-    tokio::time::timeout(PATIENCE, wait).await.context("timed out waiting for the node to be Ready")?
+    tokio::time::timeout(TIMEOUT, wait).await.context("timed out waiting for the node to be Ready")?
 }
 
 impl Pods {
@@ -80,7 +80,7 @@ impl Pods {
         loop {
             match self.api.create(&PostParams::default(), &pod).await {
                 Ok(_) => return Ok(()),
-                Err(kube::Error::Api(status)) if status.code == 403 && start.elapsed() < PATIENCE => {
+                Err(kube::Error::Api(status)) if status.code == 403 && start.elapsed() < TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
                 Err(error) => return Err(error.into()),
@@ -90,14 +90,14 @@ impl Pods {
 
     /// Waits until the named pods are Ready and returns when each became so. Other pods are ignored.
     pub(super) async fn ready(&mut self, names: &[String]) -> Result<HashMap<String, Instant>> {
-        let mut waiting = Waiting::new(names);
+        let mut waiting = PendingEvents::new(names);
         let wait = async {
-            while !waiting.is_over() {
+            while !waiting.is_done() {
                 match self.events.next().await.context("the watch ended")?? {
                     WatchEvent::Added(pod) | WatchEvent::Modified(pod) if is_pod_ready(&pod) => {
-                        waiting.happened(&pod.name_any());
+                        waiting.record(&pod.name_any());
                     }
-                    WatchEvent::Deleted(pod) if waiting.left.contains(&pod.name_any()) => {
+                    WatchEvent::Deleted(pod) if waiting.pending.contains(&pod.name_any()) => {
                         bail!("pod {} was deleted before it became Ready", pod.name_any());
                     }
                     _ => {}
@@ -105,13 +105,13 @@ impl Pods {
             }
             Ok::<_, anyhow::Error>(())
         };
-        let result = tokio::time::timeout(PATIENCE, wait).await;
-        result.with_context(|| format!("timed out waiting for pods to be Ready: {:?}", waiting.left))??;
+        let result = tokio::time::timeout(TIMEOUT, wait).await;
+        result.with_context(|| format!("timed out waiting for pods to be Ready: {:?}", waiting.pending))??;
         Ok(waiting.seen)
     }
 
     /// Waits until `count` pods with this name prefix have become Ready.
-    pub(super) async fn ready_so_many(&mut self, prefix: &str, count: usize) -> Result<()> {
+    pub(super) async fn ready_with_prefix(&mut self, prefix: &str, count: usize) -> Result<()> {
         let mut seen = BTreeSet::new();
         while seen.len() < count {
             let pod = self.next(|pod| pod.name_any().starts_with(prefix) && is_pod_ready(pod)).await?;
@@ -122,22 +122,22 @@ impl Pods {
 
     /// Waits until a pod reaches this phase and returns the time.
     pub(super) async fn phase(&mut self, name: &str, phase: &str) -> Result<Instant> {
-        let is_there = |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some(phase));
-        self.next(|pod| pod.name_any() == name && is_there(pod)).await?;
+        let is_in_phase = |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some(phase));
+        self.next(|pod| pod.name_any() == name && is_in_phase(pod)).await?;
         Ok(Instant::now())
     }
 
     /// Returns the next added or modified pod that matches the predicate.
-    async fn next(&mut self, is_wanted: impl Fn(&Pod) -> bool) -> Result<Pod> {
+    async fn next(&mut self, predicate: impl Fn(&Pod) -> bool) -> Result<Pod> {
         let wait = async {
             loop {
                 match self.events.next().await.context("the watch ended")?? {
-                    WatchEvent::Added(pod) | WatchEvent::Modified(pod) if is_wanted(&pod) => return Ok(pod),
+                    WatchEvent::Added(pod) | WatchEvent::Modified(pod) if predicate(&pod) => return Ok(pod),
                     _ => {}
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.context("timed out waiting for a matching pod event")?
+        tokio::time::timeout(TIMEOUT, wait).await.context("timed out waiting for a matching pod event")?
     }
 
     /// Deletes a pod and waits until it is gone.
@@ -146,14 +146,14 @@ impl Pods {
     }
 
     /// Deletes all pods except `keep` and waits until they are gone.
-    pub(super) async fn clear(&mut self, kept: &str) -> Result<()> {
+    pub(super) async fn clear(&mut self, keep: &str) -> Result<()> {
         let all = self.api.list(&ListParams::default()).await?;
-        let names: Vec<String> = all.iter().map(ResourceExt::name_any).filter(|name| name != kept).collect();
+        let names: Vec<String> = all.iter().map(ResourceExt::name_any).filter(|name| name != keep).collect();
         self.delete_all(&names).await
     }
 
     async fn delete_all(&mut self, names: &[String]) -> Result<()> {
-        let mut waiting = Waiting::new(names);
+        let mut waiting = PendingEvents::new(names);
         for name in names {
             match self.api.delete(name, &DeleteParams::default()).await {
                 // Already deleted by its owner; the watch still delivers the event.
@@ -162,37 +162,37 @@ impl Pods {
             }
         }
         let wait = async {
-            while !waiting.is_over() {
+            while !waiting.is_done() {
                 if let WatchEvent::Deleted(pod) = self.events.next().await.context("the watch ended")?? {
-                    waiting.happened(&pod.name_any());
+                    waiting.record(&pod.name_any());
                 }
             }
             Ok::<_, anyhow::Error>(())
         };
-        let result = tokio::time::timeout(PATIENCE, wait).await;
-        result.with_context(|| format!("timed out waiting for pods to be deleted: {:?}", waiting.left))?
+        let result = tokio::time::timeout(TIMEOUT, wait).await;
+        result.with_context(|| format!("timed out waiting for pods to be deleted: {:?}", waiting.pending))?
     }
 }
 
 /// Tracks which pods an event is still pending for, and when it was seen for the others.
-struct Waiting {
-    left: BTreeSet<String>,
+struct PendingEvents {
+    pending: BTreeSet<String>,
     seen: HashMap<String, Instant>,
 }
 
-impl Waiting {
+impl PendingEvents {
     fn new(names: &[String]) -> Self {
-        Self { left: names.iter().cloned().collect(), seen: HashMap::new() }
+        Self { pending: names.iter().cloned().collect(), seen: HashMap::new() }
     }
 
-    fn happened(&mut self, name: &str) {
-        if self.left.remove(name) {
+    fn record(&mut self, name: &str) {
+        if self.pending.remove(name) {
             self.seen.insert(name.to_owned(), Instant::now());
         }
     }
 
-    fn is_over(&self) -> bool {
-        self.left.is_empty()
+    fn is_done(&self) -> bool {
+        self.pending.is_empty()
     }
 }
 
@@ -201,12 +201,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_pods_do_not_count() {
-        let mut waiting = Waiting::new(&["a".to_owned(), "b".to_owned()]);
-        ["other", "a", "a", "another"].iter().for_each(|name| waiting.happened(name));
-        assert!(!waiting.is_over());
-        waiting.happened("b");
-        assert!(waiting.is_over());
+    fn events_of_other_pods_are_ignored() {
+        let mut waiting = PendingEvents::new(&["a".to_owned(), "b".to_owned()]);
+        ["other", "a", "a", "another"].iter().for_each(|name| waiting.record(name));
+        assert!(!waiting.is_done());
+        waiting.record("b");
+        assert!(waiting.is_done());
         assert_eq!(waiting.seen.len(), 2);
     }
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::figures::{Figure, Figures};
-use super::scheduler::{create, each};
+use super::scheduler::{create, run_concurrently};
 
 const CREATED: Figure = Figure::at_most(0, "Deployment applied to all its pods created", "s", 2.0);
 const RUNNING: Figure = Figure::at_most(1, "Deployment applied to all its pods Running on 20 hollow nodes", "s", 5.0);
@@ -24,7 +24,7 @@ const FOREGROUND: Figure = Figure::at_most(3, "foreground deletion of an owner t
 const NAMESPACE: &str = "default";
 const NODES: u8 = 20;
 /// Timeout of a step, sized for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the benchmark `runs` times, each on fresh control planes. Returns a Markdown table.
 pub fn workloads(runs: usize, replicas: usize, dependants: usize) -> Result<String> {
@@ -34,8 +34,8 @@ pub fn workloads(runs: usize, replicas: usize, dependants: usize) -> Result<Stri
         let (created, running) = runtime.block_on(deployment(replicas))?;
         figures.add(CREATED, created);
         figures.add(RUNNING, running);
-        figures.add(BACKGROUND, runtime.block_on(collection(dependants, &DeleteParams::background()))?);
-        figures.add(FOREGROUND, runtime.block_on(collection(dependants, &DeleteParams::foreground()))?);
+        figures.add(BACKGROUND, runtime.block_on(garbage_collection(dependants, &DeleteParams::background()))?);
+        figures.add(FOREGROUND, runtime.block_on(garbage_collection(dependants, &DeleteParams::foreground()))?);
         runtime.shutdown_timeout(Duration::from_secs(5));
         eprintln!("run {run} of {runs} is done");
     }
@@ -43,15 +43,19 @@ pub fn workloads(runs: usize, replicas: usize, dependants: usize) -> Result<Stri
 }
 
 /// Waits until the counts satisfy `predicate` and returns the seconds since `start`.
-async fn reached<T>(counts: &mut watch::Receiver<T>, start: Instant, enough: impl FnMut(&T) -> bool) -> Result<f64> {
-    let waited = tokio::time::timeout(PATIENCE, counts.wait_for(enough)).await;
+async fn seconds_until<T>(
+    counts: &mut watch::Receiver<T>,
+    start: Instant,
+    predicate: impl FnMut(&T) -> bool,
+) -> Result<f64> {
+    let waited = tokio::time::timeout(TIMEOUT, counts.wait_for(predicate)).await;
     drop(waited.context("timed out")??);
     Ok(start.elapsed().as_secs_f64())
 }
 
 /// Starts a control plane and waits until the namespace admits pods.
-async fn control_plane(folder: &tempfile::TempDir, nodes: u8) -> Result<Cluster> {
-    let cluster = Cluster::lasting(folder.path(), nodes).await?;
+async fn control_plane(dir: &tempfile::TempDir, nodes: u8) -> Result<Cluster> {
+    let cluster = Cluster::persistent(dir.path(), nodes).await?;
     let accounts = cluster.api::<ServiceAccount>(NAMESPACE);
     cluster.eventually("the default ServiceAccount exists", async || Ok(accounts.get("default").await?)).await?;
     Ok(cluster)
@@ -59,16 +63,17 @@ async fn control_plane(folder: &tempfile::TempDir, nodes: u8) -> Result<Cluster>
 
 /// Returns the seconds until all pods of a Deployment are created, and until all are Running.
 async fn deployment(replicas: usize) -> Result<(f64, f64)> {
-    let folder = tempfile::tempdir()?;
-    let cluster = control_plane(&folder, NODES).await?;
-    let pods = cluster.informers().of::<Pod>();
+    let dir = tempfile::tempdir()?;
+    let cluster = control_plane(&dir, NODES).await?;
+    let pods = cluster.informers().get::<Pod>();
     pods.synced().await;
     let (sender, mut counts) = watch::channel((0, 0));
     pods.on_change(move |old, new| {
-        let runs = |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
+        let is_running =
+            |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
         sender.send_modify(|(created, running)| {
             *created += usize::from(old.is_none());
-            *running += usize::from(!old.is_some_and(runs) && new.is_some_and(runs));
+            *running += usize::from(!old.is_some_and(is_running) && new.is_some_and(is_running));
         });
     });
     let labels = json!({"app": "web"});
@@ -80,15 +85,15 @@ async fn deployment(replicas: usize) -> Result<(f64, f64)> {
     }});
     let start = Instant::now();
     cluster.create::<Deployment>(NAMESPACE, web).await?;
-    let created = reached(&mut counts, start, |(created, _)| *created >= replicas).await?;
-    Ok((created, reached(&mut counts, start, |(_, running)| *running >= replicas).await?))
+    let created = seconds_until(&mut counts, start, |(created, _)| *created >= replicas).await?;
+    Ok((created, seconds_until(&mut counts, start, |(_, running)| *running >= replicas).await?))
 }
 
 /// Returns the seconds from deleting an owner until it and all its dependents are gone.
-async fn collection(dependants: usize, params: &DeleteParams) -> Result<f64> {
-    let folder = tempfile::tempdir()?;
-    let cluster = control_plane(&folder, 0).await?;
-    let maps = cluster.informers().of::<ConfigMap>();
+async fn garbage_collection(dependants: usize, params: &DeleteParams) -> Result<f64> {
+    let dir = tempfile::tempdir()?;
+    let cluster = control_plane(&dir, 0).await?;
+    let maps = cluster.informers().get::<ConfigMap>();
     let (sender, mut left) = watch::channel(0);
     maps.on_change(move |old, new| {
         let ours = |map: &ConfigMap| usize::from(map.labels().contains_key("bench"));
@@ -99,17 +104,17 @@ async fn collection(dependants: usize, params: &DeleteParams) -> Result<f64> {
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.uid(),
         "blockOwnerDeletion": true});
     let api = cluster.api::<ConfigMap>(NAMESPACE);
-    each(dependants, |number| {
+    run_concurrently(dependants, |number| {
         let name = format!("dependant-{number}");
         let meta = json!({"name": name, "labels": {"bench": "yes"}, "ownerReferences": [reference]});
         let api = api.clone();
         async move { create(&api, json!({"metadata": meta})).await }
     })
     .await?;
-    reached(&mut left, Instant::now(), |left| *left > dependants).await?;
+    seconds_until(&mut left, Instant::now(), |left| *left > dependants).await?;
     // Let the garbage collector's own watch catch up.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     drop(api.delete("owner", params).await?);
-    reached(&mut left, start, |left| *left == 0).await
+    seconds_until(&mut left, start, |left| *left == 0).await
 }

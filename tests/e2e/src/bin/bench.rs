@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use corten_e2e::bench::{self, Lives, Protocol};
+use corten_e2e::bench::{self, LifecycleArgs, Protocol};
 
 /// Benchmarks of Corten.
 #[derive(Parser)]
@@ -73,7 +73,7 @@ enum Benchmark {
     },
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
-    Lives(Lives),
+    Lives(LifecycleArgs),
 }
 
 fn main() -> ExitCode {
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
         Benchmark::Api { runs, pods, protocol } => bench::api(runs, pods, protocol),
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
-        Benchmark::Lives(lives) => bench::lives(&lives).map(|()| String::new()),
+        Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {
         Ok(table) => {

@@ -4,7 +4,7 @@
 //! Files in the state directory:
 //! - `volumes/<id>`: volume contents
 //! - `calls`: one line per mutating call
-//! - `told`: secrets and volume context of the last `NodePublishVolume` request
+//! - `context`: secrets and volume context of the last `NodePublishVolume` request
 //! - `fail`: if present, publishing fails with the file's text
 //! - `hang`: publishing blocks while it is present
 
@@ -47,54 +47,54 @@ struct Driver {
     endpoint: String,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn failed(error: impl std::fmt::Display) -> Status {
+fn internal_error(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
 impl Driver {
-    fn note(&self, call: &str, id: &str, more: &str) -> Result<(), Status> {
-        let line = format!("{call} {id} {more}\n");
+    fn record_call(&self, call: &str, id: &str, detail: &str) -> Result<(), Status> {
+        let line = format!("{call} {id} {detail}\n");
         let mut calls =
-            fs::OpenOptions::new().create(true).append(true).open(self.state.join("calls")).map_err(failed)?;
-        calls.write_all(line.as_bytes()).map_err(failed)
+            fs::OpenOptions::new().create(true).append(true).open(self.state.join("calls")).map_err(internal_error)?;
+        calls.write_all(line.as_bytes()).map_err(internal_error)
     }
 
     fn volume(&self, id: &str) -> Result<PathBuf, Status> {
-        let folder = self.state.join("volumes").join(id);
-        fs::create_dir_all(&folder).map_err(failed)?;
-        Ok(folder)
+        let dir = self.state.join("volumes").join(id);
+        fs::create_dir_all(&dir).map_err(internal_error)?;
+        Ok(dir)
     }
 
-    async fn mood(&self) -> Result<(), Status> {
+    async fn inject_faults(&self) -> Result<(), Status> {
         while self.state.join("hang").exists() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         match fs::read_to_string(self.state.join("fail")) {
-            Ok(words) => Err(Status::internal(words)),
+            Ok(message) => Err(Status::internal(message)),
             Err(_) => Ok(()),
         }
     }
 
-    async fn publish(&self, asked: NodePublishVolumeRequest) -> Result<(), Status> {
-        self.mood().await?;
-        let context = |key: &str| asked.volume_context.get(key).cloned().unwrap_or_default();
-        self.note("publish", &asked.volume_id, &context("csi.storage.k8s.io/pod.name"))?;
-        let told = format!("{:?} {:?}", asked.secrets, asked.volume_context);
-        fs::write(self.state.join("told"), told).map_err(failed)?;
-        let target = Path::new(&asked.target_path);
-        if asked.volume_context.contains_key("device") {
-            fs::write(target, "").map_err(failed)?;
+    async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), Status> {
+        self.inject_faults().await?;
+        let context = |key: &str| request.volume_context.get(key).cloned().unwrap_or_default();
+        self.record_call("publish", &request.volume_id, &context("csi.storage.k8s.io/pod.name"))?;
+        let recorded = format!("{:?} {:?}", request.secrets, request.volume_context);
+        fs::write(self.state.join("context"), recorded).map_err(internal_error)?;
+        let target = Path::new(&request.target_path);
+        if request.volume_context.contains_key("device") {
+            fs::write(target, "").map_err(internal_error)?;
             bind(Path::new(&context("device")), target)?;
             return Ok(());
         }
-        fs::create_dir_all(target).map_err(failed)?;
+        fs::create_dir_all(target).map_err(internal_error)?;
         // Inline volumes are not staged; they belong to a single pod.
-        let staged = Some(PathBuf::from(&asked.staging_target_path)).filter(|path| !path.as_os_str().is_empty());
-        bind(&staged.map_or_else(|| self.volume(&asked.volume_id), Ok)?, target)?;
-        if asked.readonly {
-            mount_remount(target, MountFlags::BIND | MountFlags::RDONLY, c"").map_err(failed)?;
+        let staged = Some(PathBuf::from(&request.staging_target_path)).filter(|path| !path.as_os_str().is_empty());
+        bind(&staged.map_or_else(|| self.volume(&request.volume_id), Ok)?, target)?;
+        if request.readonly {
+            mount_remount(target, MountFlags::BIND | MountFlags::RDONLY, c"").map_err(internal_error)?;
         }
         Ok(())
     }
@@ -102,26 +102,28 @@ impl Driver {
 
 fn is_mounted(path: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    table.lines().filter_map(|line| line.split(' ').nth(4)).any(|place| Path::new(place) == path)
+    table.lines().filter_map(|line| line.split(' ').nth(4)).any(|mount_point| Path::new(mount_point) == path)
 }
 
 /// Returns a mount point of the volume other than its staging path, if there is one.
-fn in_use(folder: &Path, staged: &str) -> Option<String> {
+fn in_use(dir: &Path, staged: &str) -> Option<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let own = format!("{}/", Path::new("volumes").join(folder.file_name()?).display());
+    let volume_path = format!("{}/", Path::new("volumes").join(dir.file_name()?).display());
     let mut lines = table.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    lines.find(|line| format!("{}/", line[3]).contains(&own) && line[4] != staged).map(|line| line[4].to_owned())
+    lines
+        .find(|line| format!("{}/", line[3]).contains(&volume_path) && line[4] != staged)
+        .map(|line| line[4].to_owned())
 }
 
 fn bind(source: &Path, target: &Path) -> Result<(), Status> {
-    if is_mounted(target) { Ok(()) } else { mount_bind(source, target).map_err(failed) }
+    if is_mounted(target) { Ok(()) } else { mount_bind(source, target).map_err(internal_error) }
 }
 
 /// Unmounts everything at a path, then removes the path.
-fn clear(path: &str) -> Result<(), Status> {
+fn unmount_and_remove(path: &str) -> Result<(), Status> {
     let path = Path::new(path);
     while is_mounted(path) {
-        unmount(path, UnmountFlags::empty()).map_err(failed)?;
+        unmount(path, UnmountFlags::empty()).map_err(internal_error)?;
     }
     let _ = if path.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) };
     Ok(())
@@ -129,71 +131,83 @@ fn clear(path: &str) -> Result<(), Status> {
 
 #[async_trait]
 impl Identity for Driver {
-    async fn get_plugin_info(&self, _: Request<GetPluginInfoRequest>) -> Answer<GetPluginInfoResponse> {
+    async fn get_plugin_info(&self, _: Request<GetPluginInfoRequest>) -> RpcResult<GetPluginInfoResponse> {
         Ok(Response::new(GetPluginInfoResponse { name: self.name.clone(), ..GetPluginInfoResponse::default() }))
     }
 }
 
 #[async_trait]
 impl Node for Driver {
-    async fn node_stage_volume(&self, asked: Request<NodeStageVolumeRequest>) -> Answer<NodeStageVolumeResponse> {
-        let asked = asked.into_inner();
-        let from = asked.publish_context.get("from").cloned().unwrap_or_default();
-        self.note("stage", &asked.volume_id, &from)?;
-        if !asked.volume_context.contains_key("device") {
-            bind(&self.volume(&asked.volume_id)?, Path::new(&asked.staging_target_path))?;
+    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> RpcResult<NodeStageVolumeResponse> {
+        let request = request.into_inner();
+        let from = request.publish_context.get("from").cloned().unwrap_or_default();
+        self.record_call("stage", &request.volume_id, &from)?;
+        if !request.volume_context.contains_key("device") {
+            bind(&self.volume(&request.volume_id)?, Path::new(&request.staging_target_path))?;
         }
         Ok(Response::new(NodeStageVolumeResponse {}))
     }
 
-    async fn node_unstage_volume(&self, asked: Request<NodeUnstageVolumeRequest>) -> Answer<NodeUnstageVolumeResponse> {
-        let asked = asked.into_inner();
-        self.note("unstage", &asked.volume_id, "")?;
-        if let Some(place) = in_use(&self.state.join("volumes").join(&asked.volume_id), &asked.staging_target_path) {
-            return Err(Status::failed_precondition(format!("volume is still published at {place}")));
+    async fn node_unstage_volume(
+        &self,
+        request: Request<NodeUnstageVolumeRequest>,
+    ) -> RpcResult<NodeUnstageVolumeResponse> {
+        let request = request.into_inner();
+        self.record_call("unstage", &request.volume_id, "")?;
+        if let Some(mount_point) =
+            in_use(&self.state.join("volumes").join(&request.volume_id), &request.staging_target_path)
+        {
+            return Err(Status::failed_precondition(format!("volume is still published at {mount_point}")));
         }
-        clear(&asked.staging_target_path)?;
+        unmount_and_remove(&request.staging_target_path)?;
         Ok(Response::new(NodeUnstageVolumeResponse {}))
     }
 
-    async fn node_publish_volume(&self, asked: Request<NodePublishVolumeRequest>) -> Answer<NodePublishVolumeResponse> {
+    async fn node_publish_volume(
+        &self,
+        request: Request<NodePublishVolumeRequest>,
+    ) -> RpcResult<NodePublishVolumeResponse> {
         // As in most drivers, the operation continues after the caller cancels.
-        let (driver, asked) = (self.clone(), asked.into_inner());
-        tokio::spawn(async move { driver.publish(asked).await }).await.map_err(failed)??;
+        let (driver, request) = (self.clone(), request.into_inner());
+        tokio::spawn(async move { driver.publish(request).await }).await.map_err(internal_error)??;
         Ok(Response::new(NodePublishVolumeResponse {}))
     }
 
     async fn node_unpublish_volume(
         &self,
-        asked: Request<NodeUnpublishVolumeRequest>,
-    ) -> Answer<NodeUnpublishVolumeResponse> {
-        let asked = asked.into_inner();
-        self.note("unpublish", &asked.volume_id, "")?;
-        clear(&asked.target_path)?;
+        request: Request<NodeUnpublishVolumeRequest>,
+    ) -> RpcResult<NodeUnpublishVolumeResponse> {
+        let request = request.into_inner();
+        self.record_call("unpublish", &request.volume_id, "")?;
+        unmount_and_remove(&request.target_path)?;
         // The node agent gives inline volumes IDs with this prefix.
-        if asked.volume_id.starts_with("csi-") {
-            fs::remove_dir_all(self.volume(&asked.volume_id)?).map_err(failed)?;
+        if request.volume_id.starts_with("csi-") {
+            fs::remove_dir_all(self.volume(&request.volume_id)?).map_err(internal_error)?;
         }
         Ok(Response::new(NodeUnpublishVolumeResponse {}))
     }
 
-    async fn node_expand_volume(&self, asked: Request<NodeExpandVolumeRequest>) -> Answer<NodeExpandVolumeResponse> {
-        let asked = asked.into_inner();
-        let size = asked.capacity_range.map_or(0, |range| range.required_bytes);
-        self.note("expand", &asked.volume_id, &size.to_string())?;
+    async fn node_expand_volume(
+        &self,
+        request: Request<NodeExpandVolumeRequest>,
+    ) -> RpcResult<NodeExpandVolumeResponse> {
+        let request = request.into_inner();
+        let size = request.capacity_range.map_or(0, |range| range.required_bytes);
+        self.record_call("expand", &request.volume_id, &size.to_string())?;
         Ok(Response::new(NodeExpandVolumeResponse { capacity_bytes: size }))
     }
 
     async fn node_get_capabilities(
         &self,
         _: Request<NodeGetCapabilitiesRequest>,
-    ) -> Answer<NodeGetCapabilitiesResponse> {
+    ) -> RpcResult<NodeGetCapabilitiesResponse> {
         let all = [rpc::Type::StageUnstageVolume, rpc::Type::ExpandVolume];
-        let capability = |own: rpc::Type| NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: own.into() })) };
+        let capability =
+            |kind: rpc::Type| NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })) };
         Ok(Response::new(NodeGetCapabilitiesResponse { capabilities: all.map(capability).into() }))
     }
 
-    async fn node_get_info(&self, _: Request<NodeGetInfoRequest>) -> Answer<NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<NodeGetInfoRequest>) -> RpcResult<NodeGetInfoResponse> {
         let zone = (format!("{}/zone", self.name), "test".to_owned());
         Ok(Response::new(NodeGetInfoResponse {
             node_id: "the-node".to_owned(),
@@ -205,7 +219,7 @@ impl Node for Driver {
 
 #[async_trait]
 impl Registration for Driver {
-    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<InfoRequest>) -> RpcResult<PluginInfo> {
         Ok(Response::new(PluginInfo {
             r#type: "CSIPlugin".to_owned(),
             name: self.name.clone(),
@@ -217,7 +231,7 @@ impl Registration for Driver {
     async fn notify_registration_status(
         &self,
         status: Request<RegistrationStatus>,
-    ) -> Answer<RegistrationStatusResponse> {
+    ) -> RpcResult<RegistrationStatusResponse> {
         println!("{:?}", status.into_inner());
         Ok(Response::new(RegistrationStatusResponse {}))
     }
@@ -226,10 +240,10 @@ impl Registration for Driver {
 #[tokio::main]
 async fn main() -> Result<()> {
     let Arguments { name, state } = Arguments::parse();
-    let folder = Path::new(KUBELET).join("plugins").join(&name);
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let dir = Path::new(KUBELET).join("plugins").join(&name);
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let (service, registration) =
-        (folder.join("csi.sock"), Path::new(KUBELET).join("plugins_registry").join(format!("{name}-reg.sock")));
+        (dir.join("csi.sock"), Path::new(KUBELET).join("plugins_registry").join(format!("{name}-reg.sock")));
     let driver = Arc::new(Driver { name, state, endpoint: service.display().to_string() });
     let serving = Server::builder()
         .add_service(IdentityServer::from_arc(Arc::clone(&driver)))
@@ -238,11 +252,11 @@ async fn main() -> Result<()> {
     let registering = Server::builder()
         .add_service(RegistrationServer::from_arc(driver))
         .serve_with_incoming(corten_grpc::listen(&registration)?);
-    let mut end = signal(SignalKind::terminate())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = serving => result?,
         result = registering => result?,
-        _ = end.recv() => {}
+        _ = terminate.recv() => {}
     }
     fs::remove_file(&registration)?;
     Ok(fs::remove_file(&service)?)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context, Result, bail};
-use corten_e2e::story::{STORY, tell};
+use corten_e2e::story::{STORY, run_chapters};
 use corten_testkit::Sandbox;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -28,12 +28,12 @@ fn run() -> Result<()> {
         let sandbox = Arc::new(Sandbox::new().context("the demo cannot run here")?);
         println!("Running a cluster in the isolated network namespace {}:", sandbox.name());
         let (done, result) = oneshot::channel();
-        let own = Arc::clone(&sandbox);
-        let teller = thread::spawn(move || drop(done.send(tell(&own, &STORY))));
+        let shared = Arc::clone(&sandbox);
+        let runner = thread::spawn(move || drop(done.send(run_chapters(&shared, &STORY))));
         tokio::select! {
-            told = result => {
-                let _ = teller.join();
-                told.context("the scenario thread exited without a result")??;
+            outcome = result => {
+                let _ = runner.join();
+                outcome.context("the scenario thread exited without a result")??;
                 println!("All steps passed and the cluster was removed.");
                 Ok(())
             }

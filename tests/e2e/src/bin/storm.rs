@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 use corten_base::Random;
-use corten_e2e::storm::rage;
+use corten_e2e::storm::run_storm;
 use corten_testkit::Sandbox;
 
 /// Kills corten, shims and containers at random and checks that the cluster recovers.
@@ -24,8 +24,8 @@ fn main() -> ExitCode {
     let seed = seed.unwrap_or_else(|| Random::system().below(1 << 32) as u64);
     println!("seed {seed}");
     match storm(kills, seed) {
-        Ok(said) => {
-            println!("{said}");
+        Ok(summary) => {
+            println!("{summary}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -36,5 +36,5 @@ fn main() -> ExitCode {
 }
 
 fn storm(kills: usize, seed: u64) -> Result<String> {
-    rage(&Sandbox::new().context("cannot create a sandbox")?, kills, seed)
+    run_storm(&Sandbox::new().context("cannot create a sandbox")?, kills, seed)
 }

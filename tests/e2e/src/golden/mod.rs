@@ -20,8 +20,8 @@
 //!
 //! Ages, addresses, IDs, times and generated names are replaced on both sides (see [`normalize`]) before comparison.
 
+mod normalize;
 mod parse;
-mod plain;
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -29,8 +29,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use corten_testkit::Program;
 
+pub use normalize::normalize;
 pub use parse::{Session, Step};
-pub use plain::plain;
 
 /// Timeout of one command.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub struct Outcome {
     /// Number of commands marked pending whose output did not match.
     pub pending: usize,
     /// One message per failure.
-    pub wrong: Vec<String>,
+    pub failures: Vec<String>,
     /// Actual output of all commands, in session format.
     pub transcript: String,
 }
@@ -52,27 +52,31 @@ pub struct Outcome {
 pub fn run(session: &Session, client: &str, shell: impl Fn(&str) -> Program) -> Result<Outcome> {
     let mut outcome = Outcome::default();
     for step in session.steps.iter().filter(|step| step.runs_with(client)) {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut program = shell(&step.command).timeout(STEP_TIMEOUT);
         if let Some(input) = &step.input {
             program = program.input(input.as_str());
         }
-        let said = match program.output() {
-            Ok(output) if output.code == 0 => plain(&output.all()),
-            Ok(output) => plain(&format!("{}\nexit {}", output.all().trim_end(), output.code)),
+        let actual = match program.output() {
+            Ok(output) if output.code == 0 => normalize(&output.all()),
+            Ok(output) => normalize(&format!("{}\nexit {}", output.all().trim_end(), output.code)),
             Err(error) => format!("{error:#}"),
         };
-        let wanted = plain(step.wanted(client));
-        let place = format!("{}:{}", session.name, step.line);
+        let expected = normalize(step.expected(client));
+        let location = format!("{}:{}", session.name, step.line);
         outcome.ran += 1;
-        let millis = began.elapsed().as_millis();
-        let _ = write!(outcome.transcript, "# {place}, {millis} ms\n$ {}\n{said}\n\n", step.command);
-        match (step.pending(client), said == wanted) {
+        let millis = started.elapsed().as_millis();
+        let _ = write!(outcome.transcript, "# {location}, {millis} ms\n$ {}\n{actual}\n\n", step.command);
+        match (step.pending(client), actual == expected) {
             (None, true) => {}
             (Some(_), false) => outcome.pending += 1,
-            (Some(why), true) => outcome.wrong.push(format!("{place}: no longer pending ({why}): {}", step.command)),
+            (Some(why), true) => {
+                outcome.failures.push(format!("{location}: no longer pending ({why}): {}", step.command))
+            }
             (None, false) => {
-                outcome.wrong.push(format!("{place}: $ {}\n--- expected\n{wanted}\n--- actual\n{said}", step.command));
+                outcome
+                    .failures
+                    .push(format!("{location}: $ {}\n--- expected\n{expected}\n--- actual\n{actual}", step.command));
             }
         }
     }

@@ -23,16 +23,16 @@ pub struct Step {
     clients: Vec<String>,
     pending: Vec<Pending>,
     /// Expected output by client. An empty client list matches all clients.
-    wanted: Vec<(Vec<String>, String)>,
+    expected: Vec<(Vec<String>, String)>,
 }
 
 #[derive(Clone, Debug)]
 struct Pending {
     clients: Vec<String>,
-    why: String,
+    reason: String,
 }
 
-fn among(clients: &[String], client: &str) -> bool {
+fn matches_client(clients: &[String], client: &str) -> bool {
     clients.is_empty() || clients.iter().any(|one| one == client || one == "*")
 }
 
@@ -40,19 +40,22 @@ impl Step {
     /// Whether this client runs it.
     #[must_use]
     pub fn runs_with(&self, client: &str) -> bool {
-        among(&self.clients, client)
+        matches_client(&self.clients, client)
     }
 
     /// Returns the reason why the command is marked pending for this client.
     #[must_use]
     pub fn pending(&self, client: &str) -> Option<&str> {
-        self.pending.iter().find(|pending| among(&pending.clients, client)).map(|pending| pending.why.as_str())
+        self.pending
+            .iter()
+            .find(|pending| matches_client(&pending.clients, client))
+            .map(|pending| pending.reason.as_str())
     }
 
     /// Returns the expected output for this client.
     #[must_use]
-    pub fn wanted(&self, client: &str) -> &str {
-        self.wanted.iter().find(|(clients, _)| among(clients, client)).map_or("", |(_, text)| text.as_str())
+    pub fn expected(&self, client: &str) -> &str {
+        self.expected.iter().find(|(clients, _)| matches_client(clients, client)).map_or("", |(_, text)| text.as_str())
     }
 }
 
@@ -79,8 +82,8 @@ struct Reader {
 
 impl Reader {
     fn line(&mut self, number: usize, line: &str) -> Result<()> {
-        if let Some(mark) = line.strip_prefix('@') {
-            return self.mark(mark);
+        if let Some(directive) = line.strip_prefix('@') {
+            return self.directive(directive);
         }
         if let Some(command) = line.strip_prefix("$ ") {
             let mut step = self.next.take().unwrap_or_default();
@@ -95,18 +98,18 @@ impl Reader {
             if line.is_empty() { return Ok(()) } else { bail!("output before the first command") }
         };
         if let Some(words) =
-            line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).filter(|words| are_names(words))
+            line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).filter(|words| is_client_list(words))
         {
-            step.wanted.push((names(words), String::new()));
-        } else if let (Some(input), true) = (line.strip_prefix('>'), step.wanted.is_empty()) {
+            step.expected.push((names(words), String::new()));
+        } else if let (Some(input), true) = (line.strip_prefix('>'), step.expected.is_empty()) {
             let all = step.input.get_or_insert_default();
             all.push_str(input.strip_prefix(' ').unwrap_or(input));
             all.push('\n');
         } else {
-            if step.wanted.is_empty() {
-                step.wanted.push((Vec::new(), String::new()));
+            if step.expected.is_empty() {
+                step.expected.push((Vec::new(), String::new()));
             }
-            if let Some((_, text)) = step.wanted.last_mut() {
+            if let Some((_, text)) = step.expected.last_mut() {
                 text.push_str(line);
                 text.push('\n');
             }
@@ -114,13 +117,13 @@ impl Reader {
         Ok(())
     }
 
-    fn mark(&mut self, mark: &str) -> Result<()> {
+    fn directive(&mut self, mark: &str) -> Result<()> {
         let step = self.next.get_or_insert_default();
         match mark.strip_prefix("pending") {
             Some(rest) => {
                 let (clients, why) =
                     rest.split_once(": ").context("a pending command needs a reason: @pending: why")?;
-                step.pending.push(Pending { clients: names(clients), why: why.trim().to_owned() });
+                step.pending.push(Pending { clients: names(clients), reason: why.trim().to_owned() });
             }
             None => step.clients = names(mark),
         }
@@ -129,7 +132,7 @@ impl Reader {
 }
 
 /// Returns whether bracketed text is a list of clients rather than command output.
-fn are_names(words: &str) -> bool {
+fn is_client_list(words: &str) -> bool {
     let letter = |letter: char| letter.is_ascii_alphanumeric() || "*. ".contains(letter);
     !words.is_empty() && words.chars().all(letter)
 }
@@ -139,15 +142,15 @@ fn names(words: &str) -> Vec<String> {
 }
 
 #[test]
-fn sessions_hold_commands_inputs_and_answers() {
+fn parses_commands_input_and_expected_output() {
     let text = "# About.\n@old new\n@pending new: not yet\n$ cat\n> a\n>\n> b\n[old]\nx\nexit 1\n[*]\ny\n\n$ true\n";
     let session = Session::parse("s", text).expect("a session");
     let [cat, last] = session.steps.as_slice() else { panic!("{session:?}") };
     assert_eq!((cat.command.as_str(), cat.input.as_deref(), cat.line), ("cat", Some("a\n\nb\n"), 4));
-    assert_eq!((cat.wanted("old"), cat.wanted("new")), ("x\nexit 1\n", "y\n\n"));
+    assert_eq!((cat.expected("old"), cat.expected("new")), ("x\nexit 1\n", "y\n\n"));
     assert_eq!((cat.pending("old"), cat.pending("new")), (None, Some("not yet")));
     assert!(cat.runs_with("old") && !cat.runs_with("other") && last.runs_with("other"));
-    assert_eq!(last.wanted("old"), "");
+    assert_eq!(last.expected("old"), "");
     for bad in ["output\n", "@pending\n$ x\n", "@old\n"] {
         assert!(Session::parse("s", bad).is_err(), "{bad}");
     }

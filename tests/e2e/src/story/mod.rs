@@ -1,11 +1,11 @@
 //! The acceptance scenario, as chapters of steps.
 
-mod begin;
-mod end;
-mod look;
-mod mistakes;
-mod repair;
+mod failures;
+mod inspection;
 mod restart;
+mod self_healing;
+mod setup;
+mod teardown;
 mod update;
 
 use std::time::Instant;
@@ -20,29 +20,29 @@ pub type Step = fn(&Sandbox) -> Result<String>;
 pub type Chapter = &'static [(&'static str, Step)];
 
 /// Starts a cluster and deploys an application.
-pub const BEGINNING: Chapter = &[
-    ("start a cluster in an empty folder", begin::start),
-    ("import the application's images", begin::import),
-    ("apply one file: namespace, config, secret, deployment, service", begin::apply),
-    ("kubectl rollout status", begin::rollout),
-    ("apply it again: nothing changes", begin::apply_again),
+pub const SETUP: Chapter = &[
+    ("start a cluster in an empty directory", setup::start),
+    ("import the application's images", setup::import),
+    ("apply one file: namespace, config, secret, deployment, service", setup::apply),
+    ("kubectl rollout status", setup::rollout),
+    ("apply it again: nothing changes", setup::apply_again),
 ];
 /// Inspects the application with common kubectl commands.
-pub const LOOKING: Chapter = &[
-    ("kubectl get all -o wide", look::get_all),
-    ("kubectl describe", look::describe),
-    ("environment and files from ConfigMap and Secret", look::configuration),
-    ("reach the Service by DNS name, balanced across all pods", look::service),
-    ("kubectl logs -f", look::logs),
-    ("kubectl exec -it", look::exec),
-    ("kubectl port-forward", look::port_forward),
+pub const INSPECTION: Chapter = &[
+    ("kubectl get all -o wide", inspection::get_all),
+    ("kubectl describe", inspection::describe),
+    ("environment and files from ConfigMap and Secret", inspection::configuration),
+    ("reach the Service by DNS name, balanced across all pods", inspection::service),
+    ("kubectl logs -f", inspection::logs),
+    ("kubectl exec -it", inspection::exec),
+    ("kubectl port-forward", inspection::port_forward),
 ];
 /// Injects failures and checks recovery.
-pub const REPAIR: Chapter = &[
-    ("kill a container's process: it is restarted", repair::kill_container),
-    ("delete a pod: it is replaced", repair::delete_pod),
-    ("delete a pod that ignores SIGTERM: it is killed after the grace period", repair::delete_stubborn),
-    ("fail a readiness probe: the pod leaves the endpoints", repair::fail_readiness),
+pub const SELF_HEALING: Chapter = &[
+    ("kill a container's process: it is restarted", self_healing::kill_container),
+    ("delete a pod: it is replaced", self_healing::delete_pod),
+    ("delete a pod that ignores SIGTERM: it is killed after the grace period", self_healing::delete_stubborn),
+    ("fail a readiness probe: the pod leaves the endpoints", self_healing::fail_readiness),
 ];
 /// Kills and restarts corten.
 pub const RESTART: Chapter = &[("kill -9 corten and start it again: containers keep running", restart::kill_corten)];
@@ -52,27 +52,29 @@ pub const UPDATE: Chapter = &[
     ("kubectl rollout history and undo", update::undo),
 ];
 /// Invalid manifests and failing pods.
-pub const MISTAKES: Chapter = &[
-    ("an invalid manifest is rejected with field paths", mistakes::manifest),
-    ("an image that does not exist: ErrImagePull, ImagePullBackOff", mistakes::image),
-    ("a probe that never passes: Unhealthy", mistakes::probe),
-    ("a container that crashes: CrashLoopBackOff", mistakes::crash),
+pub const FAILURES: Chapter = &[
+    ("an invalid manifest is rejected with field paths", failures::manifest),
+    ("an image that does not exist: ErrImagePull, ImagePullBackOff", failures::image),
+    ("a probe that never passes: Unhealthy", failures::probe),
+    ("a container that crashes: CrashLoopBackOff", failures::crash),
 ];
 /// Stops and removes the cluster.
-pub const ENDING: Chapter =
-    &[("corten down stops everything and keeps the data", end::down), ("corten reset leaves no trace", end::reset)];
+pub const TEARDOWN: Chapter = &[
+    ("corten down stops everything and keeps the data", teardown::down),
+    ("corten reset leaves no trace", teardown::reset),
+];
 
 /// All chapters in order.
-pub const STORY: [Chapter; 7] = [BEGINNING, LOOKING, REPAIR, RESTART, UPDATE, MISTAKES, ENDING];
+pub const STORY: [Chapter; 7] = [SETUP, INSPECTION, SELF_HEALING, RESTART, UPDATE, FAILURES, TEARDOWN];
 
 /// Runs chapters and prints each step's timing and summary.
-pub fn tell(sandbox: &Sandbox, chapters: &[Chapter]) -> Result<()> {
+pub fn run_chapters(sandbox: &Sandbox, chapters: &[Chapter]) -> Result<()> {
     let start = Instant::now();
     for (name, step) in chapters.iter().copied().flatten() {
         let before = Instant::now();
-        let seen = step(sandbox).with_context(|| format!("step failed: {name}"))?;
+        let summary = step(sandbox).with_context(|| format!("step failed: {name}"))?;
         println!("{:7.2} s  {name} ({:.2} s)", start.elapsed().as_secs_f64(), before.elapsed().as_secs_f64());
-        seen.lines().for_each(|line| println!("             {line}"));
+        summary.lines().for_each(|line| println!("             {line}"));
     }
     Ok(())
 }

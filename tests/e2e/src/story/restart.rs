@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::json;
 
-use crate::cluster::{PATIENCE, from_client, get, kubectl, processes, ready_pods};
+use crate::cluster::{TIMEOUT, from_client, get, kubectl, processes, ready_pods};
 
 pub(super) fn kill_corten(sandbox: &Sandbox) -> Result<String> {
     let before = ready_pods(sandbox, 3)?;
@@ -40,7 +40,7 @@ pub(super) fn kill_corten(sandbox: &Sandbox) -> Result<String> {
     ready_pods(sandbox, 4)?;
     kubectl(sandbox, &["scale", "deployment/web", "--replicas=3"])?;
     ready_pods(sandbox, 3)?;
-    eventually("the Service responds from an adopted pod", PATIENCE, || from_client(sandbox, &["get", "http://web/"]))?;
+    eventually("the Service responds from an adopted pod", TIMEOUT, || from_client(sandbox, &["get", "http://web/"]))?;
     Ok(format!(
         "ready again after {took} ms: the same container processes {processes_before:?}, no restart, all 20 acknowledged objects"
     ))

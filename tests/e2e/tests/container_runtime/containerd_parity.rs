@@ -71,7 +71,7 @@ fn only_in(one: &str, other: &str, bits: &str) -> BTreeSet<&'static str> {
 
 #[test]
 fn the_default_app_armor_profile_compiles_and_has_containerds_rules() -> Result<()> {
-    let Some(programs) = Sandbox::client("CORTEN_CONTAINERD") else { return Ok(()) };
+    let Some(programs) = Sandbox::tool("CORTEN_CONTAINERD") else { return Ok(()) };
     let profile = corten_runtime::default_app_armor_profile();
     let parser = programs.join("bin/apparmor_parser").canonicalize()?;
     let policy = parser.with_file_name("../etc/apparmor.d");
@@ -100,7 +100,7 @@ fn the_default_app_armor_profile_compiles_and_has_containerds_rules() -> Result<
 /// Runs the containers to completion. Returns their logs under corten's runtime and under containerd.
 fn logs_with_both(mut containers: Vec<Value>) -> Result<Option<[Vec<String>; 2]>> {
     let (Some(ours), Some(theirs)) = (Sandbox::new(), Sandbox::new()) else { return Ok(None) };
-    let Some(programs) = Sandbox::client("CORTEN_CONTAINERD") else { return Ok(None) };
+    let Some(programs) = Sandbox::tool("CORTEN_CONTAINERD") else { return Ok(None) };
     let image = build_image(&ours)?;
     ours.corten_image(["import"]).args([&image, Path::new("--data-dir"), &ours.data_dir()]).run()?;
     ours.start()?;
@@ -117,7 +117,7 @@ fn logs_with_both(mut containers: Vec<Value>) -> Result<Option<[Vec<String>; 2]>
         create_pod(sandbox, "probe", &spec)?;
         kubectl(sandbox, &["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/probe", "--timeout=55s"])
             .with_context(|| kubectl(sandbox, &["describe", "pod/probe"]).unwrap_or_default())?;
-        let links = fs::read_dir(sandbox.folder().join("log/containers"))?.flatten();
+        let links = fs::read_dir(sandbox.dir().join("log/containers"))?.flatten();
         assert_eq!(links.filter(|link| link.path().is_file()).count(), containers.len(), "links for log collectors");
         let logs = (0..containers.len())
             .map(|index| kubectl(sandbox, &["logs", "probe", "-c", &format!("c{index}")]))
@@ -131,14 +131,14 @@ fn logs_with_both(mut containers: Vec<Value>) -> Result<Option<[Vec<String>; 2]>
 
 /// A docker archive of the test application with `VOLUME`s.
 fn build_image(sandbox: &Sandbox) -> Result<PathBuf> {
-    let directory = sandbox.folder().join("image");
+    let directory = sandbox.dir().join("image");
     let data = directory.join("root/data");
     fs::create_dir_all(&data)?;
     fs::copy(sandbox.testbox_program(), directory.join("root/testbox"))?;
     fs::write(data.join("seed"), "seed")?;
     chown(&data, Some(999), Some(998))?;
     fs::set_permissions(&data, fs::Permissions::from_mode(0o750))?;
-    let run = |words: &[&str]| Program::new(["env", "-C"]).args([&directory]).args(words).run();
+    let run = |args: &[&str]| Program::new(["env", "-C"]).args([&directory]).args(args).run();
     run(&["tar", "-cf", "layer.tar", "-C", "root", "data", "testbox"])?;
     let digest = format!("sha256:{:.64}", run(&["sha256sum", "layer.tar"])?);
     let config = json!({"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest]},

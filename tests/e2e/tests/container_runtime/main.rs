@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{PATIENCE, get, kubectl, processes};
+use corten_e2e::cluster::{TIMEOUT, get, kubectl, processes};
 use corten_grpc::cri::image_service_client::ImageServiceClient;
 use corten_grpc::cri::runtime_service_client::RuntimeServiceClient;
 use corten_grpc::cri::{
@@ -32,77 +32,77 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 /// Read timeout for a response.
-const SOON: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A containerd with separate directories, socket and network.
 struct Containerd<'a> {
     sandbox: &'a Sandbox,
     /// Directory with `bin` and `cni`, fetched by xtask.
     programs: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     process: Option<Background>,
 }
 
 impl<'a> Containerd<'a> {
     fn new(sandbox: &'a Sandbox, programs: PathBuf) -> Result<Self> {
-        let folder = sandbox.folder().join("containerd");
-        let plugins = folder.join("cni/bin");
+        let dir = sandbox.dir().join("containerd");
+        let plugins = dir.join("cni/bin");
         fs::create_dir_all(&plugins)?;
         fs::copy(programs.join("cni/loopback"), plugins.join("loopback"))?;
-        let place = folder.display();
+        let root = dir.display();
         let settings = format!(
             r#"version = 2
-root = "{place}/root"
-state = "{place}/state"
+root = "{root}/root"
+state = "{root}/state"
 [grpc]
-address = "{place}/containerd.sock"
+address = "{root}/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "localhost/pause:v1"
 restrict_oom_score_adj = true
 netns_mounts_under_state_dir = true
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{place}/cni/bin"
-conf_dir = "{place}/cni/net.d"
+bin_dir = "{root}/cni/bin"
+conf_dir = "{root}/cni/net.d"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.corten]
 runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.corten.options]
-BinaryName = "{place}/corten-runc"
-Root = "{place}/corten"
+BinaryName = "{root}/corten-runc"
+Root = "{root}/corten"
 "#
         );
-        fs::write(folder.join("config.toml"), settings)?;
-        symlink(sandbox.program(), folder.join("corten-runc"))?;
-        let mut own = Self { sandbox, programs, folder, process: None };
-        own.start()?;
+        fs::write(dir.join("config.toml"), settings)?;
+        symlink(sandbox.program(), dir.join("corten-runc"))?;
+        let mut containerd = Self { sandbox, programs, dir, process: None };
+        containerd.start()?;
         let pause = sandbox.image("v1").with_file_name("pause-v1.tar");
         for image in [sandbox.image("v1"), pause] {
-            own.ctr(&["images", "import", image.to_str().context("a path")?])?;
+            containerd.ctr(&["images", "import", image.to_str().context("a path")?])?;
         }
-        Ok(own)
+        Ok(containerd)
     }
 
     fn start(&mut self) -> Result<()> {
         let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.programs.join("bin").display());
         let program = self.sandbox.inside([self.programs.join("bin/containerd")]).env("PATH", path);
-        let program = program.args([Path::new("-c"), &self.folder.join("config.toml")]);
-        self.process = Some(self.sandbox.in_background(&program, &self.folder.join("log"))?);
-        eventually("containerd responds", PATIENCE, || self.ctr(&["version"])).map(drop)
+        let program = program.args([Path::new("-c"), &self.dir.join("config.toml")]);
+        self.process = Some(self.sandbox.in_background(&program, &self.dir.join("log"))?);
+        eventually("containerd responds", TIMEOUT, || self.ctr(&["version"])).map(drop)
     }
 
     fn endpoint(&self) -> String {
-        format!("unix://{}/containerd.sock", self.folder.display())
+        format!("unix://{}/containerd.sock", self.dir.display())
     }
 
-    fn ctr(&self, words: &[&str]) -> Result<String> {
-        let socket = self.folder.join("containerd.sock");
+    fn ctr(&self, args: &[&str]) -> Result<String> {
+        let socket = self.dir.join("containerd.sock");
         let program = self.sandbox.inside([self.programs.join("bin/ctr")]);
-        program.args([Path::new("-n"), Path::new("k8s.io"), Path::new("-a"), &socket]).args(words).run()
+        program.args([Path::new("-n"), Path::new("k8s.io"), Path::new("-a"), &socket]).args(args).run()
     }
 
     fn log(&self) -> String {
-        let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+        let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().filter(|line| !line.contains("level=info")).collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
@@ -111,29 +111,32 @@ Root = "{place}/corten"
 #[test]
 fn containerd_runs_the_pods_of_the_node() {
     let Some(sandbox) = Sandbox::new() else { return };
-    let Some(programs) = Sandbox::client("CORTEN_CONTAINERD") else { return };
+    let Some(programs) = Sandbox::tool("CORTEN_CONTAINERD") else { return };
     let mut containerd = Containerd::new(&sandbox, programs).expect("containerd starts");
-    if let Err(error) = tell(&sandbox, &mut containerd) {
+    if let Err(error) = run_scenario(&sandbox, &mut containerd) {
         panic!("{error:?}\nthe end of containerd's log:\n{}", containerd.log());
     }
 }
 
-fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
+fn run_scenario(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
     start(sandbox, containerd)?;
     let node = &get(sandbox, &["node/node-1"])?["status"]["nodeInfo"];
-    ensure!(node["containerRuntimeVersion"].as_str().is_some_and(|own| own.starts_with("containerd://")), "{node}");
+    ensure!(
+        node["containerRuntimeVersion"].as_str().is_some_and(|version| version.starts_with("containerd://")),
+        "{node}"
+    );
     kubectl(sandbox, &["create", "namespace", "demo"])?;
     apply(sandbox, &web())?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/web", "pod/client", "--timeout=60s"])?;
-    look_inside(sandbox)?;
-    reach(sandbox)?;
+    check_exec_and_stats(sandbox)?;
+    check_connectivity(sandbox)?;
     let id = &get(sandbox, &["pod/web"])?["status"]["containerStatuses"][0]["containerID"];
     ensure!(id.as_str().is_some_and(|id| id.starts_with("containerd://")), "{id}");
 
     let before = container(sandbox)?;
     let first = *processes(&before.0)?.first().context("it has no process")?;
     kill_process(Pid::from_raw(first).context("a pid")?, Signal::KILL)?;
-    let after = eventually("the container runs again", PATIENCE, || {
+    let after = eventually("the container runs again", TIMEOUT, || {
         let after = container(sandbox)?;
         ensure!(after.1 == before.1 + 1 && after.2, "{after:?}");
         Ok(after)
@@ -146,12 +149,12 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
     drop(containerd.process.take());
     containerd.start()?;
     start(sandbox, containerd)?;
-    eventually("the pod is adopted", PATIENCE, || look_inside(sandbox))?;
+    eventually("the pod is adopted", TIMEOUT, || check_exec_and_stats(sandbox))?;
     ensure!(container(sandbox)? == after, "the container must keep running");
-    reach(sandbox)?;
+    check_connectivity(sandbox)?;
 
     kubectl(sandbox, &["delete", "pod", "web", "client", "--timeout=60s"])?;
-    eventually("nothing is left in containerd", PATIENCE, || {
+    eventually("nothing is left in containerd", TIMEOUT, || {
         let left = containerd.ctr(&["containers", "ls", "-q"])?;
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
@@ -162,7 +165,7 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
 
     // containerd runs the last pod with corten instead of runc. `corten down` must remove pods that are still running.
     let class = |name: &str, handler: &str| json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": name}, "handler": handler});
-    let of_class = |name: &str, class: &str| {
+    let pod_with_class = |name: &str, class: &str| {
         let talker =
             json!({"name": "talker", "image": "localhost/testbox:v1", "command": ["/testbox", "shell"], "tty": true});
         let mut pod = pod(name, json!([{"name": "main", "image": "localhost/testbox:v1"}, talker]));
@@ -170,26 +173,29 @@ fn tell(sandbox: &Sandbox, containerd: &mut Containerd<'_>) -> Result<()> {
         pod
     };
     apply(sandbox, &json!([class("ours", "corten"), class("walls", "kata")]))?;
-    apply(sandbox, &json!([of_class("last", "ours"), of_class("walled", "walls")]))?;
+    apply(sandbox, &json!([pod_with_class("last", "ours"), pod_with_class("walled", "walls")]))?;
     kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/last", "--timeout=60s"])?;
-    let said = kubectl(sandbox, &["exec", "last", "-c", "main", "--", "/testbox", "echo", "from", "inside"])?;
-    ensure!(said == "from inside\n", "{said:?}");
-    eventually("the pod with an unknown runtime handler is reported", PATIENCE, || {
+    let output = kubectl(sandbox, &["exec", "last", "-c", "main", "--", "/testbox", "echo", "from", "inside"])?;
+    ensure!(output == "from inside\n", "{output:?}");
+    eventually("the pod with an unknown runtime handler is reported", TIMEOUT, || {
         let events = kubectl(sandbox, &["get", "events", "--field-selector=involvedObject.name=walled"])?;
         ensure!(events.contains(r#"no runtime for "kata" is configured"#), "{events}");
         Ok(())
     })?;
     sandbox.corten("down", [] as [&str; 0]).run()?;
     let left = containerd.ctr(&["containers", "ls", "-q"])?;
-    let plugins = fs::read_dir(containerd.folder.join("cni/net.d"))?.count();
-    ensure!(left.trim().is_empty() && plugins == 0, "{plugins} CNI configuration files remain, and these containers: {left}");
+    let plugins = fs::read_dir(containerd.dir.join("cni/net.d"))?.count();
+    ensure!(
+        left.trim().is_empty() && plugins == 0,
+        "{plugins} CNI configuration files remain, and these containers: {left}"
+    );
     Ok(())
 }
 
 #[test]
-fn containerd_has_corten_run_its_containers() {
+fn containerd_uses_corten_as_oci_runtime() {
     let Some(sandbox) = Sandbox::new() else { return };
-    let Some(programs) = Sandbox::client("CORTEN_CONTAINERD") else { return };
+    let Some(programs) = Sandbox::tool("CORTEN_CONTAINERD") else { return };
     let containerd = Containerd::new(&sandbox, programs).expect("containerd starts");
     if let Err(error) = run_by_corten(&sandbox, &containerd) {
         panic!("{error:?}\nthe end of containerd's log:\n{}", containerd.log());
@@ -199,33 +205,33 @@ fn containerd_has_corten_run_its_containers() {
 /// Runs common `ctr` operations with corten instead of runc.
 fn run_by_corten(sandbox: &Sandbox, containerd: &Containerd<'_>) -> Result<()> {
     const IMAGE: &str = "localhost/testbox:v1";
-    let (program, root) = (containerd.folder.join("corten-runc"), containerd.folder.join("corten"));
+    let (program, root) = (containerd.dir.join("corten-runc"), containerd.dir.join("corten"));
     let (program, root) = (program.to_str().context("a path")?, root.to_str().context("a path")?);
     let version = sandbox.inside([program, "--version"]).run()?;
     ensure!(version.starts_with("corten-runc version ") && version.contains("\nspec: 1."), "{version}");
 
     let run = |id: &str, flag: &str, args: &[&str]| {
         let cgroup = format!("/{}/{id}", sandbox.name());
-        let words =
+        let ctr_args =
             ["run", "--runc-binary", program, "--runc-root", root, "--cgroup", &cgroup, flag, IMAGE, id, "/testbox"];
-        containerd.ctr(&[&words[..], args].concat())
+        containerd.ctr(&[&ctr_args[..], args].concat())
     };
-    let said = run("once", "--rm", &["echo", "from", "inside"])?;
-    ensure!(said == "from inside\n", "{said:?}");
+    let output = run("once", "--rm", &["echo", "from", "inside"])?;
+    ensure!(output == "from inside\n", "{output:?}");
     run("long", "--detach", &["sleep"])?;
-    let said = containerd.ctr(&["task", "exec", "--exec-id", "look", "long", "/testbox", "ls", "/proc/self/ns"])?;
-    ensure!(said.contains("mnt"), "{said:?}");
-    let is = |status: &str| -> Result<()> {
+    let output = containerd.ctr(&["task", "exec", "--exec-id", "look", "long", "/testbox", "ls", "/proc/self/ns"])?;
+    ensure!(output.contains("mnt"), "{output:?}");
+    let expect_status = |status: &str| -> Result<()> {
         let tasks = containerd.ctr(&["task", "ls"])?;
         ensure!(tasks.lines().any(|line| line.starts_with("long") && line.contains(status)), "{tasks}");
         Ok(())
     };
-    is("RUNNING")?;
+    expect_status("RUNNING")?;
     containerd.ctr(&["task", "pause", "long"])?;
-    is("PAUSED")?;
+    expect_status("PAUSED")?;
     containerd.ctr(&["task", "resume", "long"])?;
     containerd.ctr(&["task", "kill", "--signal", "SIGKILL", "long"])?;
-    eventually("the task has ended", PATIENCE, || is("STOPPED"))?;
+    eventually("the task has ended", TIMEOUT, || expect_status("STOPPED"))?;
     containerd.ctr(&["task", "rm", "long"])?;
     containerd.ctr(&["containers", "rm", "long"])?;
     let left = fs::read_dir(Path::new(root).join("k8s.io"))?.count();
@@ -238,10 +244,10 @@ fn start(sandbox: &Sandbox, containerd: &Containerd<'_>) -> Result<()> {
 }
 
 fn apply(sandbox: &Sandbox, items: &Value) -> Result<()> {
-    let file = sandbox.folder().join("objects.json");
+    let file = sandbox.dir().join("objects.json");
     fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
     let file = file.to_str().context("a path")?;
-    eventually("the objects are admitted", PATIENCE, || kubectl(sandbox, &["apply", "-f", file])).map(drop)
+    eventually("the objects are admitted", TIMEOUT, || kubectl(sandbox, &["apply", "-f", file])).map(drop)
 }
 
 fn pod(name: &str, containers: Value) -> Value {
@@ -272,23 +278,23 @@ fn web() -> Value {
 fn container(sandbox: &Sandbox) -> Result<(String, u64, bool)> {
     let pod = get(sandbox, &["pod/web"])?;
     let all = pod["status"]["containerStatuses"].as_array().context("no statuses")?;
-    let own = all.iter().find(|own| own["name"] == "main").context("no status")?;
-    let id = own["containerID"].as_str().and_then(|id| id.split_once("://")).context("no id")?.1;
-    Ok((id.to_owned(), own["restartCount"].as_u64().unwrap_or(0), own["ready"] == true))
+    let status = all.iter().find(|status| status["name"] == "main").context("no status")?;
+    let id = status["containerID"].as_str().and_then(|id| id.split_once("://")).context("no id")?.1;
+    Ok((id.to_owned(), status["restartCount"].as_u64().unwrap_or(0), status["ready"] == true))
 }
 
 /// Checks exec (stdin and exit codes) and container stats.
-fn look_inside(sandbox: &Sandbox) -> Result<()> {
-    let exec = |words: &[&str]| {
+fn check_exec_and_stats(sandbox: &Sandbox) -> Result<()> {
+    let exec = |args: &[&str]| {
         let program = sandbox.kubectl(["-n", "demo", "exec", "-i", "web", "-c", "main", "--", "/testbox"]);
-        program.args(words).input("typed")
+        program.args(args).input("typed")
     };
-    let said = exec(&["cat-stdin"]).run()?;
-    ensure!(said == "typed", "{said:?}");
+    let stdout = exec(&["cat-stdin"]).run()?;
+    ensure!(stdout == "typed", "{stdout:?}");
     let output = exec(&["exit", "7"]).output()?;
     ensure!(output.code == 7, "{output:?}");
-    let who = exec(&["id"]).run()?;
-    ensure!(who.contains("1000"), "{who}");
+    let id = exec(&["id"]).run()?;
+    ensure!(id.contains("1000"), "{id}");
     let missing = sandbox.kubectl(["-n", "demo", "exec", "web", "-c", "main", "--", "/no/such"]).fail()?;
     ensure!(missing.contains("/no/such"), "{missing}");
     let path = "/api/v1/nodes/node-1/proxy/stats/summary";
@@ -296,32 +302,32 @@ fn look_inside(sandbox: &Sandbox) -> Result<()> {
     let pods = summary["pods"].as_array().context("no pods")?;
     let web = pods.iter().find(|pod| pod["podRef"]["name"] == "web").context("no stats for the pod")?;
     let containers = web["containers"].as_array().context("no containers")?;
-    let used = |own: &Value| own["memory"]["workingSetBytes"].as_u64().unwrap_or(0) > 0;
+    let used = |container: &Value| container["memory"]["workingSetBytes"].as_u64().unwrap_or(0) > 0;
     ensure!(containers.len() == 2 && containers.iter().all(used), "{web}");
     Ok(())
 }
 
 /// Checks that the pod is reachable by Service name from another pod, and through its host port.
-fn reach(sandbox: &Sandbox) -> Result<()> {
+fn check_connectivity(sandbox: &Sandbox) -> Result<()> {
     let client = ["exec", "client", "--", "/testbox", "get", "http://web/hostname"];
-    let answer = eventually("the Service reaches the pod", PATIENCE, || kubectl(sandbox, &client))?;
-    ensure!(answer.trim() == "web", "{answer}");
+    let response = eventually("the Service reaches the pod", TIMEOUT, || kubectl(sandbox, &client))?;
+    ensure!(response.trim() == "web", "{response}");
     let url = format!("http://{}:18080/hostname", sandbox.address());
-    let answer = eventually("the host port reaches the pod", PATIENCE, || sandbox.testbox(["get", &url]).run())?;
-    ensure!(answer.trim() == "web", "{answer}");
+    let response = eventually("the host port reaches the pod", TIMEOUT, || sandbox.testbox(["get", &url]).run())?;
+    ensure!(response.trim() == "web", "{response}");
     Ok(())
 }
 
 #[test]
-fn the_node_answers_as_container_runtimes_do() {
+fn cri_server_handles_crictl_requests() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = ask(&sandbox) {
+    if let Err(error) = query_cri_server(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn ask(sandbox: &Sandbox) -> Result<()> {
-    let socket = sandbox.folder().join("cri.sock");
+fn query_cri_server(sandbox: &Sandbox) -> Result<()> {
+    let socket = sandbox.dir().join("cri.sock");
     sandbox.import("v1")?;
     sandbox.up().args([Path::new("--detach"), Path::new("--cri-socket"), &socket]).run()?;
     kubectl(sandbox, &["create", "namespace", "demo"])?;
@@ -340,14 +346,14 @@ fn ask(sandbox: &Sandbox) -> Result<()> {
     );
     let open = || -> Result<String> {
         let mut stream = TcpStream::connect(server)?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
+        let mut status_line = [0; 12];
+        stream.read_exact(&mut status_line)?;
+        Ok(String::from_utf8_lossy(&status_line).into_owned())
     };
-    let answers = sandbox.enter(|| Ok([open()?, open()?]))?;
-    ensure!(answers == ["HTTP/1.1 101", "HTTP/1.1 404"], "{answers:?}");
+    let responses = sandbox.enter(|| Ok([open()?, open()?]))?;
+    ensure!(responses == ["HTTP/1.1 101", "HTTP/1.1 404"], "{responses:?}");
     Ok(())
 }
 
@@ -370,20 +376,20 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
 
     let request = ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
     let log = runtime.container_status(request).await?.into_inner().status.context("no status")?.log_path;
-    eventually("the log is at the reported path", PATIENCE, || {
-        let said = fs::read_to_string(&log).with_context(|| format!("cannot read the log {log:?}"))?;
-        ensure!(said.contains("serves http"), "{said:?}");
+    eventually("the log is at the reported path", TIMEOUT, || {
+        let content = fs::read_to_string(&log).with_context(|| format!("cannot read the log {log:?}"))?;
+        ensure!(content.contains("serves http"), "{content:?}");
         Ok(())
     })?;
 
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     let request =
         ExecSyncRequest { container_id: id.to_owned(), cmd: words(&["/testbox", "echo", "a b"]), timeout: 10 };
-    let said = runtime.exec_sync(request).await?.into_inner();
-    ensure!(said.stdout == b"a b\n" && said.exit_code == 0, "{said:?}");
+    let response = runtime.exec_sync(request).await?.into_inner();
+    ensure!(response.stdout == b"a b\n" && response.exit_code == 0, "{response:?}");
     let stats = runtime.list_container_stats(ListContainerStatsRequest::default()).await?.into_inner().stats;
-    let used = |own: &corten_grpc::cri::ContainerStats| {
-        own.memory.as_ref().and_then(|memory| memory.working_set_bytes).is_some_and(|bytes| bytes.value > 0)
+    let used = |entry: &corten_grpc::cri::ContainerStats| {
+        entry.memory.as_ref().and_then(|memory| memory.working_set_bytes).is_some_and(|bytes| bytes.value > 0)
     };
     ensure!(stats.len() == 3 && stats.iter().all(used), "{stats:?}");
     let name = "localhost/testbox:v1".to_owned();
@@ -402,70 +408,70 @@ async fn as_crictl(socket: &Path, id: &str, ip: &str) -> Result<String> {
 }
 
 #[test]
-fn pods_are_made_beside_those_of_the_node() {
+fn cri_clients_can_run_pods_alongside_the_agent() {
     let Some(sandbox) = Sandbox::new() else { return };
-    if let Err(error) = by_hand(&sandbox) {
+    if let Err(error) = run_cri_pods(&sandbox) {
         panic!("{error:?}");
     }
 }
 
-fn by_hand(sandbox: &Sandbox) -> Result<()> {
-    let socket = sandbox.folder().join("cri.sock");
+fn run_cri_pods(sandbox: &Sandbox) -> Result<()> {
+    let socket = sandbox.dir().join("cri.sock");
     let up = || sandbox.up().args([Path::new("--detach"), Path::new("--cri-socket"), &socket]).run();
     sandbox.import("v1")?;
     sandbox.import("v2")?;
     up()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let made = runtime.block_on(make(&socket, &sandbox.folder().join("logs")))?;
+    let pod = runtime.block_on(create_cri_pod(&socket, &sandbox.dir().join("logs")))?;
     let reach = || {
-        for url in [format!("http://{}:8080/hostname", made.ip), format!("http://{}:18081/hostname", sandbox.address())]
+        for url in [format!("http://{}:8080/hostname", pod.ip), format!("http://{}:18081/hostname", sandbox.address())]
         {
-            let answer = sandbox.testbox(["get", &url]).run()?;
-            ensure!(answer.trim() == "front", "{url}: {answer}");
+            let response = sandbox.testbox(["get", &url]).run()?;
+            ensure!(response.trim() == "front", "{url}: {response}");
         }
         Ok(())
     };
-    eventually("the pod responds", PATIENCE, reach)?;
+    eventually("the pod responds", TIMEOUT, reach)?;
 
     // The restarted process adopts the pod, and the agent does not touch it.
     sandbox.kill()?;
     up()?;
-    eventually("the pod responds again", PATIENCE, reach)?;
-    runtime.block_on(unmake(&socket, &made))?;
-    runtime.block_on(abandon(&socket, &sandbox.folder().join("logs")))?;
+    eventually("the pod responds again", TIMEOUT, reach)?;
+    runtime.block_on(remove_cri_pod(&socket, &pod))?;
+    runtime.block_on(stop_pod_after_shim_death(&socket, &sandbox.dir().join("logs")))?;
     let links = sandbox.inside(["ip", "-br", "link"]).run()?;
     let pods = links.lines().filter(|line| line.starts_with("corten") && !line.starts_with("corten-")).count();
     ensure!(pods == 0, "{links}");
 
-    runtime.block_on(hang_up(&socket));
-    eventually("the cancelled calls complete", PATIENCE, || runtime.block_on(all_are_ready(&socket)))?;
-    runtime.block_on(make(&socket, &sandbox.folder().join("logs")))?;
-    let said = sandbox.corten("shutdown", [] as [&str; 0]).run()?;
-    ensure!(said.trim() == "all pods have ended", "{said}");
+    runtime.block_on(cancel_pod_creation(&socket));
+    eventually("the cancelled calls complete", TIMEOUT, || runtime.block_on(all_are_ready(&socket)))?;
+    runtime.block_on(create_cri_pod(&socket, &sandbox.dir().join("logs")))?;
+    let output = sandbox.corten("shutdown", [] as [&str; 0]).run()?;
+    ensure!(output.trim() == "all pods have ended", "{output}");
     Ok(())
 }
 
 /// Sends `RunPodSandbox` requests with short timeouts, so that some are cancelled midway.
-async fn hang_up(socket: &Path) {
+async fn cancel_pod_creation(socket: &Path) {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
-    for patience in 0..20 {
-        let metadata = PodSandboxMetadata { name: format!("after-{patience}"), ..PodSandboxMetadata::default() };
+    for timeout_ms in 0..20 {
+        let metadata = PodSandboxMetadata { name: format!("after-{timeout_ms}"), ..PodSandboxMetadata::default() };
         let config = PodSandboxConfig { metadata: Some(metadata), ..PodSandboxConfig::default() };
         let request = RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
-        let _ = tokio::time::timeout(Duration::from_millis(patience), runtime.run_pod_sandbox(request)).await;
+        let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), runtime.run_pod_sandbox(request)).await;
     }
 }
 
 async fn all_are_ready(socket: &Path) -> Result<()> {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
     let listed = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items;
-    let is_ready = |own: &PodSandbox| own.state() == PodSandboxState::SandboxReady;
+    let is_ready = |pod: &PodSandbox| pod.state() == PodSandboxState::SandboxReady;
     ensure!(!listed.is_empty() && listed.iter().all(is_ready), "{listed:?}");
     Ok(())
 }
 
 /// IDs and IP of a pod with one container, created through the CRI.
-struct Made {
+struct CriPod {
     pod: String,
     container: String,
     ip: String,
@@ -481,7 +487,7 @@ fn image(version: &str) -> ImageSpec {
 }
 
 /// Sends the requests of `crictl runp`, `create`, `start`, `logs` and `exec`, with minimal configuration.
-async fn make(socket: &Path, logs: &Path) -> Result<Made> {
+async fn create_cri_pod(socket: &Path, logs: &Path) -> Result<CriPod> {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
     let metadata = PodSandboxMetadata { name: "web".to_owned(), namespace: "by-hand".to_owned(), ..Default::default() };
     let config = PodSandboxConfig {
@@ -496,8 +502,8 @@ async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     let refused = runtime.run_pod_sandbox(request).await.err().context("a duplicate pod name was accepted")?;
     ensure!(refused.code() == Code::AlreadyExists, "{refused}");
     let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: false };
-    let told = runtime.pod_sandbox_status(request).await?.into_inner().status.context("no status")?;
-    ensure!(told.state() == PodSandboxState::SandboxReady, "{told:?}");
+    let pod_status = runtime.pod_sandbox_status(request).await?.into_inner().status.context("no status")?;
+    ensure!(pod_status.state() == PodSandboxState::SandboxReady, "{pod_status:?}");
 
     let container = ContainerConfig {
         metadata: Some(ContainerMetadata { name: "main".to_owned(), attempt: 0 }),
@@ -515,25 +521,29 @@ async fn make(socket: &Path, logs: &Path) -> Result<Made> {
     runtime.start_container(StartContainerRequest { container_id: id.clone() }).await?;
     let running = status(&mut runtime, &id).await?;
     ensure!(running.state() == ContainerState::ContainerRunning, "{running:?}");
-    eventually("the log is at the requested path", PATIENCE, || {
-        let said = fs::read_to_string(logs.join("main/0.log"))?;
-        ensure!(said.contains("stdout F") && said.contains("serves http"), "{said:?}");
+    eventually("the log is at the requested path", TIMEOUT, || {
+        let content = fs::read_to_string(logs.join("main/0.log"))?;
+        ensure!(content.contains("stdout F") && content.contains("serves http"), "{content:?}");
         Ok(())
     })?;
     let cmd = ["/testbox", "cat", "/etc/hostname"].map(str::to_owned).to_vec();
-    let said = runtime.exec_sync(ExecSyncRequest { container_id: id.clone(), cmd, timeout: 10 }).await?.into_inner();
-    ensure!(said.stdout == b"front\n", "{said:?}");
-    Ok(Made { pod, container: id, ip: told.network.context("no network")?.ip })
+    let response =
+        runtime.exec_sync(ExecSyncRequest { container_id: id.clone(), cmd, timeout: 10 }).await?.into_inner();
+    ensure!(response.stdout == b"front\n", "{response:?}");
+    Ok(CriPod { pod, container: id, ip: pod_status.network.context("no network")?.ip })
 }
 
 /// Sends the requests of `crictl stats`, `update`, `stop`, `rm`, `stopp` and `rmp`. Stop and remove calls must be
 /// idempotent.
-async fn unmake(socket: &Path, made: &Made) -> Result<()> {
+async fn remove_cri_pod(socket: &Path, pod: &CriPod) -> Result<()> {
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
-    let (container_id, pod_sandbox_id) = (made.container.clone(), made.pod.clone());
+    let (container_id, pod_sandbox_id) = (pod.container.clone(), pod.pod.clone());
     let request = ContainerStatsRequest { container_id: container_id.clone() };
     let stats = runtime.container_stats(request).await?.into_inner().stats.context("no stats")?;
-    ensure!(stats.memory.and_then(|own| own.working_set_bytes).is_some_and(|bytes| bytes.value > 0), "it uses memory");
+    ensure!(
+        stats.memory.and_then(|memory| memory.working_set_bytes).is_some_and(|bytes| bytes.value > 0),
+        "it uses memory"
+    );
     let linux = LinuxContainerResources { memory_limit_in_bytes: 1 << 30, ..LinuxContainerResources::default() };
     let request = UpdateContainerResourcesRequest {
         container_id: container_id.clone(),
@@ -551,7 +561,11 @@ async fn unmake(socket: &Path, made: &Made) -> Result<()> {
         runtime.stop_container(StopContainerRequest { container_id: container_id.clone(), timeout: 5 }).await?;
     }
     let ended = status(&mut runtime, &container_id).await?;
-    let limit = ended.resources.as_ref().and_then(|own| own.linux.as_ref()).map(|own| own.memory_limit_in_bytes);
+    let limit = ended
+        .resources
+        .as_ref()
+        .and_then(|resources| resources.linux.as_ref())
+        .map(|resources| resources.memory_limit_in_bytes);
     ensure!(ended.state() == ContainerState::ContainerExited && limit == Some(1 << 30), "{ended:?}");
     for _ in 0..2 {
         runtime.remove_container(RemoveContainerRequest { container_id: container_id.clone() }).await?;
@@ -573,31 +587,31 @@ async fn unmake(socket: &Path, made: &Made) -> Result<()> {
 }
 
 /// Containers can outlive their pod's shim. `StopPodSandbox` must still kill them.
-async fn abandon(socket: &Path, logs: &Path) -> Result<()> {
-    let made = Box::pin(make(socket, logs)).await?;
+async fn stop_pod_after_shim_death(socket: &Path, logs: &Path) -> Result<()> {
+    let pod = Box::pin(create_cri_pod(socket, logs)).await?;
     let mut runtime = RuntimeServiceClient::new(corten_grpc::connect(socket));
-    let request = ContainerStatusRequest { container_id: made.container, verbose: true };
-    let told = runtime.container_status(request).await?.into_inner().info;
-    let told: Value = serde_json::from_str(told.get("info").context("no details")?)?;
-    let container = told["pid"].to_string();
-    let request = PodSandboxStatusRequest { pod_sandbox_id: made.pod.clone(), verbose: true };
-    let told = runtime.pod_sandbox_status(request).await?.into_inner().info;
-    let told: Value = serde_json::from_str(told.get("info").context("no details")?)?;
-    let supervisor = told["netns"].as_str().and_then(|path| path.split('/').nth(2)).context("no network")?;
+    let request = ContainerStatusRequest { container_id: pod.container, verbose: true };
+    let info = runtime.container_status(request).await?.into_inner().info;
+    let info: Value = serde_json::from_str(info.get("info").context("no details")?)?;
+    let container = info["pid"].to_string();
+    let request = PodSandboxStatusRequest { pod_sandbox_id: pod.pod.clone(), verbose: true };
+    let info = runtime.pod_sandbox_status(request).await?.into_inner().info;
+    let info: Value = serde_json::from_str(info.get("info").context("no details")?)?;
+    let shim = info["netns"].as_str().and_then(|path| path.split('/').nth(2)).context("no network")?;
 
     // An exited process has no command line, even before it is reaped.
     let runs = |pid: &str| !fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default().is_empty();
     let ended = |what: &str, pid: &str| {
-        eventually(what, PATIENCE, || {
+        eventually(what, TIMEOUT, || {
             ensure!(!runs(pid), "process {pid} runs");
             Ok(())
         })
     };
-    kill_process(Pid::from_raw(supervisor.parse()?).context("no process")?, Signal::KILL)?;
-    ended("the shim is dead", supervisor)?;
+    kill_process(Pid::from_raw(shim.parse()?).context("no process")?, Signal::KILL)?;
+    ended("the shim is dead", shim)?;
     ensure!(runs(&container), "the container died with the shim, so the test is inconclusive");
-    runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: made.pod.clone() }).await?;
+    runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: pod.pod.clone() }).await?;
     ended("the container has ended", &container)?;
-    runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: made.pod }).await?;
+    runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: pod.pod }).await?;
     Ok(())
 }

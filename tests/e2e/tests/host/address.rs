@@ -8,7 +8,7 @@ use crate::{TIMEOUT, assert_contains, check, ip, start_pod, wait_for};
 #[test]
 fn the_cluster_follows_a_new_address_without_restarting_containers() {
     check(|sandbox| {
-        let registries = sandbox.folder().join("registries.yaml");
+        let registries = sandbox.dir().join("registries.yaml");
         std::fs::write(&registries, "")?;
         sandbox.up().args(["--detach", "--max-pods=17", "--private-registry"]).args([&registries]).run()?;
         std::fs::write(&registries, "an unfinished edit: [")?;

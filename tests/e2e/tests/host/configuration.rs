@@ -31,7 +31,7 @@ fn identity_and_locations_survive_omitted_flags() {
 #[test]
 fn the_file_configures_every_command_and_the_hostname_may_change() {
     check(|sandbox| {
-        let file = sandbox.folder().join("config.yaml");
+        let file = sandbox.dir().join("config.yaml");
         let run =
             |arguments: &[&str]| sandbox.inside([sandbox.program()]).args(arguments).args(["--config"]).args([&file]);
         let paths = "data-dir: data\nrun-dir: run/corten\nkubeconfig: admin.conf\npod-logs-dir: log/pods";
@@ -56,7 +56,7 @@ fn the_file_configures_every_command_and_the_hostname_may_change() {
 #[test]
 fn the_callers_environment_does_not_affect_pods() {
     check(|sandbox| {
-        let lock = sandbox.folder().join("lock").display().to_string();
+        let lock = sandbox.dir().join("lock").display().to_string();
         let caller = ["flock", &lock, "sh", "-c", "umask 077; exec env -i --ignore-signal=CHLD \"$@\"", "sh"];
         sandbox.up().args(["-d"]).under(caller).run()?;
         fs::File::open(lock)?.try_lock()?;

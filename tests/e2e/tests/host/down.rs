@@ -34,7 +34,7 @@ fn pods_get_their_hook_signal_and_grace_period() {
 }
 
 #[test]
-fn so_do_pods_whose_cluster_process_is_gone() {
+fn pods_terminate_gracefully_after_corten_crashed() {
     check(|sandbox| stops_gracefully(sandbox, 3, Sandbox::kill));
 }
 

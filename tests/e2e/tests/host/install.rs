@@ -49,7 +49,7 @@ fn the_binary_of_a_stopped_cluster_can_be_overwritten_while_dns_runs() {
     check(|sandbox| {
         sandbox.start()?;
         sandbox.kill()?;
-        let binary = sandbox.folder().join("corten");
+        let binary = sandbox.dir().join("corten");
         for _ in 0..2 {
             std::fs::copy(sandbox.program(), &binary)?;
             sandbox.inside([&binary]).args(["up", "-d", "--data-dir"]).args([sandbox.data_dir()]).run()?;

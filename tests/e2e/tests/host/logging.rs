@@ -29,9 +29,9 @@ fn the_log_is_rotated_and_recreated() {
 fn a_full_run_directory_is_survived_and_reported() {
     check(|sandbox| {
         // The sandbox's own tmpfs.
-        Program::new(["mount", "-o", "remount,size=4m"]).args([sandbox.folder().join("run")]).run()?;
+        Program::new(["mount", "-o", "remount,size=4m"]).args([sandbox.dir().join("run")]).run()?;
         sandbox.up().args(["-d", "--log=debug"]).run()?;
-        let filled = fs::write(sandbox.folder().join("run/filler"), vec![0; 4 << 20]);
+        let filled = fs::write(sandbox.dir().join("run/filler"), vec![0; 4 << 20]);
         assert_eq!(filled.map_err(|error| error.kind()), Err(std::io::ErrorKind::StorageFull));
         for _ in 0..10 {
             sandbox.kubectl(["get", "nodes"]).run()?;

@@ -30,7 +30,7 @@ fn corten(sandbox: &Sandbox, arguments: &[&str]) -> Program {
 
 /// Runs the program in new mount and UTS namespaces, after a script that has the sandbox's directory in `$0`.
 fn after(sandbox: &Sandbox, script: &str, program: Program) -> Program {
-    let (script, directory) = (format!("{script}\nexec \"$@\""), sandbox.folder().display().to_string());
+    let (script, directory) = (format!("{script}\nexec \"$@\""), sandbox.dir().display().to_string());
     program.under(["unshare", "--mount", "--uts", "sh", "-ec", &script, &directory])
 }
 

@@ -36,7 +36,7 @@ fn doctor_names_each_problem_and_creates_nothing() {
 }
 
 #[test]
-fn up_refuses_a_host_that_cannot_run_pods_unless_told_otherwise() {
+fn up_fails_on_preflight_errors_unless_they_are_ignored() {
     check(|sandbox| {
         assert_contains(&after(sandbox, OVERLAY, sandbox.up().args(["-d"])).fail()?, "is on overlayfs");
         let old_kernel = || sandbox.up().args(["-d"]).under(["setarch", "--uname-2.6"]);

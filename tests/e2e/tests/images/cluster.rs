@@ -59,7 +59,7 @@ fn a_pod_pulls_through_a_new_mirror_and_its_image_cannot_be_removed() {
 fn garbage_collection_removes_only_pulled_images() {
     check(|sandbox| {
         let mut content = Content::default();
-        let [_, old_pulled, kept @ ..] = ["pulled", "old-pulled", "old-imported", "superseded", "imported", "both"]
+        let [_, old_pulled, retained @ ..] = ["pulled", "old-pulled", "old-imported", "superseded", "imported", "both"]
             .map(|tag| content.image(tag, &[sample_layer(tag)]).id);
         let server = Server::with_content(sandbox, &content)?;
         let import = |tag, name| {
@@ -90,7 +90,7 @@ fn garbage_collection_removes_only_pulled_images() {
         let only_imported_remain = || {
             let list = image(sandbox, &["ls", "-o", "json"]).run()?;
             ensure!(!list.contains("pulled"), "{list}");
-            contains(&list, &kept.each_ref().map(String::as_str))
+            contains(&list, &retained.each_ref().map(String::as_str))
         };
         eventually("the first collection", TIMEOUT, only_imported_remain)?;
         fetch("pulled")?;

@@ -18,9 +18,9 @@ pub(crate) struct Containerd<'a> {
 
 /// Runs a test with a containerd in its sandbox.
 pub(crate) fn compare(test: impl FnOnce(&Sandbox, &Containerd<'_>) -> Result<()>) {
-    let Some(programs) = Sandbox::client("CORTEN_CONTAINERD") else { return };
+    let Some(programs) = Sandbox::tool("CORTEN_CONTAINERD") else { return };
     crate::check(|sandbox| {
-        let directory = sandbox.folder().join("containerd").display().to_string();
+        let directory = sandbox.dir().join("containerd").display().to_string();
         let socket = format!("{directory}/socket");
         let config = format!(
             "version = 2\nroot = '{directory}/root'\nstate = '{directory}/state'\n\
@@ -29,7 +29,7 @@ pub(crate) fn compare(test: impl FnOnce(&Sandbox, &Containerd<'_>) -> Result<()>
         );
         let config = crate::write(sandbox, "containerd/config.toml", config)?;
         let program = sandbox.inside([programs.join("bin/containerd")]).args(["--config", &config]);
-        let process = sandbox.in_background(&program, &sandbox.folder().join("containerd/log"))?;
+        let process = sandbox.in_background(&program, &sandbox.dir().join("containerd/log"))?;
         let containerd = Containerd { sandbox, programs, socket, _process: process };
         eventually("containerd starts", Duration::from_secs(30), || containerd.ctr(&["version"]).run())?;
         test(sandbox, &containerd)
@@ -37,8 +37,8 @@ pub(crate) fn compare(test: impl FnOnce(&Sandbox, &Containerd<'_>) -> Result<()>
 }
 
 impl Containerd<'_> {
-    pub(crate) fn ctr(&self, words: &[&str]) -> Program {
-        self.sandbox.inside([self.programs.join("bin/ctr")]).args(["--address", &self.socket]).args(words)
+    pub(crate) fn ctr(&self, args: &[&str]) -> Program {
+        self.sandbox.inside([self.programs.join("bin/ctr")]).args(["--address", &self.socket]).args(args)
     }
 
     pub(crate) fn pull(&self, image: &str) -> Program {

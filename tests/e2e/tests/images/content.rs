@@ -91,7 +91,7 @@ impl Content {
         let (media_type, bytes) = &self.blobs[&self.tags[tag]];
         let entry = json!({"mediaType": media_type, "digest": digest(bytes), "size": bytes.len()});
         crate::write(sandbox, "layout/index.json", json!({"schemaVersion": 2, "manifests": [entry]}).to_string())?;
-        Ok(sandbox.folder().join("layout").display().to_string())
+        Ok(sandbox.dir().join("layout").display().to_string())
     }
 }
 

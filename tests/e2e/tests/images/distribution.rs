@@ -40,8 +40,8 @@ impl<'a> Registry<'a> {
         config["storage"] = json!({"filesystem": {"rootdirectory": port.to_string()}});
         config["http"]["addr"] = json!(format!(":{port}"));
         let config = write(sandbox, &format!("{port}/config.yml"), config.to_string())?;
-        let serve = sandbox.inside(["env", "-C"]).args([&sandbox.folder(), program]).args(["serve", &config]);
-        let process = sandbox.in_background(&serve, &sandbox.folder().join(format!("{port}/log")))?;
+        let serve = sandbox.inside(["env", "-C"]).args([&sandbox.dir(), program]).args(["serve", &config]);
+        let process = sandbox.in_background(&serve, &sandbox.dir().join(format!("{port}/log")))?;
         let host = format!("{}:{port}", sandbox.address());
         eventually("the registry listens", Duration::from_secs(30), || {
             sandbox.enter(|| Ok(TcpStream::connect(&host)?))
@@ -52,7 +52,7 @@ impl<'a> Registry<'a> {
     /// A pull on a machine whose CA bundle is the file `bundle`. `HOST` in `registries` stands for this registry.
     fn pull(&self, bundle: &str, registries: &str) -> Result<Program> {
         let program = pull(self.sandbox, &format!("{}/app:v1", self.host), &registries.replace("HOST", &self.host))?;
-        let directory = self.sandbox.folder();
+        let directory = self.sandbox.dir();
         Ok(program.env("SSL_CERT_FILE", directory.join(bundle)).env("SSL_CERT_DIR", directory.join("absent")))
     }
 
@@ -67,7 +67,7 @@ impl<'a> Registry<'a> {
 
 #[test]
 fn plain_http_must_be_allowed_and_needs_no_ca_bundle() {
-    let Some(program) = Sandbox::client("CORTEN_REGISTRY") else { return };
+    let Some(program) = Sandbox::tool("CORTEN_REGISTRY") else { return };
     check(|sandbox| {
         let auth = json!({"auth": {"htpasswd": {"realm": "test", "path": write(sandbox, "htpasswd", HTPASSWD)?}}});
         let registry = Registry::start(sandbox, &program, 5000, auth)?;
@@ -83,7 +83,7 @@ fn plain_http_must_be_allowed_and_needs_no_ca_bundle() {
 
 #[test]
 fn certificates_are_verified_and_errors_name_the_remedy() {
-    let Some(program) = Sandbox::client("CORTEN_REGISTRY") else { return };
+    let Some(program) = Sandbox::tool("CORTEN_REGISTRY") else { return };
     check(|sandbox| {
         let script = r#"
             new() { name=$1; shift

@@ -184,10 +184,10 @@ fn containerd_agrees_on_the_formats_of_gnu_tar() {
              for n in $(seq 60); do echo $n | dd of=sparse bs=16K seek=$n conv=notrunc status=none; done"
         );
         shell(sandbox, &script)?;
-        let sparse = format!("/sparse 100644 0:0 {}", digest(&fs::read(sandbox.folder().join("files/sparse"))?));
+        let sparse = format!("/sparse 100644 0:0 {}", digest(&fs::read(sandbox.dir().join("files/sparse"))?));
         let archive = |options: &str| {
             shell(sandbox, &format!("tar -C files --mode=644 -cf layer.tar {options}"))?;
-            anyhow::Ok(fs::read(sandbox.folder().join("layer.tar"))?)
+            anyhow::Ok(fs::read(sandbox.dir().join("layer.tar"))?)
         };
         for version in ["0.0", "0.1", "1.0"] {
             let layer = archive(&format!("-H posix -S --sparse-version={version} ."))?;
@@ -247,7 +247,7 @@ fn layers_of_the_last_release_stay_until_a_reboot_and_are_not_reused() {
         let reference = json!({"name": "localhost/a:1", "manifest": content.tags["v1"], "config": id});
         write(sandbox, "old/refs/localhost%2Fa:1", reference.to_string())?;
         let unpack_old = || write(sandbox, &format!("old/layers/{}/tmp/a", &digest(&layers[1])[7..]), "x");
-        let (mounted, root) = (PathBuf::from(unpack_old()?), sandbox.folder().join("old"));
+        let (mounted, root) = (PathBuf::from(unpack_old()?), sandbox.dir().join("old"));
 
         let store = ImageStore::open(&root)?;
         contains(&tree(&store.layers(&id)?)?, &["/tmp 41777 0:0", "/tmp/a "])?;

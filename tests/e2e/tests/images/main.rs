@@ -23,8 +23,8 @@ fn check(test: impl FnOnce(&Sandbox) -> Result<()>) {
 }
 
 /// `corten image …` on the sandbox's store, without the machine's proxy.
-fn image(sandbox: &Sandbox, words: &[&str]) -> Program {
-    sandbox.corten_image(words).args([OsStr::new("--data-dir"), sandbox.data_dir().as_os_str()]).env("NO_PROXY", "*")
+fn image(sandbox: &Sandbox, args: &[&str]) -> Program {
+    sandbox.corten_image(args).args([OsStr::new("--data-dir"), sandbox.data_dir().as_os_str()]).env("NO_PROXY", "*")
 }
 
 /// `corten image pull` with this registries.yaml.
@@ -34,7 +34,7 @@ fn pull(sandbox: &Sandbox, name: &str, registries: &str) -> Result<Program> {
 
 /// Writes a file below the sandbox's directory and returns its path.
 fn write(sandbox: &Sandbox, name: &str, content: impl AsRef<[u8]>) -> Result<String> {
-    let path = sandbox.folder().join(name);
+    let path = sandbox.dir().join(name);
     fs::create_dir_all(path.parent().context("no parent")?)?;
     fs::write(&path, content)?;
     Ok(path.display().to_string())
@@ -42,7 +42,7 @@ fn write(sandbox: &Sandbox, name: &str, content: impl AsRef<[u8]>) -> Result<Str
 
 /// Runs a script in the sandbox's directory.
 fn shell(sandbox: &Sandbox, script: &str) -> Result<String> {
-    Program::new(["sh", "-ec", &format!("cd \"$0\"\n{script}")]).args([sandbox.folder()]).run()
+    Program::new(["sh", "-ec", &format!("cd \"$0\"\n{script}")]).args([sandbox.dir()]).run()
 }
 
 fn contains(output: &str, expected: &[&str]) -> Result<()> {

@@ -166,7 +166,7 @@ fn containerd_also_accepts_loose_configs_zstd_and_external_layers() {
 }
 
 #[test]
-fn entries_without_a_platform_are_judged_by_their_config() {
+fn entries_without_a_platform_are_matched_by_their_config() {
     check(|sandbox| {
         let mut content = Content::default();
         let foreign = content.image_with("a", &[sample_layer("a")], &json!({"architecture": "s390x"}));
@@ -177,7 +177,7 @@ fn entries_without_a_platform_are_judged_by_their_config() {
 }
 
 #[test]
-fn retries_honour_retry_after_and_come_to_an_end() {
+fn retries_honour_retry_after_and_are_bounded() {
     check(|sandbox| {
         let (content, id) = sample("a");
         let server = Server::start(sandbox, move |request| match request.repeats {
@@ -269,7 +269,7 @@ fn a_stalled_transfer_is_resumed() {
             stall: true,
             ..content.respond(request)
         })?;
-        let (store, name) = (ImageStore::open(sandbox.folder().join("store"))?, server.image("v1").parse()?);
+        let (store, name) = (ImageStore::open(sandbox.dir().join("store"))?, server.image("v1").parse()?);
         let options = PullOptions { stall_timeout: Duration::from_secs(1), ..PullOptions::default() };
         let pulled = sandbox.enter(|| {
             Ok(tokio::runtime::Builder::new_current_thread()
@@ -283,7 +283,7 @@ fn a_stalled_transfer_is_resumed() {
 }
 
 #[test]
-fn broken_mirrors_give_way_to_the_registry() {
+fn broken_mirrors_fall_back_to_the_registry() {
     check(|sandbox| {
         let (content, id) = sample("a");
         let origin = Server::with_content(sandbox, &content)?;

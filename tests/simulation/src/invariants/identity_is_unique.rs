@@ -8,17 +8,17 @@ use crate::world::{Change, World};
 pub(super) struct IdentityIsUnique;
 
 impl Invariant for IdentityIsUnique {
-    fn promise(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         "the identity of a StatefulSet's pod is unique"
     }
 
-    fn changed(&mut self, world: &World, change: &Change) -> Result<(), String> {
-        let pod = change.created().filter(|own| own.kind == "Pod");
+    fn check_change(&mut self, world: &World, change: &Change) -> Result<(), String> {
+        let pod = change.created().filter(|object| object.kind == "Pod");
         let Some(pod) = pod.filter(|pod| pod.controller().is_some_and(|owner| owner.kind == "StatefulSet")) else {
             return Ok(());
         };
-        let place = (pod.metadata.namespace.clone(), pod.metadata.name.clone());
-        let others = world.running.get(&place).into_iter().flatten().filter(|uid| **uid != pod.metadata.uid);
+        let key = (pod.metadata.namespace.clone(), pod.metadata.name.clone());
+        let others = world.running.get(&key).into_iter().flatten().filter(|uid| **uid != pod.metadata.uid);
         match others.count() {
             0 => Ok(()),
             _ => Err(format!("{} was created while its predecessor is still running", pod.title())),
@@ -29,18 +29,18 @@ impl Invariant for IdentityIsUnique {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{History, gone, pod};
+    use crate::invariants::testing::{History, deleted, pod};
 
     #[test]
-    fn a_pod_that_still_runs_somewhere_is_told() {
-        let mut history = History::of(IdentityIsUnique);
+    fn replacement_of_a_running_pod_is_reported() {
+        let mut history = History::new(IdentityIsUnique);
         let mut first = pod("db-0", "db", "Running");
         first["metadata"]["ownerReferences"][0]["kind"] = "StatefulSet".into();
         let mut second = first.clone();
         second["metadata"]["uid"] = "second".into();
-        history.keeps(first.clone());
-        history.keeps(gone(first));
+        history.assert_holds(first.clone());
+        history.assert_holds(deleted(first));
         history.world.running.insert(("default".to_owned(), "db-0".to_owned()), ["uid-db-0".to_owned()].into());
-        history.breaks(second, "Pod db-0 was created while its predecessor is still running");
+        history.assert_violates(second, "Pod db-0 was created while its predecessor is still running");
     }
 }

@@ -14,29 +14,29 @@ pub(super) struct NoPodIsCountedTwice {
 }
 
 impl Invariant for NoPodIsCountedTwice {
-    fn promise(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         "no pod is counted twice"
     }
 
-    fn changed(&mut self, _world: &World, change: &Change) -> Result<(), String> {
+    fn check_change(&mut self, _world: &World, change: &Change) -> Result<(), String> {
         let object = change.object();
         match (&*object.kind, object.controller()) {
             ("Pod", Some(owner)) if owner.kind == "Job" => {
                 let succeeded = object.status.phase == "Succeeded";
                 // A terminating pod counts as failed, unless the Job saw it succeed.
-                let failed = object.status.phase == "Failed" || object.is_leaving() || change.after.is_none();
-                for (is, ends) in [
+                let failed = object.status.phase == "Failed" || object.is_terminating() || change.after.is_none();
+                for (applies, by_job) in [
                     (succeeded, &mut self.succeeded),
                     (failed, &mut self.failed),
                     (succeeded || failed, &mut self.ended),
                 ] {
-                    ends.entry(owner.uid.clone()).or_default().extend(is.then(|| object.metadata.uid.clone()));
+                    by_job.entry(owner.uid.clone()).or_default().extend(applies.then(|| object.metadata.uid.clone()));
                 }
             }
             ("Job", _) => {
                 let status = &object.status;
                 let uncounted = &status.uncounted_terminated_pods;
-                for (word, counted, waiting, ends) in [
+                for (word, counted, waiting, by_job) in [
                     ("succeeded", status.succeeded, uncounted.succeeded.len(), &self.succeeded),
                     ("failed", status.failed, uncounted.failed.len(), &self.failed),
                     (
@@ -46,7 +46,7 @@ impl Invariant for NoPodIsCountedTwice {
                         &self.ended,
                     ),
                 ] {
-                    let ended = ends.get(&object.metadata.uid).map_or(0, HashSet::len);
+                    let ended = by_job.get(&object.metadata.uid).map_or(0, HashSet::len);
                     if usize::try_from(counted).unwrap_or(0) + waiting > ended {
                         let title = object.title();
                         return Err(format!("{title} counts {counted} and {waiting} pods that {word}, of {ended}"));
@@ -58,7 +58,7 @@ impl Invariant for NoPodIsCountedTwice {
         Ok(())
     }
 
-    fn settled(&self, world: &World) -> Result<(), String> {
+    fn check_converged(&self, world: &World) -> Result<(), String> {
         for pod in world.of_kind("Pod") {
             let controllers = pod.metadata.owner_references.iter().filter(|owner| owner.controller).count();
             if controllers > 1 {
@@ -80,34 +80,35 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::invariants::testing::{History, gone, named, pod, set};
+    use crate::invariants::testing::{History, deleted, named, pod, replica_set_object};
 
     #[test]
-    fn a_job_that_counts_a_pod_twice_is_told() {
-        let mut history = History::of(NoPodIsCountedTwice::default());
+    fn job_counting_a_pod_twice_is_reported() {
+        let mut history = History::new(NoPodIsCountedTwice::default());
         let job = |status| named(json!({"kind": "Job", "status": status}), "j");
         let mut done = pod("a", "j", "Succeeded");
         done["metadata"]["ownerReferences"][0]["kind"] = "Job".into();
-        history.keeps(job(json!({})));
-        history.keeps(done.clone());
-        history.keeps(job(json!({"uncountedTerminatedPods": {"succeeded": ["uid-a"]}})));
-        history.keeps(gone(done));
-        history.keeps(job(json!({"succeeded": 1})));
-        history.breaks(
+        history.assert_holds(job(json!({})));
+        history.assert_holds(done.clone());
+        history.assert_holds(job(json!({"uncountedTerminatedPods": {"succeeded": ["uid-a"]}})));
+        history.assert_holds(deleted(done));
+        history.assert_holds(job(json!({"succeeded": 1})));
+        history.assert_violates(
             job(json!({"succeeded": 1, "uncountedTerminatedPods": {"succeeded": ["uid-a"]}})),
             "Job j counts 1 and 1 pods that succeeded, of 1",
         );
-        history.breaks(job(json!({"succeeded": 1, "failed": 1})), "Job j counts 2 and 0 pods that ended, of 1");
+        history
+            .assert_violates(job(json!({"succeeded": 1, "failed": 1})), "Job j counts 2 and 0 pods that ended, of 1");
     }
 
     #[test]
-    fn a_set_that_counts_what_is_gone_is_told_in_the_end() {
-        let mut history = History::of(NoPodIsCountedTwice::default());
-        let mut own = set("s", 1, "d");
-        own["status"]["replicas"] = 1.into();
-        history.keeps(own);
-        history.is_unsettled("ReplicaSet s counts 1 pods of 0");
-        history.keeps(pod("a", "s", "Running"));
-        history.is_settled();
+    fn replica_set_counting_a_missing_pod_does_not_converge() {
+        let mut history = History::new(NoPodIsCountedTwice::default());
+        let mut replica_set = replica_set_object("s", 1, "d");
+        replica_set["status"]["replicas"] = 1.into();
+        history.assert_holds(replica_set);
+        history.assert_unconverged("ReplicaSet s counts 1 pods of 0");
+        history.assert_holds(pod("a", "s", "Running"));
+        history.assert_converged();
     }
 }

@@ -8,11 +8,11 @@ use crate::world::World;
 pub(super) struct NothingOutlivesItsOwner;
 
 impl Invariant for NothingOutlivesItsOwner {
-    fn promise(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         "nothing owned outlives its owner"
     }
 
-    fn settled(&self, world: &World) -> Result<(), String> {
+    fn check_converged(&self, world: &World) -> Result<(), String> {
         let all: HashSet<&str> = world.objects.values().map(|object| &*object.metadata.uid).collect();
         let orphan = world.objects.values().find(|object| {
             let owners = &object.metadata.owner_references;
@@ -25,16 +25,16 @@ impl Invariant for NothingOutlivesItsOwner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{History, gone, pod, set};
+    use crate::invariants::testing::{History, deleted, pod, replica_set_object};
 
     #[test]
-    fn an_orphan_is_told() {
-        let mut history = History::of(NothingOutlivesItsOwner);
-        history.keeps(crate::invariants::testing::deployment("d", 1, 1, 1));
-        history.keeps(set("s", 1, "d"));
-        history.keeps(pod("a", "s", "Running"));
-        history.is_settled();
-        history.keeps(gone(set("s", 1, "d")));
-        history.is_unsettled("Pod a still exists, but its owners are gone");
+    fn orphan_is_reported() {
+        let mut history = History::new(NothingOutlivesItsOwner);
+        history.assert_holds(crate::invariants::testing::deployment("d", 1, 1, 1));
+        history.assert_holds(replica_set_object("s", 1, "d"));
+        history.assert_holds(pod("a", "s", "Running"));
+        history.assert_converged();
+        history.assert_holds(deleted(replica_set_object("s", 1, "d")));
+        history.assert_unconverged("Pod a still exists, but its owners are gone");
     }
 }

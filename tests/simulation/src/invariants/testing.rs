@@ -12,40 +12,40 @@ pub(super) struct History<I> {
 }
 
 /// JSON key that marks an object as deleted.
-const GONE: &str = "gone";
+const DELETED: &str = "gone";
 
 impl<I: Invariant> History<I> {
-    pub(super) fn of(invariant: I) -> Self {
+    pub(super) fn new(invariant: I) -> Self {
         Self { world: World::default(), invariant }
     }
 
     fn change(&mut self, mut object: Value) -> Result<(), String> {
         self.world.now += 10;
-        let gone = object.as_object_mut().expect("an object").remove(GONE).is_some();
+        let is_deleted = object.as_object_mut().expect("an object").remove(DELETED).is_some();
         let key = format!("{}/{}", object["kind"], object["metadata"]["name"]);
-        let object = Object::read(object.to_string().as_bytes()).expect("an object");
-        let after = (!gone).then_some(object);
+        let object = Object::parse(object.to_string().as_bytes()).expect("an object");
+        let after = (!is_deleted).then_some(object);
         let before = match &after {
             Some(after) => self.world.objects.insert(key, after.clone()),
             None => self.world.objects.remove(&key),
         };
-        self.invariant.changed(&self.world, &Change { before, after })
+        self.invariant.check_change(&self.world, &Change { before, after })
     }
 
-    pub(super) fn keeps(&mut self, object: Value) {
+    pub(super) fn assert_holds(&mut self, object: Value) {
         assert_eq!(self.change(object), Ok(()));
     }
 
-    pub(super) fn breaks(&mut self, object: Value, why: &str) {
-        assert_eq!(self.change(object), Err(why.to_owned()));
+    pub(super) fn assert_violates(&mut self, object: Value, message: &str) {
+        assert_eq!(self.change(object), Err(message.to_owned()));
     }
 
-    pub(super) fn is_settled(&self) {
-        assert_eq!(self.invariant.settled(&self.world), Ok(()));
+    pub(super) fn assert_converged(&self) {
+        assert_eq!(self.invariant.check_converged(&self.world), Ok(()));
     }
 
-    pub(super) fn is_unsettled(&self, why: &str) {
-        assert_eq!(self.invariant.settled(&self.world), Err(why.to_owned()));
+    pub(super) fn assert_unconverged(&self, message: &str) {
+        assert_eq!(self.invariant.check_converged(&self.world), Err(message.to_owned()));
     }
 }
 
@@ -72,7 +72,7 @@ pub(super) fn deployment(name: &str, replicas: i64, surge: i64, unavailable: i64
     named(json!({"kind": "Deployment", "spec": {"replicas": replicas, "strategy": strategy}}), name)
 }
 
-pub(super) fn set(name: &str, replicas: i64, owner: &str) -> Value {
+pub(super) fn replica_set_object(name: &str, replicas: i64, owner: &str) -> Value {
     let status = json!({"observedGeneration": 1});
     owned(json!({"kind": "ReplicaSet", "spec": {"replicas": replicas}, "status": status}), name, owner)
 }
@@ -87,7 +87,7 @@ pub(super) fn pod(name: &str, owner: &str, phase: &str) -> Value {
 }
 
 /// Marks an object as deleted.
-pub(super) fn gone(mut object: Value) -> Value {
-    object[GONE] = true.into();
+pub(super) fn deleted(mut object: Value) -> Value {
+    object[DELETED] = true.into();
     object
 }

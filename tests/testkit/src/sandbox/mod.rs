@@ -1,7 +1,7 @@
 //! Isolated environment for a real cluster: network namespace, directories and cgroup.
 
 mod background;
-mod remains;
+mod cleanup;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::program::Program;
 pub use background::Background;
-pub use remains::sweep;
+pub use cleanup::sweep;
 
 /// Directory of named network namespaces.
 const NETNS: &str = "/run/netns";
@@ -32,14 +32,14 @@ pub struct Sandbox {
 }
 
 /// Reads a path from an environment variable set by `cargo xtask`.
-fn given(variable: &str) -> Option<PathBuf> {
+fn path_from_env(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from)
 }
 
 /// Reports a skipped test, which then returns early. `cargo xtask test` filters such tests out instead, so that they do
 /// not count as passed, and sets `CORTEN_MUST_RUN` to forbid skipping where sandboxes work.
 fn skip<T>(why: &str) -> Result<Option<T>> {
-    if given("CORTEN_MUST_RUN").is_some() {
+    if path_from_env("CORTEN_MUST_RUN").is_some() {
         bail!("CORTEN_MUST_RUN forbids skipping this test: {why}");
     }
     eprintln!("skipped: {why}");
@@ -49,7 +49,7 @@ fn skip<T>(why: &str) -> Result<Option<T>> {
 impl Sandbox {
     /// Creates a sandbox. Returns `None`, and prints why the test is skipped, if this machine cannot provide one.
     pub fn new() -> Option<Self> {
-        match Self::make() {
+        match Self::create() {
             Ok(sandbox) => sandbox,
             // The machine supports sandboxes, so this is a failure and not a reason to skip.
             Err(error) => panic!("cannot create a sandbox: {error:#}"),
@@ -58,7 +58,7 @@ impl Sandbox {
 
     /// A sandbox whose kubectl is version 1.20, `$CORTEN_KUBECTL_OLD`; `None` as in [`Sandbox::new`].
     pub fn with_old_kubectl() -> Option<Self> {
-        let Some(kubectl) = given("CORTEN_KUBECTL_OLD") else {
+        let Some(kubectl) = path_from_env("CORTEN_KUBECTL_OLD") else {
             return skip("needs $CORTEN_KUBECTL_OLD (cargo xtask test fetches it)")
                 .unwrap_or_else(|error| panic!("{error}"));
         };
@@ -69,8 +69,8 @@ impl Sandbox {
 
     /// Returns the path in an environment variable, for a tool that only some tests need; `None` as in
     /// [`Sandbox::new`].
-    pub fn client(variable: &str) -> Option<PathBuf> {
-        match given(variable) {
+    pub fn tool(variable: &str) -> Option<PathBuf> {
+        match path_from_env(variable) {
             Some(path) => Some(path),
             None => {
                 skip(&format!("needs ${variable} (cargo xtask test sets it)")).unwrap_or_else(|error| panic!("{error}"))
@@ -78,11 +78,11 @@ impl Sandbox {
         }
     }
 
-    fn make() -> Result<Option<Self>> {
+    fn create() -> Result<Option<Self>> {
         if !rustix::process::geteuid().is_root() {
             return skip("needs root");
         }
-        let all = (given("CORTEN_BIN"), given("CORTEN_KUBECTL"), given("CORTEN_TESTBOX"));
+        let all = (path_from_env("CORTEN_BIN"), path_from_env("CORTEN_KUBECTL"), path_from_env("CORTEN_TESTBOX"));
         let (Some(corten), Some(kubectl), Some(testbox)) = all else {
             return skip("needs $CORTEN_BIN, $CORTEN_KUBECTL and $CORTEN_TESTBOX (cargo xtask test sets them)");
         };
@@ -92,19 +92,19 @@ impl Sandbox {
         }
         static SWEPT: std::sync::Once = std::sync::Once::new();
         SWEPT.call_once(sweep);
-        let sandbox = Self { name: remains::fresh()?, corten, kubectl, testbox };
+        let sandbox = Self { name: cleanup::reserve_name()?, corten, kubectl, testbox };
         let name = sandbox.name.as_str();
-        remains::mount_run(name)?;
+        cleanup::mount_run(name)?;
         Program::new(["ip", "netns", "add", name]).run()?;
         let address = format!("{ADDRESS}/24");
-        for words in [
+        for args in [
             &["link", "set", "lo", "up"][..],
             &["link", "add", "eth0", "type", "veth", "peer", "name", "eth0-peer"],
             &["link", "set", "eth0-peer", "up"],
             &["addr", "add", address.as_str(), "dev", "eth0"],
             &["link", "set", "eth0", "up"],
         ] {
-            Program::new(["ip", "-n", name]).args(words).run()?;
+            Program::new(["ip", "-n", name]).args(args).run()?;
         }
         Ok(Some(sandbox))
     }
@@ -123,26 +123,26 @@ impl Sandbox {
 
     /// Returns the sandbox's root directory.
     #[must_use]
-    pub fn folder(&self) -> PathBuf {
-        remains::folder(&self.name)
+    pub fn dir(&self) -> PathBuf {
+        cleanup::root_dir(&self.name)
     }
 
     /// Returns the data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
-        self.folder().join("data")
+        self.dir().join("data")
     }
 
     /// The run directory, on a `noexec` tmpfs like Debian's `/run`.
     #[must_use]
     pub fn run_dir(&self) -> PathBuf {
-        self.folder().join(remains::RUN_DIR)
+        self.dir().join(cleanup::RUN_DIR)
     }
 
     /// The administrator's kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
-        self.folder().join("admin.conf")
+        self.dir().join("admin.conf")
     }
 
     /// Returns the image archive of the test application, version `v1` or `v2`.
@@ -158,13 +158,13 @@ impl Sandbox {
     }
 
     /// The test application, run in the node's network namespace.
-    pub fn testbox<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Program {
-        self.inside([self.testbox_program()]).args(words)
+    pub fn testbox<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Program {
+        self.inside([self.testbox_program()]).args(args)
     }
 
     /// A program in the network namespace.
-    pub fn inside<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Program {
-        Program::new(["nsenter", &format!("--net={NETNS}/{}", self.name)]).args(words)
+    pub fn inside<W: AsRef<OsStr>>(&self, argv: impl IntoIterator<Item = W>) -> Program {
+        Program::new(["nsenter", &format!("--net={NETNS}/{}", self.name)]).args(argv)
     }
 
     /// The program under test.
@@ -174,17 +174,17 @@ impl Sandbox {
     }
 
     /// `corten VERB …` with this sandbox's directories.
-    pub fn corten<W: AsRef<OsStr>>(&self, verb: &str, words: impl IntoIterator<Item = W>) -> Program {
+    pub fn corten<W: AsRef<OsStr>>(&self, verb: &str, args: impl IntoIterator<Item = W>) -> Program {
         let (data, run) = (self.data_dir(), self.run_dir());
         self.inside([&self.corten])
             .args([verb])
             .args([OsStr::new("--data-dir"), data.as_os_str(), OsStr::new("--run-dir"), run.as_os_str()])
-            .args(words)
+            .args(args)
     }
 
     /// `corten image …`
-    pub fn corten_image<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Program {
-        self.inside([&self.corten]).args(["image"]).args(words)
+    pub fn corten_image<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Program {
+        self.inside([&self.corten]).args(["image"]).args(args)
     }
 
     /// `corten image import` of a version of the test application.
@@ -195,7 +195,7 @@ impl Sandbox {
 
     /// `corten up` with the options that confine it to this sandbox.
     pub fn up(&self) -> Program {
-        self.up_with_logs(&self.folder().join("log/pods"))
+        self.up_with_logs(&self.dir().join("log/pods"))
     }
 
     /// [`Sandbox::up`] with another `--pod-logs-dir`.
@@ -233,7 +233,7 @@ impl Sandbox {
 
     /// Starts the cluster without `--detach`, with its output in `run.log` in the sandbox directory.
     pub fn start_in_foreground(&self) -> Result<Background> {
-        self.in_background(&self.up(), &self.folder().join("run.log"))
+        self.in_background(&self.up(), &self.dir().join("run.log"))
     }
 
     /// Starts a program in the background, with its output in a file.
@@ -247,21 +247,21 @@ impl Sandbox {
     }
 
     /// The real kubectl.
-    pub fn kubectl<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Program {
+    pub fn kubectl<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Program {
         self.inside([&self.kubectl])
             .env("KUBECONFIG", self.kubeconfig())
-            .env("HOME", self.folder())
+            .env("HOME", self.dir())
             .env("NO_PROXY", "*")
-            .args(words)
+            .args(args)
     }
 
     /// Starts kubectl in the background, with its output in a file.
     pub fn kubectl_in_background<W: AsRef<OsStr>>(
         &self,
-        words: impl IntoIterator<Item = W>,
+        args: impl IntoIterator<Item = W>,
         output: &Path,
     ) -> Result<Background> {
-        self.in_background(&self.kubectl(words), output)
+        self.in_background(&self.kubectl(args), output)
     }
 
     /// Runs a function on a thread in the network namespace.
@@ -288,7 +288,7 @@ impl Sandbox {
     /// Lists the cluster's remaining resources on the host: processes, mounts, cgroups, links, rules and files.
     #[must_use]
     pub fn leftovers(&self) -> Vec<String> {
-        remains::find(&self.name)
+        cleanup::find(&self.name)
     }
 
     fn reset(&self) -> Result<String> {
@@ -302,7 +302,7 @@ impl Sandbox {
         if let Err(error) = self.reset() {
             eprintln!("{}: {error:#}", self.name);
         }
-        remains::remove(&self.name);
+        cleanup::remove(&self.name);
     }
 }
 
@@ -318,13 +318,13 @@ impl Drop for Sandbox {
 }
 
 /// Retries until success. Returns the last error after `timeout`.
-pub fn eventually<T>(what: &str, patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn eventually<T>(what: &str, timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
-            Err(error) if start.elapsed() > patience => {
-                return Err(error).with_context(|| format!("{what}: timed out after {patience:?}"));
+            Err(error) if start.elapsed() > timeout => {
+                return Err(error).with_context(|| format!("{what}: timed out after {timeout:?}"));
             }
             Err(_) => thread::sleep(Duration::from_millis(20)),
         }

@@ -6,7 +6,7 @@ use corten_testkit::Cluster;
 use kube::Api;
 use serde_json::json;
 
-use crate::objects::{container, create, gone, one_machine, reach, seconds};
+use crate::helpers::{container, create, one_machine, seconds, wait_for_deletion, wait_for_pod};
 
 fn with_claim() -> serde_json::Value {
     let mut container = container("serve");
@@ -23,7 +23,7 @@ async fn claim(cluster: &Cluster) -> Result<()> {
 }
 
 /// Returns the directory of the only volume.
-async fn folder(cluster: &Cluster) -> Result<std::path::PathBuf> {
+async fn volume_dir(cluster: &Cluster) -> Result<std::path::PathBuf> {
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
     let all = volumes.list(&Default::default()).await?.items;
     let [volume] = &all[..] else { bail!("{all:?}") };
@@ -33,7 +33,7 @@ async fn folder(cluster: &Cluster) -> Result<std::path::PathBuf> {
 
 async fn release(cluster: &Cluster) -> Result<()> {
     cluster.api::<Pod>("default").delete("web", &Default::default()).await?;
-    gone(cluster).await?;
+    wait_for_deletion(cluster).await?;
     cluster.api::<PersistentVolumeClaim>("default").delete("data", &Default::default()).await?;
     Ok(())
 }
@@ -51,45 +51,45 @@ async fn no_volumes(cluster: &Cluster) -> Result<()> {
 
 async fn running(cluster: &Cluster) -> Result<()> {
     create(cluster, with_claim()).await?;
-    reach(cluster, "Running c=running+/0").await?;
+    wait_for_pod(cluster, "Running c=running+/0").await?;
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_outlives_its_pod_and_goes_with_its_claim() -> Result<()> {
+async fn data_outlives_its_pod_and_is_deleted_with_its_claim() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     // A pod created before its claim waits for it.
     create(&cluster, with_claim()).await?;
-    reach(&cluster, "Pending c=ContainerCreating/0").await?;
+    wait_for_pod(&cluster, "Pending c=ContainerCreating/0").await?;
     claim(&cluster).await?;
-    reach(&cluster, "Running c=running+/0").await?;
-    let folder = folder(&cluster).await?;
-    std::fs::write(folder.join("kept"), "x")?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    let volume_dir = volume_dir(&cluster).await?;
+    std::fs::write(volume_dir.join("kept"), "x")?;
     cluster.api::<Pod>("default").delete("web", &Default::default()).await?;
-    gone(&cluster).await?;
+    wait_for_deletion(&cluster).await?;
     running(&cluster).await?;
-    ensure!(folder.join("kept").exists(), "the next pod finds it");
+    ensure!(volume_dir.join("kept").exists(), "the next pod finds it");
     release(&cluster).await?;
     no_volumes(&cluster).await?;
-    ensure!(!folder.exists(), "the data is gone");
+    ensure!(!volume_dir.exists(), "the data is gone");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_cleans_up_when_it_is_back() -> Result<()> {
+async fn volume_is_deleted_when_the_agent_returns() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     claim(&cluster).await?;
     running(&cluster).await?;
-    let folder = folder(&cluster).await?;
-    std::fs::write(folder.join("kept"), "x")?;
+    let volume_dir = volume_dir(&cluster).await?;
+    std::fs::write(volume_dir.join("kept"), "x")?;
     cluster.api::<Pod>("default").delete("web", &Default::default()).await?;
-    gone(&cluster).await?;
+    wait_for_deletion(&cluster).await?;
     machine.stop_agent().await;
     cluster.api::<PersistentVolumeClaim>("default").delete("data", &Default::default()).await?;
     cluster.advance(seconds(120)).await;
-    ensure!(folder.join("kept").exists(), "only the agent removes the data");
+    ensure!(volume_dir.join("kept").exists(), "only the agent removes the data");
     machine.start_agent().await;
     no_volumes(&cluster).await?;
-    ensure!(!folder.exists(), "the data is gone");
+    ensure!(!volume_dir.exists(), "the data is gone");
     Ok(())
 }

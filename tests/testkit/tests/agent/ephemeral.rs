@@ -5,7 +5,7 @@ use corten_api::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::objects::{create, get, gone, journal, one_machine, reach, running, state};
+use crate::helpers::{create, get, journal, one_machine, running, state, wait_for_deletion, wait_for_pod};
 
 async fn debug(cluster: &corten_testkit::Cluster, container: Value) -> Result<()> {
     let change = json!({"spec": {"ephemeralContainers": [container]}});
@@ -18,8 +18,8 @@ async fn reach_state(cluster: &corten_testkit::Cluster, name: &str, expected: &s
     cluster
         .eventually(expected, async || {
             let statuses = get(cluster).await?.status.and_then(|status| status.ephemeral_container_statuses);
-            let own = statuses.into_iter().flatten().find(|own| own.name == name);
-            let shown = state(own.as_ref().and_then(|own| own.state.as_ref()));
+            let container = statuses.into_iter().flatten().find(|container| container.name == name);
+            let shown = state(container.as_ref().and_then(|container| container.state.as_ref()));
             ensure!(shown == expected, "{shown}");
             Ok(())
         })
@@ -27,20 +27,20 @@ async fn reach_state(cluster: &corten_testkit::Cluster, name: &str, expected: &s
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_joins_its_target_runs_once_and_ends_with_the_pod() -> Result<()> {
+async fn ephemeral_container_joins_its_target_and_is_not_restarted() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     debug(&cluster, json!({"name": "d", "image": "web:1", "command": ["serve"], "targetContainerName": "c"})).await?;
     reach_state(&cluster, "d", "running").await?;
     assert_eq!(journal(&machine)[2..], ["start web/d 0 beside c"]);
-    machine.runtime.end("web", "d", 1)?;
+    machine.runtime.exit_container("web", "d", 1)?;
     reach_state(&cluster, "d", "Error(1)").await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     debug(&cluster, json!({"name": "e", "image": "web:1", "command": ["serve"]})).await?;
     reach_state(&cluster, "e", "running").await?;
     cluster.api::<Pod>("default").delete("web", &Default::default()).await?;
-    gone(&cluster).await?;
+    wait_for_deletion(&cluster).await?;
     let mut ends = journal(&machine)[4..6].to_vec();
     ends.sort();
     assert_eq!(ends, ["signal web/c 15", "signal web/e 15"]);

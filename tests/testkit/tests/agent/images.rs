@@ -5,15 +5,15 @@ use corten_api::api::core::v1::{Event, Pod, Secret};
 use corten_base::Timestamp;
 use serde_json::json;
 
-use crate::objects::{create, create_named, events, get, one_machine, reach, running, seconds, show};
+use crate::helpers::{create, create_named, events, get, one_machine, running, seconds, show, wait_for_pod};
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_image_is_asked_for_ever_less_often_until_it_appears() -> Result<()> {
+async fn missing_image_is_pulled_with_exponential_backoff() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.images.withdraw("web:1");
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Pending c=ErrImagePull/0").await?;
-    reach(&cluster, "Pending c=ImagePullBackOff/0").await?;
+    wait_for_pod(&cluster, "Pending c=ErrImagePull/0").await?;
+    wait_for_pod(&cluster, "Pending c=ImagePullBackOff/0").await?;
     cluster.advance(seconds(160)).await;
     let pulls = machine.images.pulls("web:1");
     let gaps: Vec<i64> = pulls.windows(2).map(|p: &[Timestamp]| p[1].duration_since(p[0]).as_secs()).collect();
@@ -39,7 +39,7 @@ async fn an_image_that_is_imported_meanwhile_is_found_soon() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_corrected_name_does_not_wait_for_the_wrong_one() -> Result<()> {
+async fn changing_the_image_bypasses_the_pull_backoff() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.images.withdraw("web:1");
     create(&cluster, running("serve")).await?;
@@ -52,11 +52,11 @@ async fn a_corrected_name_does_not_wait_for_the_wrong_one() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_that_was_cleared_away_before_the_start_is_pulled_again() -> Result<()> {
+async fn image_removed_before_container_start_is_pulled_again() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.runtime.lose_image("c");
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Pending c=ImageInspectError/0").await?;
+    wait_for_pod(&cluster, "Pending c=ImageInspectError/0").await?;
     machine.images.evict("web:1");
     cluster.advance(seconds(11)).await;
     assert_eq!(show(&get(&cluster).await?), "Running c=running+/0");
@@ -65,7 +65,7 @@ async fn an_image_that_was_cleared_away_before_the_start_is_pulled_again() -> Re
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_that_must_not_be_pulled_is_waited_for() -> Result<()> {
+async fn pull_policy_never_waits_for_the_image() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.images.evict("web:1");
     let mut spec = running("serve");
@@ -91,10 +91,10 @@ async fn a_container_waits_for_the_images_that_it_mounts() -> Result<()> {
     ]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "model", "mountPath": "/model"}]);
     create(&cluster, spec).await?;
-    reach(&cluster, "Pending c=ErrImagePull/0").await?;
-    reach(&cluster, "Pending c=ImagePullBackOff/0").await?;
+    wait_for_pod(&cluster, "Pending c=ErrImagePull/0").await?;
+    wait_for_pod(&cluster, "Pending c=ImagePullBackOff/0").await?;
     let status = get(&cluster).await?.status.unwrap_or_default();
-    let waiting = status.container_statuses.iter().flatten().find_map(|own| own.state.clone()?.waiting);
+    let waiting = status.container_statuses.iter().flatten().find_map(|container| container.state.clone()?.waiting);
     let message = waiting.and_then(|waiting| waiting.message).unwrap_or_default();
     assert!(message.starts_with("Back-off pulling image \"model:1\""), "{message}");
     machine.images.import("model:1");
@@ -105,9 +105,9 @@ async fn a_container_waits_for_the_images_that_it_mounts() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_that_took_a_password_is_for_those_who_have_one() -> Result<()> {
+async fn cached_private_image_requires_credentials() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
-    machine.images.reserve("web:1", "jane");
+    machine.images.make_private("web:1", "jane");
     for (name, user) in [("old", "joe"), ("new", "jane")] {
         let config = json!({"auths": {"docker.io": {"username": user, "password": "secret"}}});
         let secret = json!({"metadata": {"name": name}, "type": "kubernetes.io/dockerconfigjson",
@@ -121,7 +121,7 @@ async fn an_image_that_took_a_password_is_for_those_who_have_one() -> Result<()>
         spec
     };
     create(&cluster, with_password("IfNotPresent")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     assert_eq!(machine.images.pulls("web:1").len(), 2, "the pull secrets are tried in order");
     create_named(&cluster, "next", with_password("Never")).await?;
     create_named(&cluster, "nobody", running("serve")).await?;
@@ -135,12 +135,12 @@ async fn an_image_that_took_a_password_is_for_those_who_have_one() -> Result<()>
 #[tokio::test(start_paused = true)]
 async fn a_failed_pull_names_the_unusable_pull_secrets() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
-    machine.images.reserve("web:1", "jane");
+    machine.images.make_private("web:1", "jane");
     cluster.create::<Secret>("default", json!({"metadata": {"name": "opaque"}, "stringData": {"a": "b"}})).await?;
     let mut spec = running("serve");
     spec["imagePullSecrets"] = json!([{"name": "absent"}, {"name": "opaque"}]);
     create(&cluster, spec).await?;
-    reach(&cluster, "Pending c=ImagePullBackOff/0").await?;
+    wait_for_pod(&cluster, "Pending c=ImagePullBackOff/0").await?;
     let all = cluster.list::<Event>("default").await?;
     for (reason, expected) in [
         ("FailedToRetrieveImagePullSecret", "Unable to retrieve some image pull secrets (absent);"),

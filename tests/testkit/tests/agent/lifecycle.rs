@@ -5,15 +5,16 @@ use corten_api::api::apps::v1::ReplicaSet;
 use corten_api::api::core::v1::{ConfigMap, Pod};
 use serde_json::json;
 
-use crate::objects::{
-    condition, container, create, create_named, events, get, journal, one_machine, reach, running, seconds, show, state,
+use crate::helpers::{
+    condition, container, create, create_named, events, get, journal, one_machine, running, seconds, show, state,
+    wait_for_pod,
 };
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_becomes_running_and_ready() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    let pod = reach(&cluster, "Running c=running+/0").await?;
+    let pod = wait_for_pod(&cluster, "Running c=running+/0").await?;
     for kind in ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"] {
         assert_eq!(condition(&pod, kind), "True", "{kind}");
     }
@@ -29,15 +30,15 @@ async fn a_pod_becomes_running_and_ready() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_done_keeps_its_status_and_gives_back_the_rest() -> Result<()> {
+async fn completed_pod_keeps_its_status_and_releases_its_resources() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut spec = running("exit 0 after 5");
     spec["restartPolicy"] = json!("Never");
     let uid = create(&cluster, spec).await?.metadata.uid.unwrap_or_default();
-    reach(&cluster, "Succeeded c=Completed(0)/0").await?;
+    wait_for_pod(&cluster, "Succeeded c=Completed(0)/0").await?;
     cluster.advance(seconds(1)).await;
     assert_eq!(journal(&machine), ["create web", "start web/c 0", "remove web"]);
-    assert!(machine.network.links().is_empty() && !machine.has_files_of(&uid));
+    assert!(machine.network.links().is_empty() && !machine.has_pod_dir(&uid));
     let pod = get(&cluster).await?;
     assert!(pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()).is_some(), "the pod IP stays in the status");
     assert_eq!(condition(&pod, "Ready"), "False");
@@ -55,7 +56,7 @@ async fn a_pod_that_is_done_keeps_its_status_and_gives_back_the_rest() -> Result
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_is_tried_again_or_not_as_the_policy_says() -> Result<()> {
+async fn restart_policy_is_honoured() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let with = |policy: &str, command: &str| {
         let mut spec = running(command);
@@ -76,13 +77,13 @@ async fn a_failure_is_tried_again_or_not_as_the_policy_says() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_words_stay_known_when_the_next_attempt_runs() -> Result<()> {
+async fn termination_message_is_kept_in_last_state() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let uid = create(&cluster, running("serve")).await?.metadata.uid.unwrap_or_default();
-    reach(&cluster, "Running c=running+/0").await?;
-    machine.say_last_words(&uid, "c", 0, "out of luck")?;
-    machine.runtime.end("web", "c", 7)?;
-    let pod = reach(&cluster, "Running c=running+/1").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    machine.write_termination_message(&uid, "c", 0, "out of luck")?;
+    machine.runtime.exit_container("web", "c", 7)?;
+    let pod = wait_for_pod(&cluster, "Running c=running+/1").await?;
     let last = pod.status.and_then(|status| status.container_statuses?.into_iter().next()?.last_state);
     assert_eq!(state(last.as_ref()), "Error(7)");
     assert_eq!(last.and_then(|last| last.terminated?.message).as_deref(), Some("out of luck"));
@@ -90,14 +91,14 @@ async fn the_last_words_stay_known_when_the_next_attempt_runs() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_the_pod() -> Result<()> {
+async fn active_deadline_fails_the_pod() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut spec = running("slow 3");
     spec["activeDeadlineSeconds"] = json!(60);
     create(&cluster, spec).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     cluster.advance(seconds(65)).await;
-    let pod = reach(&cluster, "Failed c=Completed(0)/0").await?;
+    let pod = wait_for_pod(&cluster, "Failed c=Completed(0)/0").await?;
     assert_eq!(pod.status.and_then(|status| status.reason).as_deref(), Some("DeadlineExceeded"));
     assert_eq!(machine.runtime.pods().len(), 0);
     assert_eq!(events(&cluster, "DeadlineExceeded").await?, 1);
@@ -105,12 +106,12 @@ async fn a_deadline_ends_the_pod() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_config_map_holds_up_the_container_until_it_appears() -> Result<()> {
+async fn missing_config_map_blocks_the_container_until_it_appears() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     let mut spec = running("serve");
     spec["containers"][0]["envFrom"] = json!([{"configMapRef": {"name": "cfg"}}]);
     create(&cluster, spec).await?;
-    let pod = reach(&cluster, "Pending c=CreateContainerConfigError/0").await?;
+    let pod = wait_for_pod(&cluster, "Pending c=CreateContainerConfigError/0").await?;
     let statuses = pod.status.and_then(|status| status.container_statuses).unwrap_or_default();
     let message = statuses[0].state.as_ref().and_then(|state| state.waiting.as_ref()?.message.clone());
     assert_eq!(message.as_deref(), Some("configmap \"cfg\" not found"));
@@ -123,19 +124,20 @@ async fn a_missing_config_map_holds_up_the_container_until_it_appears() -> Resul
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_path_of_an_annotation_holds_up_the_container_until_it_is_right() -> Result<()> {
+async fn invalid_sub_path_expr_blocks_the_container_until_it_is_fixed() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     cluster.create::<ConfigMap>("default", json!({"metadata": {"name": "cfg"}, "data": {"a": "1"}})).await?;
     let mut spec = running("serve");
     spec["volumes"] = json!([{"name": "cfg", "configMap": {"name": "cfg"}}]);
-    let field = json!({"fieldRef": {"fieldPath": "metadata.annotations['folder']"}});
-    spec["containers"][0]["env"] = json!([{"name": "FOLDER", "valueFrom": field}]);
-    spec["containers"][0]["volumeMounts"] = json!([{"name": "cfg", "mountPath": "/a", "subPathExpr": "$(FOLDER)/a"}]);
+    let field = json!({"fieldRef": {"fieldPath": "metadata.annotations['directory']"}});
+    spec["containers"][0]["env"] = json!([{"name": "DIRECTORY", "valueFrom": field}]);
+    spec["containers"][0]["volumeMounts"] =
+        json!([{"name": "cfg", "mountPath": "/a", "subPathExpr": "$(DIRECTORY)/a"}]);
     create(&cluster, spec).await?;
-    reach(&cluster, "Pending c=CreateContainerConfigError/0").await?;
+    wait_for_pod(&cluster, "Pending c=CreateContainerConfigError/0").await?;
     // Recovery is prompt however long it was invalid.
     cluster.advance(seconds(1000)).await;
-    let patch = kube::api::Patch::Merge(json!({"metadata": {"annotations": {"folder": "."}}}));
+    let patch = kube::api::Patch::Merge(json!({"metadata": {"annotations": {"directory": "."}}}));
     cluster.api::<Pod>("default").patch("web", &Default::default(), &patch).await?;
     cluster.advance(seconds(2)).await;
     assert_eq!(show(&get(&cluster).await?), "Running c=running+/0");
@@ -143,13 +145,13 @@ async fn a_path_of_an_annotation_holds_up_the_container_until_it_is_right() -> R
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_volume_source_holds_up_the_pod_until_it_appears() -> Result<()> {
+async fn missing_volume_source_blocks_the_pod_until_it_appears() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     let mut spec = running("serve");
     spec["volumes"] = json!([{"name": "cfg", "configMap": {"name": "cfg"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "cfg", "mountPath": "/cfg"}]);
     create(&cluster, spec).await?;
-    reach(&cluster, "Pending c=ContainerCreating/0").await?;
+    wait_for_pod(&cluster, "Pending c=ContainerCreating/0").await?;
     cluster.advance(seconds(1000)).await;
     assert!(events(&cluster, "FailedMount").await? > 1);
     cluster.create::<ConfigMap>("default", json!({"metadata": {"name": "cfg"}, "data": {"a": "1"}})).await?;
@@ -194,16 +196,16 @@ async fn another_image_in_the_spec_replaces_the_container() -> Result<()> {
     create(&cluster, running("serve")).await?;
     let ready_since = |pod: &Pod| {
         let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let own = conditions.into_iter().flatten().find(|own| own.type_ == "Ready" && own.status == "True");
-        own.and_then(|own| own.last_transition_time.clone())
+        let ready = conditions.into_iter().flatten().find(|ready| ready.type_ == "Ready" && ready.status == "True");
+        ready.and_then(|ready| ready.last_transition_time.clone())
     };
-    let since = ready_since(&reach(&cluster, "Running c=running+/0").await?);
+    let since = ready_since(&wait_for_pod(&cluster, "Running c=running+/0").await?);
     machine.images.evict("web:2");
     machine.images.set_delay(seconds(5));
     let images = json!({"spec": {"containers": [{"name": "c", "image": "web:2"}]}});
     let patch = kube::api::Patch::Strategic(images);
     cluster.api::<Pod>("default").patch("web", &Default::default(), &patch).await?;
-    let pod = reach(&cluster, "Running c=running+/1").await?;
+    let pod = wait_for_pod(&cluster, "Running c=running+/1").await?;
     assert!(since.is_some());
     assert_eq!(ready_since(&pod), since, "it was ready all the time");
     let statuses = pod.status.and_then(|status| status.container_statuses).unwrap_or_default();
@@ -213,24 +215,24 @@ async fn another_image_in_the_spec_replaces_the_container() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_others_write_into_a_status_is_put_right() -> Result<()> {
+async fn overwritten_pod_status_is_restored() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
-    let lie = kube::api::Patch::Merge(json!({"status": {"containerStatuses": [], "podIP": "10.42.9.9"}}));
-    cluster.api::<Pod>("default").patch_status("web", &Default::default(), &lie).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    let wrong_status = kube::api::Patch::Merge(json!({"status": {"containerStatuses": [], "podIP": "10.42.9.9"}}));
+    cluster.api::<Pod>("default").patch_status("web", &Default::default(), &wrong_status).await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_somebody_declares_failed_is_stopped() -> Result<()> {
+async fn pod_marked_failed_through_the_api_is_stopped() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
-    let verdict = kube::api::Patch::Merge(json!({"status": {"phase": "Failed", "reason": "Evicted"}}));
-    cluster.api::<Pod>("default").patch_status("web", &Default::default(), &verdict).await?;
-    let pod = reach(&cluster, "Failed c=Completed(0)/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    let patch = kube::api::Patch::Merge(json!({"status": {"phase": "Failed", "reason": "Evicted"}}));
+    cluster.api::<Pod>("default").patch_status("web", &Default::default(), &patch).await?;
+    let pod = wait_for_pod(&cluster, "Failed c=Completed(0)/0").await?;
     assert_eq!(pod.status.and_then(|status| status.reason).as_deref(), Some("Evicted"));
     cluster.advance(seconds(1)).await;
     assert!(machine.runtime.pods().is_empty());
@@ -238,7 +240,7 @@ async fn a_pod_that_somebody_declares_failed_is_stopped() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_goes_past_the_scheduler_to_a_taken_port_is_refused() -> Result<()> {
+async fn pod_with_a_conflicting_host_port_fails_admission() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let spec = || {
         let mut spec = running("serve");
@@ -257,8 +259,8 @@ async fn a_pod_that_goes_past_the_scheduler_to_a_taken_port_is_refused() -> Resu
     cluster
         .eventually("the second one is refused", async || {
             let status = get(&cluster).await?.status.unwrap_or_default();
-            let said = (status.phase.as_deref(), status.reason.as_deref());
-            ensure!(said == (Some("Failed"), Some("NodePorts")), "{said:?}");
+            let actual = (status.phase.as_deref(), status.reason.as_deref());
+            ensure!(actual == (Some("Failed"), Some("NodePorts")), "{actual:?}");
             Ok(())
         })
         .await?;
@@ -274,7 +276,7 @@ async fn a_pod_that_goes_past_the_scheduler_to_a_taken_port_is_refused() -> Resu
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_whose_pods_are_refused_does_not_fill_the_cluster_with_them() -> Result<()> {
+async fn replica_set_backs_off_when_its_pods_fail_admission() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     let mut spec = running("serve");
     spec["nodeName"] = json!("node-1");
@@ -292,7 +294,7 @@ async fn a_set_whose_pods_are_refused_does_not_fill_the_cluster_with_them() -> R
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_for_another_runtime_does_not_run_in_this_one() -> Result<()> {
+async fn pod_with_an_unknown_runtime_handler_does_not_start() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let classes: kube::Api<corten_api::api::node::v1::RuntimeClass> = kube::Api::all(cluster.client());
     for (name, handler) in [("usual", "runc"), ("walled", "gvisor")] {

@@ -1,19 +1,19 @@
 //! Tests of the real node agent with a fake runtime, images and network, in an in-process cluster on paused time.
 
 mod claims;
+mod cpu_manager;
 mod deletion;
 mod ephemeral;
+mod helpers;
 mod hooks;
 mod images;
 mod init_containers;
 mod lifecycle;
 mod node;
-mod objects;
 mod pressure;
 mod probes;
-mod processors;
+mod recovery;
 mod resize;
 mod restarts;
 mod shutdown;
 mod static_pods;
-mod survival;

@@ -6,7 +6,7 @@ use corten_api::api::core::v1::{Node, Pod};
 use corten_testkit::Cluster;
 use kube::{Api, ResourceExt};
 
-use crate::objects::{condition, create, get, journal, one_machine, reach, running, seconds, show};
+use crate::helpers::{condition, create, get, journal, one_machine, running, seconds, show, wait_for_pod};
 
 async fn node(cluster: &Cluster) -> Result<Node> {
     Ok(Api::<Node>::all(cluster.client()).get("node-1").await?)
@@ -14,8 +14,8 @@ async fn node(cluster: &Cluster) -> Result<Node> {
 
 fn ready(node: &Node) -> String {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let own = conditions.into_iter().flatten().find(|own| own.type_ == "Ready");
-    own.map(|own| own.status.clone()).unwrap_or_default()
+    let ready = conditions.into_iter().flatten().find(|ready| ready.type_ == "Ready");
+    ready.map(|ready| ready.status.clone()).unwrap_or_default()
 }
 
 fn taints(node: &Node) -> usize {
@@ -23,17 +23,17 @@ fn taints(node: &Node) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_out_of_reach_is_back_in_seconds() -> Result<()> {
+async fn unreachable_node_recovers_within_seconds() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
-    machine.wire.cut();
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    machine.link.cut();
     cluster.advance(seconds(70)).await;
     let away = node(&cluster).await?;
     // If all nodes are unreachable, the network is assumed to be at fault: scheduling stops, but nothing is evicted.
     assert_eq!((ready(&away).as_str(), taints(&away)), ("Unknown", 1));
     assert_eq!(condition(&get(&cluster).await?, "Ready"), "False");
-    machine.wire.mend();
+    machine.link.restore();
     cluster.advance(seconds(10)).await;
     let back = node(&cluster).await?;
     assert_eq!((ready(&back).as_str(), taints(&back)), ("True", 0));
@@ -53,7 +53,7 @@ async fn a_node_that_was_out_of_reach_is_back_in_seconds() -> Result<()> {
 async fn a_node_deleted_by_hand_registers_again() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     Api::<Node>::all(cluster.client()).delete("node-1", &Default::default()).await?;
     let back = cluster
         .eventually("the node is back", async || {
@@ -68,7 +68,7 @@ async fn a_node_deleted_by_hand_registers_again() -> Result<()> {
     assert_eq!(owner, back.uid(), "the lease is the new node's");
     assert_eq!(ready(&node(&cluster).await?), "True");
     // Its pods belonged to the deleted node; new pods run.
-    crate::objects::create_named(&cluster, "next", running("serve")).await?;
+    crate::helpers::create_named(&cluster, "next", running("serve")).await?;
     cluster
         .eventually("a new pod", async || {
             let pod = cluster.api::<Pod>("default").get("next").await?;
@@ -84,11 +84,11 @@ async fn a_node_deleted_by_hand_registers_again() -> Result<()> {
 async fn an_idle_agent_writes_nothing_but_its_lease() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     cluster.advance(seconds(30)).await;
-    drop(machine.wire.take_writes());
+    drop(machine.link.take_writes());
     cluster.advance(seconds(3600)).await;
-    let mut writes = machine.wire.take_writes();
+    let mut writes = machine.link.take_writes();
     let leases = writes.iter().filter(|line| line.contains("/leases/")).count();
     assert!((355..=362).contains(&leases), "{leases}");
     writes.retain(|line| !line.contains("/leases/"));
@@ -103,7 +103,7 @@ async fn an_idle_agent_writes_nothing_but_its_lease() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resource_that_somebody_gave_a_node_is_given_out_and_taken_back() -> Result<()> {
+async fn allocatable_follows_extended_resource_capacity() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     let api: Api<Node> = Api::all(cluster.client());
     for amount in [Some("5"), Some("6"), None] {
@@ -112,8 +112,9 @@ async fn a_resource_that_somebody_gave_a_node_is_given_out_and_taken_back() -> R
         cluster
             .eventually("allocatable is updated", async || {
                 let status = node(&cluster).await?.status.unwrap_or_default();
-                let gives = status.allocatable.unwrap_or_default().get("example.com/device").map(|own| own.0.clone());
-                ensure!(gives.as_deref() == amount, "{gives:?}");
+                let allocatable =
+                    status.allocatable.unwrap_or_default().get("example.com/device").map(|quantity| quantity.0.clone());
+                ensure!(allocatable.as_deref() == amount, "{allocatable:?}");
                 Ok(())
             })
             .await?;
@@ -122,10 +123,10 @@ async fn a_resource_that_somebody_gave_a_node_is_given_out_and_taken_back() -> R
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_only_a_node_can_know_is_put_right_when_others_write_over_it() -> Result<()> {
+async fn overwritten_node_status_is_restored() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
-    let told = |node: Node| node.status.map(|status| (status.node_info, status.daemon_endpoints));
-    let before = told(node(&cluster).await?);
+    let agent_fields = |node: Node| node.status.map(|status| (status.node_info, status.daemon_endpoints));
+    let before = agent_fields(node(&cluster).await?);
     // Go clients do this when they send a whole node to change one quantity.
     let patch = serde_json::json!({"status": {
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
@@ -134,10 +135,10 @@ async fn what_only_a_node_can_know_is_put_right_when_others_write_over_it() -> R
     let api: Api<Node> = Api::all(cluster.client());
     let patch = kube::api::Patch::Merge(patch);
     let patched = api.patch_status("node-1", &kube::api::PatchParams::default(), &patch).await?;
-    ensure!(told(patched) != before);
+    ensure!(agent_fields(patched) != before);
     cluster
         .eventually("it is as before", async || {
-            let now = told(node(&cluster).await?);
+            let now = agent_fields(node(&cluster).await?);
             ensure!(now == before, "{now:?}");
             Ok(())
         })
@@ -146,7 +147,7 @@ async fn what_only_a_node_can_know_is_put_right_when_others_write_over_it() -> R
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_is_set_loses_no_node_and_keeps_none() -> Result<()> {
+async fn clock_jumps_do_not_affect_node_health() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     for second in 0..60 {
         cluster.clock().jump(3600);
@@ -154,7 +155,7 @@ async fn a_clock_that_is_set_loses_no_node_and_keeps_none() -> Result<()> {
         assert_eq!(ready(&node(&cluster).await?), "True", "after {second} s");
     }
     cluster.advance(seconds(10)).await;
-    machine.wire.cut();
+    machine.link.cut();
     cluster.clock().jump(-7200);
     cluster.advance(seconds(70)).await;
     assert_eq!(ready(&node(&cluster).await?), "Unknown");

@@ -6,25 +6,27 @@ use corten_testkit::Cluster;
 use kube::Api;
 use serde_json::json;
 
-use crate::objects::{condition, container, create, create_named, events, get, one_machine, reach, running, seconds};
+use crate::helpers::{
+    condition, container, create, create_named, events, get, one_machine, running, seconds, wait_for_pod,
+};
 
 /// Returns the status of a pressure condition and the node's taints.
 async fn node(cluster: &Cluster, kind: &str) -> Result<(String, Vec<String>)> {
     let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
     let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-    let own = conditions.into_iter().find(|own| own.type_ == kind).context("no such condition")?;
+    let found = conditions.into_iter().find(|found| found.type_ == kind).context("no such condition")?;
     let taints = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
-    Ok((own.status, taints.into_iter().map(|taint| taint.key).collect()))
+    Ok((found.status, taints.into_iter().map(|taint| taint.key).collect()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_pod_that_uses_more_than_it_asked_for_goes_and_the_node_recovers() -> Result<()> {
+async fn pod_exceeding_its_memory_request_is_evicted_and_the_node_recovers() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut modest = container("serve");
     modest["resources"] = json!({"requests": {"memory": "6Gi"}});
     create_named(&cluster, "modest", json!({"containers": [modest]})).await?;
     create(&cluster, running("stubborn")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     machine.runtime.set_memory("modest", 5 << 30);
     machine.runtime.set_memory("web", 3 << 30);
     let evicted = cluster
@@ -32,7 +34,7 @@ async fn the_pod_that_uses_more_than_it_asked_for_goes_and_the_node_recovers() -
             let pod = get(&cluster).await?;
             let status = pod.status.clone().unwrap_or_default();
             ensure!(status.phase.as_deref() == Some("Failed"), "{:?}", status.phase);
-            ensure!(status.container_statuses.iter().flatten().all(|own| !own.ready), "it still runs");
+            ensure!(status.container_statuses.iter().flatten().all(|container| !container.ready), "it still runs");
             Ok(pod)
         })
         .await?;
@@ -61,7 +63,7 @@ async fn the_pod_that_uses_more_than_it_asked_for_goes_and_the_node_recovers() -
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_told_although_nobody_can_help_it() -> Result<()> {
+async fn disk_pressure_is_reported_without_pods_to_evict() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     assert_eq!(node(&cluster, "DiskPressure").await?.0, "False");
     machine.runtime.set_free_disk(1 << 30);

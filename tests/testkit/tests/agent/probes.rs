@@ -5,7 +5,9 @@ use corten_api::api::core::v1::{Endpoints, Service};
 use corten_testkit::Cluster;
 use serde_json::json;
 
-use crate::objects::{condition, create, events, get, journal, one_machine, reach, running, seconds, show, state};
+use crate::helpers::{
+    condition, create, events, get, journal, one_machine, running, seconds, show, state, wait_for_pod,
+};
 
 #[tokio::test(start_paused = true)]
 async fn failing_liveness_restarts_the_container() -> Result<()> {
@@ -14,11 +16,11 @@ async fn failing_liveness_restarts_the_container() -> Result<()> {
     spec["restartPolicy"] = json!("OnFailure");
     spec["containers"][0]["livenessProbe"] = json!({"exec": {"command": ["alive"]}, "periodSeconds": 5});
     create(&cluster, spec).await?;
-    reach(&cluster, "Running c=running+/0").await?;
-    machine.runtime.answer("alive", 1);
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    machine.runtime.set_exec_exit_code("alive", 1);
     cluster.advance(seconds(16)).await;
-    machine.runtime.answer("alive", 0);
-    let pod = reach(&cluster, "Running c=running+/1").await?;
+    machine.runtime.set_exec_exit_code("alive", 0);
+    let pod = wait_for_pod(&cluster, "Running c=running+/1").await?;
     let last = pod.status.and_then(|status| status.container_statuses?.into_iter().next()?.last_state);
     assert_eq!(state(last.as_ref()), "Completed(0)");
     assert_eq!(journal(&machine), ["create web", "start web/c 0", "signal web/c 15", "start web/c 1"]);
@@ -32,30 +34,30 @@ async fn addresses(cluster: &Cluster, count: usize) -> Result<()> {
     cluster
         .eventually("endpoints", async || {
             let endpoints = cluster.api::<Endpoints>("default").get("web").await?;
-            let own = endpoints.subsets.iter().flatten().flat_map(|own| own.addresses.iter().flatten()).count();
-            ensure!(own == count, "{own} addresses");
+            let found = endpoints.subsets.iter().flatten().flat_map(|found| found.addresses.iter().flatten()).count();
+            ensure!(found == count, "{found} addresses");
             Ok(())
         })
         .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn readiness_decides_who_is_behind_a_service() -> Result<()> {
+async fn readiness_controls_service_endpoints() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let service = json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
     cluster.create::<Service>("default", service).await?;
     let mut spec = running("serve");
     spec["containers"][0]["readinessProbe"] =
         json!({"exec": {"command": ["ready"]}, "periodSeconds": 1, "failureThreshold": 2});
-    machine.runtime.answer("ready", 1);
+    machine.runtime.set_exec_exit_code("ready", 1);
     create(&cluster, spec).await?;
-    reach(&cluster, "Running c=running/0").await?;
+    wait_for_pod(&cluster, "Running c=running/0").await?;
     addresses(&cluster, 0).await?;
-    machine.runtime.answer("ready", 0);
-    reach(&cluster, "Running c=running+/0").await?;
+    machine.runtime.set_exec_exit_code("ready", 0);
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     addresses(&cluster, 1).await?;
-    machine.runtime.answer("ready", 1);
-    let pod = reach(&cluster, "Running c=running/0").await?;
+    machine.runtime.set_exec_exit_code("ready", 1);
+    let pod = wait_for_pod(&cluster, "Running c=running/0").await?;
     assert_eq!(condition(&pod, "Ready"), "False");
     addresses(&cluster, 0).await?;
     assert_eq!(journal(&machine).len(), 2, "nothing is restarted for that");
@@ -63,40 +65,40 @@ async fn readiness_decides_who_is_behind_a_service() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_start_is_waited_for_and_one_that_is_too_slow_is_not() -> Result<()> {
+async fn startup_probe_delays_liveness_and_restarts_on_failure() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut spec = running("serve");
-    let own = &mut spec["containers"][0];
-    own["startupProbe"] = json!({"exec": {"command": ["up"]}, "periodSeconds": 10, "failureThreshold": 6});
-    own["livenessProbe"] = json!({"exec": {"command": ["alive"]}, "periodSeconds": 1, "failureThreshold": 1});
-    machine.runtime.answer("up", 1);
-    machine.runtime.answer("alive", 1);
+    let container = &mut spec["containers"][0];
+    container["startupProbe"] = json!({"exec": {"command": ["up"]}, "periodSeconds": 10, "failureThreshold": 6});
+    container["livenessProbe"] = json!({"exec": {"command": ["alive"]}, "periodSeconds": 1, "failureThreshold": 1});
+    machine.runtime.set_exec_exit_code("up", 1);
+    machine.runtime.set_exec_exit_code("alive", 1);
     create(&cluster, spec).await?;
-    reach(&cluster, "Running c=running/0").await?;
+    wait_for_pod(&cluster, "Running c=running/0").await?;
     cluster.advance(seconds(45)).await;
     assert_eq!(show(&get(&cluster).await?), "Running c=running/0", "liveness is not probed yet");
     cluster.advance(seconds(20)).await;
-    reach(&cluster, "Running c=running/1").await?;
-    machine.runtime.answer("alive", 0);
-    machine.runtime.answer("up", 0);
-    reach(&cluster, "Running c=running+/1").await?;
+    wait_for_pod(&cluster, "Running c=running/1").await?;
+    machine.runtime.set_exec_exit_code("alive", 0);
+    machine.runtime.set_exec_exit_code("up", 0);
+    wait_for_pod(&cluster, "Running c=running+/1").await?;
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_comes_back_during_a_start_still_sees_it_succeed() -> Result<()> {
+async fn startup_probe_continues_after_an_agent_restart() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let mut spec = running("serve");
     spec["containers"][0]["startupProbe"] =
         json!({"exec": {"command": ["up"]}, "periodSeconds": 5, "failureThreshold": 100});
-    machine.runtime.answer("up", 1);
+    machine.runtime.set_exec_exit_code("up", 1);
     create(&cluster, spec).await?;
-    reach(&cluster, "Running c=running/0").await?;
+    wait_for_pod(&cluster, "Running c=running/0").await?;
     cluster.advance(seconds(10)).await;
     machine.stop_agent().await;
     machine.start_agent().await;
     cluster.advance(seconds(10)).await;
-    machine.runtime.answer("up", 0);
-    reach(&cluster, "Running c=running+/0").await?;
+    machine.runtime.set_exec_exit_code("up", 0);
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 
-use crate::objects::{create, events, gaps, get, one_machine, reach, running, seconds, show, state};
+use crate::helpers::{create, events, gaps, get, one_machine, running, seconds, show, state, wait_for_pod};
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_loop_waits_longer_each_time_up_to_five_minutes() -> Result<()> {
@@ -23,12 +23,12 @@ async fn a_crash_loop_waits_longer_each_time_up_to_five_minutes() -> Result<()> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_good_minutes_are_forgiven() -> Result<()> {
+async fn backoff_resets_after_ten_minutes_of_running() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(&cluster, running("serve")).await?;
     for delay in [1, 1, 11, 700, 1] {
         cluster.advance(seconds(delay)).await;
-        let _ = machine.runtime.end("web", "c", 1);
+        let _ = machine.runtime.exit_container("web", "c", 1);
     }
     cluster.advance(seconds(15)).await;
     let waits = gaps(&machine, |line| line.starts_with("start"));
@@ -38,7 +38,7 @@ async fn ten_good_minutes_are_forgiven() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_that_is_not_there_counts_as_one_that_ended() -> Result<()> {
+async fn missing_executable_is_a_start_error() -> Result<()> {
     let (cluster, _machine) = one_machine().await?;
     create(&cluster, running("missing")).await?;
     cluster.advance(seconds(45)).await;
@@ -52,34 +52,34 @@ async fn a_program_that_is_not_there_counts_as_one_that_ended() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_that_cannot_be_made_says_why_and_is_tried_again() -> Result<()> {
+async fn container_creation_failure_is_reported_and_retried() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
-    machine.runtime.refuse("c", Some("no space left on device"));
+    machine.runtime.set_start_error("c", Some("no space left on device"));
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Pending c=CreateContainerError/0").await?;
-    machine.runtime.refuse("c", None);
+    wait_for_pod(&cluster, "Pending c=CreateContainerError/0").await?;
+    machine.runtime.set_start_error("c", None);
     cluster.advance(seconds(10)).await;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_cannot_be_connected_is_tried_again_and_does_not_flood_the_events() -> Result<()> {
+async fn network_setup_failure_is_retried_without_flooding_events() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
-    machine.network.refuse(Some("no link can be made"));
+    machine.network.set_attach_error(Some("no link can be made"));
     create(&cluster, running("serve")).await?;
-    reach(&cluster, "Pending c=ContainerCreating/0").await?;
+    wait_for_pod(&cluster, "Pending c=ContainerCreating/0").await?;
     cluster.advance(seconds(3600)).await;
-    let told = events(&cluster, "FailedCreatePodSandBox").await?;
-    assert!((10..60).contains(&told), "{told} events in an hour");
-    machine.network.refuse(None);
+    let count = events(&cluster, "FailedCreatePodSandBox").await?;
+    assert!((10..60).contains(&count), "{count} events in an hour");
+    machine.network.set_attach_error(None);
     cluster.advance(seconds(20)).await;
     assert_eq!(show(&get(&cluster).await?), "Running c=running+/0");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_a_container_restarts_the_pod_is_not_ready_and_its_end_is_told() -> Result<()> {
+async fn restarting_container_shows_its_exit_and_makes_the_pod_unready() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     create(
         &cluster,
@@ -88,12 +88,12 @@ async fn while_a_container_restarts_the_pod_is_not_ready_and_its_end_is_told() -
         ]}),
     )
     .await?;
-    reach(&cluster, "Running c=running+/0 d=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0 d=running+/0").await?;
     machine.images.set_delay(seconds(5));
-    machine.runtime.end("web", "d", 2)?;
-    let pod = reach(&cluster, "Running c=running+/0 d=Error(2)/0").await?;
-    assert_eq!(crate::objects::condition(&pod, "Ready"), "False");
-    let pod = reach(&cluster, "Running c=running+/0 d=running+/1").await?;
-    assert_eq!(crate::objects::condition(&pod, "Ready"), "True");
+    machine.runtime.exit_container("web", "d", 2)?;
+    let pod = wait_for_pod(&cluster, "Running c=running+/0 d=Error(2)/0").await?;
+    assert_eq!(crate::helpers::condition(&pod, "Ready"), "False");
+    let pod = wait_for_pod(&cluster, "Running c=running+/0 d=running+/1").await?;
+    assert_eq!(crate::helpers::condition(&pod, "Ready"), "True");
     Ok(())
 }

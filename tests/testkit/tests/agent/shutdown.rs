@@ -5,13 +5,13 @@ use corten_api::api::core::v1::{Node, Pod};
 use kube::Api;
 use serde_json::json;
 
-use crate::objects::{condition, create, create_named, gaps, get, journal, one_machine, reach, running, show};
+use crate::helpers::{condition, create, create_named, gaps, get, journal, one_machine, running, show, wait_for_pod};
 
 #[tokio::test(start_paused = true)]
-async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
+async fn shutdown_terminates_pods_by_priority_and_rejects_new_ones() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.stop_agent().await;
-    let agent = machine.start_agent_alone();
+    let agent = machine.spawn_agent();
     agent.ready().await;
     let mut vital = running("serve");
     vital["priorityClassName"] = json!("system-node-critical");
@@ -20,7 +20,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
     done["restartPolicy"] = json!("Never");
     create_named(&cluster, "done", done).await?;
     create(&cluster, running("stubborn")).await?;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
     let other = async |name: &str| cluster.api::<Pod>("default").get(name).await;
     cluster
         .eventually("the other pods reach their phases", async || {
@@ -55,7 +55,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
         .await?;
     let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
     let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-    let ready = conditions.iter().find(|own| own.type_ == "Ready").context("a condition")?;
+    let ready = conditions.iter().find(|candidate| candidate.type_ == "Ready").context("a condition")?;
     assert_eq!((ready.status.as_str(), ready.message.as_deref()), ("False", Some("node is shutting down")));
 
     // Failed pods stay failed after the reboot.
@@ -68,7 +68,7 @@ async fn pods_end_by_priority_and_no_new_one_is_let_in() -> Result<()> {
 async fn suspended_pods_get_their_full_grace_period_and_restart_later() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.stop_agent().await;
-    let agent = machine.start_agent_alone();
+    let agent = machine.spawn_agent();
     agent.ready().await;
     let mut job = running("serve");
     job["priorityClassName"] = json!("system-node-critical");
@@ -78,7 +78,7 @@ async fn suspended_pods_get_their_full_grace_period_and_restart_later() -> Resul
     slow["terminationGracePeriodSeconds"] = json!(600);
     create(&cluster, slow).await?;
     let both_reach = async |expected: &str| {
-        reach(&cluster, expected).await?;
+        wait_for_pod(&cluster, expected).await?;
         let check = async || {
             let job = show(&cluster.api::<Pod>("default").get("job").await?);
             ensure!(job == expected, "{job}");

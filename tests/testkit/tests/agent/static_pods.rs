@@ -8,7 +8,7 @@ use corten_testkit::{Cluster, Machine};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use crate::objects::{create, journal, one_machine, reach as reach_any, running, seconds, show};
+use crate::helpers::{create, journal, one_machine, running, seconds, show, wait_for_pod as reach_any};
 
 const NAME: &str = "web-node-1";
 
@@ -20,7 +20,7 @@ fn write(machine: &Machine, name: &str, spec: Value) -> Result<()> {
 }
 
 /// Waits until the mirror pod's summary equals `expected`.
-async fn reach(cluster: &Cluster, expected: &str) -> Result<Pod> {
+async fn wait_for_mirror(cluster: &Cluster, expected: &str) -> Result<Pod> {
     cluster
         .eventually(expected, async || {
             let pod = cluster.api::<Pod>("default").get(NAME).await?;
@@ -31,10 +31,10 @@ async fn reach(cluster: &Cluster, expected: &str) -> Result<Pod> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_is_a_pod_that_the_api_shows() -> Result<()> {
+async fn manifest_runs_as_a_static_pod_with_a_mirror() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     write(&machine, "web", running("serve"))?;
-    let mirror = reach(&cluster, "Running c=running+/0").await?;
+    let mirror = wait_for_mirror(&cluster, "Running c=running+/0").await?;
     let uid = &machine.runtime.pods()[0].uid;
     for (annotation, value) in [("mirror", uid.as_str()), ("hash", uid), ("source", "file")] {
         assert_eq!(mirror.annotations()[&format!("kubernetes.io/config.{annotation}")], value);
@@ -48,12 +48,12 @@ async fn a_file_is_a_pod_that_the_api_shows() -> Result<()> {
             Ok(())
         })
         .await?;
-    let again = reach(&cluster, "Running c=running+/0").await?;
+    let again = wait_for_mirror(&cluster, "Running c=running+/0").await?;
     assert_ne!(again.uid(), mirror.uid());
     assert_eq!(journal(&machine), [format!("create {NAME}"), format!("start {NAME}/c 0")]);
     // It is restarted like any other pod.
-    machine.runtime.end(NAME, "c", 1)?;
-    reach(&cluster, "Running c=running+/1").await?;
+    machine.runtime.exit_container(NAME, "c", 1)?;
+    wait_for_mirror(&cluster, "Running c=running+/1").await?;
     fs::remove_file(machine.manifests().join("web.yaml"))?;
     cluster
         .eventually("both are gone", async || {
@@ -65,14 +65,14 @@ async fn a_file_is_a_pod_that_the_api_shows() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_version_starts_when_the_one_before_has_ended() -> Result<()> {
+async fn changed_manifest_starts_after_the_old_pod_terminates() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     write(&machine, "web", running("slow 7"))?;
-    let before = reach(&cluster, "Running c=running+/0").await?;
+    let before = wait_for_mirror(&cluster, "Running c=running+/0").await?;
     write(&machine, "web", running("serve"))?;
     cluster
         .eventually("the new one", async || {
-            let pod = reach(&cluster, "Running c=running+/0").await?;
+            let pod = wait_for_mirror(&cluster, "Running c=running+/0").await?;
             ensure!(pod.uid() != before.uid());
             Ok(())
         })
@@ -87,12 +87,12 @@ async fn another_version_starts_when_the_one_before_has_ended() -> Result<()> {
 async fn static_pods_need_no_api_server() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     machine.stop_agent().await;
-    machine.wire.cut();
+    machine.link.cut();
     write(&machine, "web", running("serve"))?;
-    let _agent = machine.start_agent_alone();
+    let _agent = machine.spawn_agent();
     let runs = async || Ok(machine.runtime.container(NAME, "c")?.id);
     let id = cluster.eventually("it runs", runs).await?;
-    machine.runtime.end(NAME, "c", 1)?;
+    machine.runtime.exit_container(NAME, "c", 1)?;
     cluster
         .eventually("it runs again", async || {
             ensure!(machine.runtime.container(NAME, "c")?.attempt == 1);
@@ -100,26 +100,26 @@ async fn static_pods_need_no_api_server() -> Result<()> {
         })
         .await?;
     assert_ne!(machine.runtime.container(NAME, "c")?.id, id);
-    machine.wire.mend();
+    machine.link.restore();
     cluster.advance(seconds(30)).await;
-    let mirror = reach(&cluster, "Running c=running+/1").await?;
+    let mirror = wait_for_mirror(&cluster, "Running c=running+/1").await?;
     // A restarted agent adopts the pod and writes no status update.
     machine.stop_agent().await;
     machine.start_agent().await;
     cluster.advance(seconds(30)).await;
-    assert_eq!(reach(&cluster, "Running c=running+/1").await?.resource_version(), mirror.resource_version());
+    assert_eq!(wait_for_mirror(&cluster, "Running c=running+/1").await?.resource_version(), mirror.resource_version());
     assert_eq!(journal(&machine).len(), 3);
     // A manifest changed while the agent is down does not result in two pods.
     machine.stop_agent().await;
     write(&machine, "web", running("stubborn"))?;
     machine.start_agent().await;
-    reach(&cluster, "Running c=running+/0").await?;
+    wait_for_mirror(&cluster, "Running c=running+/0").await?;
     assert_eq!(machine.runtime.pods().len(), 1);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bad_manifest_is_told_of_and_harms_no_other() -> Result<()> {
+async fn invalid_manifest_is_reported_and_does_not_affect_others() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     write(&machine, "broken", json!({"containers": []}))?;
     write(&machine, "secretive", {
@@ -128,8 +128,8 @@ async fn a_bad_manifest_is_told_of_and_harms_no_other() -> Result<()> {
         spec
     })?;
     write(&machine, "web", running("serve"))?;
-    reach(&cluster, "Running c=running+/0").await?;
-    let said = cluster
+    wait_for_mirror(&cluster, "Running c=running+/0").await?;
+    let messages = cluster
         .eventually("both are reported", async || {
             let mut events = cluster.list::<Event>("default").await?;
             events.retain(|event| event.reason.as_deref() == Some("InvalidStaticPod"));
@@ -137,15 +137,15 @@ async fn a_bad_manifest_is_told_of_and_harms_no_other() -> Result<()> {
             Ok(events.into_iter().filter_map(|event| event.message).collect::<Vec<_>>().join("\n"))
         })
         .await?;
-    for part in ["broken.yaml: not run: ", "spec.containers: Required value", "secretive.yaml: not run: ", "secrets"] {
-        assert!(said.contains(part), "{part:?} is missing in\n{said}");
+    for part in ["broken.yaml: skipped: ", "spec.containers: Required value", "secretive.yaml: skipped: ", "secrets"] {
+        assert!(messages.contains(part), "{part:?} is missing in\n{messages}");
     }
     assert_eq!(machine.runtime.pods().len(), 1);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_can_pass_for_the_image_of_anothers_pod() -> Result<()> {
+async fn forged_mirror_annotation_does_not_affect_another_pod() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let uid = create(&cluster, running("serve")).await?.uid();
     reach_any(&cluster, "Running c=running+/0").await?;
@@ -154,7 +154,7 @@ async fn nobody_can_pass_for_the_image_of_anothers_pod() -> Result<()> {
     let metadata = json!({"name": "other", "annotations": {"kubernetes.io/config.mirror": uid}});
     cluster.create::<Pod>("default", json!({"metadata": metadata, "spec": spec})).await?;
     cluster.advance(seconds(5)).await;
-    machine.runtime.end("web", "c", 1)?;
+    machine.runtime.exit_container("web", "c", 1)?;
     reach_any(&cluster, "Running c=running+/1").await?;
     Ok(())
 }

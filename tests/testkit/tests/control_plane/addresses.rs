@@ -27,12 +27,12 @@ async fn addresses(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_comes_and_goes_with_its_service_and_is_restored_meanwhile() -> Result<()> {
+async fn ip_address_follows_its_service_and_is_repaired() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
-    let kept = ["10.43.0.1 default/kubernetes", "10.43.0.10 kube-system/kube-dns"];
-    ensure!(addresses(&cluster).await? == kept, "{:?}", addresses(&cluster).await?);
+    let built_in = ["10.43.0.1 default/kubernetes", "10.43.0.10 kube-system/kube-dns"];
+    ensure!(addresses(&cluster).await? == built_in, "{:?}", addresses(&cluster).await?);
     cluster.create::<Service>("default", service("web", Some("10.43.0.7"))).await?;
-    let with_web = [kept[0], kept[1], "10.43.0.7 default/web"];
+    let with_web = [built_in[0], built_in[1], "10.43.0.7 default/web"];
     ensure!(addresses(&cluster).await? == with_web, "{:?}", addresses(&cluster).await?);
     let taken = cluster.create::<Service>("default", service("other", Some("10.43.0.7"))).await;
     ensure!(taken.is_err_and(|error| format!("{error:#}").contains("provided IP is already allocated")));
@@ -62,21 +62,21 @@ async fn an_address_comes_and_goes_with_its_service_and_is_restored_meanwhile() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_range_gives_addresses_and_stays_while_they_are_used() -> Result<()> {
+async fn additional_service_cidr_allocates_and_is_protected_while_in_use() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let cidrs = Api::<ServiceCIDR>::all(cluster.client());
     let far = cluster.create::<Service>("default", service("far", Some("203.0.113.10"))).await;
     ensure!(far.is_err_and(|error| format!("{error:#}").contains("is not in the valid range")));
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["203.0.113.0/24"]}});
     cidrs.create(&PostParams::default(), &serde_json::from_value(range)?).await?;
-    let ready = async |wanted: &str| {
-        let look = async || {
+    let ready = async |expected: &str| {
+        let check = async || {
             let cidr = cidrs.get("more").await?;
             let conditions = cidr.status.and_then(|status| status.conditions).context("no conditions")?;
-            ensure!(conditions.len() == 1 && conditions[0].status == wanted, "{conditions:?}");
+            ensure!(conditions.len() == 1 && conditions[0].status == expected, "{conditions:?}");
             Ok(())
         };
-        cluster.eventually("the Ready condition is updated", look).await
+        cluster.eventually("the Ready condition is updated", check).await
     };
     ready("True").await?;
     cluster.create::<Service>("default", service("far", Some("203.0.113.10"))).await?;

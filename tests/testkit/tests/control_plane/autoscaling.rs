@@ -7,7 +7,7 @@ use corten_testkit::Cluster;
 use serde_json::json;
 
 #[tokio::test(start_paused = true)]
-async fn autoscalers_that_look_at_the_same_pods_say_so_and_do_nothing() -> Result<()> {
+async fn overlapping_autoscalers_report_an_ambiguous_selector() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     for name in ["one", "two"] {
         let template = json!({"metadata": {"labels": {"app": "web", "own": name}},
@@ -21,9 +21,12 @@ async fn autoscalers_that_look_at_the_same_pods_say_so_and_do_nothing() -> Resul
     for name in ["one", "two"] {
         cluster
             .eventually("the ambiguous selector is reported", async || {
-                let own = cluster.api::<HorizontalPodAutoscaler>("default").get(name).await?;
-                let conditions = own.status.and_then(|status| status.conditions).unwrap_or_default();
-                let active = conditions.iter().find(|own| own.type_ == "ScalingActive").context("no ScalingActive")?;
+                let autoscaler = cluster.api::<HorizontalPodAutoscaler>("default").get(name).await?;
+                let conditions = autoscaler.status.and_then(|status| status.conditions).unwrap_or_default();
+                let active = conditions
+                    .iter()
+                    .find(|condition| condition.type_ == "ScalingActive")
+                    .context("no ScalingActive")?;
                 ensure!(active.reason.as_deref() == Some("AmbiguousSelector"), "{active:?}");
                 Ok(())
             })
@@ -33,7 +36,7 @@ async fn autoscalers_that_look_at_the_same_pods_say_so_and_do_nothing() -> Resul
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_target_is_brought_within_its_bounds_and_stays_where_nothing_is_measured() -> Result<()> {
+async fn target_is_clamped_to_its_bounds_without_metrics() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let web = json!({"metadata": {"name": "web"}, "spec": {
         "replicas": 1, "selector": {"matchLabels": {"app": "web"}},
@@ -59,7 +62,7 @@ async fn a_target_is_brought_within_its_bounds_and_stays_where_nothing_is_measur
         .eventually("the missing metric is reported", async || {
             let status = cluster.api::<HorizontalPodAutoscaler>("default").get("web").await?.status.unwrap_or_default();
             let all = status.conditions.unwrap_or_default();
-            let active = all.iter().find(|own| own.type_ == "ScalingActive").context("no ScalingActive")?;
+            let active = all.iter().find(|condition| condition.type_ == "ScalingActive").context("no ScalingActive")?;
             ensure!(
                 active.status == "False" && active.reason.as_deref() == Some("FailedGetResourceMetric"),
                 "{active:?}"

@@ -11,7 +11,7 @@ use serde_json::json;
 const REQUEST: &str = include_str!("jane.csr.base64");
 
 #[tokio::test(start_paused = true)]
-async fn what_is_approved_is_signed_and_what_is_old_is_forgotten() -> Result<()> {
+async fn approved_requests_are_signed_and_old_ones_are_deleted() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let requests: Api<CertificateSigningRequest> = Api::all(cluster.client());
     for (name, usage) in [("good", "client auth"), ("bad", "server auth"), ("idle", "client auth")] {
@@ -32,7 +32,7 @@ async fn what_is_approved_is_signed_and_what_is_old_is_forgotten() -> Result<()>
             ensure!(text.starts_with("-----BEGIN CERTIFICATE-----"), "{text}");
             let bad = requests.get("bad").await?.status.unwrap_or_default();
             let failed = bad.conditions.into_iter().flatten().find(|condition| condition.type_ == "Failed");
-            ensure!(failed.and_then(|own| own.reason).as_deref() == Some("SignerValidationFailure"));
+            ensure!(failed.and_then(|condition| condition.reason).as_deref() == Some("SignerValidationFailure"));
             Ok(())
         })
         .await?;

@@ -37,7 +37,7 @@ async fn status(cluster: &Cluster, name: &str) -> Result<CronJobStatus> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_are_made_in_time_and_the_last_ones_are_kept() -> Result<()> {
+async fn jobs_are_created_on_schedule_and_history_is_limited() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let spec = json!({"successfulJobsHistoryLimit": 1, "timeZone": "Europe/Vienna"});
     cluster.create::<CronJob>("default", cron("tick", spec)).await?;
@@ -49,25 +49,25 @@ async fn jobs_are_made_in_time_and_the_last_ones_are_kept() -> Result<()> {
         cluster.advance(Duration::from_secs(5)).await;
         last = jobs(&cluster, 1).await?;
     }
-    let own = cluster.api::<Job>("default").get(&last[0]).await?;
-    let at = &own.annotations()["batch.kubernetes.io/cronjob-scheduled-timestamp"];
+    let latest = cluster.api::<Job>("default").get(&last[0]).await?;
+    let at = &latest.annotations()["batch.kubernetes.io/cronjob-scheduled-timestamp"];
     assert_eq!(at, "2026-01-01T01:30:00+01:00");
     let minutes = at.parse::<corten_base::Timestamp>()?.as_second() / 60;
     assert_eq!(last, [format!("tick-{minutes}")]);
-    assert_eq!(own.labels()["of"], "tick");
+    assert_eq!(latest.labels()["of"], "tick");
     let status = status(&cluster, "tick").await?;
     assert_eq!(status.active, None);
     assert_eq!(status.last_schedule_time.map(|time| time.0.to_string()).as_deref(), Some("2026-01-01T00:30:00Z"));
     assert!(status.last_successful_time.is_some());
-    let told = reasons(&cluster, "tick").await?;
+    let events = reasons(&cluster, "tick").await?;
     for reason in ["SuccessfulCreate", "SawCompletedJob", "SuccessfulDelete"] {
-        assert!(told.iter().any(|own| own == reason), "{reason}: {told:?}");
+        assert!(events.iter().any(|event| event == reason), "{reason}: {events:?}");
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_still_runs_is_waited_for_or_replaced() -> Result<()> {
+async fn concurrency_policy_forbids_or_replaces_active_jobs() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<CronJob>("default", cron("wait", json!({"concurrencyPolicy": "Forbid"}))).await?;
     cluster.advance(2 * TEN_MINUTES + Duration::from_secs(1)).await;
@@ -92,7 +92,7 @@ async fn a_job_that_still_runs_is_waited_for_or_replaced() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_goes_when_its_time_is_over() -> Result<()> {
+async fn finished_job_is_deleted_after_its_ttl() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Job>("default", job("brief", json!({"ttlSecondsAfterFinished": 100}))).await?;
     exit(&cluster, &running(&cluster, 1).await?[0], 0).await?;

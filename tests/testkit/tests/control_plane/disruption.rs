@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use kube::api::{EvictParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::objects::{complete, deployment};
+use crate::helpers::{complete, deployment};
 
 fn budget(spec: Value) -> Value {
     let mut object = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
@@ -24,9 +24,9 @@ fn budget(spec: Value) -> Value {
 async fn allowed(cluster: &Cluster, count: i32) -> Result<PodDisruptionBudgetStatus> {
     cluster
         .eventually(&format!("{count} disruptions are allowed"), async || {
-            let own = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
-            let status = own.status.clone().unwrap_or_default();
-            ensure!(status.observed_generation == own.metadata.generation, "generation not observed yet");
+            let current = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
+            let status = current.status.clone().unwrap_or_default();
+            ensure!(status.observed_generation == current.metadata.generation, "generation not observed yet");
             ensure!(status.disruptions_allowed == Some(count), "{status:?}");
             Ok(status)
         })
@@ -38,14 +38,14 @@ async fn evict(cluster: &Cluster, name: &str) -> Result<(), kube::Error> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn evictions_take_from_a_budget_and_new_pods_give_back() -> Result<()> {
+async fn evictions_consume_the_budget_and_replacements_restore_it() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<Deployment>("default", deployment("web", 3, "web:1")).await?;
     cluster.create::<PodDisruptionBudget>("default", budget(json!({"maxUnavailable": 1}))).await?;
     complete(&cluster, "default", "web").await?;
     let status = allowed(&cluster, 1).await?;
     assert_eq!((status.current_healthy, status.desired_healthy, status.expected_pods), (Some(3), Some(2), Some(3)));
-    let reasons: Vec<String> = status.conditions.into_iter().flatten().map(|own| own.reason).collect();
+    let reasons: Vec<String> = status.conditions.into_iter().flatten().map(|condition| condition.reason).collect();
     assert_eq!(reasons, ["SufficientPods"]);
     let pods: Vec<String> = cluster.list::<Pod>("default").await?.iter().map(ResourceExt::name_any).collect();
     evict(&cluster, &pods[0]).await?;
@@ -58,12 +58,15 @@ async fn evictions_take_from_a_budget_and_new_pods_give_back() -> Result<()> {
     let more = json!({"spec": {"maxUnavailable": null, "minAvailable": "100%"}});
     cluster.patch::<PodDisruptionBudget>("default", "web", more).await?;
     let status = allowed(&cluster, 0).await?;
-    assert_eq!(status.conditions.into_iter().flatten().map(|own| own.reason).collect::<Vec<_>>(), ["InsufficientPods"]);
+    assert_eq!(
+        status.conditions.into_iter().flatten().map(|condition| condition.reason).collect::<Vec<_>>(),
+        ["InsufficientPods"]
+    );
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_owners_that_cannot_be_scaled_are_told_of() -> Result<()> {
+async fn owner_without_scale_subresource_is_reported() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let work = json!({"template": {"metadata": {"labels": {"app": "web"}}}});
     cluster.create::<corten_api::api::batch::v1::Job>("default", crate::jobs::job("work", work)).await?;
@@ -71,21 +74,25 @@ async fn pods_of_owners_that_cannot_be_scaled_are_told_of() -> Result<()> {
     cluster.create::<PodDisruptionBudget>("default", budget(json!({"maxUnavailable": 1}))).await?;
     cluster
         .eventually("the failure is reported", async || {
-            let own = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
-            let told: Vec<_> = own.status.and_then(|status| status.conditions).into_iter().flatten().collect();
-            let wanted = ("SyncFailed", "jobs.batch does not implement the scale subresource");
-            ensure!(told.iter().any(|own| (own.reason.as_str(), own.message.as_str()) == wanted), "{told:?}");
+            let current = cluster.api::<PodDisruptionBudget>("default").get("web").await?;
+            let conditions: Vec<_> =
+                current.status.and_then(|status| status.conditions).into_iter().flatten().collect();
+            let expected = ("SyncFailed", "jobs.batch does not implement the scale subresource");
+            ensure!(
+                conditions.iter().any(|condition| (condition.reason.as_str(), condition.message.as_str()) == expected),
+                "{conditions:?}"
+            );
             Ok(())
         })
         .await?;
-    let least = json!({"spec": {"maxUnavailable": null, "minAvailable": 1}});
-    cluster.patch::<PodDisruptionBudget>("default", "web", least).await?;
+    let patch = json!({"spec": {"maxUnavailable": null, "minAvailable": 1}});
+    cluster.patch::<PodDisruptionBudget>("default", "web", patch).await?;
     allowed(&cluster, 0).await?;
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_not_disrupted_after_all_loses_its_mark() -> Result<()> {
+async fn stale_disruption_target_condition_is_cleared() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Deployment>("default", deployment("web", 1, "web:1")).await?;
     complete(&cluster, "default", "web").await?;
@@ -97,7 +104,9 @@ async fn a_pod_that_is_not_disrupted_after_all_loses_its_mark() -> Result<()> {
     let marked = async || {
         let pod = cluster.api::<Pod>("default").get(&name).await?;
         let conditions = pod.status.and_then(|status| status.conditions).unwrap_or_default();
-        anyhow::Ok(conditions.iter().any(|own| own.type_ == "DisruptionTarget" && own.status == "True"))
+        anyhow::Ok(
+            conditions.iter().any(|candidate| candidate.type_ == "DisruptionTarget" && candidate.status == "True"),
+        )
     };
     cluster.advance(Duration::from_secs(110)).await;
     assert!(marked().await?);

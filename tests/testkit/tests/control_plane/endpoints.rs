@@ -10,9 +10,12 @@ use serde_json::json;
 
 async fn addresses(cluster: &Cluster) -> Result<Vec<String>> {
     let slices = cluster.list::<EndpointSlice>("default").await?;
-    let own =
+    let matching =
         slices.iter().filter(|slice| slice.labels().get("kubernetes.io/service-name").is_some_and(|to| to == "db"));
-    Ok(own.flat_map(|slice| slice.endpoints.iter().flatten()).flat_map(|own| own.addresses.clone()).collect())
+    Ok(matching
+        .flat_map(|slice| slice.endpoints.iter().flatten())
+        .flat_map(|matching| matching.addresses.clone())
+        .collect())
 }
 
 #[tokio::test(start_paused = true)]
@@ -23,13 +26,13 @@ async fn endpoints_written_by_hand_are_copied_into_slices() -> Result<()> {
     let subsets = |ip: &str| json!([{"addresses": [{"ip": ip}], "ports": [{"port": 5432}]}]);
     let endpoints = json!({"metadata": {"name": "db"}, "subsets": subsets("10.9.8.7")});
     cluster.create::<Endpoints>("default", endpoints).await?;
-    let shows = async |wanted: &[&str]| {
-        let look = async || {
+    let shows = async |expected: &[&str]| {
+        let check = async || {
             let shown = addresses(&cluster).await?;
-            ensure!(shown == wanted, "{shown:?}");
+            ensure!(shown == expected, "{shown:?}");
             Ok(())
         };
-        cluster.eventually("the slices follow", look).await
+        cluster.eventually("the slices follow", check).await
     };
     shows(&["10.9.8.7"]).await?;
     cluster.patch::<Endpoints>("default", "db", json!({"subsets": subsets("10.9.8.6")})).await?;
@@ -49,16 +52,16 @@ async fn endpoints_learn_their_zone_from_a_node_that_comes_late() -> Result<()> 
     let address = json!({"phase": "Running", "podIP": "10.42.7.7", "podIPs": [{"ip": "10.42.7.7"}]});
     let patch = Patch::Merge(json!({"status": address}));
     cluster.api::<Pod>("default").patch_status("db", &PatchParams::default(), &patch).await?;
-    let zones = async |wanted: &[Option<&str>]| {
-        let look = async || {
+    let zones = async |expected: &[Option<&str>]| {
+        let check = async || {
             let slices = cluster.list::<EndpointSlice>("default").await?;
             let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-            let own = endpoints.filter(|own| own.node_name.as_deref() == Some("late"));
-            let shown: Vec<Option<&str>> = own.map(|own| own.zone.as_deref()).collect();
-            ensure!(shown == wanted, "{shown:?}");
+            let endpoint = endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some("late"));
+            let shown: Vec<Option<&str>> = endpoint.map(|endpoint| endpoint.zone.as_deref()).collect();
+            ensure!(shown == expected, "{shown:?}");
             Ok(())
         };
-        cluster.eventually("the zones are known", look).await
+        cluster.eventually("the zones are known", check).await
     };
     zones(&[None]).await?;
     let node = json!({"metadata": {"name": "late", "labels": {"topology.kubernetes.io/zone": "z"}}});

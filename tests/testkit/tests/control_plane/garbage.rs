@@ -7,7 +7,7 @@ use corten_testkit::Cluster;
 use kube::api::{DeleteParams, PropagationPolicy};
 use serde_json::{Value, json};
 
-use crate::objects::{complete, deployment};
+use crate::helpers::{complete, deployment};
 
 async fn counts(cluster: &Cluster) -> Result<(usize, usize, usize)> {
     let deployments = cluster.list::<Deployment>("default").await?.len();
@@ -33,17 +33,17 @@ async fn deleted(policy: PropagationPolicy, expected: (usize, usize, usize)) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_deployment_owns_goes_after_it() -> Result<()> {
+async fn background_deletion_removes_dependents() -> Result<()> {
     deleted(PropagationPolicy::Background, (0, 0, 0)).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_deployment_owns_goes_before_it_if_asked() -> Result<()> {
+async fn foreground_deletion_removes_dependents() -> Result<()> {
     deleted(PropagationPolicy::Foreground, (0, 0, 0)).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_deployment_owns_stays_if_asked() -> Result<()> {
+async fn orphan_deletion_keeps_dependents() -> Result<()> {
     deleted(PropagationPolicy::Orphan, (0, 1, 2)).await
 }
 
@@ -59,18 +59,18 @@ fn reference(owner: &ConfigMap) -> Value {
     })
 }
 
-async fn gone(cluster: &Cluster) -> Result<()> {
-    let look = async || {
+async fn wait_until_collected(cluster: &Cluster) -> Result<()> {
+    let check = async || {
         let maps = cluster.list::<ConfigMap>("default").await?;
         let left: Vec<_> = maps.iter().filter_map(|map| map.metadata.name.clone()).collect();
         ensure!(left == ["kube-root-ca.crt"], "{} left, such as {:?}", left.len(), left.first());
         Ok(())
     };
-    cluster.eventually("all are gone", look).await
+    cluster.eventually("all are gone", check).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn owners_in_a_circle_go_together() -> Result<()> {
+async fn ownership_cycle_is_collected() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let first: ConfigMap = cluster.create("default", owned("a", None)).await?;
     let second: ConfigMap = cluster.create("default", owned("b", Some(&first))).await?;
@@ -79,33 +79,33 @@ async fn owners_in_a_circle_go_together() -> Result<()> {
     cluster.patch::<ConfigMap>("default", "a", circle).await?;
     cluster.advance(std::time::Duration::from_secs(5)).await;
     cluster.api::<ConfigMap>("default").delete("a", &DeleteParams::foreground()).await?;
-    gone(&cluster).await
+    wait_until_collected(&cluster).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_dependents_go_with_their_owner() -> Result<()> {
+async fn many_dependents_are_collected_with_their_owner() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let owner: ConfigMap = cluster.create("default", owned("owner", None)).await?;
     for number in 0..300 {
         cluster.create::<ConfigMap>("default", owned(&format!("dependent-{number}"), Some(&owner))).await?;
     }
     cluster.api::<ConfigMap>("default").delete("owner", &DeleteParams::background()).await?;
-    gone(&cluster).await
+    wait_until_collected(&cluster).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_owner_of_another_namespace_owns_nothing() -> Result<()> {
+async fn cross_namespace_owner_is_treated_as_absent() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let owner: ConfigMap = cluster.create("kube-system", owned("owner", None)).await?;
-    cluster.create::<ConfigMap>("default", owned("stranger", Some(&owner))).await?;
-    gone(&cluster).await?;
-    let look = async || {
+    cluster.create::<ConfigMap>("default", owned("foreign", Some(&owner))).await?;
+    wait_until_collected(&cluster).await?;
+    let check = async || {
         let events = cluster.list::<Event>("default").await?;
         let mut reasons = events.iter().filter_map(|event| event.reason.as_deref());
         ensure!(reasons.any(|reason| reason == "OwnerRefInvalidNamespace"), "no OwnerRefInvalidNamespace event");
         Ok(())
     };
-    cluster.eventually("an event is recorded", look).await
+    cluster.eventually("an event is recorded", check).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,11 +120,11 @@ async fn many_orphans_survive_their_owner() -> Result<()> {
     let policy = Some(PropagationPolicy::Orphan);
     let parameters = DeleteParams { propagation_policy: policy, ..DeleteParams::default() };
     cluster.api::<Secret>("default").delete("owner", &parameters).await?;
-    let look = async || {
+    let check = async || {
         ensure!(cluster.api::<Secret>("default").get_opt("owner").await?.is_none(), "the owner is still there");
         Ok(())
     };
-    cluster.eventually("the owner is gone", look).await?;
+    cluster.eventually("the owner is gone", check).await?;
     cluster.advance(std::time::Duration::from_secs(10)).await;
     let left = cluster.list::<ConfigMap>("default").await?.len();
     ensure!(left == 201, "{left} of 200 orphans and the root CA ConfigMap are left");
@@ -132,37 +132,37 @@ async fn many_orphans_survive_their_owner() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_dependents_lets_those_go_that_another_keeps() -> Result<()> {
+async fn foreground_deletion_releases_dependents_with_another_owner() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let going: ConfigMap = cluster.create("default", owned("going", None)).await?;
     let staying: ConfigMap = cluster.create("default", owned("staying", None)).await?;
-    let mut kept = reference(&staying);
-    kept["controller"] = false.into();
-    let meta = json!({"name": "shared", "ownerReferences": [reference(&going), kept]});
+    let mut other_owner = reference(&staying);
+    other_owner["controller"] = false.into();
+    let meta = json!({"name": "shared", "ownerReferences": [reference(&going), other_owner]});
     cluster.create::<ConfigMap>("default", json!({"metadata": meta})).await?;
     cluster.advance(std::time::Duration::from_secs(2)).await;
     cluster.api::<ConfigMap>("default").delete("going", &DeleteParams::foreground()).await?;
-    let look = async || {
+    let check = async || {
         ensure!(cluster.api::<ConfigMap>("default").get_opt("going").await?.is_none(), "it still waits");
         Ok(())
     };
-    cluster.eventually("the deleted owner is gone", look).await?;
+    cluster.eventually("the deleted owner is gone", check).await?;
     let shared = cluster.api::<ConfigMap>("default").get("shared").await?;
     let owners = shared.metadata.owner_references.unwrap_or_default();
-    ensure!(owners.iter().map(|own| own.name.as_str()).eq(["staying"]), "{owners:?}");
+    ensure!(owners.iter().map(|owner| owner.name.as_str()).eq(["staying"]), "{owners:?}");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_reference_does_no_harm_to_right_ones() -> Result<()> {
+async fn invalid_owner_reference_does_not_affect_valid_ones() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let owner: ConfigMap = cluster.create("default", owned("owner", None)).await?;
-    cluster.create::<ConfigMap>("kube-system", owned("stranger", Some(&owner))).await?;
-    let look = async || {
-        ensure!(cluster.api::<ConfigMap>("kube-system").get_opt("stranger").await?.is_none(), "it is still there");
+    cluster.create::<ConfigMap>("kube-system", owned("foreign", Some(&owner))).await?;
+    let check = async || {
+        ensure!(cluster.api::<ConfigMap>("kube-system").get_opt("foreign").await?.is_none(), "it is still there");
         Ok(())
     };
-    cluster.eventually("the cross-namespace dependent is gone", look).await?;
+    cluster.eventually("the cross-namespace dependent is gone", check).await?;
     cluster.create::<ConfigMap>("default", owned("dependent", Some(&owner))).await?;
     cluster.advance(std::time::Duration::from_secs(5)).await;
     ensure!(cluster.api::<ConfigMap>("default").get_opt("dependent").await?.is_some(), "its owner is there");

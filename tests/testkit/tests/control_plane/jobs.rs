@@ -24,18 +24,19 @@ async fn status(cluster: &Cluster, name: &str) -> Result<JobStatus> {
     Ok(cluster.api::<Job>("default").get(name).await?.status.unwrap_or_default())
 }
 
-fn holds(status: &JobStatus, kind: &str) -> Option<String> {
+fn true_condition_reason(status: &JobStatus, kind: &str) -> Option<String> {
     let mut all = status.conditions.iter().flatten();
-    all.find(|own| own.type_ == kind && own.status == "True").map(|own| own.reason.clone().unwrap_or_default())
+    all.find(|entry| entry.type_ == kind && entry.status == "True")
+        .map(|entry| entry.reason.clone().unwrap_or_default())
 }
 
 /// Waits for a condition; returns its reason.
 pub(crate) async fn condition(cluster: &Cluster, name: &str, kind: &str) -> Result<String> {
-    let look = async || {
+    let check = async || {
         let status = status(cluster, name).await?;
-        holds(&status, kind).with_context(|| format!("{status:?}"))
+        true_condition_reason(&status, kind).with_context(|| format!("{status:?}"))
     };
-    cluster.eventually(&format!("{name} is {kind}"), look).await
+    cluster.eventually(&format!("{name} is {kind}"), check).await
 }
 
 /// Waits until `count` pods are running and not terminating.
@@ -43,9 +44,14 @@ pub(crate) async fn running(cluster: &Cluster, count: usize) -> Result<Vec<Pod>>
     cluster
         .eventually(&format!("{count} pods run"), async || {
             let all = cluster.list::<Pod>("default").await?;
-            let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-            let pods: Vec<Pod> =
-                all.iter().filter(runs).filter(|pod| pod.metadata.deletion_timestamp.is_none()).cloned().collect();
+            let is_running =
+                |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+            let pods: Vec<Pod> = all
+                .iter()
+                .filter(is_running)
+                .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+                .cloned()
+                .collect();
             ensure!(pods.len() == count, "{} run", pods.len());
             Ok(pods)
         })
@@ -67,11 +73,11 @@ pub(crate) async fn exit(cluster: &Cluster, pod: &Pod, code: i32) -> Result<()> 
 
 pub(crate) async fn reasons(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let all = cluster.list::<Event>("default").await?;
-    let own = all.into_iter().filter(|event| event.involved_object.name.as_deref() == Some(name));
-    Ok(own.filter_map(|event| event.reason).collect())
+    let matching = all.into_iter().filter(|event| event.involved_object.name.as_deref() == Some(name));
+    Ok(matching.filter_map(|event| event.reason).collect())
 }
 
-async fn newest(cluster: &Cluster) -> Result<Option<String>> {
+async fn latest_version(cluster: &Cluster) -> Result<Option<String>> {
     let pods = cluster.api::<Pod>("default").list(&ListParams::default()).await?;
     let jobs = cluster.api::<Job>("default").list(&ListParams::default()).await?;
     let versions = pods.iter().filter_map(ResourceExt::resource_version);
@@ -79,11 +85,11 @@ async fn newest(cluster: &Cluster) -> Result<Option<String>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_runs_its_pods_to_completion_and_then_rests() -> Result<()> {
+async fn job_completes_and_then_makes_no_writes() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<Job>("default", job("work", json!({"completions": 3, "parallelism": 2}))).await?;
     let first = running(&cluster, 2).await?;
-    assert!(first.iter().all(|pod| pod.finalizers().iter().any(|own| own == FINALIZER)));
+    assert!(first.iter().all(|pod| pod.finalizers().iter().any(|finalizer| finalizer == FINALIZER)));
     cluster
         .eventually("they are ready", async || {
             let status = status(&cluster, "work").await?;
@@ -100,22 +106,22 @@ async fn a_job_runs_its_pods_to_completion_and_then_rests() -> Result<()> {
     let end = status(&cluster, "work").await?;
     assert_eq!((end.active, end.succeeded, end.failed), (None, Some(3), None));
     assert!(end.completion_time >= end.start_time && end.start_time.is_some());
-    assert_eq!(holds(&end, "SuccessCriteriaMet").as_deref(), Some("CompletionsReached"));
+    assert_eq!(true_condition_reason(&end, "SuccessCriteriaMet").as_deref(), Some("CompletionsReached"));
     let pods = cluster.list::<Pod>("default").await?;
     assert_eq!(pods.len(), 3, "finished pods are kept for their logs");
     assert!(pods.iter().all(|pod| pod.finalizers().is_empty()));
     cluster.advance(Duration::from_secs(5)).await;
-    let before = newest(&cluster).await?;
+    let before = latest_version(&cluster).await?;
     cluster.advance(Duration::from_secs(600)).await;
-    assert_eq!(newest(&cluster).await?, before, "a finished Job causes no writes");
-    let told = reasons(&cluster, "work").await?;
-    assert_eq!(told.iter().filter(|reason| *reason == "SuccessfulCreate").count(), 3);
-    assert_eq!(told.iter().filter(|reason| *reason == "Completed").count(), 1);
+    assert_eq!(latest_version(&cluster).await?, before, "a finished Job causes no writes");
+    let events = reasons(&cluster, "work").await?;
+    assert_eq!(events.iter().filter(|reason| *reason == "SuccessfulCreate").count(), 3);
+    assert_eq!(events.iter().filter(|reason| *reason == "Completed").count(), 1);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_that_fail_are_replaced_later_each_time_until_they_are_too_many() -> Result<()> {
+async fn failed_pods_are_replaced_with_backoff_until_the_limit() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Job>("default", job("work", json!({"backoffLimit": 2}))).await?;
     let mut waits = Vec::new();
@@ -134,7 +140,7 @@ async fn pods_that_fail_are_replaced_later_each_time_until_they_are_too_many() -
 }
 
 /// Returns the only pod.
-async fn only(cluster: &Cluster) -> Result<Pod> {
+async fn only_pod(cluster: &Cluster) -> Result<Pod> {
     let mut pods = cluster.list::<Pod>("default").await?;
     ensure!(pods.len() == 1, "there are {}", pods.len());
     pods.pop().context("a pod")
@@ -144,11 +150,11 @@ async fn only(cluster: &Cluster) -> Result<Pod> {
 async fn a_pod_that_was_deleted_before_it_had_a_node_is_replaced() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     cluster.create::<Job>("default", job("work", json!({"podReplacementPolicy": "Failed"}))).await?;
-    let first = cluster.eventually("a pod waits for a node", async || only(&cluster).await).await?;
+    let first = cluster.eventually("a pod waits for a node", async || only_pod(&cluster).await).await?;
     cluster.api::<Pod>("default").delete(&first.name_any(), &DeleteParams::default()).await?;
     cluster
         .eventually("the pod is replaced", async || {
-            let pod = only(&cluster).await?;
+            let pod = only_pod(&cluster).await?;
             ensure!(pod.uid() != first.uid(), "it is still there: {:?}", pod.metadata);
             Ok(())
         })
@@ -156,7 +162,7 @@ async fn a_pod_that_was_deleted_before_it_had_a_node_is_replaced() -> Result<()>
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_fails_ends_its_other_pods_first() -> Result<()> {
+async fn failing_job_terminates_its_other_pods_first() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let rules = json!([{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}]);
     let spec = json!({"completions": 3, "parallelism": 3, "podFailurePolicy": {"rules": rules}});
@@ -172,7 +178,7 @@ async fn a_job_that_fails_ends_its_other_pods_first() -> Result<()> {
     running(&cluster, 1).await?;
     assert_eq!(condition(&cluster, "late", "Failed").await?, "DeadlineExceeded");
     let end = status(&cluster, "late").await?;
-    let failed = end.conditions.iter().flatten().find(|own| own.type_ == "Failed").context("a condition")?;
+    let failed = end.conditions.iter().flatten().find(|entry| entry.type_ == "Failed").context("a condition")?;
     let times = failed.last_transition_time.as_ref().zip(end.start_time.as_ref());
     let (failed, start) = times.context("times")?;
     assert!((30..32).contains(&(failed.0.as_second() - start.0.as_second())), "{end:?}");
@@ -180,7 +186,7 @@ async fn a_job_that_fails_ends_its_other_pods_first() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn indexes_are_counted_each_and_some_may_suffice() -> Result<()> {
+async fn indexed_job_honours_per_index_backoff_and_success_policy() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let rules = json!([{"succeededIndexes": "1-2", "succeededCount": 2}]);
     let spec = json!({"completionMode": "Indexed", "completions": 4, "parallelism": 4, "backoffLimitPerIndex": 1,
@@ -215,7 +221,7 @@ async fn indexes_are_counted_each_and_some_may_suffice() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspended_job_has_no_pods_and_goes_on_when_it_may() -> Result<()> {
+async fn suspended_job_has_no_pods_and_resumes() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     // Pods stopped by suspension do not count towards the backoff limit.
     let spec = json!({"parallelism": 2, "completions": 2, "backoffLimit": 0});
@@ -231,34 +237,34 @@ async fn a_suspended_job_has_no_pods_and_goes_on_when_it_may() -> Result<()> {
         exit(&cluster, &pod, 0).await?;
     }
     condition(&cluster, "work", "Complete").await?;
-    let told = reasons(&cluster, "work").await?;
-    let told: Vec<&str> =
-        told.iter().map(String::as_str).filter(|own| ["Suspended", "Resumed"].contains(own)).collect();
-    assert_eq!(told, ["Suspended", "Resumed"]);
+    let events = reasons(&cluster, "work").await?;
+    let events: Vec<&str> =
+        events.iter().map(String::as_str).filter(|reason| ["Suspended", "Resumed"].contains(reason)).collect();
+    assert_eq!(events, ["Suspended", "Resumed"]);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn orphans_are_adopted_and_strangers_are_released() -> Result<()> {
+async fn orphans_are_adopted_and_non_matching_pods_are_released() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Job>("default", job("work", json!({"parallelism": 2, "completions": 2}))).await?;
     let pods = running(&cluster, 2).await?;
-    let (orphan, stranger) = (pods[0].name_any(), pods[1].name_any());
+    let (orphan, relabelled) = (pods[0].name_any(), pods[1].name_any());
     cluster.patch::<Pod>("default", &orphan, json!({"metadata": {"ownerReferences": null}})).await?;
     let labels = json!({"metadata": {"labels": {"controller-uid": null, "batch.kubernetes.io/controller-uid": null}}});
-    cluster.patch::<Pod>("default", &stranger, labels).await?;
+    cluster.patch::<Pod>("default", &relabelled, labels).await?;
     cluster
         .eventually("one is adopted, one released", async || {
             let orphan = cluster.api::<Pod>("default").get(&orphan).await?;
-            let stranger = cluster.api::<Pod>("default").get(&stranger).await?;
+            let relabelled = cluster.api::<Pod>("default").get(&relabelled).await?;
             if orphan.owner_references().len() == 1
                 && orphan.finalizers() == [FINALIZER]
-                && stranger.owner_references().is_empty()
-                && stranger.finalizers().is_empty()
+                && relabelled.owner_references().is_empty()
+                && relabelled.finalizers().is_empty()
             {
                 return Ok(());
             }
-            bail!("{:?} {:?}", orphan.metadata, stranger.metadata)
+            bail!("{:?} {:?}", orphan.metadata, relabelled.metadata)
         })
         .await?;
     running(&cluster, 3).await?;
@@ -266,7 +272,7 @@ async fn orphans_are_adopted_and_strangers_are_released() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_a_deleted_job_are_held_by_nothing() -> Result<()> {
+async fn pods_of_a_deleted_job_lose_their_finalizer() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     for (name, params) in [
         ("background", DeleteParams::background()),
@@ -284,7 +290,11 @@ async fn pods_of_a_deleted_job_are_held_by_nothing() -> Result<()> {
             .eventually(&format!("{left} pods are left after {name}"), async || {
                 let pods = cluster.list::<Pod>("default").await?;
                 ensure!(pods.len() == left, "{} pods", pods.len());
-                ensure!(pods.iter().all(|pod| pod.finalizers().is_empty()), "finalizers remain: {:?}", pods[0].metadata);
+                ensure!(
+                    pods.iter().all(|pod| pod.finalizers().is_empty()),
+                    "finalizers remain: {:?}",
+                    pods[0].metadata
+                );
                 ensure!(cluster.list::<Job>("default").await?.is_empty(), "the job is still there");
                 Ok(())
             })

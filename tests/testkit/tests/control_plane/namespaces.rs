@@ -7,10 +7,10 @@ use corten_testkit::Cluster;
 use kube::Api;
 use serde_json::json;
 
-use crate::objects::{complete, deployment};
+use crate::helpers::{complete, deployment};
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_is_born_with_what_pods_need_and_dies_with_all_that_is_in_it() -> Result<()> {
+async fn namespace_gets_default_objects_and_is_deleted_with_its_contents() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     let object = serde_json::from_value(json!({"metadata": {"name": "demo"}}))?;
@@ -42,7 +42,7 @@ async fn a_namespace_is_born_with_what_pods_need_and_dies_with_all_that_is_in_it
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_go_before_the_rest_of_their_namespace() -> Result<()> {
+async fn pods_are_deleted_before_other_namespace_contents() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     let object = serde_json::from_value(json!({"metadata": {"name": "demo"}}))?;
@@ -56,9 +56,10 @@ async fn pods_go_before_the_rest_of_their_namespace() -> Result<()> {
     namespaces.delete("demo", &Default::default()).await?;
     cluster
         .eventually("the namespace reports remaining finalizers", async || {
-            let told = namespaces.get("demo").await?.status.and_then(|status| status.conditions).unwrap_or_default();
-            let held = told.iter().find(|own| own.type_ == "NamespaceFinalizersRemaining");
-            ensure!(held.is_some_and(|own| own.status == "True"), "{told:?}");
+            let conditions =
+                namespaces.get("demo").await?.status.and_then(|status| status.conditions).unwrap_or_default();
+            let held = conditions.iter().find(|condition| condition.type_ == "NamespaceFinalizersRemaining");
+            ensure!(held.is_some_and(|condition| condition.status == "True"), "{conditions:?}");
             Ok(())
         })
         .await?;

@@ -9,7 +9,7 @@ use corten_testkit::Cluster;
 use kube::Api;
 use serde_json::{Value, json};
 
-use crate::objects::{complete, deployment, is_ready};
+use crate::helpers::{complete, deployment, is_ready};
 
 #[tokio::test(start_paused = true)]
 async fn pods_of_a_dead_node_are_replaced_after_five_minutes_and_not_before() -> Result<()> {
@@ -50,7 +50,7 @@ fn pod_on(node: &str, name: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_a_node_that_is_gone_go_after_forty_seconds() -> Result<()> {
+async fn pods_of_a_missing_node_are_deleted_after_forty_seconds() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<Pod>("default", pod_on("node-1", "bare")).await?;
     cluster.create::<Pod>("default", pod_on("nowhere", "astray")).await?;
@@ -80,9 +80,9 @@ async fn pods_of_a_node_that_comes_back_stay() -> Result<()> {
 }
 
 /// Returns the seconds until the pod's deletion starts, or `None` after `max_seconds`.
-async fn leaves_after(cluster: &Cluster, name: &str, most: u64) -> Result<Option<i64>> {
+async fn seconds_until_deleted(cluster: &Cluster, name: &str, max_seconds: u64) -> Result<Option<i64>> {
     let start = cluster.now();
-    for _ in 0..most {
+    for _ in 0..max_seconds {
         if cluster
             .api::<Pod>("default")
             .get_opt(name)
@@ -103,7 +103,7 @@ async fn taint(cluster: &Cluster, node: &str, taints: Value) -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_stand_a_taint_for_as_long_as_they_say() -> Result<()> {
+async fn pods_are_evicted_after_their_toleration_seconds() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let evicting = json!([{"key": "test", "value": "evict", "effect": "NoExecute"}]);
     for (name, seconds) in [("brief", json!(5)), ("long", json!(60)), ("ever", json!(null))] {
@@ -114,21 +114,27 @@ async fn pods_stand_a_taint_for_as_long_as_they_say() -> Result<()> {
     }
     cluster.create::<Pod>("default", pod_on("node-1", "never")).await?;
     taint(&cluster, "node-1", evicting.clone()).await?;
-    assert_eq!(leaves_after(&cluster, "never", 5).await?.map(|seconds| seconds <= 1), Some(true));
-    assert_eq!(leaves_after(&cluster, "brief", 20).await?.map(|seconds| (3..=6).contains(&seconds)), Some(true));
+    assert_eq!(seconds_until_deleted(&cluster, "never", 5).await?.map(|seconds| seconds <= 1), Some(true));
+    assert_eq!(
+        seconds_until_deleted(&cluster, "brief", 20).await?.map(|seconds| (3..=6).contains(&seconds)),
+        Some(true)
+    );
     // Removing the taint cancels the eviction; adding it again restarts the timer.
     taint(&cluster, "node-1", json!([])).await?;
-    assert_eq!(leaves_after(&cluster, "long", 90).await?, None);
+    assert_eq!(seconds_until_deleted(&cluster, "long", 90).await?, None);
     taint(&cluster, "node-1", evicting).await?;
-    assert_eq!(leaves_after(&cluster, "long", 90).await?.map(|seconds| (59..=62).contains(&seconds)), Some(true));
-    assert_eq!(leaves_after(&cluster, "ever", 10).await?, None);
-    let told = crate::jobs::reasons(&cluster, "long").await?;
-    assert!(told.contains(&"TaintManagerEviction".to_owned()), "{told:?}");
+    assert_eq!(
+        seconds_until_deleted(&cluster, "long", 90).await?.map(|seconds| (59..=62).contains(&seconds)),
+        Some(true)
+    );
+    assert_eq!(seconds_until_deleted(&cluster, "ever", 10).await?, None);
+    let events = crate::jobs::reasons(&cluster, "long").await?;
+    assert!(events.contains(&"TaintManagerEviction".to_owned()), "{events:?}");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_no_node_is_well_nothing_moves() -> Result<()> {
+async fn no_pods_are_evicted_when_all_nodes_are_unreachable() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<Deployment>("default", deployment("web", 2, "web:1")).await?;
     complete(&cluster, "default", "web").await?;
@@ -147,7 +153,7 @@ async fn where_no_node_is_well_nothing_moves() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_a_node_that_is_out_of_service_end_at_once() -> Result<()> {
+async fn pods_of_an_out_of_service_node_are_force_deleted() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<Pod>("default", pod_on("node-1", "bare")).await?;
     cluster.kill_node("node-1");

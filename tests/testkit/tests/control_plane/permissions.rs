@@ -11,7 +11,7 @@ use kube::Api;
 use serde_json::json;
 
 #[tokio::test(start_paused = true)]
-async fn a_role_that_aggregates_follows_those_that_it_selects() -> Result<()> {
+async fn aggregated_cluster_role_follows_selected_roles() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let roles: Api<ClusterRole> = Api::all(cluster.client());
     let view = async || -> Result<Vec<String>> {
@@ -33,19 +33,19 @@ async fn a_role_that_aggregates_follows_those_that_it_selects() -> Result<()> {
     // `view` aggregates into `edit`, and `edit` into `admin`.
     for role in ["view", "edit", "admin"] {
         let what = format!("{role} has it");
-        let look = async || if has_things(role).await? { Ok(()) } else { bail!("not yet") };
-        cluster.eventually(&what, look).await?;
+        let check = async || if has_things(role).await? { Ok(()) } else { bail!("not yet") };
+        cluster.eventually(&what, check).await?;
     }
     roles.delete("of-things", &Default::default()).await?;
-    let look = async || {
+    let check = async || {
         let (now, admin) = (view().await?, has_things("admin").await?);
         if now == before && !admin { Ok(()) } else { bail!("{now:?}, {admin}") }
     };
-    cluster.eventually("it is taken out again", look).await
+    cluster.eventually("it is taken out again", check).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_clusters_certificate_comes_back() -> Result<()> {
+async fn root_ca_config_map_is_restored() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let maps = cluster.api::<ConfigMap>("default");
     let data = async || -> Result<BTreeMap<String, String>> {
@@ -53,18 +53,18 @@ async fn the_clusters_certificate_comes_back() -> Result<()> {
     };
     let first = cluster.eventually("it is there", data).await?;
     ensure!(first["ca.crt"].contains("BEGIN CERTIFICATE"));
-    let look = async || {
+    let check = async || {
         let now = data().await?;
         if now == first { Ok(()) } else { bail!("{now:?}") }
     };
     maps.delete("kube-root-ca.crt", &Default::default()).await?;
-    cluster.eventually("the ConfigMap is recreated", look).await?;
+    cluster.eventually("the ConfigMap is recreated", check).await?;
     cluster.patch::<ConfigMap>("default", "kube-root-ca.crt", json!({"data": {"ca.crt": "x", "more": "y"}})).await?;
-    cluster.eventually("the ConfigMap is corrected", look).await
+    cluster.eventually("the ConfigMap is corrected", check).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_of_an_account_goes_with_it() -> Result<()> {
+async fn token_secret_is_deleted_with_its_service_account() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let accounts = cluster.api::<ServiceAccount>("default");
     let secrets = cluster.api::<Secret>("default");
@@ -75,8 +75,8 @@ async fn a_token_of_an_account_goes_with_it() -> Result<()> {
             "type": "kubernetes.io/service-account-token",
         })
     };
-    let made = cluster.create::<Secret>("default", secret("s", "robot")).await?;
-    ensure!(made.data.context("no data")?.contains_key("token"));
+    let created = cluster.create::<Secret>("default", secret("s", "robot")).await?;
+    ensure!(created.data.context("no data")?.contains_key("token"));
     cluster.create::<Secret>("default", secret("lost", "nobody")).await?;
     let gone =
         async |name: &str| if secrets.get_opt(name).await?.is_none() { Ok(()) } else { bail!("{name} is there") };

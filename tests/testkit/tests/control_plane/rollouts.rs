@@ -10,7 +10,7 @@ use futures::StreamExt;
 use kube::api::{WatchEvent, WatchParams};
 use serde_json::json;
 
-use crate::objects::{complete, deployment, image, is_ready};
+use crate::helpers::{complete, deployment, image, is_ready};
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_gets_its_pods_spread_over_the_nodes_and_its_service_their_addresses() -> Result<()> {
@@ -38,7 +38,7 @@ async fn a_deployment_gets_its_pods_spread_over_the_nodes_and_its_service_their_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rolling_update_never_falls_below_what_is_allowed() -> Result<()> {
+async fn rolling_update_respects_max_unavailable_and_max_surge() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     let mut object = deployment("web", 4, "web:1");
     object["spec"]["strategy"] =
@@ -60,7 +60,7 @@ async fn a_rolling_update_never_falls_below_what_is_allowed() -> Result<()> {
     complete(&cluster, "default", "web").await?;
 
     // Every state that the pods went through, in order.
-    let (mut fewest, mut most) = (usize::MAX, 0);
+    let (mut min_ready, mut max_total) = (usize::MAX, 0);
     while let Ok(Some(event)) = tokio::time::timeout(Duration::from_secs(1), events.next()).await {
         match event? {
             WatchEvent::Added(pod) | WatchEvent::Modified(pod) => {
@@ -75,11 +75,11 @@ async fn a_rolling_update_never_falls_below_what_is_allowed() -> Result<()> {
             WatchEvent::Deleted(pod) => drop(known.remove(&pod.metadata.name.unwrap_or_default())),
             _ => {}
         }
-        fewest = fewest.min(known.values().filter(|serves| **serves).count());
-        most = most.max(known.len());
+        min_ready = min_ready.min(known.values().filter(|serves| **serves).count());
+        max_total = max_total.max(known.len());
     }
-    assert!(fewest >= 3, "only {fewest} of 4 served at a time");
-    assert!(most <= 5, "{most} pods at a time");
+    assert!(min_ready >= 3, "only {min_ready} of 4 served at a time");
+    assert!(max_total <= 5, "{max_total} pods at a time");
     assert!(cluster.list::<Pod>("default").await?.iter().all(|pod| image(pod) == "web:2"));
     Ok(())
 }
@@ -96,7 +96,8 @@ async fn a_broken_update_keeps_the_old_pods_and_is_reported_and_can_be_rolled_ba
     cluster
         .eventually("the progress deadline is exceeded", async || {
             let status = cluster.api::<Deployment>("default").get("web").await?.status.unwrap_or_default();
-            let reasons: Vec<_> = status.conditions.into_iter().flatten().filter_map(|own| own.reason).collect();
+            let reasons: Vec<_> =
+                status.conditions.into_iter().flatten().filter_map(|condition| condition.reason).collect();
             ensure!(reasons.iter().any(|reason| reason == "ProgressDeadlineExceeded"), "{reasons:?}");
             Ok(())
         })
@@ -111,8 +112,8 @@ async fn a_broken_update_keeps_the_old_pods_and_is_reported_and_can_be_rolled_ba
     let mut revisions: Vec<(String, i32)> = sets
         .iter()
         .map(|set| {
-            let notes = set.metadata.annotations.clone().unwrap_or_default();
-            let revision = notes.get("deployment.kubernetes.io/revision").cloned().unwrap_or_default();
+            let annotations = set.metadata.annotations.clone().unwrap_or_default();
+            let revision = annotations.get("deployment.kubernetes.io/revision").cloned().unwrap_or_default();
             (revision, set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0))
         })
         .collect();
@@ -140,21 +141,21 @@ async fn a_deleted_pod_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn conditions_of_others_stay_in_the_status() -> Result<()> {
+async fn foreign_conditions_are_preserved() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Deployment>("default", deployment("web", 1, "web:1")).await?;
     complete(&cluster, "default", "web").await?;
     let deployments = cluster.api::<Deployment>("default");
-    let mut own = deployments.get("web").await?;
-    let conditions = own.status.get_or_insert_default().conditions.get_or_insert_default();
+    let mut web = deployments.get("web").await?;
+    let conditions = web.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.push(serde_json::from_value(json!({"type": "Approved", "status": "True", "reason": "ByOthers"}))?);
     // Concurrently with a rollout, which writes the status repeatedly.
     let update = json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "web:2"}]}}}});
-    deployments.replace_status("web", &Default::default(), &own).await?;
+    deployments.replace_status("web", &Default::default(), &web).await?;
     cluster.patch::<Deployment>("default", "web", update).await?;
     complete(&cluster, "default", "web").await?;
     let status = deployments.get("web").await?.status.unwrap_or_default();
-    let kept = status.conditions.iter().flatten().any(|condition| condition.type_ == "Approved");
-    ensure!(kept, "{:?}", status.conditions);
+    let is_preserved = status.conditions.iter().flatten().any(|condition| condition.type_ == "Approved");
+    ensure!(is_preserved, "{:?}", status.conditions);
     Ok(())
 }

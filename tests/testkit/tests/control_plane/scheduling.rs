@@ -18,7 +18,7 @@ fn pod(name: &str, cpu: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_fits_nowhere_says_why_and_is_placed_when_it_fits() -> Result<()> {
+async fn unschedulable_pod_is_reported_and_scheduled_when_it_fits() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Pod>("default", pod("first", "3")).await?;
     cluster.create::<Pod>("default", pod("second", "3")).await?;
@@ -27,7 +27,7 @@ async fn a_pod_that_fits_nowhere_says_why_and_is_placed_when_it_fits() -> Result
             let pods = cluster.list::<Pod>("default").await?;
             let waiting = pods.iter().find(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()));
             let status = waiting.context("all pods are scheduled")?.status.clone().unwrap_or_default();
-            let condition = status.conditions.into_iter().flatten().find(|own| own.type_ == "PodScheduled");
+            let condition = status.conditions.into_iter().flatten().find(|entry| entry.type_ == "PodScheduled");
             let condition = condition.context("no condition")?;
             let message = condition.message.unwrap_or_default();
             ensure!(condition.reason.as_deref() == Some("Unschedulable"), "{:?}", condition.reason);
@@ -35,8 +35,8 @@ async fn a_pod_that_fits_nowhere_says_why_and_is_placed_when_it_fits() -> Result
             let events = cluster.list::<Event>("default").await?;
             // Until the new node is ready, its taint was another reason.
             let failed = events.iter().filter(|event| event.reason.as_deref() == Some("FailedScheduling"));
-            let told: Vec<&str> = failed.filter_map(|event| event.message.as_deref()).collect();
-            ensure!(told.contains(&message.as_str()), "{told:?}");
+            let messages: Vec<&str> = failed.filter_map(|event| event.message.as_deref()).collect();
+            ensure!(messages.contains(&message.as_str()), "{messages:?}");
             Ok(())
         })
         .await?;
@@ -44,8 +44,8 @@ async fn a_pod_that_fits_nowhere_says_why_and_is_placed_when_it_fits() -> Result
     cluster
         .eventually("both run", async || {
             let pods = cluster.list::<Pod>("default").await?;
-            let placed = pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()));
-            ensure!(placed.count() == 2);
+            let scheduled = pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()));
+            ensure!(scheduled.count() == 2);
             Ok(())
         })
         .await
@@ -56,11 +56,11 @@ fn node_of(pod: &Pod) -> Option<&str> {
 }
 
 fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|own| own.type_ == kind)
+    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|entry| entry.type_ == kind)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
+async fn higher_priority_pod_preempts_a_lower_one() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     Api::<PriorityClass>::all(cluster.client()).create(&PostParams::default(), &serde_json::from_value(class)?).await?;
@@ -68,7 +68,7 @@ async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
     // As in upstream's test, a finalizer keeps the victim around.
     low["metadata"]["finalizers"] = json!(["example.com/hold"]);
     cluster.create::<Pod>("default", low).await?;
-    let placed = |name: &'static str| {
+    let scheduled = |name: &'static str| {
         let cluster = &cluster;
         cluster.eventually(name, async move || {
             let pod = cluster.api::<Pod>("default").get(name).await?;
@@ -76,7 +76,7 @@ async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
             Ok(())
         })
     };
-    placed("low").await?;
+    scheduled("low").await?;
     let mut high = pod("high", "3");
     high["spec"]["priorityClassName"] = "high".into();
     cluster.create::<Pod>("default", high).await?;
@@ -95,11 +95,11 @@ async fn a_more_important_pod_takes_the_room_of_a_lesser_one() -> Result<()> {
         })
         .await?;
     cluster.patch::<Pod>("default", "low", json!({"metadata": {"finalizers": null}})).await?;
-    placed("high").await
+    scheduled("high").await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gated_pod_says_so_and_waits() -> Result<()> {
+async fn gated_pod_is_reported_and_not_scheduled() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let mut gated = pod("gated", "1");
     gated["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
@@ -107,8 +107,11 @@ async fn a_gated_pod_says_so_and_waits() -> Result<()> {
     cluster
         .eventually("the pod is reported as gated", async || {
             let pod = cluster.api::<Pod>("default").get("gated").await?;
-            let own = condition(&pod, "PodScheduled").context("no condition")?;
-            ensure!(own.status == "False" && own.reason.as_deref() == Some("SchedulingGated"), "{own:?}");
+            let scheduled = condition(&pod, "PodScheduled").context("no condition")?;
+            ensure!(
+                scheduled.status == "False" && scheduled.reason.as_deref() == Some("SchedulingGated"),
+                "{scheduled:?}"
+            );
             Ok(())
         })
         .await?;
@@ -120,16 +123,16 @@ async fn a_gated_pod_says_so_and_waits() -> Result<()> {
             let pod = cluster.api::<Pod>("default").get("gated").await?;
             ensure!(node_of(&pod).is_some());
             let events = cluster.list::<Event>("default").await?;
-            let told = events.iter().filter(|event| event.reason.as_deref() == Some("Scheduled"));
-            let told: Vec<_> = told.filter_map(|event| event.message.as_deref()).collect();
-            ensure!(told == ["Successfully assigned default/gated to node-1"], "{told:?}");
+            let messages = events.iter().filter(|event| event.reason.as_deref() == Some("Scheduled"));
+            let messages: Vec<_> = messages.filter_map(|event| event.message.as_deref()).collect();
+            ensure!(messages == ["Successfully assigned default/gated to node-1"], "{messages:?}");
             Ok(())
         })
         .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_that_keep_apart_get_a_node_each_and_reasons_are_kept() -> Result<()> {
+async fn anti_affinity_spreads_pods_and_rejections_are_recorded() -> Result<()> {
     let cluster = Cluster::in_process(3).await?;
     for number in 0..4 {
         let mut apart = pod(&format!("apart-{number}"), "100m");
@@ -144,7 +147,7 @@ async fn pods_that_keep_apart_get_a_node_each_and_reasons_are_kept() -> Result<(
             let nodes: BTreeSet<&str> = pods.iter().filter_map(node_of).collect();
             let left = pods.iter().find(|pod| node_of(pod).is_none()).context("all pods are scheduled")?;
             ensure!(nodes.len() == 3, "{nodes:?}");
-            let message = condition(left, "PodScheduled").and_then(|own| own.message.clone()).unwrap_or_default();
+            let message = condition(left, "PodScheduled").and_then(|entry| entry.message.clone()).unwrap_or_default();
             ensure!(
                 message.starts_with("0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."),
                 "{message}"
@@ -156,7 +159,7 @@ async fn pods_that_keep_apart_get_a_node_each_and_reasons_are_kept() -> Result<(
     let decision: Value = cluster.client().request(http::Request::get(path).body(Vec::new())?).await?;
     let verdicts = decision["nodes"].as_array().context("no verdicts")?;
     ensure!(verdicts.len() == 3, "{decision}");
-    ensure!(verdicts.iter().all(|own| own["rejectedBy"] == "InterPodAffinity"), "{decision}");
+    ensure!(verdicts.iter().all(|verdict| verdict["rejectedBy"] == "InterPodAffinity"), "{decision}");
     let none: Result<Value, _> = cluster
         .client()
         .request(http::Request::get("/corten/v1/scheduling/namespaces/default/pods/x").body(Vec::new())?)
@@ -166,19 +169,19 @@ async fn pods_that_keep_apart_get_a_node_each_and_reasons_are_kept() -> Result<(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_waits_causes_no_writes() -> Result<()> {
+async fn pending_pod_causes_no_writes() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<Pod>("default", pod("huge", "300")).await?;
     let version = async || {
         let pod = cluster.api::<Pod>("default").get("huge").await?;
-        condition(&pod, "PodScheduled").and_then(|own| own.message.clone()).context("no message")?;
+        condition(&pod, "PodScheduled").and_then(|entry| entry.message.clone()).context("no message")?;
         pod.metadata.resource_version.context("no version")
     };
     cluster.eventually("the pod is reported as unschedulable", version).await?;
     // Its node may only just have become ready, which gives another reason.
     cluster.advance(Duration::from_secs(10)).await;
-    let told = version().await?;
+    let before = version().await?;
     cluster.advance(Duration::from_secs(1800)).await;
-    ensure!(version().await? == told);
+    ensure!(version().await? == before);
     Ok(())
 }

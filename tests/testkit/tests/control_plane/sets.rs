@@ -12,7 +12,7 @@ use kube::api::{Patch, PatchParams, WatchEvent, WatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::objects::{image, is_ready};
+use crate::helpers::{image, is_ready};
 
 fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
@@ -39,18 +39,18 @@ async fn serving(cluster: &Cluster) -> Result<String> {
     Ok(words.collect::<Vec<_>>().join(" "))
 }
 
-async fn settled(cluster: &Cluster, wanted: &str) -> Result<()> {
+async fn wait_for_pods(cluster: &Cluster, expected: &str) -> Result<()> {
     cluster
-        .eventually(wanted, async || {
+        .eventually(expected, async || {
             let now = serving(cluster).await?;
-            ensure!(now == wanted, "{now}");
+            ensure!(now == expected, "{now}");
             Ok(())
         })
         .await
 }
 
 /// Returns the pod events since a resourceVersion: `+name` for created, `-name` for deleted.
-async fn story(cluster: &Cluster, since: &str) -> Result<String> {
+async fn pod_history(cluster: &Cluster, since: &str) -> Result<String> {
     let mut events = cluster.api::<Pod>("default").watch(&WatchParams::default(), since).await?.boxed();
     let mut words = Vec::new();
     while let Ok(Some(event)) = tokio::time::timeout(Duration::from_secs(1), events.next()).await {
@@ -69,17 +69,17 @@ async fn version(cluster: &Cluster) -> Result<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stateful_set_comes_up_rolls_and_goes_in_order() -> Result<()> {
+async fn stateful_set_scales_and_rolls_in_order() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     let start = version(&cluster).await?;
     cluster.create::<StatefulSet>("default", stateful(3, "db:1")).await?;
-    settled(&cluster, "db-0=db:1 db-1=db:1 db-2=db:1").await?;
-    assert_eq!(story(&cluster, &start).await?, "+db-0 +db-1 +db-2");
+    wait_for_pods(&cluster, "db-0=db:1 db-1=db:1 db-2=db:1").await?;
+    assert_eq!(pod_history(&cluster, &start).await?, "+db-0 +db-1 +db-2");
 
     let start = version(&cluster).await?;
     cluster.patch::<StatefulSet>("default", "db", to_image("db:2")).await?;
-    settled(&cluster, "db-0=db:2 db-1=db:2 db-2=db:2").await?;
-    assert_eq!(story(&cluster, &start).await?, "-db-2 +db-2 -db-1 +db-1 -db-0 +db-0");
+    wait_for_pods(&cluster, "db-0=db:2 db-1=db:2 db-2=db:2").await?;
+    assert_eq!(pod_history(&cluster, &start).await?, "-db-2 +db-2 -db-1 +db-1 -db-0 +db-0");
     cluster
         .eventually("the rollout is complete", async || {
             let status = cluster.api::<StatefulSet>("default").get("db").await?.status.unwrap_or_default();
@@ -91,38 +91,42 @@ async fn a_stateful_set_comes_up_rolls_and_goes_in_order() -> Result<()> {
 
     let start = version(&cluster).await?;
     cluster.patch::<StatefulSet>("default", "db", json!({"spec": {"replicas": 1}})).await?;
-    settled(&cluster, "db-0=db:2").await?;
-    assert_eq!(story(&cluster, &start).await?, "-db-2 -db-1");
+    wait_for_pods(&cluster, "db-0=db:2").await?;
+    assert_eq!(pod_history(&cluster, &start).await?, "-db-2 -db-1");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_stateful_set_stops_and_undoing_mends_it() -> Result<()> {
+async fn broken_stateful_set_rollout_stops_and_can_be_undone() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     cluster.create::<StatefulSet>("default", stateful(2, "db:1")).await?;
-    settled(&cluster, "db-0=db:1 db-1=db:1").await?;
+    wait_for_pods(&cluster, "db-0=db:1 db-1=db:1").await?;
     cluster.patch::<StatefulSet>("default", "db", to_image("db:broken")).await?;
-    settled(&cluster, "db-0=db:1 db-1=db:broken?").await?;
+    wait_for_pods(&cluster, "db-0=db:1 db-1=db:broken?").await?;
     cluster.advance(Duration::from_secs(60)).await;
     assert_eq!(serving(&cluster).await?, "db-0=db:1 db-1=db:broken?", "the rollout must not continue");
 
     // Like `kubectl rollout undo`: apply the patch stored in the first revision.
     let mut revisions = cluster.list::<ControllerRevision>("default").await?;
     revisions.sort_by_key(|revision| revision.revision);
-    assert_eq!(revisions.iter().map(|own| own.revision).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(revisions.iter().map(|entry| entry.revision).collect::<Vec<_>>(), [1, 2]);
     let data = revisions[0].data.clone().map(|data| data.0).unwrap_or_default();
     let api = cluster.api::<StatefulSet>("default");
     api.patch("db", &PatchParams::default(), &Patch::Strategic(data)).await?;
-    settled(&cluster, "db-0=db:1 db-1=db:1").await?;
-    let mut numbers: Vec<(i64, String)> =
-        cluster.list::<ControllerRevision>("default").await?.iter().map(|own| (own.revision, own.name_any())).collect();
+    wait_for_pods(&cluster, "db-0=db:1 db-1=db:1").await?;
+    let mut numbers: Vec<(i64, String)> = cluster
+        .list::<ControllerRevision>("default")
+        .await?
+        .iter()
+        .map(|entry| (entry.revision, entry.name_any()))
+        .collect();
     numbers.sort();
     assert_eq!(numbers, [(2, revisions[1].name_any()), (3, revisions[0].name_any())], "no third revision is created");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_outlive_their_pods_unless_the_set_says_otherwise() -> Result<()> {
+async fn claim_retention_policy_is_honoured() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let mut object = stateful(2, "db:1");
     object["spec"]["podManagementPolicy"] = json!("Parallel");
@@ -134,11 +138,11 @@ async fn claims_outlive_their_pods_unless_the_set_says_otherwise() -> Result<()>
         let claims = cluster.list::<PersistentVolumeClaim>("default").await?;
         Ok(claims.iter().map(ResourceExt::name_any).collect::<Vec<_>>().join(" "))
     };
-    let claims = async |wanted: &str| {
+    let claims = async |expected: &str| {
         cluster
-            .eventually(wanted, async || {
+            .eventually(expected, async || {
                 let now = names().await?;
-                ensure!(now == wanted, "{now}");
+                ensure!(now == expected, "{now}");
                 Ok(())
             })
             .await
@@ -165,7 +169,7 @@ async fn claims_outlive_their_pods_unless_the_set_says_otherwise() -> Result<()>
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
+async fn daemon_set_runs_on_every_eligible_node() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     let mut template = template("agent:1");
     template["spec"]["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
@@ -173,7 +177,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     let object = json!({"metadata": {"name": "agent"}, "spec": {
         "selector": {"matchLabels": {"app": "x"}}, "template": template}});
     cluster.create::<DaemonSet>("default", object).await?;
-    let on = async |wanted: &[(&str, &str)]| {
+    let on = async |expected: &[(&str, &str)]| {
         cluster
             .eventually("pods are where they should be", async || {
                 let pods = cluster.list::<Pod>("default").await?;
@@ -181,9 +185,9 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
                 let node = |pod: &Pod| pod.spec.clone().and_then(|spec| spec.node_name).unwrap_or_default();
                 let mut now: Vec<(String, String)> = ready.map(|pod| (node(pod), image(pod).to_owned())).collect();
                 now.sort();
-                let wanted: Vec<(String, String)> =
-                    wanted.iter().map(|(node, image)| ((*node).to_owned(), (*image).to_owned())).collect();
-                ensure!(now == wanted && pods.len() == wanted.len(), "{now:?}, {} pods", pods.len());
+                let expected: Vec<(String, String)> =
+                    expected.iter().map(|(node, image)| ((*node).to_owned(), (*image).to_owned())).collect();
+                ensure!(now == expected && pods.len() == expected.len(), "{now:?}, {} pods", pods.len());
                 Ok(())
             })
             .await
@@ -219,8 +223,8 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     revisions.sort_by_key(|revision| revision.revision);
     assert_eq!(revisions.len(), 2);
     // Must match Go's encoding of the template byte for byte, because clients compare it with their own.
-    let kept = revisions[0].data.clone().map(|data| data.0.to_string()).unwrap_or_default();
-    let wanted = concat!(
+    let stored = revisions[0].data.clone().map(|data| data.0.to_string()).unwrap_or_default();
+    let expected = concat!(
         r#"{"spec":{"template":{"$patch":"replace","metadata":{"labels":{"app":"x"}},"spec":{"affinity":{"nodeAffinity":"#,
         r#"{"requiredDuringSchedulingIgnoredDuringExecution":{"nodeSelectorTerms":[{"matchExpressions":"#,
         r#"[{"key":"idle","operator":"DoesNotExist"}]}]}}},"containers":[{"image":"agent:1","imagePullPolicy":"#,
@@ -228,7 +232,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
         r#""terminationMessagePolicy":"File"}],"dnsPolicy":"ClusterFirst","restartPolicy":"Always","schedulerName":"#,
         r#""default-scheduler","securityContext":{},"terminationGracePeriodSeconds":30}}}}"#
     );
-    assert_eq!(kept, wanted);
+    assert_eq!(stored, expected);
 
     // A duplicate of the newest revision is treated as the same revision, so the pods are not replaced.
     let uids = async || -> Result<Vec<Option<String>>> {
@@ -246,9 +250,9 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
     cluster
         .eventually("there is one revision of the template", async || {
             let left = cluster.list::<ControllerRevision>("default").await?;
-            let names = |pod: &Pod| pod.labels().get("controller-revision-hash").is_some_and(|own| own == "copy");
+            let names = |pod: &Pod| pod.labels().get("controller-revision-hash").is_some_and(|hash| hash == "copy");
             let named = cluster.list::<Pod>("default").await?.iter().all(names);
-            ensure!(named && left.len() == 2 && left.iter().any(|own| own.name_any() == "copy"), "{left:?}");
+            ensure!(named && left.len() == 2 && left.iter().any(|revision| revision.name_any() == "copy"), "{left:?}");
             Ok(())
         })
         .await?;
@@ -268,7 +272,7 @@ async fn a_daemon_runs_on_every_node_that_fits() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replication_controller_adopts_releases_and_says_when_it_cannot() -> Result<()> {
+async fn replication_controller_adopts_releases_and_reports_failures() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let orphan = json!({"metadata": {"name": "orphan", "labels": {"app": "x"}}, "spec": {"containers": [
         {"name": "c", "image": "web:1"}]}});
@@ -277,13 +281,14 @@ async fn a_replication_controller_adopts_releases_and_says_when_it_cannot() -> R
     cluster.create::<ReplicationController>("default", object).await?;
     let owners = async || -> Result<BTreeMap<String, String>> {
         let pods = cluster.list::<Pod>("default").await?;
-        let owner = |pod: &Pod| pod.owner_references().first().map_or("nobody".to_owned(), |own| own.name.clone());
+        let owner =
+            |pod: &Pod| pod.owner_references().first().map_or("nobody".to_owned(), |reference| reference.name.clone());
         Ok(pods.iter().map(|pod| (pod.name_any(), owner(pod))).collect())
     };
     cluster
         .eventually("the orphan is adopted", async || {
             let now = owners().await?;
-            ensure!(now.len() == 2 && now.values().all(|own| own == "rc"), "{now:?}");
+            ensure!(now.len() == 2 && now.values().all(|owner| owner == "rc"), "{now:?}");
             Ok(())
         })
         .await?;
@@ -299,18 +304,18 @@ async fn a_replication_controller_adopts_releases_and_says_when_it_cannot() -> R
 
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "3"}}});
     cluster.create::<ResourceQuota>("default", quota).await?;
-    let fails = async |wanted: bool| {
+    let fails = async |expected: bool| {
         cluster
             .eventually("the condition", async || {
                 let status =
                     cluster.api::<ReplicationController>("default").get("rc").await?.status.unwrap_or_default();
                 let mut conditions = status.conditions.iter().flatten();
-                let failed = conditions.any(|own| {
-                    own.type_ == "ReplicaFailure"
-                        && own.status == "True"
-                        && own.reason.as_deref() == Some("FailedCreate")
+                let failed = conditions.any(|condition| {
+                    condition.type_ == "ReplicaFailure"
+                        && condition.status == "True"
+                        && condition.reason.as_deref() == Some("FailedCreate")
                 });
-                ensure!(failed == wanted, "{status:?}");
+                ensure!(failed == expected, "{status:?}");
                 Ok(())
             })
             .await
@@ -322,7 +327,7 @@ async fn a_replication_controller_adopts_releases_and_says_when_it_cannot() -> R
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_as_it_should_be_is_left_alone() -> Result<()> {
+async fn converged_workloads_cause_no_writes() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     let labelled = |app: &str| {
         let mut template = template("x:1");
@@ -340,19 +345,19 @@ async fn what_is_as_it_should_be_is_left_alone() -> Result<()> {
         let mut all = Vec::new();
         let mut note = |name: String, version| all.push((name, version));
         let pods = cluster.list::<Pod>("default").await?;
-        pods.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        pods.iter().for_each(|pod| note(pod.name_any(), pod.resource_version()));
         let sets = cluster.list::<StatefulSet>("default").await?;
-        sets.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        sets.iter().for_each(|set| note(set.name_any(), set.resource_version()));
         let sets = cluster.list::<DaemonSet>("default").await?;
-        sets.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        sets.iter().for_each(|set| note(set.name_any(), set.resource_version()));
         let deployments = cluster.list::<Deployment>("default").await?;
-        deployments.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        deployments.iter().for_each(|deployment| note(deployment.name_any(), deployment.resource_version()));
         let sets = cluster.list::<ReplicaSet>("default").await?;
-        sets.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        sets.iter().for_each(|set| note(set.name_any(), set.resource_version()));
         let controllers = cluster.list::<ReplicationController>("default").await?;
-        controllers.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        controllers.iter().for_each(|controller| note(controller.name_any(), controller.resource_version()));
         let revisions = cluster.list::<ControllerRevision>("default").await?;
-        revisions.iter().for_each(|own| note(own.name_any(), own.resource_version()));
+        revisions.iter().for_each(|revision| note(revision.name_any(), revision.resource_version()));
         Ok(all)
     };
     cluster.advance(Duration::from_secs(60)).await;

@@ -55,7 +55,7 @@ fn claim_of(name: &str, class: &str) -> Value {
     claim
 }
 
-async fn make_volume(cluster: &Cluster, volume: Value) -> Result<()> {
+async fn create_volume(cluster: &Cluster, volume: Value) -> Result<()> {
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
     volumes.create(&Default::default(), &serde_json::from_value(volume)?).await?;
     Ok(())
@@ -86,14 +86,14 @@ async fn claim_is(cluster: &Cluster, namespace: &str, name: &str, expected: &str
         .await
 }
 
-async fn told(cluster: &Cluster, object: &str, reason: &str) -> Result<String> {
+async fn wait_for_event(cluster: &Cluster, object: &str, reason: &str) -> Result<String> {
     cluster
         .eventually(&format!("{object} has the event {reason}"), async || {
             let events = cluster.list::<Event>("default").await?;
-            let own = |event: &Event| {
+            let is_match = |event: &Event| {
                 event.involved_object.name.as_deref() == Some(object) && event.reason.as_deref() == Some(reason)
             };
-            match events.into_iter().find(own) {
+            match events.into_iter().find(is_match) {
                 Some(event) => Ok(event.message.unwrap_or_default()),
                 None => bail!("no such event"),
             }
@@ -102,10 +102,10 @@ async fn told(cluster: &Cluster, object: &str, reason: &str) -> Result<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn volumes_stay_while_they_are_bound_and_claims_go_with_their_namespace() -> Result<()> {
+async fn bound_volume_is_protected_until_its_claim_is_deleted() -> Result<()> {
     let cluster = Cluster::in_process(1).await?;
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
-    make_volume(&cluster, volume("v", "1Gi")).await?;
+    create_volume(&cluster, volume("v", "1Gi")).await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
     namespaces.create(&Default::default(), &serde_json::from_value(json!({"metadata": {"name": "demo"}}))?).await?;
     cluster.create::<PersistentVolumeClaim>("demo", claim_of("c", "by-hand")).await?;
@@ -127,7 +127,7 @@ async fn volumes_stay_while_they_are_bound_and_claims_go_with_their_namespace() 
 async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     for (name, size) in [("tiny", "1Mi"), ("big", "9Gi"), ("right", "2Gi")] {
-        make_volume(&cluster, volume(name, size)).await?;
+        create_volume(&cluster, volume(name, size)).await?;
         volume_is(&cluster, name, "Available").await?;
     }
     cluster.create::<PersistentVolumeClaim>("default", claim_of("c", "by-hand")).await?;
@@ -142,12 +142,12 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() -> Result<()>
     for name in ["one", "two", "three"] {
         cluster.create::<PersistentVolumeClaim>("default", claim_of(name, "late")).await?;
     }
-    let message = told(&cluster, "one", "ProvisioningFailed").await?;
+    let message = wait_for_event(&cluster, "one", "ProvisioningFailed").await?;
     ensure!(message == r#"storageclass.storage.k8s.io "late" not found"#, "{message}");
     for name in ["x", "y", "z"] {
         let mut volume = volume(name, "1Gi");
         volume["spec"]["storageClassName"] = "late".into();
-        make_volume(&cluster, volume).await?;
+        create_volume(&cluster, volume).await?;
     }
     for (claim, volume) in [("one", "x"), ("two", "y"), ("three", "z")] {
         claim_is(&cluster, "default", claim, "Bound").await?;
@@ -157,10 +157,10 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() -> Result<()>
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_of_the_default_class_gets_a_folder_of_its_first_pods_node() -> Result<()> {
+async fn default_class_provisions_on_the_first_consumers_node() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     cluster.create::<PersistentVolumeClaim>("default", claim("data")).await?;
-    let message = told(&cluster, "data", "WaitForFirstConsumer").await?;
+    let message = wait_for_event(&cluster, "data", "WaitForFirstConsumer").await?;
     ensure!(message == "waiting for first consumer to be created before binding", "{message}");
     let pod = json!({"metadata": {"name": "p"}, "spec": {
         "nodeName": "node-2", "containers": [{"name": "c", "image": "web:1"}],
@@ -168,7 +168,7 @@ async fn a_claim_of_the_default_class_gets_a_folder_of_its_first_pods_node() -> 
     }});
     cluster.create::<Pod>("default", pod).await?;
     let bound = claim_is(&cluster, "default", "data", "Bound").await?;
-    told(&cluster, "data", "ProvisioningSucceeded").await?;
+    wait_for_event(&cluster, "data", "ProvisioningSucceeded").await?;
     let volumes: Api<PersistentVolume> = Api::all(cluster.client());
     let name = bound.spec.unwrap_or_default().volume_name.unwrap_or_default();
     let spec = volumes.get(&name).await?.spec.unwrap_or_default();
@@ -209,9 +209,9 @@ async fn a_claim_without_a_class_gets_the_default_one_when_there_is_one() -> Res
     };
     classes.patch("local-path", &Default::default(), &mark("false")).await?;
     cluster.create::<PersistentVolumeClaim>("default", claim("c")).await?;
-    told(&cluster, "c", "FailedBinding").await?;
+    wait_for_event(&cluster, "c", "FailedBinding").await?;
     classes.patch("local-path", &Default::default(), &mark("true")).await?;
-    told(&cluster, "c", "WaitForFirstConsumer").await?;
+    wait_for_event(&cluster, "c", "WaitForFirstConsumer").await?;
     let claim = cluster.api::<PersistentVolumeClaim>("default").get("c").await?;
     ensure!(claim.spec.unwrap_or_default().storage_class_name.as_deref() == Some("local-path"));
     Ok(())
@@ -228,8 +228,8 @@ async fn an_ephemeral_volume_has_a_claim_that_lives_as_long_as_its_pod() -> Resu
     // Both deletion orders: pod before claim, and claim before pod.
     for params in [DeleteParams::background(), DeleteParams::foreground()] {
         cluster.create::<Pod>("default", pod.clone()).await?;
-        let made = claim_is(&cluster, "default", "p-v", "Bound").await?;
-        ensure!(made.metadata.labels.unwrap_or_default()["app"] == "cache");
+        let bound = claim_is(&cluster, "default", "p-v", "Bound").await?;
+        ensure!(bound.metadata.labels.unwrap_or_default()["app"] == "cache");
         cluster.api::<Pod>("default").delete("p", &params).await?;
         cluster
             .eventually("both are gone", async || {
@@ -244,12 +244,12 @@ async fn an_ephemeral_volume_has_a_claim_that_lives_as_long_as_its_pod() -> Resu
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_that_wait_cost_nothing() -> Result<()> {
+async fn pending_claims_cause_no_writes() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     for (name, class) in [("a", "none"), ("b", ""), ("c", "local-path")] {
         cluster.create::<PersistentVolumeClaim>("default", claim_of(name, class)).await?;
     }
-    make_volume(&cluster, volume("v", "1Gi")).await?;
+    create_volume(&cluster, volume("v", "1Gi")).await?;
     cluster.advance(Duration::from_secs(30)).await;
     let version = async || -> Result<String> {
         let list = cluster.api::<PersistentVolumeClaim>("default").list(&Default::default()).await?;
@@ -263,7 +263,7 @@ async fn claims_that_wait_cost_nothing() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_scheduler_says_where_a_claim_gets_its_folder() -> Result<()> {
+async fn scheduler_selects_the_node_of_a_claim() -> Result<()> {
     let cluster = Cluster::in_process(3).await?;
     cluster.create::<PersistentVolumeClaim>("default", claim("data")).await?;
     let user = |name: &str| {
@@ -271,7 +271,7 @@ async fn the_scheduler_says_where_a_claim_gets_its_folder() -> Result<()> {
         json!({"metadata": {"name": name},
             "spec": {"containers": [{"name": "c", "image": "web:1"}], "volumes": [volume]}})
     };
-    let placed = async |name: &str| {
+    let scheduled_node = async |name: &str| {
         cluster
             .eventually("the pod has a node", async || {
                 let pod = cluster.api::<Pod>("default").get(name).await?;
@@ -280,24 +280,24 @@ async fn the_scheduler_says_where_a_claim_gets_its_folder() -> Result<()> {
             .await
     };
     cluster.create::<Pod>("default", user("first")).await?;
-    let node = placed("first").await?;
+    let node = scheduled_node("first").await?;
     let claim = claim_is(&cluster, "default", "data", "Bound").await?;
     ensure!(claim.metadata.annotations.unwrap_or_default()["volume.kubernetes.io/selected-node"] == node);
     // Later consumers are scheduled to the volume's node.
     for name in ["second", "third"] {
         cluster.create::<Pod>("default", user(name)).await?;
-        ensure!(placed(name).await? == node);
+        ensure!(scheduled_node(name).await? == node);
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn volumes_of_drivers_are_attached_to_one_node_after_the_other() -> Result<()> {
+async fn csi_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
     let cluster = Cluster::in_process(2).await?;
     let mut disk = volume("disk", "1Gi");
     disk["spec"]["hostPath"] = Value::Null;
     disk["spec"]["csi"] = json!({"driver": "disks.example.com", "volumeHandle": "d-1"});
-    make_volume(&cluster, disk).await?;
+    create_volume(&cluster, disk).await?;
     cluster.create::<PersistentVolumeClaim>("default", claim_of("data", "by-hand")).await?;
     claim_is(&cluster, "default", "data", "Bound").await?;
     let user = |name: &str, node: &str| {
@@ -310,9 +310,9 @@ async fn volumes_of_drivers_are_attached_to_one_node_after_the_other() -> Result
         cluster
             .eventually(&format!("attached to {expected}"), async || {
                 let all = attachments.list(&Default::default()).await?.items;
-                let nodes: Vec<&str> = all.iter().map(|own| own.spec.node_name.as_str()).collect();
+                let nodes: Vec<&str> = all.iter().map(|attachment| attachment.spec.node_name.as_str()).collect();
                 ensure!(nodes.join(",") == expected, "{nodes:?}");
-                Ok(all.into_iter().next().and_then(|own| own.metadata.name).unwrap_or_default())
+                Ok(all.into_iter().next().and_then(|attachment| attachment.metadata.name).unwrap_or_default())
             })
             .await
     };
@@ -323,12 +323,15 @@ async fn volumes_of_drivers_are_attached_to_one_node_after_the_other() -> Result
         .eventually("the node's status lists the volume", async || {
             let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
             let volumes = node.status.unwrap_or_default().volumes_attached.unwrap_or_default();
-            ensure!(volumes.iter().any(|own| own.name == "kubernetes.io/csi/disks.example.com^d-1"), "{volumes:?}");
+            ensure!(
+                volumes.iter().any(|attached| attached.name == "kubernetes.io/csi/disks.example.com^d-1"),
+                "{volumes:?}"
+            );
             Ok(())
         })
         .await?;
     cluster.create::<Pod>("default", user("two", "node-2")).await?;
-    let message = told(&cluster, "two", "FailedAttachVolume").await?;
+    let message = wait_for_event(&cluster, "two", "FailedAttachVolume").await?;
     ensure!(message.starts_with("Multi-Attach error for volume \"disk\""), "{message}");
     cluster.api::<Pod>("default").delete("one", &Default::default()).await?;
     attached_to("node-2").await?;

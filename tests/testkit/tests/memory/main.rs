@@ -15,25 +15,25 @@ use serde_json::{Value, json};
 /// Bytes currently allocated.
 static USED: AtomicUsize = AtomicUsize::new(0);
 
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: delegates to the system allocator; counting touches only an atomic.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         USED.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the arguments are passed on unchanged.
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         USED.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the arguments are passed on unchanged.
-        unsafe { System.dealloc(place, layout) }
+        unsafe { System.dealloc(pointer, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Returns a typical Deployment pod, with a scheduling gate so that it is never scheduled.
 fn pod(number: usize) -> Value {
@@ -50,13 +50,13 @@ fn pod(number: usize) -> Value {
 }
 
 /// Creates pods. Returns their total JSON size, and the growth of the process's heap once the cluster is idle.
-async fn grow(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usize, usize) {
+async fn create_pods(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usize, usize) {
     let before = USED.load(Ordering::Relaxed);
     let mut encoded = 0;
     for start in numbers.clone().step_by(100) {
         let batch = start..numbers.end.min(start + 100);
-        let made = try_join_all(batch.map(|number| cluster.create::<Pod>("default", pod(number)))).await;
-        encoded += made.expect("pods").iter().map(|pod| serde_json::to_vec(pod).expect("JSON").len()).sum::<usize>();
+        let created = try_join_all(batch.map(|number| cluster.create::<Pod>("default", pod(number)))).await;
+        encoded += created.expect("pods").iter().map(|pod| serde_json::to_vec(pod).expect("JSON").len()).sum::<usize>();
     }
     cluster.advance(Duration::from_secs(600)).await;
     (encoded, USED.load(Ordering::Relaxed).saturating_sub(before))
@@ -65,15 +65,15 @@ async fn grow(cluster: &Cluster, numbers: std::ops::Range<usize>) -> (usize, usi
 /// The store holds each object once. Its history, which keeps the pod from before the scheduler's write, counts as
 /// cache here.
 #[tokio::test(start_paused = true)]
-async fn caches_take_no_more_than_three_times_the_text_of_what_they_hold() {
+async fn caches_use_at_most_three_times_the_json_size() {
     let cluster = Cluster::in_process(1).await.expect("a cluster");
     cluster.advance(Duration::from_secs(60)).await;
     // First as many pods as the caches keep decoded, then more, each of which costs less.
-    for (numbers, most) in [(0..1100, 3), (1100..1400, 2)] {
+    for (numbers, max_factor) in [(0..1100, 3), (1100..1400, 2)] {
         let count = numbers.len();
-        let (encoded, used) = grow(&cluster, numbers).await;
-        let beside = used.saturating_sub(encoded);
-        println!("{count} pods: {} bytes of JSON each, {} outside the store", encoded / count, beside / count);
-        assert!(beside <= most * encoded, "{beside} bytes in caches for {encoded} bytes of JSON");
+        let (encoded, used) = create_pods(&cluster, numbers).await;
+        let overhead = used.saturating_sub(encoded);
+        println!("{count} pods: {} bytes of JSON each, {} outside the store", encoded / count, overhead / count);
+        assert!(overhead <= max_factor * encoded, "{overhead} bytes in caches for {encoded} bytes of JSON");
     }
 }

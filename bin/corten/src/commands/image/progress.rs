@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use corten_image::Progress;
 
-use super::size;
+use super::format_size;
 
 /// Minimum time between status lines. A terminal overwrites them, a log keeps them.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,15 +34,15 @@ impl Reporter {
         self.blobs.insert(digest.to_owned(), (received, total));
         let (interval, end) = if self.is_terminal { (TERMINAL_INTERVAL, "") } else { (LOG_INTERVAL, "\n") };
         if received == total {
-            self.print(&format!("Downloaded {digest:.19} ({})\n", size(total)));
+            self.print(&format!("Downloaded {digest:.19} ({})\n", format_size(total)));
         } else if received > 0 && self.last_status.elapsed() >= interval {
             self.last_status = Instant::now();
             let received: u64 = self.blobs.values().map(|blob| blob.0).sum();
             let total = self.blobs.values().map(|blob| blob.1).fold(0, u64::saturating_add);
             self.print(&format!(
                 "Downloading {} of {} ({}%){end}",
-                size(received),
-                size(total),
+                format_size(received),
+                format_size(total),
                 received * 100 / total
             ));
         }

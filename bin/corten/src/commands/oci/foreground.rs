@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Signals that are forwarded to the container process.
-const PASSED_ON: [SignalKind; 6] = [
+const FORWARDED_SIGNALS: [SignalKind; 6] = [
     SignalKind::hangup(),
     SignalKind::interrupt(),
     SignalKind::quit(),
@@ -17,18 +17,18 @@ const PASSED_ON: [SignalKind; 6] = [
 ];
 
 /// Waits for the process that `launch` starts, and returns its exit code.
-pub(super) fn stay(begin: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
+pub(super) fn run(launch: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
     // Container processes are orphaned at creation; as a subreaper, this process becomes their parent.
     set_child_subreaper(Some(getpid())).context("cannot become a subreaper")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(follow(begin))
+    runtime.block_on(forward_and_wait(launch))
 }
 
-async fn follow(begin: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
-    let mut ends = signal(SignalKind::child())?;
+async fn forward_and_wait(launch: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
+    let mut sigchld = signal(SignalKind::child())?;
     // Install the handlers first, so that a signal cannot kill this process and orphan the container.
-    let streams = PASSED_ON.map(|kind| (kind, signal(kind)));
-    let pid = Pid::from_raw(begin()?).context("invalid process ID")?;
+    let streams = FORWARDED_SIGNALS.map(|kind| (kind, signal(kind)));
+    let pid = Pid::from_raw(launch()?).context("invalid process ID")?;
     for (kind, stream) in streams {
         let (mut stream, kind) = (stream?, Signal::from_named_raw(kind.as_raw_value()));
         tokio::spawn(async move {
@@ -44,6 +44,6 @@ async fn follow(begin: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<E
             let code = status.exit_status().or(killed).unwrap_or(1);
             return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
         }
-        ends.recv().await;
+        sigchld.recv().await;
     }
 }

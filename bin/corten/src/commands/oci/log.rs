@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_those_that_callers_read() {
+    fn lines_match_the_runc_format() {
         let time = "2026-01-02T03:04:05Z";
         let line = Format::Json.line("error", "no \"room\"", time);
         assert_eq!(line, format!("{{\"level\":\"error\",\"msg\":\"no \\\"room\\\"\",\"time\":\"{time}\"}}\n"));

@@ -14,19 +14,19 @@ pub(super) enum Format {
 
 pub(super) fn containers(all: &[State], format: Format, quiet: bool) -> anyhow::Result<()> {
     match format {
-        _ if quiet => all.iter().for_each(|own| say!("{}", own.id)),
+        _ if quiet => all.iter().for_each(|state| say!("{}", state.id)),
         Format::Json => say!("{}", serde_json::to_string(all)?),
         Format::Table => {
             say!("{:<24} {:<8} {:<8} BUNDLE", "ID", "PID", "STATUS");
             for State { id, pid, status, bundle, .. } in all {
-                say!("{id:<24} {pid:<8} {:<8} {}", word(*status), bundle.display());
+                say!("{id:<24} {pid:<8} {:<8} {}", status_name(*status), bundle.display());
             }
         }
     }
     Ok(())
 }
 
-fn word(status: Status) -> &'static str {
+fn status_name(status: Status) -> &'static str {
     match status {
         Status::Creating => "creating",
         Status::Created => "created",
@@ -42,14 +42,15 @@ pub(super) fn processes(all: &[i32], format: Format, options: &[String]) -> anyh
         say!("{}", serde_json::to_string(all)?);
         return Ok(());
     }
-    let usual = ["-ef".to_owned()];
-    let options = if options.is_empty() { &usual[..] } else { options };
+    let default_options = ["-ef".to_owned()];
+    let options = if options.is_empty() { &default_options[..] } else { options };
     let output = std::process::Command::new("ps").args(options).output().context("cannot run ps")?;
     ensure!(output.status.success(), "ps: {}", String::from_utf8_lossy(&output.stderr).trim());
     let text = String::from_utf8_lossy(&output.stdout);
     let mut lines = text.lines();
     let title = lines.next().unwrap_or_default();
-    let column = title.split_whitespace().position(|name| name == "PID").context("the output of ps has no PID column")?;
+    let column =
+        title.split_whitespace().position(|name| name == "PID").context("the output of ps has no PID column")?;
     say!("{title}");
     let pid = |line: &str| line.split_whitespace().nth(column).and_then(|text| text.parse::<i32>().ok());
     lines.filter(|line| pid(line).is_some_and(|pid| all.contains(&pid))).for_each(|line| say!("{line}"));

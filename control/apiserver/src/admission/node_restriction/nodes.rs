@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use corten_api::status::Status;
 use serde_json::Value;
 
-use super::Own;
+use super::NodeRequest;
 use crate::admission::AdmissionOperation;
 
 /// Reserved Kubernetes labels that a kubelet may set.
-const KNOWN: [&str; 12] = [
+const KUBELET_LABELS: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
     "kubernetes.io/arch",
@@ -24,35 +24,38 @@ const KNOWN: [&str; 12] = [
     "node.kubernetes.io/windows-build",
 ];
 
-pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
-    let (node, name) = (own.node, own.write.name);
-    own.demand(name == node, format!("node {node:?} is not allowed to modify node {name:?}"))?;
-    match own.write.operation {
+pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
+    let (node, name) = (request.node, request.write.name);
+    request.require(name == node, format!("node {node:?} is not allowed to modify node {name:?}"))?;
+    match request.write.operation {
         AdmissionOperation::Create => {
             let why = format!("node {node:?} is not allowed to create pods with a non-nil configSource");
-            own.demand(own.new["spec"]["configSource"].is_null(), why)?;
+            request.require(request.new["spec"]["configSource"].is_null(), why)?;
             let what = format!("node {node:?} is not allowed to set the following labels");
-            own.demand_labels(&changed(&Value::Null, own.new), &what)
+            request.require_allowed_labels(&changed_labels(&Value::Null, request.new), &what)
         }
         AdmissionOperation::Update => {
-            let (old, new) = (own.old(), own.new);
+            let (old, new) = (request.old(), request.new);
             let source = |node: &'_ Value| node["spec"]["configSource"].clone();
             let why = format!("node {node:?} is not allowed to update configSource to a new non-nil configSource");
-            own.demand(source(new).is_null() || source(new) == source(old), why)?;
+            request.require(source(new).is_null() || source(new) == source(old), why)?;
             let why = format!("node {node:?} is not allowed to modify taints");
-            own.demand(is_same(&old["spec"]["taints"], &new["spec"]["taints"]), why)?;
-            own.demand_labels(&changed(old, new), &format!("node {node:?} is not allowed to modify labels"))?;
+            request.require(is_same(&old["spec"]["taints"], &new["spec"]["taints"]), why)?;
+            request.require_allowed_labels(
+                &changed_labels(old, new),
+                &format!("node {node:?} is not allowed to modify labels"),
+            )?;
             let why = format!("node {node:?} is not allowed to modify ownerReferences");
-            own.demand(is_same(&old["metadata"]["ownerReferences"], &new["metadata"]["ownerReferences"]), why)
+            request.require(is_same(&old["metadata"]["ownerReferences"], &new["metadata"]["ownerReferences"]), why)
         }
         AdmissionOperation::Delete | AdmissionOperation::Connect => Ok(()),
     }
 }
 
-impl Own<'_> {
-    fn demand_labels(&self, changed: &BTreeSet<&str>, what: &str) -> Result<(), Status> {
-        let forbidden: Vec<&str> = changed.iter().copied().filter(|label| !is_for_nodes(label)).collect();
-        self.demand(forbidden.is_empty(), format!("{what}: {}", forbidden.join(", ")))
+impl NodeRequest<'_> {
+    fn require_allowed_labels(&self, changed: &BTreeSet<&str>, what: &str) -> Result<(), Status> {
+        let forbidden: Vec<&str> = changed.iter().copied().filter(|label| !is_allowed_label(label)).collect();
+        self.require(forbidden.is_empty(), format!("{what}: {}", forbidden.join(", ")))
     }
 }
 
@@ -63,7 +66,7 @@ fn is_same(one: &Value, other: &Value) -> bool {
 }
 
 /// Keys of the labels that differ.
-fn changed<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
+fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
     let labels = |node: &'a Value| node["metadata"]["labels"].as_object();
     let keys = [old, new].into_iter().filter_map(labels).flat_map(|labels| labels.keys());
     let value = |node: &'a Value, key: &str| labels(node).and_then(|labels| labels.get(key));
@@ -73,7 +76,7 @@ fn changed<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
 /// Returns whether a node may set this label on itself: any label outside the Kubernetes domains, and those that
 /// kubelets set. Workloads that need isolation select on `node-restriction.kubernetes.io` labels, which nodes cannot
 /// set.
-fn is_for_nodes(label: &str) -> bool {
+fn is_allowed_label(label: &str) -> bool {
     let Some((namespace, _)) = label.split_once('/') else { return true };
     let below =
         |domain: &str| namespace.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
@@ -81,7 +84,7 @@ fn is_for_nodes(label: &str) -> bool {
         return false;
     }
     let reserved = below("kubernetes.io") || below("k8s.io");
-    !reserved || KNOWN.contains(&label) || below("kubelet.kubernetes.io") || below("node.kubernetes.io")
+    !reserved || KUBELET_LABELS.contains(&label) || below("kubelet.kubernetes.io") || below("node.kubernetes.io")
 }
 
 #[cfg(test)]
@@ -89,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_set_labels_that_draw_nobody_in() {
+    fn nodes_cannot_set_reserved_labels() {
         for label in [
             "plain",
             "example.com/anything",
@@ -99,7 +102,7 @@ mod tests {
             "node.kubernetes.io/anything",
             "a.kubelet.kubernetes.io/x",
         ] {
-            assert!(is_for_nodes(label), "{label}");
+            assert!(is_allowed_label(label), "{label}");
         }
         for label in [
             "node-restriction.kubernetes.io/x",
@@ -109,7 +112,7 @@ mod tests {
             "a.k8s.io/x",
             "k8s.io/x",
         ] {
-            assert!(!is_for_nodes(label), "{label}");
+            assert!(!is_allowed_label(label), "{label}");
         }
     }
 }

@@ -5,27 +5,26 @@ use corten_kinds::Subresource;
 use serde_json::Value;
 
 use super::super::list;
-use super::Own;
+use super::NodeRequest;
 use crate::admission::AdmissionOperation;
-use crate::authz::{MIRROR, References};
+use crate::authz::{MIRROR_ANNOTATION, References};
 use crate::http::route::subresource_name;
 
-pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
-    let node = own.node;
-    let is_here = own.old()["spec"]["nodeName"] == *node;
-    match (own.write.operation, own.write.subresource) {
-        (AdmissionOperation::Create, None) => create(own),
+pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
+    let node = request.node;
+    let is_on_node = request.old()["spec"]["nodeName"] == *node;
+    match (request.write.operation, request.write.subresource) {
+        (AdmissionOperation::Create, None) => check_create(request),
         (AdmissionOperation::Delete, _) => {
-            own.demand(is_here, format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
+            request.require(is_on_node, format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
-        (_, Some(Subresource::Status)) => status(own, is_here),
+        (_, Some(Subresource::Status)) => check_status_update(request, is_on_node),
         (_, Some(Subresource::Eviction)) => {
-            own.demand(is_here, format!("node {node} can only evict pods with spec.nodeName set to itself"))
+            request.require(is_on_node, format!("node {node} can only evict pods with spec.nodeName set to itself"))
         }
-        (_, None) => {
-            own.refuse(format!("unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"))
-        }
-        (_, Some(subresource)) => own.refuse(format!(
+        (_, None) => request
+            .deny(format!("unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods")),
+        (_, Some(subresource)) => request.deny(format!(
             "unexpected pod subresource {:?}, only 'status' and 'eviction' are allowed",
             subresource_name(subresource)
         )),
@@ -34,52 +33,58 @@ pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
 
 /// A mirror pod must be bound to and owned by the node, and may not reference API objects. A node can read its pods'
 /// Secrets, so it must not be able to gain access by creating pods.
-fn create(own: &Own<'_>) -> Result<(), Status> {
-    let (node, pod) = (own.node, own.new);
-    let mirrors = pod["metadata"]["annotations"].get(MIRROR).is_some();
-    own.demand(mirrors, format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"))?;
-    let is_here = pod["spec"]["nodeName"] == *node;
-    own.demand(is_here, format!("node {node:?} can only create pods with spec.nodeName set to itself"))?;
-    owned(own, list(&pod["metadata"], "ownerReferences"))?;
+fn check_create(request: &NodeRequest<'_>) -> Result<(), Status> {
+    let (node, pod) = (request.node, request.new);
+    let mirrors = pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some();
+    request.require(
+        mirrors,
+        format!("pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"),
+    )?;
+    let is_on_node = pod["spec"]["nodeName"] == *node;
+    request.require(is_on_node, format!("node {node:?} can only create pods with spec.nodeName set to itself"))?;
+    check_owner_references(request, list(&pod["metadata"], "ownerReferences"))?;
     match References::kind_named_by(pod) {
-        Some(what) => own.refuse(format!("node {node:?} can not create pods that reference {what}")),
+        Some(what) => request.deny(format!("node {node:?} can not create pods that reference {what}")),
         None => Ok(()),
     }
 }
 
-fn owned(own: &Own<'_>, owners: &[Value]) -> Result<(), Status> {
-    let node = own.node;
+fn check_owner_references(request: &NodeRequest<'_>, owners: &[Value]) -> Result<(), Status> {
+    let node = request.node;
     let owner = match owners {
         [owner] => owner,
         [] => {
-            return own.refuse(format!("node {node:?} can only create pods with an owner reference set to itself"));
+            return request.deny(format!("node {node:?} can only create pods with an owner reference set to itself"));
         }
         _ => {
             let why = format!("node {node:?} can only create pods with a single owner reference set to itself");
-            return own.refuse(why);
+            return request.deny(why);
         }
     };
     let is_node = owner["apiVersion"] == "v1" && owner["kind"] == "Node" && owner["name"] == *node;
-    own.demand(is_node, format!("node {node:?} can only create pods with an owner reference set to itself"))?;
+    request.require(is_node, format!("node {node:?} can only create pods with an owner reference set to itself"))?;
     let why = format!("node {node:?} can only create pods with a controller owner reference set to itself");
-    own.demand(owner["controller"] == true, why)?;
+    request.require(owner["controller"] == true, why)?;
     let why = format!("node {node:?} must not set blockOwnerDeletion on an owner reference");
-    own.demand(owner["blockOwnerDeletion"] != true, why)?;
-    let Some(object) = own.write.find("minions", None, node)? else {
+    request.require(owner["blockOwnerDeletion"] != true, why)?;
+    let Some(object) = request.write.find("minions", None, node)? else {
         return Err(Status::failure(404, "NotFound", format!("nodes {node:?} not found")));
     };
-    let (given, is) = (&owner["uid"], &object["metadata"]["uid"]);
+    let (given, actual) = (&owner["uid"], &object["metadata"]["uid"]);
     let show = |uid: &Value| uid.as_str().unwrap_or_default().to_owned();
-    let why = format!("node {node} UID mismatch: expected {} got {}", show(given), show(is));
-    own.demand(given == is, why)
+    let why = format!("node {node} UID mismatch: expected {} got {}", show(given), show(actual));
+    request.require(given == actual, why)
 }
 
-fn status(own: &Own<'_>, is_here: bool) -> Result<(), Status> {
-    let (node, old, new) = (own.node, own.old(), own.new);
-    own.demand(is_here, format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself"))?;
+fn check_status_update(request: &NodeRequest<'_>, is_on_node: bool) -> Result<(), Status> {
+    let (node, old, new) = (request.node, request.old(), request.new);
+    request.require(
+        is_on_node,
+        format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself"),
+    )?;
     let labels = |pod: &Value| pod["metadata"]["labels"].as_object().cloned().unwrap_or_default();
     let why = format!("node {node:?} cannot update labels through pod status");
-    own.demand(labels(old) == labels(new), why)?;
+    request.require(labels(old) == labels(new), why)?;
     let claims = |pod: &Value| list(&pod["status"], "resourceClaimStatuses").to_vec();
-    own.demand(claims(old) == claims(new), format!("node {node:?} cannot update resource claim statues"))
+    request.require(claims(old) == claims(new), format!("node {node:?} cannot update resource claim statues"))
 }

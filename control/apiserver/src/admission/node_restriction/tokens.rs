@@ -4,67 +4,71 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::super::list;
-use super::Own;
+use super::NodeRequest;
 use crate::authz::{Attributes, References, Resource};
 
 /// RBAC verb that lets a node request tokens for an audience that the pod does not use.
-const AUDIENCE: &str = "request-serviceaccounts-token-audience";
+const AUDIENCE_VERB: &str = "request-serviceaccounts-token-audience";
 
-pub(super) fn check(own: &Own<'_>) -> Result<(), Status> {
-    let reference = &own.new["spec"]["boundObjectRef"];
+pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
+    let reference = &request.new["spec"]["boundObjectRef"];
     let version = reference["apiVersion"].as_str().unwrap_or_default();
     let is_bound = reference["kind"] == "Pod" && ["", "v1"].contains(&version);
-    own.demand(is_bound, "node requested token not bound to a pod")?;
+    request.require(is_bound, "node requested token not bound to a pod")?;
     let uid = reference["uid"].as_str().unwrap_or_default();
-    own.demand(!uid.is_empty(), "node requested token with a pod binding without a uid")?;
+    request.require(!uid.is_empty(), "node requested token with a pod binding without a uid")?;
     // The TokenRequest handler checks the pod's UID and service account when it binds the token.
     let name = reference["name"].as_str().unwrap_or_default();
-    let pod = own.write.find("pods", own.write.namespace, name)?;
-    let here = |pod: &Value| pod["spec"]["nodeName"] == *own.node && pod["metadata"]["uid"] == uid;
+    let pod = request.write.find("pods", request.write.namespace, name)?;
+    let here = |pod: &Value| pod["spec"]["nodeName"] == *request.node && pod["metadata"]["uid"] == uid;
     match pod.filter(here) {
-        Some(pod) => audience(own, &pod),
-        None => own.refuse("node requested token bound to a pod scheduled on a different node"),
+        Some(pod) => check_audience(request, &pod),
+        None => request.deny("node requested token bound to a pod scheduled on a different node"),
     }
 }
 
-fn audience(own: &Own<'_>, pod: &Value) -> Result<(), Status> {
-    let audience = match list(&own.new["spec"], "audiences") {
+fn check_audience(request: &NodeRequest<'_>, pod: &Value) -> Result<(), Status> {
+    let audience = match list(&request.new["spec"], "audiences") {
         [] => "",
         [one] => one.as_str().unwrap_or_default(),
-        _ => return own.refuse("node may only request 0 or 1 audiences"),
+        _ => return request.deny("node may only request 0 or 1 audiences"),
     };
-    if is_wanted(own, pod, audience)? {
+    if uses_audience(request, pod, audience)? {
         return Ok(());
     }
-    let (namespace, name) = (own.write.namespace.unwrap_or_default(), own.write.name);
+    let (namespace, name) = (request.write.namespace.unwrap_or_default(), request.write.name);
     let resource = Resource { resource: audience, namespace, name: name.into(), ..Resource::default() };
-    let may = own.write.admission.authorizer.allows(own.write.user, &Attributes::to(AUDIENCE, resource));
+    let allowed = request
+        .write
+        .admission
+        .authorizer
+        .allows(request.write.user, &Attributes::for_resource(AUDIENCE_VERB, resource));
     let why = format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
-        own.write.user.name
+        request.write.user.name
     );
-    own.demand(may, why)
+    request.require(allowed, why)
 }
 
 /// Returns whether a pod uses an audience, in a projected token or through the CSI driver of one of its volumes.
-fn is_wanted(own: &Own<'_>, pod: &Value, audience: &str) -> Result<bool, Status> {
-    let of = |token: &Value| token["audience"].as_str().unwrap_or_default() == audience;
+fn uses_audience(request: &NodeRequest<'_>, pod: &Value, audience: &str) -> Result<bool, Status> {
+    let has_audience = |token: &Value| token["audience"].as_str().unwrap_or_default() == audience;
     let volumes = list(&pod["spec"], "volumes");
-    let parts = volumes.iter().flat_map(|volume| list(&volume["projected"], "sources"));
-    if parts.map(|part| &part["serviceAccountToken"]).any(|token| token.is_object() && of(token)) {
+    let sources = volumes.iter().flat_map(|volume| list(&volume["projected"], "sources"));
+    if sources.map(|source| &source["serviceAccountToken"]).any(|token| token.is_object() && has_audience(token)) {
         return Ok(true);
     }
     let mut drivers: Vec<String> =
         volumes.iter().filter_map(|volume| volume["csi"]["driver"].as_str().map(str::to_owned)).collect();
-    for claim in References::of(pod).claims {
-        let claim = own.write.find("persistentvolumeclaims", own.write.namespace, &claim)?.unwrap_or_default();
+    for claim in References::authorized_by(pod).claims {
+        let claim = request.write.find("persistentvolumeclaims", request.write.namespace, &claim)?.unwrap_or_default();
         let Some(volume) = claim["spec"]["volumeName"].as_str() else { continue };
-        let volume = own.write.find("persistentvolumes", None, volume)?.unwrap_or_default();
+        let volume = request.write.find("persistentvolumes", None, volume)?.unwrap_or_default();
         drivers.extend(volume["spec"]["csi"]["driver"].as_str().map(str::to_owned));
     }
     for driver in drivers {
-        let driver = own.write.find("csidrivers", None, &driver)?.unwrap_or_default();
-        if list(&driver["spec"], "tokenRequests").iter().any(of) {
+        let driver = request.write.find("csidrivers", None, &driver)?.unwrap_or_default();
+        if list(&driver["spec"], "tokenRequests").iter().any(has_audience) {
             return Ok(true);
         }
     }

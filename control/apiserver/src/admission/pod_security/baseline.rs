@@ -5,14 +5,16 @@ use serde_json::Value;
 
 use super::super::list;
 use super::Level;
-use super::check::{Check, Finding, containers, distinct, named, plural, quoted, setters, the};
+use super::check::{
+    Check, Violation, container_names, containers, distinct, format_containers, plural, quoted, setters,
+};
 
-const fn check(run: fn(&Value) -> Option<Finding>) -> Check {
+const fn check(run: fn(&Value) -> Option<Violation>) -> Check {
     Check { level: Level::Baseline, since: 0, replaced: None, run }
 }
 
 /// A baseline check that a restricted check overrides from minor version `by`.
-const fn replaced(by: u32, run: fn(&Value) -> Option<Finding>) -> Check {
+const fn replaced(by: u32, run: fn(&Value) -> Option<Violation>) -> Check {
     Check { level: Level::Baseline, since: 0, replaced: Some(by), run }
 }
 
@@ -47,38 +49,38 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-fn privileged(pod: &Value) -> Option<Finding> {
-    let bad = named(pod, |container| container["securityContext"]["privileged"] == true);
+fn privileged(pod: &Value) -> Option<Violation> {
+    let bad = container_names(pod, |container| container["securityContext"]["privileged"] == true);
     if bad.is_empty() {
         return None;
     }
-    Finding::new("privileged", format!("{} must not set securityContext.privileged=true", the(&bad)))
+    Violation::new("privileged", format!("{} must not set securityContext.privileged=true", format_containers(&bad)))
 }
 
-fn host_namespaces(pod: &Value) -> Option<Finding> {
+fn host_namespaces(pod: &Value) -> Option<Violation> {
     let bad: Vec<String> = ["hostNetwork", "hostPID", "hostIPC"]
         .iter()
         .filter(|field| pod["spec"][**field] == true)
         .map(|field| format!("{field}=true"))
         .collect();
-    if bad.is_empty() { None } else { Finding::new("host namespaces", bad.join(", ")) }
+    if bad.is_empty() { None } else { Violation::new("host namespaces", bad.join(", ")) }
 }
 
-fn host_paths(pod: &Value) -> Option<Finding> {
+fn host_paths(pod: &Value) -> Option<Violation> {
     let volumes = list(&pod["spec"], "volumes").iter().filter(|volume| volume["hostPath"].is_object());
     let bad: Vec<&str> = volumes.filter_map(|volume| volume["name"].as_str()).collect();
     if bad.is_empty() {
         return None;
     }
-    Finding::new("hostPath volumes", format!("{} {}", plural("volume", "volumes", bad.len()), quoted(&bad)))
+    Violation::new("hostPath volumes", format!("{} {}", plural("volume", "volumes", bad.len()), quoted(&bad)))
 }
 
-fn host_ports(pod: &Value) -> Option<Finding> {
+fn host_ports(pod: &Value) -> Option<Violation> {
     let ports = |container: &Value| -> Vec<i64> {
         let ports = list(container, "ports").iter().filter_map(|port| port["hostPort"].as_i64());
         ports.filter(|port| *port != 0).collect()
     };
-    let bad = named(pod, |container| !ports(container).is_empty());
+    let bad = container_names(pod, |container| !ports(container).is_empty());
     if bad.is_empty() {
         return None;
     }
@@ -86,11 +88,11 @@ fn host_ports(pod: &Value) -> Option<Finding> {
     all.sort();
     all.dedup();
     let (uses, word) = (plural("uses", "use", bad.len()), plural("hostPort", "hostPorts", all.len()));
-    Finding::new("hostPort", format!("{} {uses} {word} {}", the(&bad), all.join(", ")))
+    Violation::new("hostPort", format!("{} {uses} {word} {}", format_containers(&bad), all.join(", ")))
 }
 
 /// Probes and lifecycle hooks must not set `host`.
-fn host_probes(pod: &Value) -> Option<Finding> {
+fn host_probes(pod: &Value) -> Option<Violation> {
     let hosts = |container: &Value| -> Vec<String> {
         let hooks = ["postStart", "preStop"].map(|hook| container["lifecycle"][hook].clone());
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| container[probe].clone());
@@ -100,18 +102,21 @@ fn host_probes(pod: &Value) -> Option<Finding> {
         });
         given.filter(|host| !host.is_empty()).collect()
     };
-    let bad = named(pod, |container| !hosts(container).is_empty());
+    let bad = container_names(pod, |container| !hosts(container).is_empty());
     if bad.is_empty() {
         return None;
     }
     let all: Vec<String> = containers(pod).flat_map(hosts).collect();
     let all = distinct(all.iter().map(String::as_str).collect());
     let (uses, word) = (plural("uses", "use", bad.len()), plural("host", "hosts", all.len()));
-    Finding::new("probe or lifecycle host", format!("{} {uses} probe or lifecycle {word} {}", the(&bad), quoted(&all)))
+    Violation::new(
+        "probe or lifecycle host",
+        format!("{} {uses} probe or lifecycle {word} {}", format_containers(&bad), quoted(&all)),
+    )
 }
 
-fn capabilities(pod: &Value) -> Option<Finding> {
-    added_capabilities(pod, &DEFAULT_CAPABILITIES).and_then(|detail| Finding::new("non-default capabilities", detail))
+fn capabilities(pod: &Value) -> Option<Violation> {
+    added_capabilities(pod, &DEFAULT_CAPABILITIES).and_then(|detail| Violation::new("non-default capabilities", detail))
 }
 
 /// Describes the containers that add a capability outside `allowed`, if any.
@@ -120,15 +125,15 @@ pub(super) fn added_capabilities(pod: &Value, allowed: &[&str]) -> Option<String
         let added = list(&container["securityContext"]["capabilities"], "add").iter().filter_map(Value::as_str);
         added.filter(|capability| !allowed.contains(capability)).collect()
     }
-    let bad = named(pod, |container| !added(container, allowed).is_empty());
+    let bad = container_names(pod, |container| !added(container, allowed).is_empty());
     if bad.is_empty() {
         return None;
     }
     let all = distinct(containers(pod).flat_map(|container| added(container, allowed)).collect());
-    Some(format!("{} must not include {} in securityContext.capabilities.add", the(&bad), quoted(&all)))
+    Some(format!("{} must not include {} in securityContext.capabilities.add", format_containers(&bad), quoted(&all)))
 }
 
-fn proc_mount(pod: &Value) -> Option<Finding> {
+fn proc_mount(pod: &Value) -> Option<Violation> {
     // With a user namespace, an unmasked `/proc` exposes only the pod's own resources.
     if pod["spec"]["hostUsers"] == false {
         return None;
@@ -136,19 +141,22 @@ fn proc_mount(pod: &Value) -> Option<Finding> {
     let unusual = |container: &Value| {
         container["securityContext"]["procMount"].as_str().filter(|mount| *mount != "Default").is_some()
     };
-    let bad = named(pod, unusual);
+    let bad = container_names(pod, unusual);
     if bad.is_empty() {
         return None;
     }
     let mounts = containers(pod).filter(|container| unusual(container));
     let mounts = distinct(mounts.filter_map(|container| container["securityContext"]["procMount"].as_str()).collect());
-    Finding::new("procMount", format!("{} must not set securityContext.procMount to {}", the(&bad), quoted(&mounts)))
+    Violation::new(
+        "procMount",
+        format!("{} must not set securityContext.procMount to {}", format_containers(&bad), quoted(&mounts)),
+    )
 }
 
-fn app_armor(pod: &Value) -> Option<Finding> {
+fn app_armor(pod: &Value) -> Option<Violation> {
     let profile = |object: &Value| object["securityContext"]["appArmorProfile"]["type"] == "Unconfined";
-    let own = profile(&pod["spec"]);
-    let bad = named(pod, profile);
+    let pod_level = profile(&pod["spec"]);
+    let bad = container_names(pod, profile);
     let annotations: Vec<String> = pod["metadata"]["annotations"]
         .as_object()
         .into_iter()
@@ -159,8 +167,8 @@ fn app_armor(pod: &Value) -> Option<Finding> {
         .map(|(key, value)| format!("{key}={value:?}"))
         .collect();
     let mut details = Vec::new();
-    if own || !bad.is_empty() {
-        details.push(format!("{} must not set AppArmor profile type to \"Unconfined\"", setters(own, &bad)));
+    if pod_level || !bad.is_empty() {
+        details.push(format!("{} must not set AppArmor profile type to \"Unconfined\"", setters(pod_level, &bad)));
     }
     if !annotations.is_empty() {
         let word = plural("annotation", "annotations", annotations.len());
@@ -169,12 +177,12 @@ fn app_armor(pod: &Value) -> Option<Finding> {
     if details.is_empty() {
         return None;
     }
-    let count = usize::from(own || !bad.is_empty()) + annotations.len();
+    let count = usize::from(pod_level || !bad.is_empty()) + annotations.len();
     let reason = plural("forbidden AppArmor profile", "forbidden AppArmor profiles", count);
-    Finding::new(reason, details.join("; "))
+    Violation::new(reason, details.join("; "))
 }
 
-fn selinux(pod: &Value) -> Option<Finding> {
+fn selinux(pod: &Value) -> Option<Violation> {
     fn options(object: &Value) -> &Value {
         &object["securityContext"]["seLinuxOptions"]
     }
@@ -187,8 +195,8 @@ fn selinux(pod: &Value) -> Option<Finding> {
             || !text(options, "user").is_empty()
             || !text(options, "role").is_empty()
     };
-    let (own, bad) = (forbidden(&pod["spec"]), named(pod, forbidden));
-    if !own && bad.is_empty() {
+    let (pod_level, bad) = (forbidden(&pod["spec"]), container_names(pod, forbidden));
+    if !pod_level && bad.is_empty() {
         return None;
     }
     let all: Vec<&Value> = std::iter::once(&pod["spec"]).chain(containers(pod)).map(options).collect();
@@ -204,13 +212,13 @@ fn selinux(pod: &Value) -> Option<Finding> {
         }
     }
     let detail =
-        format!("{} set forbidden securityContext.seLinuxOptions: {}", setters(own, &bad), problems.join("; "));
-    Finding::new("seLinuxOptions", detail)
+        format!("{} set forbidden securityContext.seLinuxOptions: {}", setters(pod_level, &bad), problems.join("; "));
+    Violation::new("seLinuxOptions", detail)
 }
 
-fn seccomp(pod: &Value) -> Option<Finding> {
+fn seccomp(pod: &Value) -> Option<Violation> {
     let allowed = |kind: &str| ["RuntimeDefault", "Localhost"].contains(&kind);
-    forbidden_seccomp(pod, &allowed).and_then(|detail| Finding::new("seccompProfile", detail))
+    forbidden_seccomp(pod, &allowed).and_then(|detail| Violation::new("seccompProfile", detail))
 }
 
 /// Returns the seccomp profile type, if set.
@@ -221,27 +229,27 @@ pub(super) fn seccomp_kind(object: &Value) -> Option<&str> {
 /// Describes where the pod or its containers set a forbidden seccomp profile, if anywhere.
 pub(super) fn forbidden_seccomp(pod: &Value, allowed: &dyn Fn(&str) -> bool) -> Option<String> {
     let wrong = |object: &Value| seccomp_kind(object).is_some_and(|kind| !allowed(kind));
-    let (own, bad) = (wrong(&pod["spec"]), named(pod, wrong));
-    if !own && bad.is_empty() {
+    let (pod_level, bad) = (wrong(&pod["spec"]), container_names(pod, wrong));
+    if !pod_level && bad.is_empty() {
         return None;
     }
     let all = std::iter::once(&pod["spec"]).chain(containers(pod)).filter_map(seccomp_kind);
     let kinds = distinct(all.filter(|kind| !allowed(kind)).collect());
-    Some(format!("{} must not set securityContext.seccompProfile.type to {}", setters(own, &bad), quoted(&kinds)))
+    Some(format!("{} must not set securityContext.seccompProfile.type to {}", setters(pod_level, &bad), quoted(&kinds)))
 }
 
-fn sysctls(pod: &Value) -> Option<Finding> {
+fn sysctls(pod: &Value) -> Option<Violation> {
     let names = list(&pod["spec"]["securityContext"], "sysctls").iter().filter_map(|sysctl| sysctl["name"].as_str());
     let bad: Vec<&str> = names.filter(|name| !sysctl::SAFE.contains(name)).collect();
-    if bad.is_empty() { None } else { Finding::new("forbidden sysctls", bad.join(", ")) }
+    if bad.is_empty() { None } else { Violation::new("forbidden sysctls", bad.join(", ")) }
 }
 
-fn host_process(pod: &Value) -> Option<Finding> {
-    let is = |object: &Value| object["securityContext"]["windowsOptions"]["hostProcess"] == true;
-    let (own, bad) = (is(&pod["spec"]), named(pod, is));
-    if !own && bad.is_empty() {
+fn host_process(pod: &Value) -> Option<Violation> {
+    let is_host_process = |object: &Value| object["securityContext"]["windowsOptions"]["hostProcess"] == true;
+    let (pod_level, bad) = (is_host_process(&pod["spec"]), container_names(pod, is_host_process));
+    if !pod_level && bad.is_empty() {
         return None;
     }
-    let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters(own, &bad));
-    Finding::new("hostProcess", detail)
+    let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters(pod_level, &bad));
+    Violation::new("hostProcess", detail)
 }

@@ -14,16 +14,16 @@ pub(super) struct Check {
     /// The minor version from which a stricter check overrides this one at the restricted level.
     pub(super) replaced: Option<u32>,
     /// Evaluates a pod or pod template.
-    pub(super) run: fn(&Value) -> Option<Finding>,
+    pub(super) run: fn(&Value) -> Option<Violation>,
 }
 
 /// A failed check.
-pub(super) struct Finding {
+pub(super) struct Violation {
     pub(super) reason: String,
     pub(super) detail: String,
 }
 
-impl Finding {
+impl Violation {
     pub(super) fn new(reason: &str, detail: String) -> Option<Self> {
         Some(Self { reason: reason.to_owned(), detail })
     }
@@ -35,8 +35,11 @@ pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the names of the containers that match `predicate`.
-pub(super) fn named(pod: &Value, holds: impl Fn(&Value) -> bool) -> Vec<&str> {
-    containers(pod).filter(|container| holds(container)).filter_map(|container| container["name"].as_str()).collect()
+pub(super) fn container_names(pod: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<&str> {
+    containers(pod)
+        .filter(|container| predicate(container))
+        .filter_map(|container| container["name"].as_str())
+        .collect()
 }
 
 /// `"a", "b"`.
@@ -50,7 +53,7 @@ pub(super) fn plural<'a>(one: &'a str, many: &'a str, count: usize) -> &'a str {
 }
 
 /// `container "a"` or `containers "a", "b"`.
-pub(super) fn the(containers: &[&str]) -> String {
+pub(super) fn format_containers(containers: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", containers.len()), quoted(containers))
 }
 
@@ -58,8 +61,8 @@ pub(super) fn the(containers: &[&str]) -> String {
 pub(super) fn setters(pod: bool, containers: &[&str]) -> String {
     match (pod, containers.is_empty()) {
         (true, true) => "pod".to_owned(),
-        (true, false) => format!("pod and {}", the(containers)),
-        (false, _) => the(containers),
+        (true, false) => format!("pod and {}", format_containers(containers)),
+        (false, _) => format_containers(containers),
     }
 }
 

@@ -13,12 +13,12 @@ use corten_api::field::FieldErrors;
 use corten_api::status::Status;
 use serde_json::Value;
 
-use self::check::{Check, Finding};
+use self::check::{Check, Violation};
 use super::{Attempt, Plugin, is_pod};
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 /// Maximum number of existing pods checked when a namespace's enforce level becomes stricter.
-const MOST_PODS: usize = 3000;
+const MAX_PODS: usize = 3000;
 
 /// Every check, in upstream's order.
 static CHECKS: &[Check] = &[
@@ -62,27 +62,27 @@ impl Level {
 }
 
 /// The level and version that a namespace sets for one mode: `enforce` or `warn`.
-struct Demand {
+struct LevelVersion {
     level: Level,
     /// The Kubernetes minor version. Checks introduced later do not apply.
     minor: u32,
     /// The form used in messages: `restricted:latest`.
-    shown: String,
+    display: String,
 }
 
-impl Demand {
-    fn of(namespace: &Value, mode: &str) -> Self {
+impl LevelVersion {
+    fn from_namespace(namespace: &Value, mode: &str) -> Self {
         let label = |name: String| namespace["metadata"]["labels"][format!("{PREFIX}{name}")].as_str();
         let level = label(mode.to_owned()).unwrap_or("privileged");
         let version = label(format!("{mode}-version")).unwrap_or("latest");
         let minor = version.strip_prefix("v1.").and_then(|minor| minor.parse().ok()).unwrap_or(u32::MAX);
         let shown = format!("{level}:{version}");
         // An invalid level fails closed, as `restricted`.
-        Self { level: Level::parse(level).unwrap_or(Level::Restricted), minor, shown }
+        Self { level: Level::parse(level).unwrap_or(Level::Restricted), minor, display: shown }
     }
 
     /// Returns the violations of a pod or pod template.
-    fn findings(&self, pod: &Value) -> Vec<Finding> {
+    fn violations(&self, pod: &Value) -> Vec<Violation> {
         CHECKS.iter().filter(|check| self.includes(check)).filter_map(|check| (check.run)(pod)).collect()
     }
 
@@ -97,24 +97,24 @@ pub(super) struct PodSecurity;
 impl Plugin for PodSecurity {
     fn validate(&self, write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
         if write.is("", "Namespace") {
-            return namespace(write, object);
+            return validate_namespace(write, object);
         }
-        let Some(pod) = pod_of(write, object) else { return Ok(()) };
+        let Some(pod) = pod_to_check(write, object) else { return Ok(()) };
         let Some(namespace) = write.find("namespaces", None, write.namespace.unwrap_or_default())? else {
             return Ok(());
         };
-        let enforced = Demand::of(&namespace, "enforce");
+        let enforced = LevelVersion::from_namespace(&namespace, "enforce");
         if is_pod(write.names()) {
-            let findings = enforced.findings(pod);
-            if !findings.is_empty() {
-                let why = format!("violates PodSecurity \"{}\": {}", enforced.shown, detailed(&findings));
+            let violations = enforced.violations(pod);
+            if !violations.is_empty() {
+                let why = format!("violates PodSecurity \"{}\": {}", enforced.display, format_violations(&violations));
                 return Err(write.forbidden(object, &why));
             }
         }
-        let warned = Demand::of(&namespace, "warn");
-        let findings = warned.findings(pod);
-        if !findings.is_empty() {
-            let text = format!("would violate PodSecurity \"{}\": {}", warned.shown, detailed(&findings));
+        let warned = LevelVersion::from_namespace(&namespace, "warn");
+        let violations = warned.violations(pod);
+        if !violations.is_empty() {
+            let text = format!("would violate PodSecurity \"{}\": {}", warned.display, format_violations(&violations));
             write.warnings.extend(vec![text]);
         }
         Ok(())
@@ -123,7 +123,7 @@ impl Plugin for PodSecurity {
 
 /// Returns the pod or pod template to check, if it is new or changed. An existing pod is checked only when its
 /// ephemeral containers change; no other update can make it less secure.
-fn pod_of<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
+fn pod_to_check<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
     let names = write.names();
     let old = write.old;
     let (new, before) = match (names.group, names.kind) {
@@ -147,7 +147,7 @@ fn pod_of<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value> {
 
 /// Validates a namespace's level and version labels. If enforcement becomes stricter, warns about existing pods that
 /// violate it.
-fn namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
+fn validate_namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
     let label = |object: &Value, name: &str| {
         object["metadata"]["labels"][format!("{PREFIX}{name}")].as_str().map(str::to_owned)
@@ -169,9 +169,9 @@ fn namespace(write: &Attempt<'_>, object: &Value) -> Result<(), Status> {
         return Err(Status::invalid(write.kind.names(), name, &errs));
     }
     let Some(old) = write.old else { return Ok(()) };
-    let (before, now) = (Demand::of(old, "enforce"), Demand::of(object, "enforce"));
+    let (before, now) = (LevelVersion::from_namespace(old, "enforce"), LevelVersion::from_namespace(object, "enforce"));
     if now.level > before.level || now.minor > before.minor {
-        write.warnings.extend(existing(write, name, &now));
+        write.warnings.extend(existing_pod_warnings(write, name, &now));
     }
     Ok(())
 }
@@ -182,12 +182,12 @@ fn is_version(text: &str) -> bool {
 }
 
 /// Returns warnings about existing pods, one line per group of pods with the same violations.
-fn existing(write: &Attempt<'_>, namespace: &str, demand: &Demand) -> Vec<String> {
+fn existing_pod_warnings(write: &Attempt<'_>, namespace: &str, policy: &LevelVersion) -> Vec<String> {
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for pod in write.all("pods", Some(namespace)).iter().take(MOST_PODS) {
-        let findings = demand.findings(pod);
-        if !findings.is_empty() {
-            let reasons: Vec<&str> = findings.iter().map(|finding| finding.reason.as_str()).collect();
+    for pod in write.all("pods", Some(namespace)).iter().take(MAX_PODS) {
+        let violations = policy.violations(pod);
+        if !violations.is_empty() {
+            let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
             let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             groups.entry(reasons.join(", ")).or_default().push(name);
         }
@@ -197,7 +197,7 @@ fn existing(write: &Attempt<'_>, namespace: &str, demand: &Demand) -> Vec<String
     }
     let first = format!(
         "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{}\"",
-        demand.shown
+        policy.display
     );
     let mut lines: Vec<String> = groups
         .iter()
@@ -212,12 +212,12 @@ fn existing(write: &Attempt<'_>, namespace: &str, demand: &Demand) -> Vec<String
     lines
 }
 
-fn detailed(findings: &[Finding]) -> String {
-    let show = |finding: &Finding| match finding.detail.as_str() {
-        "" => finding.reason.clone(),
-        detail => format!("{} ({detail})", finding.reason),
+fn format_violations(violations: &[Violation]) -> String {
+    let show = |violation: &Violation| match violation.detail.as_str() {
+        "" => violation.reason.clone(),
+        detail => format!("{} ({detail})", violation.reason),
     };
-    findings.iter().map(show).collect::<Vec<_>>().join(", ")
+    violations.iter().map(show).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -227,11 +227,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_has_the_checks_that_came_until_then() {
+    fn pinned_version_excludes_later_checks() {
         const ADDED: &str = "non-default capabilities";
         const ESCALATION: &str = "allowPrivilegeEscalation != false";
         const HOST: &str = "probe or lifecycle host";
-        const KEPT: &str = "unrestricted capabilities";
+        const UNRESTRICTED: &str = "unrestricted capabilities";
         let hook = json!({"preStop": {"httpGet": {"host": "10.0.0.1", "port": 80}}});
         let context = json!({"runAsUser": 0, "runAsNonRoot": true, "capabilities": {"add": ["NET_ADMIN"]}});
         let container = json!({"name": "c", "lifecycle": hook, "securityContext": context});
@@ -241,8 +241,8 @@ mod tests {
             if let Some(version) = version {
                 labels[format!("{PREFIX}enforce-version")] = version.into();
             }
-            let demand = Demand::of(&json!({"metadata": {"labels": labels}}), "enforce");
-            demand.findings(&pod).into_iter().map(|finding| finding.reason).collect::<Vec<_>>().join(", ")
+            let policy = LevelVersion::from_namespace(&json!({"metadata": {"labels": labels}}), "enforce");
+            policy.violations(&pod).into_iter().map(|violation| violation.reason).collect::<Vec<_>>().join(", ")
         };
         for (level, version, expected) in [
             ("privileged", None, String::new()),
@@ -250,8 +250,8 @@ mod tests {
             ("baseline", Some("latest"), format!("{ADDED}, {HOST}")),
             ("baseline", Some("v1.34"), format!("{ADDED}, {HOST}")),
             ("baseline", Some("v1.33"), ADDED.to_owned()),
-            ("restricted", Some("v1.33"), format!("{ESCALATION}, {KEPT}, runAsUser=0, seccompProfile")),
-            ("restricted", Some("v1.22"), format!("{ESCALATION}, {KEPT}, seccompProfile")),
+            ("restricted", Some("v1.33"), format!("{ESCALATION}, {UNRESTRICTED}, runAsUser=0, seccompProfile")),
+            ("restricted", Some("v1.22"), format!("{ESCALATION}, {UNRESTRICTED}, seccompProfile")),
             ("restricted", Some("v1.18"), format!("{ESCALATION}, {ADDED}")),
             ("restricted", Some("v1.7"), ADDED.to_owned()),
         ] {

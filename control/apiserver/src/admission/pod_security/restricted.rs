@@ -5,9 +5,11 @@ use serde_json::Value;
 use super::super::list;
 use super::Level;
 use super::baseline::{added_capabilities, forbidden_seccomp, seccomp_kind};
-use super::check::{Check, Finding, distinct, is_windows, named, plural, quoted, setters, the};
+use super::check::{
+    Check, Violation, container_names, distinct, format_containers, is_windows, plural, quoted, setters,
+};
 
-const fn check(since: u32, run: fn(&Value) -> Option<Finding>) -> Check {
+const fn check(since: u32, run: fn(&Value) -> Option<Violation>) -> Check {
     Check { level: Level::Restricted, since, replaced: None, run }
 }
 
@@ -19,7 +21,7 @@ pub(super) const USER: Check = check(23, user);
 pub(super) const SECCOMP: Check = check(19, seccomp);
 
 /// Allowed volume types. None of them exposes host paths.
-const SOURCES: [&str; 9] = [
+const ALLOWED_VOLUME_TYPES: [&str; 9] = [
     "configMap",
     "csi",
     "downwardAPI",
@@ -31,35 +33,35 @@ const SOURCES: [&str; 9] = [
     "secret",
 ];
 
-fn escalation(pod: &Value) -> Option<Finding> {
-    let bad = named(pod, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+fn escalation(pod: &Value) -> Option<Violation> {
+    let bad = container_names(pod, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     if is_windows(pod) || bad.is_empty() {
         return None;
     }
-    let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", the(&bad));
-    Finding::new("allowPrivilegeEscalation != false", detail)
+    let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", format_containers(&bad));
+    Violation::new("allowPrivilegeEscalation != false", detail)
 }
 
-fn capabilities(pod: &Value) -> Option<Finding> {
+fn capabilities(pod: &Value) -> Option<Violation> {
     if is_windows(pod) {
         return None;
     }
     let drops = |container: &Value| {
         list(&container["securityContext"]["capabilities"], "drop").iter().any(|capability| capability == "ALL")
     };
-    let bad = named(pod, |container| !drops(container));
+    let bad = container_names(pod, |container| !drops(container));
     let mut details = Vec::new();
     if !bad.is_empty() {
-        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", the(&bad)));
+        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", format_containers(&bad)));
     }
     details.extend(added_capabilities(pod, &["NET_BIND_SERVICE"]));
-    if details.is_empty() { None } else { Finding::new("unrestricted capabilities", details.join("; ")) }
+    if details.is_empty() { None } else { Violation::new("unrestricted capabilities", details.join("; ")) }
 }
 
-fn volumes(pod: &Value) -> Option<Finding> {
+fn volumes(pod: &Value) -> Option<Violation> {
     fn source(volume: &Value) -> Option<&str> {
         let mut fields = volume.as_object()?.keys().map(String::as_str);
-        fields.find(|field| *field != "name" && !SOURCES.contains(field))
+        fields.find(|field| *field != "name" && !ALLOWED_VOLUME_TYPES.contains(field))
     }
     let bad: Vec<&Value> = list(&pod["spec"], "volumes").iter().filter(|volume| source(volume).is_some()).collect();
     if bad.is_empty() {
@@ -75,57 +77,57 @@ fn volumes(pod: &Value) -> Option<Finding> {
         plural("type", "types", sources.len()),
         quoted(&sources)
     );
-    Finding::new("restricted volume types", detail)
+    Violation::new("restricted volume types", detail)
 }
 
-fn non_root(pod: &Value) -> Option<Finding> {
+fn non_root(pod: &Value) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     // Root in a user namespace is unprivileged on the host.
     if pod["spec"]["hostUsers"] == false {
         return None;
     }
     let set = |object: &Value| object["securityContext"]["runAsNonRoot"].as_bool();
-    let own = set(&pod["spec"]);
-    let bad = named(pod, |container| set(container) == Some(false));
-    if own == Some(false) || !bad.is_empty() {
-        let who = setters(own == Some(false), &bad);
-        return Finding::new(REASON, format!("{who} must not set securityContext.runAsNonRoot=false"));
+    let pod_level = set(&pod["spec"]);
+    let bad = container_names(pod, |container| set(container) == Some(false));
+    if pod_level == Some(false) || !bad.is_empty() {
+        let who = setters(pod_level == Some(false), &bad);
+        return Violation::new(REASON, format!("{who} must not set securityContext.runAsNonRoot=false"));
     }
-    let silent = named(pod, |container| set(container).is_none());
-    if own == Some(true) || silent.is_empty() {
+    let unset = container_names(pod, |container| set(container).is_none());
+    if pod_level == Some(true) || unset.is_empty() {
         return None;
     }
-    Finding::new(REASON, format!("pod or {} must set securityContext.runAsNonRoot=true", the(&silent)))
+    Violation::new(REASON, format!("pod or {} must set securityContext.runAsNonRoot=true", format_containers(&unset)))
 }
 
-fn user(pod: &Value) -> Option<Finding> {
+fn user(pod: &Value) -> Option<Violation> {
     if pod["spec"]["hostUsers"] == false {
         return None;
     }
     let root = |object: &Value| object["securityContext"]["runAsUser"] == 0;
-    let (own, bad) = (root(&pod["spec"]), named(pod, root));
-    if !own && bad.is_empty() {
+    let (pod_level, bad) = (root(&pod["spec"]), container_names(pod, root));
+    if !pod_level && bad.is_empty() {
         return None;
     }
-    Finding::new("runAsUser=0", format!("{} must not set runAsUser=0", setters(own, &bad)))
+    Violation::new("runAsUser=0", format!("{} must not set runAsUser=0", setters(pod_level, &bad)))
 }
 
-fn seccomp(pod: &Value) -> Option<Finding> {
+fn seccomp(pod: &Value) -> Option<Violation> {
     const REASON: &str = "seccompProfile";
     if is_windows(pod) {
         return None;
     }
     let allowed = |kind: &str| ["RuntimeDefault", "Localhost"].contains(&kind);
     if let Some(detail) = forbidden_seccomp(pod, &allowed) {
-        return Finding::new(REASON, detail);
+        return Violation::new(REASON, detail);
     }
-    let silent = named(pod, |container| seccomp_kind(container).is_none());
-    if seccomp_kind(&pod["spec"]).is_some() || silent.is_empty() {
+    let unset = container_names(pod, |container| seccomp_kind(container).is_none());
+    if seccomp_kind(&pod["spec"]).is_some() || unset.is_empty() {
         return None;
     }
     let detail = format!(
         "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-        the(&silent)
+        format_containers(&unset)
     );
-    Finding::new(REASON, detail)
+    Violation::new(REASON, detail)
 }

@@ -10,18 +10,18 @@ pub(super) fn matches(quota: &Value, names: &Names, object: &Value) -> bool {
     let spec = &quota["spec"];
     let plain = list(spec, "scopes").iter().filter_map(Value::as_str);
     let selected = list(&spec["scopeSelector"], "matchExpressions");
-    plain.into_iter().all(|scope| takes(scope, "Exists", &[], names, object))
+    plain.into_iter().all(|scope| matches_scope(scope, "Exists", &[], names, object))
         && selected.iter().all(|requirement| {
             let text = |field: &str| requirement[field].as_str().unwrap_or_default();
-            takes(text("scopeName"), text("operator"), list(requirement, "values"), names, object)
+            matches_scope(text("scopeName"), text("operator"), list(requirement, "values"), names, object)
         })
 }
 
-fn takes(scope: &str, operator: &str, values: &[Value], names: &Names, object: &Value) -> bool {
+fn matches_scope(scope: &str, operator: &str, values: &[Value], names: &Names, object: &Value) -> bool {
     let spec = &object["spec"];
     if scope == "VolumeAttributesClass" {
         let claim = is(names, "", "PersistentVolumeClaim");
-        return claim && by_name(spec["volumeAttributesClassName"].as_str(), operator, values);
+        return claim && matches_class_name(spec["volumeAttributesClassName"].as_str(), operator, values);
     }
     if !is_pod(names) {
         return false;
@@ -32,13 +32,13 @@ fn takes(scope: &str, operator: &str, values: &[Value], names: &Names, object: &
         "NotTerminating" => !terminating,
         "BestEffort" => is_best_effort(object),
         "NotBestEffort" => !is_best_effort(object),
-        "PriorityClass" => by_name(spec["priorityClassName"].as_str(), operator, values),
-        "CrossNamespacePodAffinity" => reaches_out(spec),
+        "PriorityClass" => matches_class_name(spec["priorityClassName"].as_str(), operator, values),
+        "CrossNamespacePodAffinity" => has_cross_namespace_affinity(spec),
         _ => false,
     }
 }
 
-fn by_name(name: Option<&str>, operator: &str, values: &[Value]) -> bool {
+fn matches_class_name(name: Option<&str>, operator: &str, values: &[Value]) -> bool {
     let name = name.unwrap_or_default();
     let listed = || values.iter().any(|value| value == name);
     match operator {
@@ -55,13 +55,14 @@ fn is_best_effort(pod: &Value) -> bool {
 }
 
 /// Returns whether the pod has cross-namespace affinity or anti-affinity terms.
-fn reaches_out(spec: &Value) -> bool {
+fn has_cross_namespace_affinity(spec: &Value) -> bool {
     let terms = |kind: &str| {
         let affinity = &spec["affinity"][kind];
         let required = list(affinity, "requiredDuringSchedulingIgnoredDuringExecution").iter();
         let preferred = list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter();
         required.chain(preferred.map(|weighted| &weighted["podAffinityTerm"])).collect::<Vec<_>>()
     };
-    let reaches = |term: &&Value| !list(term, "namespaces").is_empty() || term["namespaceSelector"].is_object();
-    terms("podAffinity").iter().any(reaches) || terms("podAntiAffinity").iter().any(reaches)
+    let is_cross_namespace =
+        |term: &&Value| !list(term, "namespaces").is_empty() || term["namespaceSelector"].is_object();
+    terms("podAffinity").iter().any(is_cross_namespace) || terms("podAntiAffinity").iter().any(is_cross_namespace)
 }

@@ -9,7 +9,7 @@
 //! Wording: k8s.io/apiserver/pkg/admission/plugin/resourcequota of Kubernetes v1.36.
 
 mod matching;
-mod settle;
+mod recount;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use super::{Attempt, all, is, is_pod, list};
 use crate::storage;
 use crate::storage::commit::{Charge, Charges, Fence};
 
-pub(crate) use settle::{settle, settle_all};
+pub(crate) use recount::{recount_all, recount_if_needed};
 
 const STORAGE: &str = "resourcequotas";
 
@@ -38,8 +38,8 @@ pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charge
     if !usage::is_counted(names) {
         return Ok(Charges::default());
     }
-    let moves = new.is_some_and(|new| is_recounted(write, new));
-    let mut charges = Charges { list: Vec::new(), fence: Some(Fence::of(write.snapshot, namespace, moves)) };
+    let moves = new.is_some_and(|new| needs_recount(write, new));
+    let mut charges = Charges { list: Vec::new(), fence: Some(Fence::read(write.snapshot, namespace, moves)) };
     for (key, entry) in write.snapshot.prefix(&storage::prefix(STORAGE, Some(namespace))) {
         let Ok(quota) = storage::decode(entry) else { continue };
         let object = new.or(write.old).unwrap_or(&Value::Null);
@@ -49,54 +49,54 @@ pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charge
         }
         let delta = delta(&quota, names, write.old, new);
         if let Some(new) = new.filter(|_| write.old.is_none()) {
-            constrain(write, &quota, new)?;
+            check_required_resources(write, &quota, new)?;
         }
         if delta.values().all(|change| change.is_zero()) {
             continue;
         }
         if let Some(new) = new {
-            fits(write, &quota, &delta, new)?;
+            check_hard_limits(write, &quota, &delta, new)?;
         }
-        charges.list.push(Charge { key: key.clone(), revision: entry.mod_revision, quota: charged(quota, &delta) });
+        charges.list.push(Charge { key: key.clone(), revision: entry.mod_revision, quota: apply_delta(quota, &delta) });
     }
     Ok(charges)
 }
 
 /// Returns the conflict error for a write that ran out of retries on quota conflicts.
-pub(crate) fn raced(charges: &Charges) -> Status {
+pub(crate) fn conflict_error(charges: &Charges) -> Status {
     let quota = charges.list.first().map_or(&Value::Null, |charge| &charge.quota);
     let kind = Names { group: "", version: "v1", kind: "", plural: STORAGE, singular: "", short: &[], categories: &[] };
     Status::modified(&kind, quota["metadata"]["name"].as_str().unwrap_or_default())
 }
 
 /// Computes the status of a quota that is new or whose hard limits changed.
-pub(super) fn count(write: &Attempt<'_>, quota: &mut Value) {
-    if bounds_anew(write, quota) {
-        let itself = write.old.is_none();
-        counted(write.snapshot, write.namespace, quota, itself);
+pub(super) fn init_status(write: &Attempt<'_>, quota: &mut Value) {
+    if hard_limits_changed(write, quota) {
+        let include_self = write.old.is_none();
+        compute_status(write.snapshot, write.namespace, quota, include_self);
     }
 }
 
 /// Returns whether this write changes a quota's status, by computing it or by a status update. Such a quota must be
 /// recounted after the commit.
-fn is_recounted(write: &Attempt<'_>, quota: &Value) -> bool {
+fn needs_recount(write: &Attempt<'_>, quota: &Value) -> bool {
     is_quota(write.names()) && write.old.is_none_or(|old| old["status"] != quota["status"])
 }
 
 /// Returns whether a quota is new or its hard limits changed.
-fn bounds_anew(write: &Attempt<'_>, quota: &Value) -> bool {
+fn hard_limits_changed(write: &Attempt<'_>, quota: &Value) -> bool {
     let hard = |quota: &Value| quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
     is_quota(write.names()) && write.old.is_none_or(|old| old["status"]["hard"] != Value::from(hard(quota)))
 }
 
 /// Computes a quota's status from the stored objects. `include_self` also counts the quota itself, if it is not stored
 /// yet.
-fn counted(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Value, itself: bool) {
+fn compute_status(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Value, include_self: bool) {
     let hard = quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
     let mut used: BTreeMap<&String, Quantity> = hard.keys().map(|name| (name, Quantity::ZERO)).collect();
-    let mut take = |names: &Names, object: &Value| {
+    let mut add_usage = |names: &Names, object: &Value| {
         if matching::matches(quota, names, object) {
-            for (name, amount) in usage::of(names, object) {
+            for (name, amount) in usage::evaluate(names, object) {
                 if let Some(sum) = used.get_mut(&name) {
                     *sum += amount;
                 }
@@ -106,11 +106,11 @@ fn counted(snapshot: &Snapshot, namespace: Option<&str>, quota: &mut Value, itse
     for kind in KINDS.iter().filter(|kind| kind.scope() == Scope::Namespaced && !kind.is_view() && !kind.is_virtual()) {
         let names = kind.names();
         if hard.keys().any(|resource| usage::may_use(names, resource)) {
-            all(snapshot, kind.storage(), namespace).iter().for_each(|object| take(names, object));
+            all(snapshot, kind.storage(), namespace).iter().for_each(|object| add_usage(names, object));
         }
     }
-    if itself && let Some(kind) = kind() {
-        take(kind.names(), quota);
+    if include_self && let Some(kind) = kind() {
+        add_usage(kind.names(), quota);
     }
     let used: Map<String, Value> =
         used.into_iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect();
@@ -135,10 +135,10 @@ fn delta(quota: &Value, names: &Names, old: Option<&Value>, new: Option<&Value>)
     let mut delta = Amounts::new();
     for (object, sign) in [(old, false), (new, true)] {
         let Some(object) = object.filter(|object| matching::matches(quota, names, object)) else { continue };
-        for (name, amount) in usage::of(names, object) {
+        for (name, amount) in usage::evaluate(names, object) {
             if bounded.is_some_and(|bounded| bounded.contains_key(&name)) {
-                let own = delta.entry(name).or_default();
-                if sign { *own += amount } else { *own -= amount }
+                let change = delta.entry(name).or_default();
+                if sign { *change += amount } else { *change -= amount }
             }
         }
     }
@@ -146,24 +146,26 @@ fn delta(quota: &Value, names: &Names, old: Option<&Value>, new: Option<&Value>)
 }
 
 /// Requires each container of a pod to specify the CPU and memory requests and limits that the quota constrains.
-fn constrain(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Status> {
-    const BOUND: [&str; 6] = ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
+fn check_required_resources(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Status> {
+    const REQUIRED_RESOURCES: [&str; 6] =
+        ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
     if !is_pod(write.names()) || !matching::matches(quota, write.names(), pod) {
         return Ok(());
     }
     let bounded = quota["status"]["hard"].as_object();
     let containers = || list(&pod["spec"], "containers").iter().chain(list(&pod["spec"], "initContainers"));
     let mut missing = Vec::new();
-    for resource in BOUND.iter().filter(|name| bounded.is_some_and(|bounded| bounded.contains_key(**name))) {
-        let (part, name) = match resource.split_once('.') {
-            Some((part, name)) => (part, name),
+    for resource in REQUIRED_RESOURCES.iter().filter(|name| bounded.is_some_and(|bounded| bounded.contains_key(**name)))
+    {
+        let (field, name) = match resource.split_once('.') {
+            Some((field, name)) => (field, name),
             None => ("requests", *resource),
         };
-        if !pod["spec"]["resources"][part][name].is_null() {
+        if !pod["spec"]["resources"][field][name].is_null() {
             continue;
         }
         let mut names: Vec<&str> = containers()
-            .filter(|container| container["resources"][part][name].is_null())
+            .filter(|container| container["resources"][field][name].is_null())
             .filter_map(|container| container["name"].as_str())
             .collect();
         if !names.is_empty() {
@@ -179,24 +181,24 @@ fn constrain(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Stat
 }
 
 /// Rejects the write if an increase in usage exceeds a hard limit.
-fn fits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> Result<(), Status> {
+fn check_hard_limits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> Result<(), Status> {
     let (hard, mut used) = (amounts(&quota["status"]["hard"]), amounts(&quota["status"]["used"]));
-    let of = |amounts: &Amounts, name: &String| amounts.get(name).copied().unwrap_or_default();
+    let amount_of = |amounts: &Amounts, name: &String| amounts.get(name).copied().unwrap_or_default();
     let exceeded = |used: &Amounts| {
         let more = delta.iter().filter(|(_, more)| **more > Quantity::ZERO);
-        let exceeded = more.filter(|(name, more)| of(used, name) + **more > of(&hard, name));
+        let exceeded = more.filter(|(name, more)| amount_of(used, name) + **more > amount_of(&hard, name));
         exceeded.map(|(name, _)| name).collect::<Vec<_>>()
     };
     if exceeded(&used).is_empty() {
         return Ok(());
     }
-    forgive(write, quota, &mut used);
+    discount_stuck_pods(write, quota, &mut used);
     let exceeded = exceeded(&used);
     if exceeded.is_empty() {
         return Ok(());
     }
     let show = |amounts: &Amounts| {
-        let pairs = exceeded.iter().map(|name| format!("{name}={}", of(amounts, name)));
+        let pairs = exceeded.iter().map(|name| format!("{name}={}", amount_of(amounts, name)));
         pairs.collect::<Vec<_>>().join(",")
     };
     let name = quota["metadata"]["name"].as_str().unwrap_or_default();
@@ -207,7 +209,7 @@ fn fits(write: &Attempt<'_>, quota: &Value, delta: &Amounts, object: &Value) -> 
 
 /// Subtracts the usage of pods stuck terminating past their grace period, for example on a lost node, so that they do
 /// not block new pods.
-fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
+fn discount_stuck_pods(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
     let (names, clock) = (write.names(), write.admission.storage.clock());
     if !is_pod(names) {
         return;
@@ -218,13 +220,15 @@ fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
         end.zip(grace).is_some_and(|(end, grace)| clock.since(end) > grace)
     };
     // Few pods are terminating, so scan the raw bytes and decode only those.
-    let is_leaving = |entry: &Entry| entry.value.split(|byte| *byte == b'"').any(|word| word == b"deletionTimestamp");
+    let is_terminating =
+        |entry: &Entry| entry.value.split(|byte| *byte == b'"').any(|word| word == b"deletionTimestamp");
     let prefix = storage::prefix(write.kind.storage(), write.namespace);
     let pods = write.snapshot.prefix(&prefix);
-    let leaving = pods.filter(|(_, entry)| is_leaving(entry)).filter_map(|(_, entry)| storage::decode(entry).ok());
-    for pod in leaving.filter(|pod| is_overdue(pod) && matching::matches(quota, names, pod)) {
+    let terminating =
+        pods.filter(|(_, entry)| is_terminating(entry)).filter_map(|(_, entry)| storage::decode(entry).ok());
+    for pod in terminating.filter(|pod| is_overdue(pod) && matching::matches(quota, names, pod)) {
         // Object counts still include the pod.
-        for (name, amount) in usage::of(names, &pod).into_iter().filter(|(name, _)| !name.starts_with("count/")) {
+        for (name, amount) in usage::evaluate(names, &pod).into_iter().filter(|(name, _)| !name.starts_with("count/")) {
             if let Some(used) = used.get_mut(&name) {
                 *used -= amount;
             }
@@ -233,7 +237,7 @@ fn forgive(write: &Attempt<'_>, quota: &Value, used: &mut Amounts) {
 }
 
 /// Returns the quota with `delta` added to `status.used`.
-fn charged(mut quota: Value, delta: &Amounts) -> Value {
+fn apply_delta(mut quota: Value, delta: &Amounts) -> Value {
     let used = amounts(&quota["status"]["used"]);
     for (name, change) in delta.iter().filter(|(_, change)| !change.is_zero()) {
         let now = (used.get(name).copied().unwrap_or_default() + *change).max(Quantity::ZERO);

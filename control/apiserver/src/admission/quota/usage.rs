@@ -10,7 +10,7 @@ use super::super::pod_resources::{Amounts, amount, with_overhead};
 use super::super::{is, list};
 
 /// Core kinds that are also counted under their legacy resource names, without the `count/` prefix.
-const PLAIN: [&str; 7] =
+const LEGACY_COUNTED_KINDS: [&str; 7] =
     ["ConfigMap", "PersistentVolumeClaim", "Pod", "ReplicationController", "ResourceQuota", "Secret", "Service"];
 const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
 const DEVICES_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
@@ -25,18 +25,18 @@ pub(super) fn may_use(names: &Names, resource: &str) -> bool {
     match resource.strip_prefix("count/") {
         Some(counted) => counted == names.qualified_resource(),
         None if is(names, "resource.k8s.io", "ResourceClaim") => resource.ends_with(DEVICES_SUFFIX),
-        None => names.group.is_empty() && PLAIN.contains(&names.kind),
+        None => names.group.is_empty() && LEGACY_COUNTED_KINDS.contains(&names.kind),
     }
 }
 
 /// Returns an object's usage by resource name.
-pub(super) fn of(names: &Names, object: &Value) -> Amounts {
+pub(super) fn evaluate(names: &Names, object: &Value) -> Amounts {
     let one = Quantity::from_units(1);
     let mut used = Amounts::from([(format!("count/{}", names.qualified_resource()), one)]);
     if is(names, "resource.k8s.io", "ResourceClaim") {
-        devices(object, &mut used);
+        add_device_usage(object, &mut used);
     }
-    if !names.group.is_empty() || !PLAIN.contains(&names.kind) {
+    if !names.group.is_empty() || !LEGACY_COUNTED_KINDS.contains(&names.kind) {
         return used;
     }
     // A terminal pod counts only as an object.
@@ -46,15 +46,15 @@ pub(super) fn of(names: &Names, object: &Value) -> Amounts {
     }
     used.insert(names.plural.to_owned(), one);
     match names.kind {
-        "Pod" => pod(object, &mut used),
-        "Service" => service(object, &mut used),
-        "PersistentVolumeClaim" => claim(object, &mut used),
+        "Pod" => add_pod_usage(object, &mut used),
+        "Service" => add_service_usage(object, &mut used),
+        "PersistentVolumeClaim" => add_claim_usage(object, &mut used),
         _ => {}
     }
     used
 }
 
-fn pod(pod: &Value, used: &mut Amounts) {
+fn add_pod_usage(pod: &Value, used: &mut Amounts) {
     for (name, value) in with_overhead(pod, "requests") {
         let standard =
             ["cpu", "memory", "ephemeral-storage"].contains(&name.as_str()) || name.starts_with("hugepages-");
@@ -70,7 +70,7 @@ fn pod(pod: &Value, used: &mut Amounts) {
     }
 }
 
-fn service(service: &Value, used: &mut Amounts) {
+fn add_service_usage(service: &Value, used: &mut Amounts) {
     let spec = &service["spec"];
     let ports = list(spec, "ports");
     let numbered = |port: &&Value| port["nodePort"].as_i64().unwrap_or(0) != 0;
@@ -90,10 +90,10 @@ fn service(service: &Value, used: &mut Amounts) {
     used.insert("services.nodeports".to_owned(), count);
 }
 
-fn claim(claim: &Value, used: &mut Amounts) {
-    let asked = amount(&claim["spec"]["resources"]["requests"]["storage"]);
+fn add_claim_usage(claim: &Value, used: &mut Amounts) {
+    let requested = amount(&claim["spec"]["resources"]["requests"]["storage"]);
     // After a failed expansion the request may be lowered, but the allocated size still counts.
-    let size = asked.max(amount(&claim["status"]["allocatedResources"]["storage"]));
+    let size = requested.max(amount(&claim["status"]["allocatedResources"]["storage"]));
     used.insert("requests.storage".to_owned(), size);
     let beta = claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"].as_str();
     if let Some(class) = beta.or(claim["spec"]["storageClassName"].as_str()).filter(|class| !class.is_empty()) {
@@ -103,18 +103,19 @@ fn claim(claim: &Value, used: &mut Amounts) {
 }
 
 /// Adds the maximum number of devices that a ResourceClaim can be allocated.
-fn devices(claim: &Value, used: &mut Amounts) {
+fn add_device_usage(claim: &Value, used: &mut Amounts) {
     for request in list(&claim["spec"]["devices"], "requests") {
-        let wishes = Some(&request["exactly"]).filter(|exactly| exactly.is_object()).into_iter();
-        let mut most = Amounts::new();
-        for wish in wishes.chain(list(request, "firstAvailable")) {
-            let class = wish["deviceClassName"].as_str().unwrap_or_default();
+        let exact = Some(&request["exactly"]).filter(|exactly| exactly.is_object()).into_iter();
+        let mut max_by_class = Amounts::new();
+        for alternative in exact.chain(list(request, "firstAvailable")) {
+            let class = alternative["deviceClassName"].as_str().unwrap_or_default();
             // `All` counts as the per-claim device limit.
-            let count = if wish["allocationMode"] == "All" { 32 } else { wish["count"].as_i64().unwrap_or(1) };
-            let own = most.entry(format!("{class}{DEVICES_SUFFIX}")).or_default();
-            *own = (*own).max(Quantity::from_units(count));
+            let count =
+                if alternative["allocationMode"] == "All" { 32 } else { alternative["count"].as_i64().unwrap_or(1) };
+            let current = max_by_class.entry(format!("{class}{DEVICES_SUFFIX}")).or_default();
+            *current = (*current).max(Quantity::from_units(count));
         }
-        for (name, count) in most {
+        for (name, count) in max_by_class {
             *used.entry(name).or_default() += count;
         }
     }

@@ -59,7 +59,7 @@ impl Preset {
     }
 
     /// Returns a subject that must be removed from this binding if an earlier version added it.
-    pub(crate) fn withdrawn(&self) -> Option<Value> {
+    pub(crate) fn obsolete_subject(&self) -> Option<Value> {
         (self.name == "system:node").then(|| json!({"apiGroup": GROUP, "kind": "Group", "name": "system:nodes"}))
     }
 
@@ -97,7 +97,7 @@ pub(crate) fn presets() -> Vec<Preset> {
     presets
 }
 
-fn place(name: &str) -> (Option<String>, String) {
+fn split_name(name: &str) -> (Option<String>, String) {
     match name.split_once('/') {
         Some((namespace, name)) => (Some(namespace.to_owned()), name.to_owned()),
         None => (None, name.to_owned()),
@@ -105,15 +105,15 @@ fn place(name: &str) -> (Option<String>, String) {
 }
 
 fn role(name: &str, options: &[&str]) -> Preset {
-    let of = |option: &str| -> Vec<String> {
-        options.iter().filter_map(|own| own.strip_prefix(option)).map(str::to_owned).collect()
+    let values_of = |option: &str| -> Vec<String> {
+        options.iter().filter_map(|word| word.strip_prefix(option)).map(str::to_owned).collect()
     };
-    let (namespace, name) = place(name);
-    Preset { namespace, name, entry: Entry::Role { rules: Vec::new(), to: of("to="), from: of("from=") } }
+    let (namespace, name) = split_name(name);
+    Preset { namespace, name, entry: Entry::Role { rules: Vec::new(), to: values_of("to="), from: values_of("from=") } }
 }
 
 fn binding(name: &str, words: &[&str]) -> Preset {
-    let (namespace, name) = place(name);
+    let (namespace, name) = split_name(name);
     let role = words.iter().find_map(|word| word.strip_prefix("role="));
     let kind = if namespace.is_some() { "Role" } else { "ClusterRole" };
     let role = RoleRef { api_group: GROUP, kind, name: role.unwrap_or(&name).to_owned() };
@@ -151,9 +151,9 @@ fn rule(words: &[&str]) -> Rule {
         verbs.into_iter().map(str::to_owned).collect()
     };
     match words {
-        [own, paths] => Rule { verbs: verbs(own), paths: list(paths), ..Rule::default() },
-        [own, groups, resources, names @ ..] => Rule {
-            verbs: verbs(own),
+        [verb_list, paths] => Rule { verbs: verbs(verb_list), paths: list(paths), ..Rule::default() },
+        [verb_list, groups, resources, names @ ..] => Rule {
+            verbs: verbs(verb_list),
             api_groups: list(groups),
             resources: list(resources),
             resource_names: names.first().map_or_else(Vec::new, |names| list(names)),
@@ -165,8 +165,8 @@ fn rule(words: &[&str]) -> Rule {
 
 /// Returns the Node authorizer's static rules, which do not depend on the object.
 pub(crate) fn node_rules() -> Vec<Rule> {
-    let own = presets().into_iter().find(|preset| preset.name == "system:node" && preset.kind() == "ClusterRole");
-    match own.map(|preset| preset.entry) {
+    let node_role = presets().into_iter().find(|preset| preset.name == "system:node" && preset.kind() == "ClusterRole");
+    match node_role.map(|preset| preset.entry) {
         Some(Entry::Role { rules, .. }) => rules,
         _ => Vec::new(),
     }
@@ -177,70 +177,70 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_of_the_table_is_understood() {
+    fn every_policy_line_is_parsed() {
         let text = include_str!("policy.txt");
         let all = presets();
         let heads = text.lines().filter(|line| line.starts_with("role ") || line.starts_with("bind ")).count();
         assert_eq!(all.len(), heads);
         let rules: usize =
-            all.iter().map(|own| if let Entry::Role { rules, .. } = &own.entry { rules.len() } else { 0 }).sum();
+            all.iter().map(|preset| if let Entry::Role { rules, .. } = &preset.entry { rules.len() } else { 0 }).sum();
         assert_eq!(rules, text.lines().filter(|line| line.starts_with("  ")).count());
-        for own in &all {
-            match &own.entry {
+        for preset in &all {
+            match &preset.entry {
                 Entry::Role { rules, from, .. } => {
-                    assert!(!rules.is_empty() || !from.is_empty(), "{} has no rules", own.name);
-                    assert!(rules.iter().all(|rule| !rule.verbs.is_empty()), "{}", own.name);
+                    assert!(!rules.is_empty() || !from.is_empty(), "{} has no rules", preset.name);
+                    assert!(rules.iter().all(|rule| !rule.verbs.is_empty()), "{}", preset.name);
                 }
                 Entry::Binding { role, subjects } => {
                     // Nodes get their permissions from the Node authorizer.
-                    assert!(!subjects.is_empty() || own.name == "system:node", "{} has no subjects", own.name);
+                    assert!(!subjects.is_empty() || preset.name == "system:node", "{} has no subjects", preset.name);
                     let bound = |other: &Preset| {
-                        other.name == role.name && other.namespace == own.namespace && other.kind() == role.kind
+                        other.name == role.name && other.namespace == preset.namespace && other.kind() == role.kind
                     };
-                    assert!(all.iter().any(bound), "{} binds {role:?}, which is none of the presets", own.name);
+                    assert!(all.iter().any(bound), "{} binds {role:?}, which is none of the presets", preset.name);
                 }
             }
         }
     }
 
     #[test]
-    fn whatever_upstream_grants_by_default_is_granted() {
+    fn default_policy_covers_upstream_policy() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
         let beside = |root: &std::path::Path| root.join("shared/data/rbac");
-        let Some(folder) = root.ancestors().skip(2).map(beside).find(|folder| folder.is_dir()) else {
+        let Some(dir) = root.ancestors().skip(2).map(beside).find(|dir| dir.is_dir()) else {
             eprintln!("skipped: there is no reference data (../shared/data/rbac)");
             return;
         };
         let ours = presets();
         let mut lacking = Vec::new();
         for file in ["cluster-roles", "namespace-roles", "cluster-role-bindings", "namespace-role-bindings"] {
-            let text = std::fs::read_to_string(folder.join(format!("{file}.yaml"))).expect("the reference can be read");
+            let text = std::fs::read_to_string(dir.join(format!("{file}.yaml"))).expect("the reference can be read");
             let list: Value = serde_saphyr::from_str(&text).expect("YAML");
             for theirs in list["items"].as_array().into_iter().flatten() {
                 let metadata = &theirs["metadata"];
-                let own = ours.iter().find(|own| {
-                    metadata["name"] == *own.name
-                        && metadata["namespace"].as_str() == own.namespace.as_deref()
-                        && theirs["kind"] == own.kind()
+                let preset = ours.iter().find(|preset| {
+                    metadata["name"] == *preset.name
+                        && metadata["namespace"].as_str() == preset.namespace.as_deref()
+                        && theirs["kind"] == preset.kind()
                 });
-                let Some(own) = own else {
+                let Some(preset) = preset else {
                     lacking.push(format!("{} {}", theirs["kind"], metadata["name"]));
                     continue;
                 };
                 for (key, value) in metadata["labels"].as_object().into_iter().flatten() {
-                    assert_eq!(own.labels().get(key), Some(value), "{}", own.name);
+                    assert_eq!(preset.labels().get(key), Some(value), "{}", preset.name);
                 }
-                match &own.entry {
+                match &preset.entry {
                     Entry::Role { rules, .. } => {
                         let theirs: Option<Vec<Rule>> = serde_json::from_value(theirs["rules"].clone()).expect("rules");
                         let missing = crate::authz::rules::missing(rules, &theirs.unwrap_or_default());
-                        lacking.extend(missing.iter().map(|line| format!("{}: {line}", own.name)));
+                        lacking.extend(missing.iter().map(|line| format!("{}: {line}", preset.name)));
                     }
                     Entry::Binding { role, subjects } => {
-                        assert_eq!(theirs["roleRef"], json!(role), "{}", own.name);
+                        assert_eq!(theirs["roleRef"], json!(role), "{}", preset.name);
                         let missing = theirs["subjects"].as_array().into_iter().flatten();
                         let missing = missing.filter(|subject| !subjects.contains(subject));
-                        lacking.extend(missing.map(|subject| format!("{}: {subject}", own.name)));
+                        lacking.extend(missing.map(|subject| format!("{}: {subject}", preset.name)));
                     }
                 }
             }

@@ -9,21 +9,21 @@ use bytes::Bytes;
 use corten_store::{Entry, Revision};
 use serde::Deserialize;
 
-use super::super::following::Index;
+use super::super::synced_index::Index;
 
 /// Store keys of pods, indexed by the node that they are bound to.
 ///
 /// `spec.nodeName` is immutable once set, so later updates of a bound pod are not decoded.
 #[derive(Default)]
-pub(crate) struct PodsOfNodes {
+pub(crate) struct PodsByNode {
     /// Each pod's node and create revision.
-    placed: HashMap<Bytes, (Arc<str>, Revision)>,
+    by_pod: HashMap<Bytes, (Arc<str>, Revision)>,
     by_node: HashMap<Arc<str>, BTreeSet<Bytes>>,
 }
 
 /// The pod fields that the index needs.
 #[derive(Deserialize)]
-struct Placed<'a> {
+struct PartialPod<'a> {
     #[serde(borrow, default)]
     spec: Spec<'a>,
 }
@@ -35,29 +35,29 @@ struct Spec<'a> {
     node_name: Option<Cow<'a, str>>,
 }
 
-impl Index for PodsOfNodes {
+impl Index for PodsByNode {
     const PREFIXES: &'static [&'static str] = &["/registry/pods/"];
 
     fn set(&mut self, key: &Bytes, entry: Option<&Entry>) {
-        let known = self.placed.get(key).map(|(_, created)| *created);
+        let known = self.by_pod.get(key).map(|(_, created)| *created);
         if known.is_some() && known == entry.map(|entry| entry.create_revision) {
             return;
         }
         self.remove(key);
         let Some(entry) = entry else { return };
-        let Ok(pod) = serde_json::from_slice::<Placed<'_>>(&entry.value) else { return };
+        let Ok(pod) = serde_json::from_slice::<PartialPod<'_>>(&entry.value) else { return };
         if let Some(node) = pod.spec.node_name.filter(|node| !node.is_empty()) {
             let node =
                 self.by_node.get_key_value(&*node).map_or_else(|| Arc::from(&*node), |(node, _)| Arc::clone(node));
             self.by_node.entry(Arc::clone(&node)).or_default().insert(key.clone());
-            self.placed.insert(key.clone(), (node, entry.create_revision));
+            self.by_pod.insert(key.clone(), (node, entry.create_revision));
         }
     }
 }
 
-impl PodsOfNodes {
+impl PodsByNode {
     fn remove(&mut self, key: &Bytes) {
-        let Some((node, _)) = self.placed.remove(key) else { return };
+        let Some((node, _)) = self.by_pod.remove(key) else { return };
         if let Some(keys) = self.by_node.get_mut(&node) {
             keys.remove(key);
             if keys.is_empty() {
@@ -68,11 +68,11 @@ impl PodsOfNodes {
 
     /// The node of a pod.
     pub(super) fn node_of(&self, key: &Bytes) -> Option<&str> {
-        self.placed.get(key).map(|(node, _)| &**node)
+        self.by_pod.get(key).map(|(node, _)| &**node)
     }
 
     /// Returns the keys of a node's pods that start with `prefix`.
-    pub(super) fn on(&self, node: &str, prefix: &Bytes) -> Vec<Bytes> {
+    pub(super) fn keys_on_node(&self, node: &str, prefix: &Bytes) -> Vec<Bytes> {
         let Some(keys) = self.by_node.get(node) else { return Vec::new() };
         let from = keys.range((Bound::Included(prefix.clone()), Bound::Unbounded));
         from.take_while(|key| key.starts_with(prefix)).cloned().collect()
@@ -85,22 +85,22 @@ mod tests {
 
     use super::*;
 
-    fn set(pods: &mut PodsOfNodes, key: &str, node: Option<&str>, created: Revision) {
+    fn set(pods: &mut PodsByNode, key: &str, node: Option<&str>, created: Revision) {
         let value = json!({"metadata": {"name": "p"}, "spec": {"nodeName": node, "containers": []}}).to_string();
         let entry =
             Entry { value: value.into(), create_revision: created, mod_revision: 9, version: 1, lease: 0, stamp: None };
         pods.set(&Bytes::from(format!("/registry/pods/{key}")), Some(&entry));
     }
 
-    fn on(pods: &PodsOfNodes, node: &str, prefix: &str) -> String {
-        let keys = pods.on(node, &Bytes::from(format!("/registry/pods/{prefix}")));
+    fn on(pods: &PodsByNode, node: &str, prefix: &str) -> String {
+        let keys = pods.keys_on_node(node, &Bytes::from(format!("/registry/pods/{prefix}")));
         let names = keys.iter().map(|key| String::from_utf8_lossy(key).replace("/registry/pods/", ""));
         names.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn pods_are_found_where_they_are() {
-        let mut pods = PodsOfNodes::default();
+    fn pods_are_indexed_by_node() {
+        let mut pods = PodsByNode::default();
         set(&mut pods, "a/1", Some("n"), 1);
         set(&mut pods, "a/2", None, 2);
         set(&mut pods, "ab/3", Some("n"), 3);
@@ -115,6 +115,6 @@ mod tests {
         for key in ["a/2", "a/4", "ab/3", "a/9"] {
             pods.set(&Bytes::from(format!("/registry/pods/{key}")), None);
         }
-        assert!(pods.placed.is_empty() && pods.by_node.is_empty());
+        assert!(pods.by_pod.is_empty() && pods.by_node.is_empty());
     }
 }

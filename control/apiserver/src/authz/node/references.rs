@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 /// The annotation that marks a mirror pod. A mirror pod grants its node no access.
-pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
+pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Names of the objects that a pod references.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -38,24 +38,29 @@ fn text(value: &Value) -> Option<&str> {
 
 impl<'a> References<'a> {
     /// Returns the references that grant the pod's node access: none for a mirror pod.
-    pub(crate) fn of(pod: &'a Value) -> Self {
-        if pod["metadata"]["annotations"].get(MIRROR).is_some() { Self::default() } else { Self::named_by(pod) }
+    pub(crate) fn authorized_by(pod: &'a Value) -> Self {
+        if pod["metadata"]["annotations"].get(MIRROR_ANNOTATION).is_some() {
+            Self::default()
+        } else {
+            Self::named_by(pod)
+        }
     }
 
     /// Returns all references in a pod, including a mirror pod.
     pub(crate) fn named_by(pod: &'a Value) -> Self {
         let spec = &pod["spec"];
-        let mut own = Self { account: text(&spec["serviceAccountName"]), ..Self::default() };
-        own.secrets.extend(items(spec, "imagePullSecrets").filter_map(|secret| text(&secret["name"])));
+        let mut references = Self { account: text(&spec["serviceAccountName"]), ..Self::default() };
+        references.secrets.extend(items(spec, "imagePullSecrets").filter_map(|secret| text(&secret["name"])));
         for list in ["initContainers", "containers", "ephemeralContainers"] {
-            items(spec, list).for_each(|container| own.environment(container));
+            items(spec, list).for_each(|container| references.add_env(container));
         }
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        items(spec, "volumes").for_each(|volume| own.volume(name, volume));
+        items(spec, "volumes").for_each(|volume| references.add_volume(name, volume));
         let direct = items(spec, "resourceClaims").filter_map(|claim| text(&claim["resourceClaimName"]));
-        let made = items(&pod["status"], "resourceClaimStatuses").filter_map(|claim| text(&claim["resourceClaimName"]));
-        own.devices.extend(direct.chain(made));
-        own
+        let generated =
+            items(&pod["status"], "resourceClaimStatuses").filter_map(|claim| text(&claim["resourceClaimName"]));
+        references.devices.extend(direct.chain(generated));
+        references
     }
 
     /// Returns the first kind of API object that a pod references, in upstream's wording.
@@ -72,7 +77,7 @@ impl<'a> References<'a> {
         kinds.into_iter().find(|(uses, _)| *uses).map(|(_, kind)| kind)
     }
 
-    fn environment(&mut self, container: &'a Value) {
+    fn add_env(&mut self, container: &'a Value) {
         for set in items(container, "envFrom") {
             self.config_maps.extend(text(&set["configMapRef"]["name"]));
             self.secrets.extend(text(&set["secretRef"]["name"]));
@@ -83,7 +88,7 @@ impl<'a> References<'a> {
         }
     }
 
-    fn volume(&mut self, pod: &str, volume: &'a Value) {
+    fn add_volume(&mut self, pod: &str, volume: &'a Value) {
         self.secrets.extend(text(&volume["secret"]["secretName"]));
         self.secrets.extend(text(&volume["azureFile"]["secretName"]));
         let sources = volume.as_object().into_iter().flat_map(|volume| volume.values());
@@ -93,13 +98,13 @@ impl<'a> References<'a> {
         self.config_maps.extend(text(&volume["configMap"]["name"]));
         self.claims.extend(text(&volume["persistentVolumeClaim"]["claimName"]).map(Cow::Borrowed));
         if volume["ephemeral"].is_object() {
-            let own = volume["name"].as_str().unwrap_or_default();
-            self.claims.insert(format!("{pod}-{own}").into());
+            let volume_name = volume["name"].as_str().unwrap_or_default();
+            self.claims.insert(format!("{pod}-{volume_name}").into());
         }
-        for part in items(&volume["projected"], "sources") {
-            self.secrets.extend(text(&part["secret"]["name"]));
-            self.config_maps.extend(text(&part["configMap"]["name"]));
-            self.bundles |= part["clusterTrustBundle"].is_object();
+        for projection in items(&volume["projected"], "sources") {
+            self.secrets.extend(text(&projection["secret"]["name"]));
+            self.config_maps.extend(text(&projection["configMap"]["name"]));
+            self.bundles |= projection["clusterTrustBundle"].is_object();
         }
     }
 }
@@ -108,8 +113,10 @@ impl<'a> References<'a> {
 pub(super) fn volume_uses_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let spec = &volume["spec"];
     // The namespace defaults to that of the claim.
-    let of_claim = spec["claimRef"]["namespace"].as_str().unwrap_or_default();
-    let is_named = |own: &Value, of: &Value| text(own) == Some(name) && text(of).unwrap_or(of_claim) == namespace;
+    let claim_namespace = spec["claimRef"]["namespace"].as_str().unwrap_or_default();
+    let is_named = |ref_name: &Value, ref_namespace: &Value| {
+        text(ref_name) == Some(name) && text(ref_namespace).unwrap_or(claim_namespace) == namespace
+    };
     let azure = &spec["azureFile"];
     let csi = CSI_SECRET_REFS.iter().map(|field| &spec["csi"][*field]);
     let sources = spec.as_object().into_iter().flat_map(|spec| spec.values());
@@ -125,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_a_pod_names_is_found() {
+    fn all_pod_references_are_collected() {
         let mut pod = json!({
             "metadata": {"name": "p"},
             "spec": {
@@ -163,13 +170,13 @@ mod tests {
             devices: ["gpu", "p-y-7"].into(),
             bundles: true,
         };
-        assert_eq!(References::of(&pod), all);
-        pod["metadata"]["annotations"][MIRROR] = "x".into();
-        assert_eq!(References::of(&pod), References::default());
+        assert_eq!(References::authorized_by(&pod), all);
+        pod["metadata"]["annotations"][MIRROR_ANNOTATION] = "x".into();
+        assert_eq!(References::authorized_by(&pod), References::default());
     }
 
     #[test]
-    fn a_volume_names_secrets_of_its_claims_namespace_or_of_another() {
+    fn volume_secret_namespace_defaults_to_the_claims() {
         let volume = json!({"spec": {"claimRef": {"namespace": "a", "name": "c"}, "csi": {
             "nodeStageSecretRef": {"name": "stage", "namespace": "b"},
             "controllerPublishSecretRef": {"name": "driver", "namespace": "b"},

@@ -6,7 +6,7 @@ use corten_api::Typed;
 use corten_api::api::core::v1::{Node, Pod, Service};
 use corten_api::api::discovery::v1::{Endpoint, EndpointSlice};
 use corten_api::status::Status;
-use corten_kinds::Proxied;
+use corten_kinds::ProxyTarget;
 
 use crate::http::route::Target;
 use crate::storage::{self, Storage};
@@ -39,14 +39,14 @@ impl<'a> Reference<'a> {
     }
 
     fn backend(&self, address: IpAddr, port: u16) -> Result<Backend, Status> {
-        if !is_reachable(address) {
+        if !is_allowed_address(address) {
             return Err(Status::bad_request("address not allowed"));
         }
         Ok(Backend::Address { address: SocketAddr::new(address, port), tls: self.scheme == "https" })
     }
 
     /// Returns the port number, defaulting to that of the scheme.
-    fn number(&self) -> Option<u16> {
+    fn port_number(&self) -> Option<u16> {
         match (self.port, self.scheme) {
             ("", "https") => Some(443),
             ("", _) => Some(80),
@@ -56,7 +56,7 @@ impl<'a> Reference<'a> {
 }
 
 /// Whether an address may be proxied to: not loopback, link-local, unspecified or multicast.
-fn is_reachable(address: IpAddr) -> bool {
+fn is_allowed_address(address: IpAddr) -> bool {
     let local = match address.to_canonical() {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -71,10 +71,10 @@ pub(super) fn find(storage: &Storage, target: &Target) -> Result<Backend, Status
     let names = target.kind.names();
     let reference = Reference::parse(text)
         .ok_or_else(|| Status::bad_request(format!("invalid {} request {text:?}", names.singular)))?;
-    match target.kind.proxied().ok_or_else(Status::no_such_path)? {
-        Proxied::Pod => pod(storage, target, &reference),
-        Proxied::Service => service(storage, target, &reference),
-        Proxied::Node => node(storage, target, &reference),
+    match target.kind.proxy_target().ok_or_else(Status::no_such_path)? {
+        ProxyTarget::Pod => pod(storage, target, &reference),
+        ProxyTarget::Service => service(storage, target, &reference),
+        ProxyTarget::Node => node(storage, target, &reference),
     }
 }
 
@@ -91,7 +91,11 @@ fn pod(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result<
         let first = containers.flat_map(|container| container.ports.iter().flatten()).next();
         first.and_then(|port| u16::try_from(port.container_port).ok())
     };
-    let port = if reference.port.is_empty() { declared().or_else(|| reference.number()) } else { reference.number() };
+    let port = if reference.port.is_empty() {
+        declared().or_else(|| reference.port_number())
+    } else {
+        reference.port_number()
+    };
     let port = port.ok_or_else(|| Status::bad_request(format!("invalid port {:?}", reference.port)))?;
     reference.backend(address, port)
 }
@@ -112,7 +116,7 @@ fn node(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result
     let internal = addresses.iter().find(|address| address.type_ == "InternalIP");
     let address = internal.and_then(|address| address.address.parse().ok());
     let address: IpAddr = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
-    let port = reference.number();
+    let port = reference.port_number();
     let port = port.ok_or_else(|| Status::bad_request(format!("invalid port {:?}", reference.port)))?;
     reference.backend(address, port)
 }
@@ -132,7 +136,7 @@ fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Res
             found.name.clone().unwrap_or_default()
         }
     };
-    let mut all = ready(storage, target, reference.name, &port);
+    let mut all = ready_endpoints(storage, target, reference.name, &port);
     if all.is_empty() {
         return Err(unavailable(format!("no endpoints available for service {:?}", reference.name)));
     }
@@ -141,18 +145,22 @@ fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Res
 }
 
 /// Returns the addresses of a service's ready pods.
-fn ready(storage: &Storage, target: &Target, name: &str, port: &str) -> Vec<(IpAddr, u16)> {
+fn ready_endpoints(storage: &Storage, target: &Target, name: &str, port: &str) -> Vec<(IpAddr, u16)> {
     const SERVICE: &str = "kubernetes.io/service-name";
     let snapshot = storage.snapshot();
     let namespace = target.namespace.as_deref().unwrap_or_default();
     let mut found = Vec::new();
     for (_, entry) in snapshot.prefix(&storage::prefix("endpointslices", Some(namespace))) {
         let Ok(slice) = EndpointSlice::from_json(&entry.value) else { continue };
-        if slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE)).is_none_or(|own| own != name) {
+        if slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE)).is_none_or(|service| service != name) {
             continue;
         }
-        let own = slice.ports.iter().flatten().find(|own| own.name.as_deref().unwrap_or_default() == port);
-        let Some(number) = own.and_then(|own| own.port).and_then(|port| u16::try_from(port).ok()) else { continue };
+        let slice_port =
+            slice.ports.iter().flatten().find(|slice_port| slice_port.name.as_deref().unwrap_or_default() == port);
+        let Some(number) = slice_port.and_then(|slice_port| slice_port.port).and_then(|port| u16::try_from(port).ok())
+        else {
+            continue;
+        };
         for endpoint in slice.endpoints.iter().flatten().filter(|endpoint| is_ready(endpoint)) {
             // Proxy only to pods: a manually written endpoint may point anywhere.
             let Some(pod) = endpoint.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod")) else {
@@ -192,12 +200,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_led_to_this_machine() {
+    fn local_addresses_are_rejected() {
         for address in ["127.0.0.1", "::1", "169.254.169.254", "fe80::1", "0.0.0.0", "224.0.0.1", "::ffff:127.0.0.1"] {
-            assert!(!is_reachable(address.parse().expect("an address")), "{address}");
+            assert!(!is_allowed_address(address.parse().expect("an address")), "{address}");
         }
         for address in ["10.42.0.5", "fd00::1", "192.168.1.1"] {
-            assert!(is_reachable(address.parse().expect("an address")), "{address}");
+            assert!(is_allowed_address(address.parse().expect("an address")), "{address}");
         }
     }
 }

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 
 use super::backend::Backend;
-use super::links::{Page, Place};
+use super::links::{HtmlRewriter, UrlRewriter};
 use super::tls;
 use crate::http::request::{Incoming, Request};
 use crate::http::response::{self, Response};
@@ -41,8 +41,8 @@ pub(super) async fn forward(
     dialer: &dyn NodeDialer,
     mut request: Request,
     backend: &Backend,
-    own: &str,
-    below: &str,
+    prefix: &str,
+    suffix: &str,
 ) -> Result<Response, Status> {
     let unreachable = |error: &dyn std::error::Error| {
         let message = format!("error trying to reach service: {}", corten_base::chain(error));
@@ -55,54 +55,54 @@ pub(super) async fn forward(
         let _ = driver.with_upgrades().await;
     });
     let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let uri: Uri = format!("{below}{query}")
-        .parse()
-        .map_err(|error: http::uri::InvalidUri| Status::bad_request(format!("{below:?} is not a valid path: {error}")))?;
+    let uri: Uri = format!("{suffix}{query}").parse().map_err(|error: http::uri::InvalidUri| {
+        Status::bad_request(format!("{suffix:?} is not a valid path: {error}"))
+    })?;
     let upgrade = request.upgrade.take();
     let body = request.take_incoming().unwrap_or_else(empty);
     let mut outgoing = http::Request::new(body);
     *outgoing.method_mut() = request.method.clone();
     *outgoing.uri_mut() = uri;
-    *outgoing.headers_mut() = headers_for(&request, &host, own, below, upgrade.is_some());
+    *outgoing.headers_mut() = backend_headers(&request, &host, prefix, suffix, upgrade.is_some());
     let mut response = sender.send_request(outgoing).await.map_err(|error| unreachable(&error))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let unasked = || Status::failure(502, "", "the backend switched protocols without an upgrade request");
-        return Ok(joined(upgrade.ok_or_else(unasked)?, &mut response));
+        let unrequested = || Status::failure(502, "", "the backend switched protocols without an upgrade request");
+        return Ok(splice_upgraded(upgrade.ok_or_else(unrequested)?, &mut response));
     }
-    let asked = asked_host(&request).and_then(|host| host.to_str().ok().map(str::to_owned));
-    let place = Place { hosts: [host].into_iter().chain(asked).collect(), own: own.to_owned() };
-    Ok(answered(response, place))
+    let requested = requested_host(&request).and_then(|host| host.to_str().ok().map(str::to_owned));
+    let rewriter = UrlRewriter { hosts: [host].into_iter().chain(requested).collect(), prefix: prefix.to_owned() };
+    Ok(relay_response(response, rewriter))
 }
 
 /// Converts the backend's response, rewriting its links to go through the proxy.
-fn answered(response: http::Response<hyper::body::Incoming>, place: Place) -> Response {
+fn relay_response(response: http::Response<hyper::body::Incoming>, rewriter: UrlRewriter) -> Response {
     let (mut parts, incoming) = response.into_parts();
     let headers = &mut parts.headers;
     // This server frames the body again.
-    strip(headers, &[]);
+    strip_hop_by_hop(headers, &[]);
     // The backend's CORS policy must not apply to the API server.
     CORS.iter().for_each(|name| drop(headers.remove(name)));
-    let location = headers.get(LOCATION).and_then(|location| place.link(location.to_str().ok()?));
+    let location = headers.get(LOCATION).and_then(|location| rewriter.rewrite(location.to_str().ok()?));
     if let Some(location) = location.and_then(|location| HeaderValue::from_str(&location).ok()) {
         headers.insert(LOCATION, location);
     }
-    let page = if parts.status == StatusCode::PARTIAL_CONTENT { None } else { page(headers, place) };
+    let page = if parts.status == StatusCode::PARTIAL_CONTENT { None } else { html_rewriter(headers, rewriter) };
     if page.is_some() {
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
     }
     // A read error ends the body: it cannot be reported once the headers are sent.
-    let pieces = BodyStream::new(incoming)
+    let chunks = BodyStream::new(incoming)
         .take_while(|frame| std::future::ready(frame.is_ok()))
         .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())));
     let body = match page {
-        None => response::stream(pieces),
+        None => response::stream(chunks),
         Some(mut page) => {
-            let most = page.most();
-            let pieces = pieces.flat_map(move |piece| futures::stream::iter(slices(piece, most)));
-            let pieces = pieces.map(Some).chain(futures::stream::iter([None]));
-            let rewritten = pieces.map(move |piece| Bytes::from(page.piece(piece.as_deref())));
-            response::stream(rewritten.filter(|piece| std::future::ready(!piece.is_empty())))
+            let max_len = page.max_chunk_len();
+            let chunks = chunks.flat_map(move |chunk| futures::stream::iter(slices(chunk, max_len)));
+            let chunks = chunks.map(Some).chain(futures::stream::iter([None]));
+            let rewritten = chunks.map(move |chunk| Bytes::from(page.rewrite_chunk(chunk.as_deref())));
+            response::stream(rewritten.filter(|chunk| std::future::ready(!chunk.is_empty())))
         }
     };
     Response::from_parts(parts, body)
@@ -110,22 +110,22 @@ fn answered(response: http::Response<hyper::body::Incoming>, place: Place) -> Re
 
 /// Splits a chunk into slices of at most `max_len` bytes. Each becomes its own frame, so decompression is subject to
 /// backpressure.
-fn slices(mut piece: Bytes, most: usize) -> impl Iterator<Item = Bytes> {
+fn slices(mut chunk: Bytes, max_len: usize) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
-        let length = piece.len().min(most);
-        (length > 0).then(|| piece.split_to(length))
+        let length = chunk.len().min(max_len);
+        (length > 0).then(|| chunk.split_to(length))
     })
 }
 
 /// Returns a rewriter if the response is HTML in a supported content encoding.
-fn page(headers: &HeaderMap, place: Place) -> Option<Page> {
+fn html_rewriter(headers: &HeaderMap, rewriter: UrlRewriter) -> Option<HtmlRewriter> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let kind = text(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    (kind == "text/html").then(|| Page::new(text(CONTENT_ENCODING), place)).flatten()
+    (kind == "text/html").then(|| HtmlRewriter::new(text(CONTENT_ENCODING), rewriter)).flatten()
 }
 
 /// Returns the host that the client requested.
-fn asked_host(request: &Request) -> Option<HeaderValue> {
+fn requested_host(request: &Request) -> Option<HeaderValue> {
     let authority = || request.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
     request.headers.get(HOST).cloned().or_else(authority)
 }
@@ -153,21 +153,21 @@ async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<
 }
 
 /// Builds the headers of the backend request.
-fn headers_for(request: &Request, host: &str, own: &str, below: &str, upgrades: bool) -> HeaderMap {
+fn backend_headers(request: &Request, host: &str, prefix: &str, suffix: &str, upgrades: bool) -> HeaderMap {
     let mut headers = request.headers.clone();
-    let asked = asked_host(request);
+    let requested = requested_host(request);
     let hops: Vec<&str> = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok()).collect();
     let peer = request.peer.map(|peer| peer.to_canonical().to_string());
     let hops = hops.into_iter().map(str::to_owned).chain(peer).collect::<Vec<_>>().join(", ");
-    strip(&mut headers, if upgrades { &[CONNECTION, UPGRADE] } else { &[] });
+    strip_hop_by_hop(&mut headers, if upgrades { &[CONNECTION, UPGRADE] } else { &[] });
     headers.remove(AUTHORIZATION);
     headers.remove(CONTENT_LENGTH);
     if let Some(length) = request.headers.get(CONTENT_LENGTH) {
         headers.insert(CONTENT_LENGTH, length.clone());
     }
-    let secret: Vec<HeaderName> =
+    let impersonation: Vec<HeaderName> =
         headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
-    for name in secret {
+    for name in impersonation {
         headers.remove(name);
     }
     let mut put = |name: &'static str, value: Option<HeaderValue>| {
@@ -177,14 +177,14 @@ fn headers_for(request: &Request, host: &str, own: &str, below: &str, upgrades: 
     };
     put("host", HeaderValue::from_str(host).ok());
     put(FORWARDED_FOR, HeaderValue::from_str(&hops).ok().filter(|_| !hops.is_empty()));
-    put("x-forwarded-host", asked);
+    put("x-forwarded-host", requested);
     put("x-forwarded-proto", Some(HeaderValue::from_static("https")));
-    put("x-forwarded-uri", HeaderValue::from_str(&format!("{own}{below}")).ok());
+    put("x-forwarded-uri", HeaderValue::from_str(&format!("{prefix}{suffix}")).ok());
     headers
 }
 
 /// Removes hop-by-hop headers, except those in `keep`.
-fn strip(headers: &mut HeaderMap, kept: &[HeaderName]) {
+fn strip_hop_by_hop(headers: &mut HeaderMap, keep: &[HeaderName]) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -193,13 +193,16 @@ fn strip(headers: &mut HeaderMap, kept: &[HeaderName]) {
         .filter_map(|name| name.trim().parse().ok())
         .collect();
     let more = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
-    for name in named.iter().chain(&HOP_BY_HOP).chain(&more).filter(|name| !kept.contains(name)) {
+    for name in named.iter().chain(&HOP_BY_HOP).chain(&more).filter(|name| !keep.contains(name)) {
         headers.remove(name);
     }
 }
 
 /// Copies bytes in both directions after a protocol upgrade.
-fn joined(upgrade: hyper::upgrade::OnUpgrade, response: &mut http::Response<hyper::body::Incoming>) -> Response {
+fn splice_upgraded(
+    upgrade: hyper::upgrade::OnUpgrade,
+    response: &mut http::Response<hyper::body::Incoming>,
+) -> Response {
     let from_backend = hyper::upgrade::on(&mut *response);
     tokio::spawn(async move {
         let (client, backend) = match tokio::try_join!(upgrade, from_backend) {
@@ -213,8 +216,8 @@ fn joined(upgrade: hyper::upgrade::OnUpgrade, response: &mut http::Response<hype
         // Either side may disconnect at any time, which closes the other.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
     });
-    let mut answer = Response::new(response::full(Bytes::new()));
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *answer.headers_mut() = response.headers().clone();
-    answer
+    let mut switching = Response::new(response::full(Bytes::new()));
+    *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    *switching.headers_mut() = response.headers().clone();
+    switching
 }

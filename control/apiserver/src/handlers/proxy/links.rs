@@ -36,44 +36,44 @@ const LINKS: &[(&str, &[&str])] = &[
 /// Raw text elements, in which only their own end tag is markup.
 const RAW: &[&str] = &["script", "style", "textarea", "title", "xmp", "noembed", "noframes", "plaintext"];
 /// Maximum tag length; anything longer is treated as text.
-const MOST_TAG: usize = 64 << 10;
+const MAX_TAG_LEN: usize = 64 << 10;
 /// Maximum compressed bytes decoded at once. They can expand a thousandfold.
-const MOST_COMPRESSED: usize = 4 << 10;
+const MAX_COMPRESSED_CHUNK: usize = 4 << 10;
 
 /// Maps backend URLs to proxy URLs.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct UrlRewriter {
     /// The backend's host and port, and the host that the client requested.
     pub(super) hosts: Vec<String>,
     /// The proxy path up to the backend's root.
-    pub(super) own: String,
+    pub(super) prefix: String,
 }
 
-impl Place {
+impl UrlRewriter {
     /// Returns the rewritten link, or `None` if it needs no change.
-    pub(super) fn link(&self, link: &str) -> Option<String> {
+    pub(super) fn rewrite(&self, link: &str) -> Option<String> {
         let absolute = ["http://", "https://", "//"].iter().find_map(|start| link.strip_prefix(start));
         let path = match absolute {
             None => link,
             Some(rest) => {
                 let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-                self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host)).then_some(path)?
+                self.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)).then_some(path)?
             }
         };
         if !path.starts_with('/') {
             return None;
         }
-        if path.starts_with(&self.own) {
+        if path.starts_with(&self.prefix) {
             return absolute.map(|_| path.to_owned());
         }
-        Some(format!("{}{path}", self.own))
+        Some(format!("{}{path}", self.prefix))
     }
 }
 
 /// Streaming link rewriter for one HTML page.
-pub(super) struct Page {
+pub(super) struct HtmlRewriter {
     decoder: Decoder,
-    links: Links,
+    links: Tokenizer,
 }
 
 /// Decoder of the page's content encoding.
@@ -83,33 +83,33 @@ enum Decoder {
     Deflate(ZlibDecoder<Vec<u8>>),
 }
 
-impl Page {
+impl HtmlRewriter {
     /// Returns `None` if the content encoding is not supported.
-    pub(super) fn new(encoding: &str, place: Place) -> Option<Self> {
+    pub(super) fn new(encoding: &str, urls: UrlRewriter) -> Option<Self> {
         let decoder = match encoding {
             "" | "identity" => Decoder::Plain,
             "gzip" => Decoder::Gzip(GzDecoder::new(Vec::new())),
             "deflate" => Decoder::Deflate(ZlibDecoder::new(Vec::new())),
             _ => return None,
         };
-        Some(Self { decoder, links: Links { place, state: State::Text, pending: Vec::new(), begun: None } })
+        Some(Self { decoder, links: Tokenizer { urls, state: State::Text, pending: Vec::new(), partial_tag: None } })
     }
 
     /// Returns the maximum input chunk length, which bounds the decompressed output.
-    pub(super) fn most(&self) -> usize {
+    pub(super) fn max_chunk_len(&self) -> usize {
         match self.decoder {
             Decoder::Plain => usize::MAX,
-            Decoder::Gzip(_) | Decoder::Deflate(_) => MOST_COMPRESSED,
+            Decoder::Gzip(_) | Decoder::Deflate(_) => MAX_COMPRESSED_CHUNK,
         }
     }
 
     /// Rewrites the next chunk; `None` marks the end. A decompression error truncates the page, as it would at the
     /// client.
-    pub(super) fn piece(&mut self, piece: Option<&[u8]>) -> Vec<u8> {
-        let plain = self.decoder.decode(piece.unwrap_or_default());
+    pub(super) fn rewrite_chunk(&mut self, chunk: Option<&[u8]>) -> Vec<u8> {
+        let plain = self.decoder.decode(chunk.unwrap_or_default());
         let mut out = Vec::with_capacity(plain.len() + 256);
         self.links.push(&plain, &mut out);
-        if piece.is_none() {
+        if chunk.is_none() {
             out.append(&mut self.links.pending);
         }
         out
@@ -141,13 +141,13 @@ enum State {
     Raw(&'static str),
 }
 
-struct Links {
-    place: Place,
+struct Tokenizer {
+    urls: UrlRewriter,
     state: State,
     /// Unprocessed input, usually the start of a tag.
     pending: Vec<u8>,
     /// The partially parsed tag at the start of `pending`.
-    begun: Option<Tag>,
+    partial_tag: Option<Tag>,
 }
 
 /// A tag: its name, the values of its attributes, and where it ends.
@@ -162,12 +162,12 @@ struct Tag {
     awaited: u8,
 }
 
-impl Links {
+impl Tokenizer {
     fn push(&mut self, plain: &[u8], out: &mut Vec<u8>) {
         self.pending.extend_from_slice(plain);
         // Avoids quadratic parsing of a long tag that arrives byte by byte.
-        let is_worth = self.begun.as_ref().is_none_or(|tag| plain.contains(&tag.awaited));
-        if is_worth || self.pending.len() >= MOST_TAG {
+        let can_advance = self.partial_tag.as_ref().is_none_or(|tag| plain.contains(&tag.awaited));
+        if can_advance || self.pending.len() >= MAX_TAG_LEN {
             self.advance(out);
         }
     }
@@ -182,13 +182,13 @@ impl Links {
         let decided = pending.len() - rest.len();
         pending.drain(..decided);
         // Release the capacity that a large chunk needed.
-        pending.shrink_to(4 * MOST_TAG);
+        pending.shrink_to(4 * MAX_TAG_LEN);
         self.pending = pending;
     }
 
     /// Emits one run of text or one tag. Returns the remaining input, or `None` if more is needed.
     fn step<'a>(&mut self, rest: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
-        let hand_on = |out: &mut Vec<u8>, count: usize| {
+        let emit = |out: &mut Vec<u8>, count: usize| {
             out.extend_from_slice(&rest[..count]);
             Some(&rest[count..])
         };
@@ -196,21 +196,21 @@ impl Links {
             State::Comment => match find(rest, b"-->") {
                 Some(at) => {
                     self.state = State::Text;
-                    hand_on(out, at + 3)
+                    emit(out, at + 3)
                 }
-                None => hand_on(out, rest.len().saturating_sub(2)),
+                None => emit(out, rest.len().saturating_sub(2)),
             },
-            State::Raw(name) => match end_of(rest, name) {
+            State::Raw(name) => match find_end_tag(rest, name) {
                 Some(at) => {
                     self.state = State::Text;
-                    hand_on(out, at)
+                    emit(out, at)
                 }
                 // The end tag may be split across chunks.
-                None => hand_on(out, rest.len().saturating_sub(name.len() + 2)),
+                None => emit(out, rest.len().saturating_sub(name.len() + 2)),
             },
             State::Text => match rest.iter().position(|byte| *byte == b'<') {
-                None => hand_on(out, rest.len()),
-                Some(at @ 1..) => hand_on(out, at),
+                None => emit(out, rest.len()),
+                Some(at @ 1..) => emit(out, at),
                 Some(0) => self.tag(rest, out),
             },
         }
@@ -228,17 +228,17 @@ impl Links {
             return Some(&rest[COMMENT.len()..]);
         }
         if rest.get(1).is_some_and(u8::is_ascii_alphabetic) {
-            let (head, after) = rest.split_at(rest.len().min(MOST_TAG));
-            let mut tag = self.begun.take().unwrap_or_default();
-            if tag.read_on(head).is_some() {
+            let (head, after) = rest.split_at(rest.len().min(MAX_TAG_LEN));
+            let mut tag = self.partial_tag.take().unwrap_or_default();
+            if tag.resume(head).is_some() {
                 self.rewrite(head, &tag, out);
                 if let Some(raw) = RAW.iter().find(|raw| **raw == tag.name) {
                     self.state = State::Raw(raw);
                 }
                 return Some(&rest[tag.end..]);
             }
-            if head.len() < MOST_TAG {
-                self.begun = Some(tag);
+            if head.len() < MAX_TAG_LEN {
+                self.partial_tag = Some(tag);
                 return None;
             }
             // Skip all of it: rescanning from each `<` inside would be quadratic.
@@ -252,12 +252,12 @@ impl Links {
     fn rewrite(&self, text: &[u8], tag: &Tag, out: &mut Vec<u8>) {
         let links = LINKS.iter().find(|(name, _)| *name == tag.name).map_or(&[][..], |(_, links)| links);
         let mut written = 0;
-        for (_, place) in tag.attributes.iter().filter(|(name, _)| links.contains(&name.as_str())) {
-            let value = std::str::from_utf8(&text[place.clone()]).unwrap_or_default();
-            if let Some(link) = self.place.link(value) {
-                out.extend_from_slice(&text[written..place.start]);
+        for (_, range) in tag.attributes.iter().filter(|(name, _)| links.contains(&name.as_str())) {
+            let value = std::str::from_utf8(&text[range.clone()]).unwrap_or_default();
+            if let Some(link) = self.urls.rewrite(value) {
+                out.extend_from_slice(&text[written..range.start]);
                 out.extend_from_slice(link.as_bytes());
-                written = place.end;
+                written = range.end;
             }
         }
         out.extend_from_slice(&text[written..tag.end]);
@@ -267,7 +267,7 @@ impl Links {
 impl Tag {
     /// Resumes parsing the opening tag at the start of `text` after its last complete attribute; returns `None` if the
     /// tag is incomplete. `text` must extend the text of the previous call.
-    fn read_on(&mut self, text: &[u8]) -> Option<()> {
+    fn resume(&mut self, text: &[u8]) -> Option<()> {
         let until = |from: usize, ends: &dyn Fn(u8) -> bool| {
             text[from..].iter().position(|byte| ends(*byte)).map(|count| from + count)
         };
@@ -307,12 +307,12 @@ impl Tag {
     }
 }
 
-fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    text.windows(wanted.len()).position(|window| window == wanted)
+fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
+    text.windows(needle.len()).position(|window| window == needle)
 }
 
 /// Returns the offset of an element's end tag.
-fn end_of(text: &[u8], name: &str) -> Option<usize> {
+fn find_end_tag(text: &[u8], name: &str) -> Option<usize> {
     let ends = |window: &[u8]| window.starts_with(b"</") && window[2..].eq_ignore_ascii_case(name.as_bytes());
     text.windows(name.len() + 2).position(ends)
 }
@@ -323,20 +323,20 @@ mod tests {
 
     use super::*;
 
-    fn place() -> Place {
-        Place { hosts: vec!["10.42.0.5:8080".to_owned(), "cluster".to_owned()], own: "/p/proxy".to_owned() }
+    fn url_rewriter() -> UrlRewriter {
+        UrlRewriter { hosts: vec!["10.42.0.5:8080".to_owned(), "cluster".to_owned()], prefix: "/p/proxy".to_owned() }
     }
 
     /// Rewrites a page in chunks of `size` bytes.
     fn page(text: &[u8], size: usize) -> Vec<u8> {
-        let mut page = Page::new("", place()).expect("plain");
-        let mut out: Vec<u8> = text.chunks(size).flat_map(|piece| page.piece(Some(piece))).collect();
-        out.extend(page.piece(None));
+        let mut page = HtmlRewriter::new("", url_rewriter()).expect("plain");
+        let mut out: Vec<u8> = text.chunks(size).flat_map(|chunk| page.rewrite_chunk(Some(chunk))).collect();
+        out.extend(page.rewrite_chunk(None));
         out
     }
 
     #[test]
-    fn links_of_the_backend_lead_through_the_proxy() {
+    fn backend_links_are_rewritten_to_the_proxy() {
         for (link, expected) in [
             ("/", Some("/p/proxy/")),
             ("/x?y=/z#a", Some("/p/proxy/x?y=/z#a")),
@@ -352,12 +352,12 @@ mod tests {
             ("http://10.42.0.5:8080", None),
             ("mailto:a@b", None),
         ] {
-            assert_eq!(place().link(link).as_deref(), expected, "{link}");
+            assert_eq!(url_rewriter().rewrite(link).as_deref(), expected, "{link}");
         }
     }
 
     #[test]
-    fn pages_are_rewritten_wherever_they_are_cut() {
+    fn pages_are_rewritten_for_any_chunk_size() {
         let cases = [
             (r#"<a href="/rewriteme">test</a>"#, r#"<a href="/p/proxy/rewriteme">test</a>"#),
             (r#"<A  HREF = '/x' class=/y>"#, r#"<A  HREF = '/p/proxy/x' class=/y>"#),
@@ -385,26 +385,26 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_without_end_is_not_kept() {
+    fn unterminated_tag_is_not_buffered() {
         let text = [b"<a href=\"".as_slice(), &vec![b'x'; 1 << 20]].concat();
-        let mut page = Page::new("", place()).expect("plain");
-        for piece in text.chunks(1000) {
-            page.piece(Some(piece));
-            assert!(page.links.pending.len() <= MOST_TAG + 1000);
+        let mut page = HtmlRewriter::new("", url_rewriter()).expect("plain");
+        for chunk in text.chunks(1000) {
+            page.rewrite_chunk(Some(chunk));
+            assert!(page.links.pending.len() <= MAX_TAG_LEN + 1000);
         }
     }
 
     #[test]
-    fn a_large_piece_is_rewritten_to_its_end() {
+    fn large_chunk_is_fully_rewritten() {
         let text = |link: &str| [link, link, link].join("x".repeat(100 << 10).as_str());
         let (before, after) = (text(r#"<a href="/x">"#), text(r#"<a href="/p/proxy/x">"#));
         assert!(page(before.as_bytes(), before.len()) == after.as_bytes(), "three links");
     }
 
     #[test]
-    fn what_is_too_long_for_a_tag_is_handed_on_however_it_is_cut() {
+    fn oversized_tag_passes_through_for_any_chunk_size() {
         let link = |path: &str| format!("<a href=\"{path}\">");
-        let never_ends = format!("<a title='{}", "<b ".repeat(MOST_TAG / 2));
+        let never_ends = format!("<a title='{}", "<b ".repeat(MAX_TAG_LEN / 2));
         let (before, after) = (never_ends.clone() + ">" + &link("/x"), never_ends + ">" + &link("/p/proxy/x"));
         for size in [before.len(), 1000, 7] {
             assert!(page(before.as_bytes(), size) == after.as_bytes(), "in chunks of {size}");
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_tag_may_come_byte_by_byte() {
+    fn long_tag_can_arrive_byte_by_byte() {
         let many = [format!(" title=\"{}\"", ">".repeat(60_000)), " b='>'".repeat(10_000), " b".repeat(30_000)];
         for attributes in many {
             let tag = |link: &str| format!("<a{attributes} href=\"{link}\">");
@@ -421,15 +421,16 @@ mod tests {
     }
 
     #[test]
-    fn little_comes_of_a_compressed_piece_at_once() {
+    fn decompressed_chunk_size_is_bounded() {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         encoder.write_all(&vec![b' '; 8 << 20]).expect("compressed");
         let gzip = encoder.finish().expect("compressed");
-        let mut page = Page::new("gzip", place()).expect("known");
-        let pieces: Vec<usize> = gzip.chunks(page.most()).map(|piece| page.piece(Some(piece)).len()).collect();
-        assert_eq!(pieces.iter().sum::<usize>(), 8 << 20);
-        assert!(pieces.iter().all(|length| *length <= 1100 * MOST_COMPRESSED), "{pieces:?}");
-        assert!(page.links.pending.capacity() <= 4 * MOST_TAG, "the buffer is released");
+        let mut page = HtmlRewriter::new("gzip", url_rewriter()).expect("known");
+        let lengths: Vec<usize> =
+            gzip.chunks(page.max_chunk_len()).map(|chunk| page.rewrite_chunk(Some(chunk)).len()).collect();
+        assert_eq!(lengths.iter().sum::<usize>(), 8 << 20);
+        assert!(lengths.iter().all(|length| *length <= 1100 * MAX_COMPRESSED_CHUNK), "{lengths:?}");
+        assert!(page.links.pending.capacity() <= 4 * MAX_TAG_LEN, "the buffer is released");
     }
 
     #[test]
@@ -438,16 +439,16 @@ mod tests {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(text).expect("compressed");
         let gzip = encoder.finish().expect("compressed");
-        let mut page = Page::new("gzip", place()).expect("known");
-        let mut out: Vec<u8> = gzip.chunks(3).flat_map(|piece| page.piece(Some(piece))).collect();
-        out.extend(page.piece(None));
+        let mut page = HtmlRewriter::new("gzip", url_rewriter()).expect("known");
+        let mut out: Vec<u8> = gzip.chunks(3).flat_map(|chunk| page.rewrite_chunk(Some(chunk))).collect();
+        out.extend(page.rewrite_chunk(None));
         assert_eq!(String::from_utf8_lossy(&out), r#"<a href="/p/proxy/x">"#);
-        assert!(Page::new("br", place()).is_none());
+        assert!(HtmlRewriter::new("br", url_rewriter()).is_none());
     }
 
     proptest! {
         #[test]
-        fn no_page_depends_on_how_it_is_cut(
+        fn output_is_independent_of_chunk_size(
             parts in prop::collection::vec(prop::sample::select(vec![
                 "<", ">", "a", " href", "=", "\"", "'", "/x", "<!--", "-->", "<a ", "<script>", "</script", "é", "\n",
             ]), 0..20),
@@ -458,7 +459,7 @@ mod tests {
         }
 
         #[test]
-        fn what_has_no_links_of_ours_stays_as_it_is(text in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn text_without_backend_links_is_unchanged(text in prop::collection::vec(any::<u8>(), 0..200)) {
             let text: Vec<u8> = text.into_iter().filter(|byte| *byte != b'/').collect();
             prop_assert_eq!(page(&text, 7), text);
         }

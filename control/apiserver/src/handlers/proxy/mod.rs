@@ -25,27 +25,27 @@ pub(crate) async fn run(
     request: Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let (own, below) = split(request.uri.path(), own_parts(target));
+    let (prefix, suffix) = split(request.uri.path(), prefix_segments(target));
     // Routing used the decoded path, so an escaped slash would make the end of the prefix ambiguous.
-    if own.to_ascii_lowercase().contains("%2f") {
+    if prefix.to_ascii_lowercase().contains("%2f") {
         return Err(Status::no_such_path());
     }
     let wants_upgrade = request.upgrade.is_some();
     // Relative links need a base URL with a trailing slash.
-    if below.is_empty() && [Method::GET, Method::HEAD].contains(&request.method) && !wants_upgrade {
+    if suffix.is_empty() && [Method::GET, Method::HEAD].contains(&request.method) && !wants_upgrade {
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        let mut answer = response::text(StatusCode::MOVED_PERMANENTLY, "");
-        let location = HeaderValue::from_str(&format!("{own}/{query}")).map_err(Status::internal)?;
-        answer.headers_mut().insert(LOCATION, location);
-        return Ok(answer);
+        let mut response = response::text(StatusCode::MOVED_PERMANENTLY, "");
+        let location = HeaderValue::from_str(&format!("{prefix}/{query}")).map_err(Status::internal)?;
+        response.headers_mut().insert(LOCATION, location);
+        return Ok(response);
     }
-    let (own, below) = (own.to_owned(), if below.is_empty() { "/".to_owned() } else { below.to_owned() });
+    let (prefix, suffix) = (prefix.to_owned(), if suffix.is_empty() { "/".to_owned() } else { suffix.to_owned() });
     let backend = backend::find(storage, target)?;
-    forward::forward(dialer, request, &backend, &own, &below).await
+    forward::forward(dialer, request, &backend, &prefix, &suffix).await
 }
 
 /// Returns the number of path segments up to `/proxy`: group and version, namespace, plural, name, and `proxy` itself.
-fn own_parts(target: &Target) -> usize {
+fn prefix_segments(target: &Target) -> usize {
     let version = if target.kind.names().group.is_empty() { 2 } else { 3 };
     version + if target.namespace.is_some() { 2 } else { 0 } + 3
 }
@@ -67,8 +67,8 @@ fn split(path: &str, parts: usize) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn what_is_below_a_proxy_is_kept_as_it_is() {
-        for (path, parts, own, below) in [
+    fn split_preserves_the_backend_path() {
+        for (path, parts, prefix, suffix) in [
             ("/api/v1/namespaces/n/pods/p/proxy", 7, "/api/v1/namespaces/n/pods/p/proxy", ""),
             ("/api/v1/namespaces/n/pods/p/proxy/", 7, "/api/v1/namespaces/n/pods/p/proxy", "/"),
             ("/api/v1/namespaces/n/pods/p/proxy/a%2Fb//c", 7, "/api/v1/namespaces/n/pods/p/proxy", "/a%2Fb//c"),
@@ -81,7 +81,7 @@ mod tests {
             ("/api/v1/namespaces/proxy/pods/p/proxy/x", 7, "/api/v1/namespaces/proxy/pods/p/proxy", "/x"),
             ("//api/v1//nodes/proxy/proxy/x", 5, "//api/v1//nodes/proxy/proxy", "/x"),
         ] {
-            assert_eq!(super::split(path, parts), (own, below), "{path}");
+            assert_eq!(super::split(path, parts), (prefix, suffix), "{path}");
         }
     }
 }

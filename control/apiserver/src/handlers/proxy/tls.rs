@@ -10,13 +10,13 @@ use tokio_rustls::TlsConnector;
 
 /// Accepts any certificate, as upstream's proxy does: the connection is encrypted, but the server is not authenticated.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct InsecureVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
-        _own: &CertificateDer<'_>,
-        _rest: &[CertificateDer<'_>],
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
@@ -53,7 +53,7 @@ pub(super) fn connector() -> Result<TlsConnector, Error> {
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(InsecureVerifier(provider)))
         .with_no_client_auth();
     Ok(TlsConnector::from(Arc::new(config)))
 }

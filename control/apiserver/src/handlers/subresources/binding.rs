@@ -42,15 +42,15 @@ pub(crate) async fn bind(
     if !errs.is_empty() {
         return Err(Status::invalid(&BINDING, name, &errs));
     }
-    let demands = [("UID", "uid"), ("ResourceVersion", "resourceVersion")];
+    let preconditions = [("UID", "uid"), ("ResourceVersion", "resourceVersion")];
     let now = meta::time(storage.clock().now());
-    let place = topology_labels::of_node(&storage.snapshot(), &node);
+    let topology = topology_labels::for_node(&storage.snapshot(), &node);
     let change = |old: &Value| {
-        for (what, field) in demands {
-            let (wanted, own) = (text(&binding["metadata"][field]), text(&old["metadata"][field]));
-            if !wanted.is_empty() && wanted != own {
+        for (what, field) in preconditions {
+            let (expected, actual) = (text(&binding["metadata"][field]), text(&old["metadata"][field]));
+            if !expected.is_empty() && expected != actual {
                 let why =
-                    format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {own}");
+                    format!("Precondition failed: {what} in precondition: {expected}, {what} in object meta: {actual}");
                 return Err(Status::conflict(names, name, &why));
             }
         }
@@ -79,7 +79,7 @@ pub(crate) async fn bind(
         for (key, value) in binding["metadata"]["annotations"].as_object().into_iter().flatten() {
             new["metadata"]["annotations"][key] = value.clone();
         }
-        for (key, value) in &place {
+        for (key, value) in &topology {
             new["metadata"]["labels"][*key] = value.clone();
         }
         for (key, value) in binding["metadata"]["labels"].as_object().into_iter().flatten() {
@@ -94,7 +94,7 @@ pub(crate) async fn bind(
         new["status"]["conditions"] = others.chain([condition]).collect::<Vec<_>>().into();
         Ok((new, Warnings::new()))
     };
-    let write = Write::of(request, target, Tracking::Unseen);
+    let write = Write::from_request(request, target, Tracking::Untracked);
     pipeline.update_internal(&write, &change).await?;
     Ok(warnings::attach(success(), &warnings))
 }

@@ -25,9 +25,9 @@ use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{DeleteOptions, Pipeline, Write};
 
 /// Maximum size of `disruptedPods`. More means that the disruption controller is not confirming evictions.
-const MOST_DISRUPTED: usize = 2000;
+const MAX_DISRUPTED_PODS: usize = 2000;
 /// Retry delay for a budget that the controller has not observed yet.
-const RETRY: i64 = 10;
+const RETRY_AFTER_SECONDS: i64 = 10;
 /// The API version that older clients send; its schema is the same.
 const BETA: &str = "policy/v1beta1";
 
@@ -38,9 +38,9 @@ static EVICTION: Names =
 const ATTEMPTS: u32 = 20;
 
 /// Why a pod may be evicted.
-enum Leave {
+enum EvictionBasis {
     /// No budget applies, even if the pod changes.
-    Free,
+    Unprotected,
     /// The pod is pending. Its budget applies once it runs.
     Pending,
     /// The named budget does not count the pod as healthy. It applies once the pod is.
@@ -54,7 +54,7 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
     let storage = pipeline.storage();
     let eviction = read(request)?;
     let name = target.name.as_deref().unwrap_or_default();
-    if eviction["metadata"]["name"].as_str().is_some_and(|own| own != name) {
+    if eviction["metadata"]["name"].as_str().is_some_and(|given| given != name) {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     let user = &request.user;
@@ -62,22 +62,24 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
         let pod: Value = storage.get(target)?;
         let mut eviction = eviction.clone();
         let warnings = admit_create(pipeline.admission(), request, target, Some(&pod), &mut eviction).await?;
-        let asked = options(request, &eviction)?;
-        let leave = leave(storage, target, &pod)?;
-        let mut options = asked.clone();
-        match &leave {
-            Leave::Budgeted(budget) => take(pipeline, user, target, budget, name, options.dry_run).await?,
-            Leave::Pending | Leave::Unhealthy(_) if asked.version.is_none() => {
+        let requested = options(request, &eviction)?;
+        let basis = eviction_basis(storage, target, &pod)?;
+        let mut options = requested.clone();
+        match &basis {
+            EvictionBasis::Budgeted(budget) => {
+                decrement_budget(pipeline, user, target, budget, name, options.dry_run).await?
+            }
+            EvictionBasis::Pending | EvictionBasis::Unhealthy(_) if requested.version.is_none() => {
                 options.version = pod["metadata"]["resourceVersion"].as_str().map(str::to_owned);
             }
             _ => {}
         }
-        match (delete(pipeline, user, target, &pod, options).await, leave) {
+        match (delete(pipeline, user, target, &pod, options).await, basis) {
             (Ok(()), _) => return Ok(warnings::attach(success(), &warnings)),
             // The client did not set this precondition, so it does not see the conflict.
-            (Err(status), Leave::Pending) if status.code == 409 && asked.version.is_none() => {}
-            (Err(status), Leave::Unhealthy(budget)) if status.code == 409 && asked.version.is_none() => {
-                return Err(unprocessed(&budget));
+            (Err(status), EvictionBasis::Pending) if status.code == 409 && requested.version.is_none() => {}
+            (Err(status), EvictionBasis::Unhealthy(budget)) if status.code == 409 && requested.version.is_none() => {
+                return Err(budget_not_observed(&budget));
             }
             (Err(status), _) => return Err(status),
         }
@@ -85,23 +87,23 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
     Err(Status::modified(target.kind.names(), name))
 }
 
-fn leave(storage: &Storage, target: &Target, pod: &Value) -> Result<Leave, Status> {
+fn eviction_basis(storage: &Storage, target: &Target, pod: &Value) -> Result<EvictionBasis, Status> {
     match pod["status"]["phase"].as_str().unwrap_or_default() {
-        _ if pod["metadata"]["deletionTimestamp"].is_string() => return Ok(Leave::Free),
-        "Succeeded" | "Failed" => return Ok(Leave::Free),
-        "Pending" => return Ok(Leave::Pending),
+        _ if pod["metadata"]["deletionTimestamp"].is_string() => return Ok(EvictionBasis::Unprotected),
+        "Succeeded" | "Failed" => return Ok(EvictionBasis::Unprotected),
+        "Pending" => return Ok(EvictionBasis::Pending),
         _ => {}
     }
     let mut found = budgets(storage, target.namespace.as_deref(), pod)?;
-    let Some(budget) = found.pop() else { return Ok(Leave::Free) };
+    let Some(budget) = found.pop() else { return Ok(EvictionBasis::Unprotected) };
     if !found.is_empty() {
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(Status::failure(500, "", why));
     }
-    if is_unhealthy(pod) && may_go_unhealthy(&budget) {
-        return Ok(Leave::Unhealthy(budget["metadata"]["name"].as_str().unwrap_or_default().to_owned()));
+    if is_unhealthy(pod) && allows_unhealthy_eviction(&budget) {
+        return Ok(EvictionBasis::Unhealthy(budget["metadata"]["name"].as_str().unwrap_or_default().to_owned()));
     }
-    Ok(Leave::Budgeted(budget))
+    Ok(EvictionBasis::Budgeted(budget))
 }
 
 /// Sets the `DisruptionTarget` condition and deletes the pod.
@@ -115,7 +117,7 @@ async fn delete(
     let same = options.uid.as_deref().is_none_or(|uid| pod["metadata"]["uid"] == *uid);
     let ended = ["Succeeded", "Failed"].contains(&pod["status"]["phase"].as_str().unwrap_or_default());
     if same && !ended && !options.dry_run {
-        let version = mark(pipeline, user, target, options.version.as_deref()).await?;
+        let version = set_disruption_target(pipeline, user, target, options.version.as_deref()).await?;
         options.version = options.version.and(version);
     }
     pipeline.delete(user, &Target { subresource: None, ..target.clone() }, &options).await?;
@@ -145,7 +147,7 @@ fn is_unhealthy(pod: &Value) -> bool {
 }
 
 /// Whether a budget allows evicting unready pods without charging them.
-fn may_go_unhealthy(budget: &Value) -> bool {
+fn allows_unhealthy_eviction(budget: &Value) -> bool {
     let status = &budget["status"];
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
@@ -175,7 +177,7 @@ fn budgets(storage: &Storage, namespace: Option<&str>, pod: &Value) -> Result<Ve
 }
 
 /// Charges one disruption to a budget, or fails if it allows none.
-async fn take(
+async fn decrement_budget(
     pipeline: &Pipeline,
     user: &Identity,
     target: &Target,
@@ -187,35 +189,35 @@ async fn take(
     let budget = Target { kind: budget_kind()?, name: Some(name), subresource: None, ..target.clone() };
     let now = meta::time(pipeline.storage().clock().now());
     let change = |old: &Value| {
-        let mut new = taken(old, pod, &now)?;
+        let mut new = decremented(old, pod, &now)?;
         meta::metadata(&mut new).shift_remove("resourceVersion");
         Ok((new, Warnings::new()))
     };
-    let writer = writer();
+    let writer = status_manager();
     let write = Write::new(user, &budget, Tracking::Update(&writer)).dry_run(dry_run);
     pipeline.update_internal(&write, &change).await?;
     Ok(())
 }
 
 /// Returns the budget after one more disruption.
-fn taken(budget: &Value, pod: &str, now: &Value) -> Result<Value, Status> {
+fn decremented(budget: &Value, pod: &str, now: &Value) -> Result<Value, Status> {
     let names = budget_kind()?.names();
     let name = budget["metadata"]["name"].as_str().unwrap_or_default();
     let status = &budget["status"];
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     if number("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
-        return Err(unprocessed(name));
+        return Err(budget_not_observed(name));
     }
     let allowed = number("disruptionsAllowed");
     if allowed < 0 {
         return Err(Status::forbidden(names, name, "pdb disruptions allowed is negative"));
     }
-    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MOST_DISRUPTED) {
+    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS) {
         let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
         return Err(Status::forbidden(names, name, why));
     }
     if allowed == 0 {
-        return Err(refused(&why_none(name, status), None));
+        return Err(budget_violation(&denial_reason(name, status), None));
     }
     let mut new = budget.clone();
     let status = &mut new["status"];
@@ -232,7 +234,7 @@ fn taken(budget: &Value, pod: &str, now: &Value) -> Result<Value, Status> {
     Ok(new)
 }
 
-fn why_none(name: &str, status: &Value) -> String {
+fn denial_reason(name: &str, status: &Value) -> String {
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     let conditions = status["conditions"].as_array();
     let failed = conditions.into_iter().flatten().find(|condition| {
@@ -246,9 +248,9 @@ fn why_none(name: &str, status: &Value) -> String {
             "The disruption budget {name} does not allow evicting pods currently because it failed sync: {message}"
         );
     }
-    let (wanted, healthy) = (number("desiredHealthy"), number("currentHealthy"));
-    if healthy <= wanted {
-        format!("The disruption budget {name} needs {wanted} healthy pods and has {healthy} currently")
+    let (desired, healthy) = (number("desiredHealthy"), number("currentHealthy"));
+    if healthy <= desired {
+        format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
     } else {
         format!("The disruption budget {name} does not allow evicting pods currently")
     }
@@ -257,29 +259,32 @@ fn why_none(name: &str, status: &Value) -> String {
 /// Adds a condition, or replaces the one of the same type.
 fn set_condition(status: &mut Value, mut condition: Value) {
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-    match conditions.iter_mut().find(|own| own["type"] == condition["type"]) {
-        Some(own) => {
-            if own["status"] == condition["status"] {
-                condition["lastTransitionTime"] = own["lastTransitionTime"].clone();
+    match conditions.iter_mut().find(|existing| existing["type"] == condition["type"]) {
+        Some(existing) => {
+            if existing["status"] == condition["status"] {
+                condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
             }
-            *own = condition;
+            *existing = condition;
         }
         None => conditions.push(condition),
     }
     status["conditions"] = conditions.into();
 }
 
-fn unprocessed(budget: &str) -> Status {
-    refused(&format!("The disruption budget {budget} is still being processed by the server."), Some(RETRY))
+fn budget_not_observed(budget: &str) -> Status {
+    budget_violation(
+        &format!("The disruption budget {budget} is still being processed by the server."),
+        Some(RETRY_AFTER_SECONDS),
+    )
 }
 
 /// The field manager of the server's status writes.
-fn writer() -> FieldManager {
+fn status_manager() -> FieldManager {
     FieldManager { subresource: "status", ..FieldManager::server() }
 }
 
 /// Returns the 429 error that clients retry when draining a node.
-fn refused(why: &str, retry: Option<i64>) -> Status {
+fn budget_violation(why: &str, retry: Option<i64>) -> Status {
     let message = "Cannot evict pod as it would violate the pod's disruption budget.";
     let mut status = Status::failure(429, "TooManyRequests", message);
     let mut details = json!({"causes": [{"reason": "DisruptionBudget", "message": why}]});
@@ -291,7 +296,7 @@ fn refused(why: &str, retry: Option<i64>) -> Status {
 }
 
 /// Sets the pod's `DisruptionTarget` condition; returns its new resourceVersion.
-async fn mark(
+async fn set_disruption_target(
     pipeline: &Pipeline,
     user: &Identity,
     target: &Target,
@@ -311,7 +316,7 @@ async fn mark(
         }
         Ok((new, Warnings::new()))
     };
-    let writer = writer();
+    let writer = status_manager();
     let write = Write::new(user, target, Tracking::Update(&writer));
     let bytes = pipeline.update_internal(&write, &change).await?.object;
     let pod: Value = serde_json::from_slice(&bytes).map_err(Status::internal)?;

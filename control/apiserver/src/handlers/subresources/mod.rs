@@ -76,11 +76,11 @@ fn is_whole_object(subresource: Subresource) -> bool {
 }
 
 fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     encode::object(
         storage.clock(),
         request,
-        form,
+        format,
         target.kind,
         &storage.get_bytes(target)?,
         StatusCode::OK,

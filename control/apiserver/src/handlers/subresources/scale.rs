@@ -13,7 +13,7 @@ use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
 use crate::handlers::verbs::apply::apply_scale;
 use crate::handlers::verbs::patch::Patch;
-use crate::http::negotiate::{self, Form};
+use crate::http::negotiate::{self, ResponseFormat};
 use crate::http::request::Request;
 use crate::http::response::Response;
 use crate::http::route::Target;
@@ -31,20 +31,20 @@ fn scale(kind: &dyn AnyKind, bytes: &[u8]) -> Result<Value, Status> {
 }
 
 pub(super) fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
-    show_scale(storage.clock(), request, form, target.kind, &storage.get_bytes(target)?)
+    let format = negotiate::accept(request.header(ACCEPT))?;
+    scale_response(storage.clock(), request, format, target.kind, &storage.get_bytes(target)?)
 }
 
 /// Responds with the Scale of a stored object, in the negotiated format.
-fn show_scale(
+fn scale_response(
     clock: &Clock,
     request: &Request,
-    form: Form,
+    format: ResponseFormat,
     kind: &dyn AnyKind,
     bytes: &[u8],
 ) -> Result<Response, Status> {
     let scale = scale(kind, bytes)?.to_string().into();
-    encode::object(clock, request, form, &corten_kinds::SCALE, &scale, StatusCode::OK, &Warnings::new())
+    encode::object(clock, request, format, &corten_kinds::SCALE, &scale, StatusCode::OK, &Warnings::new())
 }
 
 /// Handles update, patch and apply.
@@ -54,24 +54,24 @@ pub(super) async fn write(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let kind = target.kind;
     if request.is_apply() {
         let bytes = apply_scale(pipeline, authorizer, request, target, &SCALE).await?;
-        return show_scale(pipeline.storage().clock(), request, form, kind, &bytes);
+        return scale_response(pipeline.storage().clock(), request, format, kind, &bytes);
     }
-    let writer = FieldManager::of(request, target);
+    let writer = FieldManager::from_request(request, target);
     let given = if request.method == http::Method::PUT { Some(decode::object(request, &SCALE)?.0) } else { None };
     let patch = if given.is_none() { Some(Patch::read(request)?) } else { None };
     let change = |old: &Value| {
         let current = kind.scale(old).ok_or_else(Status::no_such_path)?;
-        let wanted = match (&given, &patch) {
+        let desired = match (&given, &patch) {
             (Some(scale), _) => scale.clone(),
             (None, Some(patch)) => patch.apply_to(request, &SCALE, &current)?,
             (None, None) => current,
         };
-        check_identity(target, &wanted)?;
-        let replicas = wanted["spec"]["replicas"].as_i64().unwrap_or(0);
+        check_identity(target, &desired)?;
+        let replicas = desired["spec"]["replicas"].as_i64().unwrap_or(0);
         if replicas < 0 {
             let mut errs = corten_api::field::FieldErrors::default();
             errs.invalid("spec.replicas", replicas, "must be greater than or equal to 0");
@@ -79,16 +79,16 @@ pub(super) async fn write(
         }
         let mut new = old.clone();
         kind.set_scale(&mut new, replicas);
-        if let Some(uid) = wanted["metadata"].get("uid") {
+        if let Some(uid) = desired["metadata"].get("uid") {
             new["metadata"]["uid"] = uid.clone();
         }
-        match wanted["metadata"].get("resourceVersion").filter(|version| version.is_string()) {
+        match desired["metadata"].get("resourceVersion").filter(|version| version.is_string()) {
             Some(version) if given.is_some() => new["metadata"]["resourceVersion"] = version.clone(),
             _ => drop(meta::metadata(&mut new).shift_remove("resourceVersion")),
         }
         Ok((new, Warnings::new()))
     };
-    let write = Write::of(request, target, Tracking::Update(&writer));
+    let write = Write::from_request(request, target, Tracking::Update(&writer));
     let bytes = pipeline.update(&write, &change).await?.object;
-    show_scale(pipeline.storage().clock(), request, form, kind, &bytes)
+    scale_response(pipeline.storage().clock(), request, format, kind, &bytes)
 }

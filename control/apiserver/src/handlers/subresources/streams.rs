@@ -31,38 +31,38 @@ pub(crate) async fn logs(
     target: &Target,
 ) -> Result<Response, Status> {
     let pod: Pod = storage.get(target)?;
-    let container = container(&pod, request.query.get("container"))?;
+    let container = select_container(&pod, request.query.get("container"))?;
     for name in ["tailLines", "limitBytes", "sinceSeconds"] {
-        let least = i64::from(name != "tailLines");
-        if let Some(number) = request.query.number(name)?.filter(|number| *number < least) {
+        let min = i64::from(name != "tailLines");
+        if let Some(number) = request.query.number(name)?.filter(|number| *number < min) {
             let mut errs = corten_api::field::FieldErrors::default();
-            errs.invalid(name, number, format!("must be greater than or equal to {least}"));
+            errs.invalid(name, number, format!("must be greater than or equal to {min}"));
             return Err(Status::invalid(&LOG_OPTIONS, target.name.as_deref().unwrap_or_default(), &errs));
         }
     }
-    let (node, waiting) = placed(storage, &pod)?;
+    let (node, waiting) = assigned_node(storage, &pod)?;
     let Some(node) = node else {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         return Err(Status::bad_request(format!(
             "container \"{container}\" in pod \"{name}\" is waiting to start: {waiting}"
         )));
     };
-    let path = format!("/containerLogs/{}/{container}{}", path_of(&pod), query(&request));
+    let path = format!("/containerLogs/{}/{container}{}", pod_path(&pod), query(&request));
     if request.header(UPGRADE).is_some_and(|protocol| protocol.eq_ignore_ascii_case("websocket")) {
         return connect(dialer, request, &node, &path).await;
     }
     let response = kubelet::send(dialer, &node, Method::GET, &path, &HeaderMap::new()).await?;
     let (parts, incoming) = response.into_parts();
     if parts.status != StatusCode::OK {
-        return Err(refusal(
+        return Err(kubelet_error(
             parts.status,
             incoming.collect().await.map(|body| body.to_bytes()).unwrap_or_default().as_ref(),
         ));
     }
     // The stream ends with the kubelet's, even on error: a log stream cannot report one.
-    let pieces = http_body_util::BodyStream::new(incoming)
+    let chunks = http_body_util::BodyStream::new(incoming)
         .filter_map(|frame| std::future::ready(frame.ok().and_then(|frame| frame.into_data().ok())));
-    Ok(response::new(StatusCode::OK, HeaderValue::from_static("text/plain"), response::stream(pieces)))
+    Ok(response::new(StatusCode::OK, HeaderValue::from_static("text/plain"), response::stream(chunks)))
 }
 
 /// `pods/exec`, `pods/attach`, `pods/portforward`: an upgraded connection, copied both ways.
@@ -71,22 +71,22 @@ pub(crate) async fn stream(
     dialer: &dyn NodeDialer,
     request: Request,
     target: &Target,
-    what: Subresource,
+    subresource: Subresource,
 ) -> Result<Response, Status> {
     let pod: Pod = storage.get(target)?;
-    let mut path = match what {
-        Subresource::PortForward => format!("/portForward/{}", path_of(&pod)),
+    let mut path = match subresource {
+        Subresource::PortForward => format!("/portForward/{}", pod_path(&pod)),
         _ => {
-            let container = container(&pod, request.query.get("container"))?;
-            let verb = if what == Subresource::Exec { "exec" } else { "attach" };
-            if what == Subresource::Exec && request.query.all("command").is_empty() {
+            let container = select_container(&pod, request.query.get("container"))?;
+            let verb = if subresource == Subresource::Exec { "exec" } else { "attach" };
+            if subresource == Subresource::Exec && request.query.all("command").is_empty() {
                 return Err(Status::bad_request("you must specify at least 1 command for the container"));
             }
-            format!("/{verb}/{}/{container}", path_of(&pod))
+            format!("/{verb}/{}/{container}", pod_path(&pod))
         }
     };
     path.push_str(&query(&request));
-    let (node, _) = placed(storage, &pod)?;
+    let (node, _) = assigned_node(storage, &pod)?;
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     connect(dialer, request, &node, &path).await
@@ -103,7 +103,7 @@ async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (parts, incoming) = response.into_parts();
         let bytes = incoming.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        return Err(refusal(parts.status, &bytes));
+        return Err(kubelet_error(parts.status, &bytes));
     }
     let from_node = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
@@ -118,55 +118,57 @@ async fn connect(dialer: &dyn NodeDialer, request: Request, node: &Node, path: &
         // Either side may disconnect at any time, which closes the other.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut node).await;
     });
-    let mut answer = http::Response::new(response::full(Bytes::new()));
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut switching = http::Response::new(response::full(Bytes::new()));
+    *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     for (name, value) in response.headers() {
-        answer.headers_mut().append(name.clone(), value.clone());
+        switching.headers_mut().append(name.clone(), value.clone());
     }
-    Ok(answer)
+    Ok(switching)
 }
 
-fn path_of(pod: &Pod) -> String {
+fn pod_path(pod: &Pod) -> String {
     let part = |text: &Option<String>| text.clone().unwrap_or_default();
     format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
 }
 
 /// Selects the container: the requested one, the annotated default, or the only one.
-fn container(pod: &Pod, asked: Option<&str>) -> Result<String, Status> {
+fn select_container(pod: &Pod, requested: Option<&str>) -> Result<String, Status> {
     const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let spec = pod.spec.clone().unwrap_or_default();
-    let own: Vec<&str> = spec.containers.iter().map(|container| container.name.as_str()).collect();
+    let regular: Vec<&str> = spec.containers.iter().map(|container| container.name.as_str()).collect();
     let init: Vec<&str> = spec.init_containers.iter().flatten().map(|container| container.name.as_str()).collect();
-    if let Some(asked) = asked {
+    if let Some(requested) = requested {
         let mut debug = spec.ephemeral_containers.iter().flatten();
-        let known = own.contains(&asked) || init.contains(&asked) || debug.any(|container| container.name == asked);
+        let known = regular.contains(&requested)
+            || init.contains(&requested)
+            || debug.any(|container| container.name == requested);
         return if known {
-            Ok(asked.to_owned())
+            Ok(requested.to_owned())
         } else {
-            Err(Status::bad_request(format!("container {asked} is not valid for pod {name}")))
+            Err(Status::bad_request(format!("container {requested} is not valid for pod {name}")))
         };
     }
     let annotated = pod.metadata.annotations.as_ref().and_then(|all: &BTreeMap<String, String>| all.get(DEFAULT));
-    if let Some(default) = annotated.filter(|default| own.contains(&default.as_str())) {
+    if let Some(default) = annotated.filter(|default| regular.contains(&default.as_str())) {
         return Ok(default.clone());
     }
-    match (own.as_slice(), init.as_slice()) {
+    match (regular.as_slice(), init.as_slice()) {
         ([only], []) => Ok((*only).to_owned()),
         (_, []) => Err(Status::bad_request(format!(
             "a container name must be specified for pod {name}, choose one of: [{}]",
-            own.join(" ")
+            regular.join(" ")
         ))),
         _ => Err(Status::bad_request(format!(
             "a container name must be specified for pod {name}, choose one of: [{}] or one of the init containers: [{}]",
-            own.join(" "),
+            regular.join(" "),
             init.join(" ")
         ))),
     }
 }
 
 /// Returns the pod's node, or the condition that it is waiting for.
-fn placed(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status> {
+fn assigned_node(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
     if node.is_empty() {
         return Ok((None, "PodScheduled".to_owned()));
@@ -183,12 +185,12 @@ fn placed(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status
 /// Returns the query string for the kubelet, without `container`, which is in the path.
 fn query(request: &Request) -> String {
     let pairs = request.uri.query().unwrap_or_default().split('&');
-    let kept: Vec<&str> = pairs.filter(|pair| !pair.is_empty() && !pair.starts_with("container=")).collect();
-    if kept.is_empty() { String::new() } else { format!("?{}", kept.join("&")) }
+    let forwarded: Vec<&str> = pairs.filter(|pair| !pair.is_empty() && !pair.starts_with("container=")).collect();
+    if forwarded.is_empty() { String::new() } else { format!("?{}", forwarded.join("&")) }
 }
 
 /// Converts a kubelet error response to a `Status`.
-fn refusal(code: StatusCode, body: &[u8]) -> Status {
+fn kubelet_error(code: StatusCode, body: &[u8]) -> Status {
     let message = String::from_utf8_lossy(body).trim().to_owned();
     match code.as_u16() {
         404 => Status::failure(404, "NotFound", message),

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::admit_create;
-use crate::authn::jwt::{Bound, ISSUER, Subject, Tokens};
+use crate::authn::jwt::{BoundObject, ISSUER, Subject, Tokens};
 use crate::encoding::decode;
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -41,8 +41,8 @@ static ACCOUNTS: Names = Names {
 };
 
 const DEFAULT_SECONDS: i64 = 3600;
-const LEAST_SECONDS: i64 = 600;
-const MOST_SECONDS: i64 = 1 << 32;
+const MIN_SECONDS: i64 = 600;
+const MAX_SECONDS: i64 = 1 << 32;
 /// The lifetime that kubelets request for pod tokens. As upstream, such tokens are extended to a year, because many
 /// programs never reload theirs. They still expire with the pod.
 const POD_SECONDS: i64 = 3607;
@@ -71,29 +71,29 @@ fn issue(
     namespace: &str,
     name: &str,
     account: &Value,
-    mut asked: Value,
+    mut token_request: Value,
     dry_run: bool,
 ) -> Result<Value, Status> {
-    is_for(&asked["metadata"], namespace, name, account)?;
-    let spec = &asked["spec"];
+    check_account(&token_request["metadata"], namespace, name, account)?;
+    let spec = &token_request["spec"];
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     let mut errs = FieldErrors::default();
-    if seconds < LEAST_SECONDS {
+    if seconds < MIN_SECONDS {
         errs.invalid("spec.expirationSeconds", seconds, "may not specify a duration less than 10 minutes");
-    } else if seconds > MOST_SECONDS {
+    } else if seconds > MAX_SECONDS {
         errs.invalid("spec.expirationSeconds", seconds, "may not specify a duration larger than 2^32 seconds");
     }
     if !errs.is_empty() {
         return Err(Status::invalid(&TOKEN_REQUEST, "", &errs));
     }
     let given = spec["audiences"].as_array().into_iter().flatten();
-    let mut audiences: Vec<String> = given.filter_map(|own| own.as_str().map(str::to_owned)).collect();
+    let mut audiences: Vec<String> = given.filter_map(|audience| audience.as_str().map(str::to_owned)).collect();
     if audiences.is_empty() {
         audiences.push(ISSUER.to_owned());
     }
     let mut subject = Subject {
         namespace: namespace.to_owned(),
-        serviceaccount: Bound { name: name.to_owned(), uid: text(&account["metadata"]["uid"]) },
+        serviceaccount: BoundObject { name: name.to_owned(), uid: text(&account["metadata"]["uid"]) },
         ..Subject::default()
     };
     if spec["boundObjectRef"].is_object() {
@@ -110,34 +110,34 @@ fn issue(
     } else {
         tokens.issue(subject, audiences.clone(), valid, now).map_err(Status::internal)?
     };
-    if !asked["metadata"].is_object() {
-        asked["metadata"] = json!({});
+    if !token_request["metadata"].is_object() {
+        token_request["metadata"] = json!({});
     }
-    asked["metadata"]["name"] = name.into();
-    asked["metadata"]["namespace"] = namespace.into();
-    asked["metadata"]["creationTimestamp"] = meta::time(now);
-    asked["spec"]["audiences"] = audiences.into();
-    asked["spec"]["expirationSeconds"] = seconds.into();
-    asked["status"] = status(&token, now + Duration::from_secs(seconds.unsigned_abs()));
-    Ok(asked)
+    token_request["metadata"]["name"] = name.into();
+    token_request["metadata"]["namespace"] = namespace.into();
+    token_request["metadata"]["creationTimestamp"] = meta::time(now);
+    token_request["spec"]["audiences"] = audiences.into();
+    token_request["spec"]["expirationSeconds"] = seconds.into();
+    token_request["status"] = status(&token, now + Duration::from_secs(seconds.unsigned_abs()));
+    Ok(token_request)
 }
 
 /// Rejects a request whose metadata names a different account than the path.
-fn is_for(metadata: &Value, namespace: &str, name: &str, account: &Value) -> Result<(), Status> {
+fn check_account(metadata: &Value, namespace: &str, name: &str, account: &Value) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
-    for (field, here) in [("name", name), ("namespace", namespace)] {
-        if let Some(own) = metadata[field].as_str().filter(|own| !own.is_empty() && *own != here) {
+    for (field, expected) in [("name", name), ("namespace", namespace)] {
+        if let Some(given) = metadata[field].as_str().filter(|given| !given.is_empty() && *given != expected) {
             let why = format!("must match the service account {field} if specified");
-            errs.invalid(format!("metadata.{field}"), own, why);
+            errs.invalid(format!("metadata.{field}"), given, why);
         }
     }
     if !errs.is_empty() {
         return Err(Status::invalid(&TOKEN_REQUEST, name, &errs));
     }
-    let is = text(&account["metadata"]["uid"]);
-    if let Some(wanted) = metadata["uid"].as_str().filter(|wanted| !wanted.is_empty() && *wanted != is) {
+    let actual = text(&account["metadata"]["uid"]);
+    if let Some(expected) = metadata["uid"].as_str().filter(|expected| !expected.is_empty() && *expected != actual) {
         let why = format!(
-            "the UID in the token request ({wanted}) does not match the UID in record ({is}). The object might have been deleted and then recreated"
+            "the UID in the token request ({expected}) does not match the UID in record ({actual}). The object might have been deleted and then recreated"
         );
         return Err(Status::conflict(&ACCOUNTS, name, &why));
     }
@@ -156,10 +156,10 @@ fn text(value: &Value) -> String {
 /// Binds a token to an object, which must exist.
 fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(), Status> {
     let (name, kind) = (text(&reference["name"]), text(&reference["kind"]));
-    let own = Some(subject.namespace.as_str());
+    let account_namespace = Some(subject.namespace.as_str());
     let (resource, plural, namespace) = match (reference["apiVersion"].as_str().unwrap_or_default(), kind.as_str()) {
-        ("v1" | "", "Pod") => ("pods", "pods", own),
-        ("v1" | "", "Secret") => ("secrets", "secrets", own),
+        ("v1" | "", "Pod") => ("pods", "pods", account_namespace),
+        ("v1" | "", "Secret") => ("secrets", "secrets", account_namespace),
         ("v1" | "", "Node") => ("minions", "nodes", None),
         (version, kind) => {
             let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -171,10 +171,11 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
     let snapshot = storage.snapshot();
     let object: Option<Value> = storage::find(&snapshot, resource, namespace, &name)?;
     let object = object.ok_or_else(|| Status::not_found(&names, &name))?;
-    let bound = Bound { name: name.clone(), uid: text(&object["metadata"]["uid"]) };
-    if let Some(wanted) = reference["uid"].as_str().filter(|wanted| !wanted.is_empty() && *wanted != bound.uid) {
+    let bound = BoundObject { name: name.clone(), uid: text(&object["metadata"]["uid"]) };
+    if let Some(expected) = reference["uid"].as_str().filter(|expected| !expected.is_empty() && *expected != bound.uid)
+    {
         let why = format!(
-            "the UID in the bound object reference ({wanted}) does not match the UID in record. The object might have been deleted and then recreated"
+            "the UID in the bound object reference ({expected}) does not match the UID in record. The object might have been deleted and then recreated"
         );
         return Err(Status::conflict(&names, &name, &why));
     }
@@ -193,7 +194,7 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
             if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
                 let found: Option<Value> = storage::find(&snapshot, "minions", None, node)?;
                 let uid = found.map(|node| text(&node["metadata"]["uid"]));
-                subject.node = Some(Bound { name: node.to_owned(), uid: uid.unwrap_or_default() });
+                subject.node = Some(BoundObject { name: node.to_owned(), uid: uid.unwrap_or_default() });
             }
             subject.pod = Some(bound);
         }

@@ -1,8 +1,8 @@
 //! Server-side apply.
 
 use bytes::Bytes;
-use corten_api::apply::{Applied, Managers, Operation, Problem, conflicts};
-use corten_api::codec::{self, Findings};
+use corten_api::apply::{Applied, ApplyError, Managers, Operation, conflicts};
+use corten_api::codec::{self, StrictErrors};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -31,11 +31,11 @@ pub(super) async fn apply(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(http::header::ACCEPT))?;
+    let format = negotiate::accept(request.header(http::header::ACCEPT))?;
     let (config, mut warnings) = configuration(request, target.kind.names())?;
     let (code, written) = write(pipeline, authorizer, request, target, &config).await?;
     warnings.extend(written.warnings);
-    encode::object(pipeline.storage().clock(), request, form, target.kind, &written.object, code, &warnings)
+    encode::object(pipeline.storage().clock(), request, format, target.kind, &written.object, code, &warnings)
 }
 
 /// Applies a Scale to the replicas of its parent object.
@@ -48,7 +48,7 @@ pub(crate) async fn apply_scale(
 ) -> Result<Bytes, Status> {
     let (given, _) = configuration(request, scale)?;
     check_identity(target, &given)?;
-    let (checked, _) = decode::conform(&request.query, scale, given.clone(), Findings::default())?;
+    let (checked, _) = decode::conform(&request.query, scale, given.clone(), StrictErrors::default())?;
     let names = target.kind.names();
     let mut config = json!({"apiVersion": names.api_version(), "kind": names.kind, "metadata": {}});
     for field in ["name", "namespace", "uid", "resourceVersion"] {
@@ -118,14 +118,14 @@ async fn write(
     config: &Value,
 ) -> Result<(StatusCode, Written), Status> {
     let kind = target.kind;
-    let write = Write::of(request, target, Tracking::Given);
+    let write = Write::from_request(request, target, Tracking::Precomputed);
     let force = request.query.flag("force");
-    let author = FieldManager::of(request, target).author(pipeline.storage().clock(), kind, Operation::Apply);
-    let reset = managed_fields::reset(kind, target.subresource);
+    let author = FieldManager::from_request(request, target).author(pipeline.storage().clock(), kind, Operation::Apply);
+    let reset = managed_fields::reset_fields(kind, target.subresource);
     let run = |live: Option<&Value>, managers: Managers| -> Result<Applied, Status> {
         managed_fields::with_type(kind, |typed| {
             corten_api::apply::apply(typed, reset, managers, &author, live, config, force)
-                .map_err(|problem| refused(problem, target, config))
+                .map_err(|problem| apply_error(problem, target, config))
         })
     };
     let version = config["metadata"].get("resourceVersion").cloned();
@@ -133,7 +133,7 @@ async fn write(
         let change = |old: &Value| {
             let mut live = if kind.is_view() { kind.to_served(old.clone())? } else { old.clone() };
             let managers = managed_fields::take(&mut live);
-            let Applied { mut object, managers } = run(Some(&live), Managers::stored(managers))?;
+            let Applied { mut object, managers } = run(Some(&live), Managers::from_stored(managers))?;
             let metadata = meta::metadata(&mut object);
             match &version {
                 Some(version) => drop(metadata.insert("resourceVersion".to_owned(), version.clone())),
@@ -161,16 +161,16 @@ async fn write(
 
 /// Validates the merged object, converts it to the storage version and sets its `managedFields`.
 fn finish(request: &Request, target: &Target, object: Value, managers: Managers) -> Result<Value, Status> {
-    let (object, _) = decode::conform(&request.query, target.kind.names(), object, Findings::default())?;
+    let (object, _) = decode::conform(&request.query, target.kind.names(), object, StrictErrors::default())?;
     let mut object = target.kind.to_stored(object)?;
     managed_fields::put(&mut object, managers.encode());
     Ok(object)
 }
 
-fn refused(problem: Problem, target: &Target, config: &Value) -> Status {
+fn apply_error(problem: ApplyError, target: &Target, config: &Value) -> Status {
     match problem {
-        Problem::Conflicts(list) => conflicts(&list),
-        Problem::Invalid(why) => {
+        ApplyError::Conflicts(list) => conflicts(&list),
+        ApplyError::Invalid(why) => {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             let namespace = target.namespace.clone().unwrap_or_default();
             Status::bad_request(format!(

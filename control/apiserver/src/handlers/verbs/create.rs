@@ -13,11 +13,11 @@ use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write};
 
 pub(crate) async fn create(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let (object, mut warnings) = decode::stored_object(request, target.kind)?;
-    let manager = FieldManager::of(request, target);
-    let written = pipeline.create(&Write::of(request, target, Tracking::Update(&manager)), object).await?;
+    let manager = FieldManager::from_request(request, target);
+    let written = pipeline.create(&Write::from_request(request, target, Tracking::Update(&manager)), object).await?;
     warnings.extend(written.warnings);
     let clock = pipeline.storage().clock();
-    encode::object(clock, request, form, target.kind, &written.object, StatusCode::CREATED, &warnings)
+    encode::object(clock, request, format, target.kind, &written.object, StatusCode::CREATED, &warnings)
 }

@@ -20,12 +20,12 @@ use crate::write::{DeleteOptions, Pipeline};
 
 /// The option that deletes a corrupt object, and the extra verb that it requires, because finalizers and other
 /// constraints cannot be read.
-const UNREADABLE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
-const UNSAFE: &str = "unsafe-delete-ignore-read-errors";
+const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";
 
 /// Reads the options of a DELETE request.
 fn request_options(request: &Request) -> Result<DeleteOptions, Status> {
-    let body = if request.body.iter().all(u8::is_ascii_whitespace) { Value::Null } else { given(request)? };
+    let body = if request.body.iter().all(u8::is_ascii_whitespace) { Value::Null } else { decode_options(request)? };
     let options = parse_options(&request.query, &body)?;
     Ok(DeleteOptions { dry_run: options.dry_run || request.is_dry_run(), ..options })
 }
@@ -34,11 +34,15 @@ fn request_options(request: &Request) -> Result<DeleteOptions, Status> {
 pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions, Status> {
     let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     let flag = |name: &str| query.has(name).then(|| query.flag(name));
-    let propagation =
-        one("propagationPolicy", query.get("propagationPolicy").map(str::to_owned), text(&body["propagationPolicy"]))?;
-    let orphan = one("orphanDependents", flag("orphanDependents"), body["orphanDependents"].as_bool())?;
-    let grace = one("gracePeriodSeconds", query.number("gracePeriodSeconds")?, body["gracePeriodSeconds"].as_i64())?;
-    let unreadable = one(UNREADABLE, flag(UNREADABLE), body[UNREADABLE].as_bool())?;
+    let propagation = merge_option(
+        "propagationPolicy",
+        query.get("propagationPolicy").map(str::to_owned),
+        text(&body["propagationPolicy"]),
+    )?;
+    let orphan = merge_option("orphanDependents", flag("orphanDependents"), body["orphanDependents"].as_bool())?;
+    let grace =
+        merge_option("gracePeriodSeconds", query.number("gracePeriodSeconds")?, body["gracePeriodSeconds"].as_i64())?;
+    let unreadable = merge_option(IGNORE_READ_ERRORS, flag(IGNORE_READ_ERRORS), body[IGNORE_READ_ERRORS].as_bool())?;
     let mut errs = FieldErrors::default();
     if let (Some(_), Some(policy)) = (orphan, &propagation) {
         errs.invalid("propagationPolicy", policy, "orphanDependents and deletionPropagation cannot be both set");
@@ -69,7 +73,7 @@ pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions
 }
 
 /// Merges one option from the query and the body, which must agree if both set it.
-fn one<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Option<T>, Status> {
+fn merge_option<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Option<T>, Status> {
     match (query, body) {
         (Some(query), Some(body)) if query != body => {
             Err(Status::bad_request(format!("{name} in the body differs from the parameter {name} of the request")))
@@ -79,18 +83,18 @@ fn one<T: PartialEq>(name: &str, query: Option<T>, body: Option<T>) -> Result<Op
 }
 
 /// Decodes the `DeleteOptions` in a body. Any API version is accepted: clients send that of the resource's group.
-fn given(request: &Request) -> Result<Value, Status> {
+fn decode_options(request: &Request) -> Result<Value, Status> {
     let (mut value, mut findings) = decode::parse(request, ("v1", "DeleteOptions"))?;
-    let cannot = |kind: &str, why: &str| {
+    let decode_error = |kind: &str, why: &str| {
         Status::bad_request(format!("{kind} in version \"v1\" cannot be handled as a DeleteOptions: {why}"))
     };
     match value["kind"].as_str() {
         None | Some("" | "DeleteOptions") => {}
-        Some(other) => return Err(cannot(other, "unexpected kind")),
+        Some(other) => return Err(decode_error(other, "unexpected kind")),
     }
     let root = Schema::shared().find("", "v1", "DeleteOptions").ok_or_else(Status::no_such_path)?;
     codec::conform(Schema::shared(), root, &mut value, &mut findings)
-        .map_err(|error| cannot("DeleteOptions", &error.0))?;
+        .map_err(|error| decode_error("DeleteOptions", &error.0))?;
     Ok(value)
 }
 
@@ -100,21 +104,21 @@ pub(crate) async fn delete(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let options = request_options(request)?;
     let name = target.name.as_deref().unwrap_or_default();
     if options.unreadable {
-        authz::verb(authorizer, &request.user, UNSAFE, target)?;
+        authz::authorize_verb(authorizer, &request.user, UNSAFE_DELETE_VERB, target)?;
     }
     let mut warnings = orphan_warnings(target, &options);
     let deleted = pipeline.delete(&request.user, target, &options).await?;
     warnings.extend(deleted.warnings);
-    if !deleted.removed || target.kind.shows_deleted() {
+    if !deleted.removed || target.kind.returns_deleted_object() {
         let code = if !deleted.removed && options.deletes_dependents { StatusCode::ACCEPTED } else { StatusCode::OK };
         return encode::object(
             pipeline.storage().clock(),
             request,
-            form,
+            format,
             target.kind,
             &deleted.object,
             code,
@@ -137,11 +141,15 @@ pub(crate) async fn delete_collection(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let options = request_options(request)?;
     if options.unreadable {
         let mut errs = FieldErrors::default();
-        errs.invalid(UNREADABLE, true, "is not allowed with DELETECOLLECTION, try again after removing the option");
+        errs.invalid(
+            IGNORE_READ_ERRORS,
+            true,
+            "is not allowed with DELETECOLLECTION, try again after removing the option",
+        );
         return Err(Status::invalid(&options::DELETE, "", &errs));
     }
     let page = read::page(pipeline.storage(), request, target).await?;
@@ -155,8 +163,8 @@ pub(crate) async fn delete_collection(
             Err(status) => return Err(status),
         }
     }
-    let answer = encode::list(pipeline.storage().clock(), request, form, target, &page.items, &page.metadata)?;
-    Ok(warnings::attach(answer, &orphan_warnings(target, &options)))
+    let response = encode::list(pipeline.storage().clock(), request, format, target, &page.items, &page.metadata)?;
+    Ok(warnings::attach(response, &orphan_warnings(target, &options)))
 }
 
 /// Returns the warning that dependents are orphaned because no propagation policy was set.

@@ -29,7 +29,7 @@ pub(super) fn list(query: &Query) -> Result<(), Status> {
     if query.has(INITIAL) {
         errs.forbidden(INITIAL, "sendInitialEvents is forbidden for list");
     }
-    if let Some(wanted) = query.get(MATCH) {
+    if let Some(version_match) = query.get(MATCH) {
         let version = query.get("resourceVersion");
         if version.is_none() {
             errs.forbidden(MATCH, "resourceVersionMatch is forbidden unless resourceVersion is provided");
@@ -37,14 +37,14 @@ pub(super) fn list(query: &Query) -> Result<(), Status> {
         if query.get("continue").is_some() {
             errs.forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided");
         }
-        if !["Exact", "NotOlderThan"].contains(&wanted) {
-            errs.not_supported(MATCH, wanted, &["Exact", "NotOlderThan", ""]);
+        if !["Exact", "NotOlderThan"].contains(&version_match) {
+            errs.not_supported(MATCH, version_match, &["Exact", "NotOlderThan", ""]);
         }
-        if wanted == "Exact" && version == Some("0") {
+        if version_match == "Exact" && version == Some("0") {
             errs.forbidden(MATCH, "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"");
         }
     }
-    refuse(&LIST, &errs)?;
+    into_result(&LIST, &errs)?;
     if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|version| version != "0") {
         return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
     }
@@ -54,17 +54,17 @@ pub(super) fn list(query: &Query) -> Result<(), Status> {
 /// Checks the parameters of a watch.
 pub(super) fn watch(query: &Query) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
-    let (initial, wanted) = (query.has(INITIAL), query.get(MATCH));
-    if wanted.is_some() && !initial {
+    let (initial, version_match) = (query.has(INITIAL), query.get(MATCH));
+    if version_match.is_some() && !initial {
         errs.forbidden(MATCH, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided");
     }
-    if initial && wanted != Some("NotOlderThan") {
+    if initial && version_match != Some("NotOlderThan") {
         errs.forbidden(MATCH, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan");
     }
     if query.get("continue").is_some() {
         errs.forbidden("continue", "continue is forbidden for watch");
     }
-    refuse(&LIST, &errs)
+    into_result(&LIST, &errs)
 }
 
 /// Checks the parameters that all writes have.
@@ -83,16 +83,16 @@ pub(crate) fn write(request: &Request, verb: &str) -> Result<(), Status> {
         errs.not_supported("dryRun", given, &["All"]);
     }
     if request.method != Method::DELETE {
-        writer(request, &mut errs);
+        validate_field_manager(request, &mut errs);
         let known = ["", "Ignore", "Strict", "Warn"];
         if let Some(other) = query.get("fieldValidation").filter(|other| !known.contains(other)) {
             errs.not_supported("fieldValidation", other, &known);
         }
     }
-    refuse(names, &errs)
+    into_result(names, &errs)
 }
 
-fn writer(request: &Request, errs: &mut FieldErrors) {
+fn validate_field_manager(request: &Request, errs: &mut FieldErrors) {
     const PATH: &str = "fieldManager";
     let manager = request.query.get(PATH).unwrap_or_default();
     let apply = request.is_apply();
@@ -102,14 +102,14 @@ fn writer(request: &Request, errs: &mut FieldErrors) {
     if request.method == Method::PATCH && !apply && request.query.has("force") {
         errs.forbidden("force", "may not be specified for non-apply patch");
     }
-    if manager.len() > managed_fields::LONGEST {
-        errs.push(PATH, Problem::TooLong(managed_fields::LONGEST));
+    if manager.len() > managed_fields::MAX_MANAGER_LEN {
+        errs.push(PATH, Problem::TooLong(managed_fields::MAX_MANAGER_LEN));
     }
     if let Some((at, letter)) = manager.chars().enumerate().find(|(_, letter)| letter.is_control()) {
         errs.invalid(PATH, manager, format!("invalid character U+{:04X} (at position {at})", u32::from(letter)));
     }
 }
 
-fn refuse(names: &Names, errs: &FieldErrors) -> Result<(), Status> {
+fn into_result(names: &Names, errs: &FieldErrors) -> Result<(), Status> {
     if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, "", errs)) }
 }

@@ -1,6 +1,6 @@
 //! The `patch` verb with JSON, merge and strategic merge patches.
 
-use corten_api::codec::{self, Findings};
+use corten_api::codec::{self, StrictErrors};
 use corten_api::names::Names;
 use corten_api::patch::{PatchError, json_patch, merge_patch, strategic_merge_patch};
 use corten_api::schema::Schema;
@@ -32,20 +32,20 @@ pub(crate) async fn patch(
     if request.is_apply() {
         return apply(pipeline, authorizer, request, target).await;
     }
-    let form = negotiate::accept(request.header(ACCEPT))?;
-    let manager = FieldManager::of(request, target);
+    let format = negotiate::accept(request.header(ACCEPT))?;
+    let manager = FieldManager::from_request(request, target);
     let patch = Patch::read(request)?;
-    let write = Write::of(request, target, Tracking::Update(&manager));
+    let write = Write::from_request(request, target, Tracking::Update(&manager));
     let written = pipeline.update(&write, &|old| patch.apply(request, target.kind, old)).await?;
     let clock = pipeline.storage().clock();
-    encode::object(clock, request, form, target.kind, &written.object, StatusCode::OK, &written.warnings)
+    encode::object(clock, request, format, target.kind, &written.object, StatusCode::OK, &written.warnings)
 }
 
 /// A patch, by type.
 pub(crate) enum Patch {
     Json(Value),
-    Merge(Value, Findings),
-    Strategic(Value, Findings),
+    Merge(Value, StrictErrors),
+    Strategic(Value, StrictErrors),
 }
 
 impl Patch {
@@ -58,11 +58,11 @@ impl Patch {
             // The Python client sometimes sends a JSON patch with the merge patch content type.
             "application/merge-patch+json" => {
                 let (value, findings) = parse()?;
-                Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.settled()) })
+                Ok(if value.is_array() { Self::Json(value) } else { Self::Merge(value, findings.flush_duplicates()) })
             }
             "application/strategic-merge-patch+json" => {
                 let (value, findings) = parse()?;
-                Ok(Self::Strategic(value, findings.settled()))
+                Ok(Self::Strategic(value, findings.flush_duplicates()))
             }
             other => Err(Status::unsupported_media_type(format!(
                 "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml (not {other:?})"
@@ -94,12 +94,12 @@ impl Patch {
         let mut new = old.clone();
         let findings = match self {
             Self::Json(patch) => {
-                json_patch(&mut new, patch).map_err(|error| refused(&error))?;
+                json_patch(&mut new, patch).map_err(|error| patch_error(&error))?;
                 // A resourceVersion that the patch did not change is not a precondition.
                 if new["metadata"].get("resourceVersion") == old["metadata"].get("resourceVersion") {
                     meta::metadata(&mut new).shift_remove("resourceVersion");
                 }
-                Findings::default()
+                StrictErrors::default()
             }
             Self::Merge(patch, findings) => {
                 if !patch.is_object() {
@@ -112,7 +112,7 @@ impl Patch {
             }
             Self::Strategic(patch, findings) => {
                 meta::metadata(&mut new).shift_remove("resourceVersion");
-                strategic_merge_patch(Schema::shared(), root, &mut new, patch).map_err(|error| refused(&error))?;
+                strategic_merge_patch(Schema::shared(), root, &mut new, patch).map_err(|error| patch_error(&error))?;
                 findings.clone()
             }
         };
@@ -120,7 +120,7 @@ impl Patch {
     }
 }
 
-fn refused(error: &PatchError) -> Status {
+fn patch_error(error: &PatchError) -> Status {
     match error.code {
         400 => Status::bad_request(error.message.clone()),
         413 => Status::failure(413, "RequestEntityTooLarge", error.message.clone()),

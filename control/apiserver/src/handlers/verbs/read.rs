@@ -21,20 +21,20 @@ use crate::storage::filter::Filter;
 use crate::storage::{self, Storage};
 
 pub(crate) async fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     if let Some(version @ 1..) = revision(request)? {
-        reached(storage, version).await?;
+        wait_for_revision(storage, version).await?;
     }
     let name = target.name.as_deref().unwrap_or_default();
     let snapshot = storage.snapshot();
     let key = storage::key(target.kind.storage(), target.namespace.as_deref(), name);
     let entry = snapshot.get(&key).ok_or_else(|| Status::not_found(target.kind.names(), name))?;
-    encode::object(storage.clock(), request, form, target.kind, &entry.value, StatusCode::OK, &Vec::new())
+    encode::object(storage.clock(), request, format, target.kind, &entry.value, StatusCode::OK, &Vec::new())
 }
 
 /// The continue token of a chunked list.
 #[derive(Serialize, Deserialize)]
-struct Continue {
+struct ContinueToken {
     /// Revision of the list; 0 for the latest.
     rv: u64,
     /// The first remaining key, without the list's key prefix.
@@ -51,19 +51,20 @@ pub(super) struct Page {
 }
 
 pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let page = match page(storage, request, target).await {
         Ok(page) => page,
         Err(status) => {
             let from = request.query.get("continue").filter(|_| status.code == 410).map(parse_continue).transpose()?;
             let Some(from) = from else { return Err(status) };
             // The error carries a token that continues at the latest revision.
-            let mut refusal = status.to_json();
-            refusal["metadata"]["continue"] = token(&Continue { rv: 0, start: from.start, left: None })?.into();
-            return Ok(response::value(StatusCode::GONE, &refusal));
+            let mut body = status.to_json();
+            body["metadata"]["continue"] =
+                encode_continue(&ContinueToken { rv: 0, start: from.start, left: None })?.into();
+            return Ok(response::value(StatusCode::GONE, &body));
         }
     };
-    encode::list(storage.clock(), request, form, target, &page.items, &page.metadata)
+    encode::list(storage.clock(), request, format, target, &page.items, &page.metadata)
 }
 
 /// Returns the objects that a request selects.
@@ -71,12 +72,12 @@ pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) 
     let filter = Filter::parse(target.kind, &request.query)?;
     let limit = usize::try_from(request.query.number("limit")?.unwrap_or(0).max(0)).unwrap_or(0);
     options::list(&request.query)?;
-    let prefix = place(target, &filter);
+    let prefix = key_prefix(target, &filter);
     let from = request.query.get("continue").map(parse_continue).transpose()?;
     let snapshot = snapshot(storage, request, from.as_ref(), limit > 0).await?;
     let metadata = json!({"resourceVersion": snapshot.revision().to_string()});
     // A single object needs no range scan.
-    if let (Some(name), true) = (filter.name(), prefix.is_one_place) {
+    if let (Some(name), true) = (filter.name(), prefix.names_are_unique) {
         let key = [&*prefix.bytes, name.as_bytes()].concat();
         let found = snapshot.get(&key).map(|entry| entry.value.clone()).filter(|value| filter.matches(value));
         return Ok(Page { items: found.into_iter().collect(), metadata });
@@ -106,57 +107,57 @@ pub(super) async fn page(storage: &Storage, request: &Request, target: &Target) 
             metadata["remainingItemCount"] = left.into();
         }
         let start = start.get(prefix.len()..).map(String::from_utf8_lossy).unwrap_or_default().into_owned();
-        metadata["continue"] = token(&Continue { rv: snapshot.revision(), start, left })?.into();
+        metadata["continue"] = encode_continue(&ContinueToken { rv: snapshot.revision(), start, left })?.into();
     }
     Ok(Page { items, metadata })
 }
 
 /// The key range of a list or watch.
-pub(super) struct Place {
+pub(super) struct KeyPrefix {
     /// The common prefix of all keys.
     pub(super) bytes: Bytes,
     /// Whether the prefix plus a name is the key of one object.
-    pub(super) is_one_place: bool,
+    pub(super) names_are_unique: bool,
 }
 
 /// Returns the narrowest key prefix that covers all possible matches.
-pub(super) fn place(target: &Target, filter: &Filter) -> Place {
+pub(super) fn key_prefix(target: &Target, filter: &Filter) -> KeyPrefix {
     let namespace = target.namespace.as_deref().or_else(|| filter.namespace());
-    let is_one_place = target.kind.scope() == Scope::Cluster || namespace.is_some();
+    let names_are_unique = target.kind.scope() == Scope::Cluster || namespace.is_some();
     let namespace = namespace.filter(|_| target.kind.scope() == Scope::Namespaced);
-    Place { bytes: storage::prefix(target.kind.storage(), namespace), is_one_place }
+    KeyPrefix { bytes: storage::prefix(target.kind.storage(), namespace), names_are_unique }
 }
 
 /// Returns the snapshot to list: the latest, or the one that the client requests.
 async fn snapshot(
     storage: &Storage,
     request: &Request,
-    from: Option<&Continue>,
+    from: Option<&ContinueToken>,
     limited: bool,
 ) -> Result<Snapshot, Status> {
     let store = storage.store();
     match from {
-        Some(Continue { rv: 0, .. }) => return store.read().await.map_err(storage::unavailable),
-        Some(from) => return store.snapshot_at(from.rv).map_err(|error| lost(&error)),
+        Some(ContinueToken { rv: 0, .. }) => return store.read().await.map_err(storage::unavailable),
+        Some(from) => return store.snapshot_at(from.rv).map_err(|error| continue_error(&error)),
         None => {}
     }
     // With a limit, `resourceVersionMatch` defaults to `Exact`.
     let exact = match request.query.get("resourceVersionMatch") {
-        Some(wanted) => wanted == "Exact",
+        Some(version_match) => version_match == "Exact",
         None => limited,
     };
     match revision(request)? {
         Some(version @ 1..) if exact => {
-            reached(storage, version).await?;
+            wait_for_revision(storage, version).await?;
             store.snapshot_at(version).map_err(|error| match error {
                 RevisionError::Compacted { .. } => {
                     Status::expired("The resourceVersion for the provided list is too old.")
                 }
-                error => unreadable(&error),
+                error => revision_error(&error),
             })
         }
         Some(version @ 1..) => {
-            reached(storage, version).await?;
+            wait_for_revision(storage, version).await?;
             Ok(store.snapshot())
         }
         Some(0) => Ok(store.snapshot()),
@@ -165,7 +166,7 @@ async fn snapshot(
 }
 
 /// Returns the error for a continue token whose revision is unavailable.
-fn lost(error: &RevisionError) -> Status {
+fn continue_error(error: &RevisionError) -> Status {
     if !matches!(error, RevisionError::Compacted { .. }) {
         return Status::bad_request("continue key is not valid");
     }
@@ -177,8 +178,8 @@ fn lost(error: &RevisionError) -> Status {
     )
 }
 
-fn token(place: &Continue) -> Result<String, Status> {
-    Ok(URL_SAFE_NO_PAD.encode(serde_json::to_string(place).map_err(Status::internal)?))
+fn encode_continue(token: &ContinueToken) -> Result<String, Status> {
+    Ok(URL_SAFE_NO_PAD.encode(serde_json::to_string(token).map_err(Status::internal)?))
 }
 
 /// Parses the `resourceVersion` parameter.
@@ -191,14 +192,14 @@ pub(super) fn revision(request: &Request) -> Result<Option<u64>, Status> {
 }
 
 /// Waits up to three seconds for the store to reach a revision.
-pub(super) async fn reached(storage: &Storage, version: u64) -> Result<(), Status> {
-    let wait = tokio::time::timeout(std::time::Duration::from_secs(3), storage.store().reached(version));
+pub(super) async fn wait_for_revision(storage: &Storage, version: u64) -> Result<(), Status> {
+    let wait = tokio::time::timeout(std::time::Duration::from_secs(3), storage.store().wait_for_revision(version));
     wait.await.map_err(|_| too_large(version, storage.snapshot().revision()))
 }
 
 /// Returns the error for a future revision. Clients recognize its cause and relist.
-fn too_large(asked: u64, current: u64) -> Status {
-    let message = format!("Too large resource version: {asked}, current: {current}");
+fn too_large(requested: u64, current: u64) -> Status {
+    let message = format!("Too large resource version: {requested}, current: {current}");
     let mut status = Status::failure(504, "Timeout", format!("Timeout: {message}"));
     let cause = json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
     status.details = Some(json!({"causes": [cause], "retryAfterSeconds": 1}));
@@ -206,17 +207,17 @@ fn too_large(asked: u64, current: u64) -> Status {
 }
 
 /// Returns the error for a compacted or future revision.
-pub(super) fn unreadable(error: &RevisionError) -> Status {
+pub(super) fn revision_error(error: &RevisionError) -> Status {
     match error {
-        RevisionError::Compacted { asked, oldest } => {
+        RevisionError::Compacted { requested: asked, oldest } => {
             Status::expired(format!("too old resource version: {asked} ({oldest})"))
         }
-        RevisionError::Future { asked, current } => too_large(*asked, *current),
+        RevisionError::Future { requested: asked, current } => too_large(*asked, *current),
         RevisionError::Slow => Status::expired("too old resource version"),
     }
 }
 
-fn parse_continue(token: &str) -> Result<Continue, Status> {
+fn parse_continue(token: &str) -> Result<ContinueToken, Status> {
     let bytes = URL_SAFE_NO_PAD.decode(token.trim_end_matches('=')).ok();
     let token = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     token.ok_or_else(|| Status::bad_request("continue key is not valid"))

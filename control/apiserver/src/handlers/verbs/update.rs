@@ -25,7 +25,7 @@ pub(crate) async fn update(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let (mut object, mut warnings) = decode::stored_object(request, target.kind)?;
     let replace = |old: &Value| {
         if target.subresource == Some(Subresource::Finalize) {
@@ -34,8 +34,8 @@ pub(crate) async fn update(
         check_version(target.kind, &object)?;
         Ok((object.clone(), Vec::new()))
     };
-    let manager = FieldManager::of(request, target);
-    let write = Write::of(request, target, Tracking::Update(&manager));
+    let manager = FieldManager::from_request(request, target);
+    let write = Write::from_request(request, target, Tracking::Update(&manager));
     let (code, written) = match pipeline.update(&write, &replace).await {
         Ok(written) => (StatusCode::OK, written),
         Err(status) if status.code == 404 && target.subresource.is_none() && target.kind.creates_on_update() => {
@@ -46,7 +46,7 @@ pub(crate) async fn update(
         Err(status) => return Err(status),
     };
     warnings.extend(written.warnings);
-    encode::object(pipeline.storage().clock(), request, form, target.kind, &written.object, code, &warnings)
+    encode::object(pipeline.storage().clock(), request, format, target.kind, &written.object, code, &warnings)
 }
 
 /// The `finalize` subresource changes `spec.finalizers` and nothing else.
@@ -62,8 +62,8 @@ fn with_finalizers(old: &Value, given: &Value) -> Value {
 /// Rejects an update without a resourceVersion, if the kind requires one.
 fn check_version(kind: &dyn AnyKind, object: &Value) -> Result<(), Status> {
     let metadata = &object["metadata"];
-    let is_named = metadata["resourceVersion"].as_str().is_some_and(|version| !version.is_empty() && version != "0");
-    if kind.updates_unconditionally() || is_named {
+    let has_version = metadata["resourceVersion"].as_str().is_some_and(|version| !version.is_empty() && version != "0");
+    if kind.updates_unconditionally() || has_version {
         return Ok(());
     }
     let mut errs = FieldErrors::default();
@@ -82,7 +82,7 @@ pub(super) fn check_create_on_update(
     object: &Value,
 ) -> Result<(), Status> {
     check_identity(target, object)?;
-    authz::creation(authorizer, &request.user, target)?;
+    authz::authorize_create(authorizer, &request.user, target)?;
     // A UID refers to one particular object, such as a Lease that has since been deleted.
     let Some(uid) = object["metadata"]["uid"].as_str().filter(|uid| !["", "0"].contains(uid)) else { return Ok(()) };
     let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::options;
-use super::read::{place, reached, revision, unreadable};
-use super::watch_batching::{Fed, WatchBatching};
-use crate::encoding::watch_events::{EventCache, Events, Seen};
-use crate::http::negotiate::{self, Syntax};
+use super::read::{key_prefix, revision, revision_error, wait_for_revision};
+use super::watch_batching::{Activity, WatchBatching};
+use crate::encoding::watch_events::{EventCache, EventObject, EventWriter};
+use crate::http::negotiate::{self, Encoding};
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
 use crate::http::route::Target;
@@ -26,15 +26,15 @@ use crate::storage::filter::Filter;
 use crate::storage::{self, Storage};
 
 /// Interval between bookmarks on an idle watch, as upstream.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// Default watch timeout; jittered up to twice this, as upstream.
-const LEAST_TIME: u64 = 1800;
+const MIN_TIMEOUT_SECONDS: u64 = 1800;
 /// Number of objects read at a time for initial events.
-const FOUND: usize = 256;
+const INITIAL_BATCH_SIZE: usize = 256;
 /// Timer resolution.
 const TICK: Duration = Duration::from_millis(1);
 /// Caps `timeoutSeconds` at a year, so that the deadline cannot overflow.
-const MOST_TIME: u64 = 365 * 86_400;
+const MAX_TIMEOUT_SECONDS: u64 = 365 * 86_400;
 
 /// The state that all watches share.
 pub(crate) struct Watches {
@@ -54,68 +54,68 @@ impl Watches {
 
 pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Target) -> Result<Response, Status> {
     let storage = &*watches.storage;
-    let form = negotiate::accept(request.header(ACCEPT))?;
-    if form.syntax == Syntax::Yaml {
-        return Err(negotiate::not_streamed());
+    let format = negotiate::accept(request.header(ACCEPT))?;
+    if format.encoding == Encoding::Yaml {
+        return Err(negotiate::not_streamable());
     }
     let mut filter = Filter::parse(target.kind, &request.query)?;
     if let Some(name) = &target.name {
-        filter.only(name);
+        filter.restrict_to_name(name);
     }
     let seconds = match request.query.number("timeoutSeconds")? {
-        Some(seconds) if seconds > 0 => seconds.unsigned_abs().min(MOST_TIME),
-        _ => LEAST_TIME + storage.random().below(1800) as u64,
+        Some(seconds) if seconds > 0 => seconds.unsigned_abs().min(MAX_TIMEOUT_SECONDS),
+        _ => MIN_TIMEOUT_SECONDS + storage.random().below(1800) as u64,
     };
     let version = revision(request)?.unwrap_or(0);
-    let asked = request.query.has("sendInitialEvents");
+    let has_initial_option = request.query.has("sendInitialEvents");
     let initial = request.query.flag("sendInitialEvents");
     options::watch(&request.query)?;
-    let place = place(&target, &filter);
+    let range = key_prefix(&target, &filter);
     let prefix = match filter.name() {
-        Some(name) if place.is_one_place => Bytes::from([&*place.bytes, name.as_bytes()].concat()),
-        _ => place.bytes,
+        Some(name) if range.names_are_unique => Bytes::from([&*range.bytes, name.as_bytes()].concat()),
+        _ => range.bytes,
     };
     let from_now = initial || version == 0;
     // By default, a watch without a resourceVersion starts with initial events.
-    let shows_state = initial || !asked;
+    let sends_initial_events = initial || !has_initial_option;
     let sent_events = watches.metrics.watch_events(target.kind.names());
-    let mut stream = Stream {
-        events: Events::new(
+    let mut stream = WatchStream {
+        events: EventWriter::new(
             &watches.cache,
             storage.clock(),
             sent_events,
             &target,
-            form,
+            format,
             request.query.get("includeObject"),
         ),
         filter,
         bookmarks: request.query.flag("allowWatchBookmarks"),
-        next_bookmark: Instant::now() + BOOKMARK_EVERY,
+        next_bookmark: Instant::now() + BOOKMARK_INTERVAL,
         end: Instant::now() + Duration::from_secs(seconds),
         sent: None,
-        fed: Fed::default(),
+        activity: Activity::default(),
         in_process: request.peer.is_none(),
         stopping: watches.stopping.clone(),
-        state: None,
+        initial: None,
         watch: None,
         watches: Arc::clone(watches),
     };
     let after = if from_now {
         if version > 0 {
-            reached(storage, version).await?;
+            wait_for_revision(storage, version).await?;
         }
         // resourceVersion 0 accepts any revision; an unset one requires the latest.
         let snapshot = match revision(request)? {
             None => storage.store().read().await.map_err(storage::unavailable)?,
             Some(_) => storage.snapshot(),
         };
-        stream.state = Some(State {
+        stream.initial = Some(InitialEvents {
             revision: snapshot.revision(),
             prefix: prefix.clone(),
             // Without initial events there is nothing to scan.
-            next: shows_state.then(|| prefix.clone()),
-            found: VecDeque::new(),
-            tells_end: initial && stream.bookmarks,
+            next: sends_initial_events.then(|| prefix.clone()),
+            buffered: VecDeque::new(),
+            sends_end_bookmark: initial && stream.bookmarks,
         });
         snapshot.revision()
     } else {
@@ -124,85 +124,85 @@ pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Tar
     match storage.store().watch(prefix, after) {
         Ok(watch) => stream.watch = Some(watch),
         // As upstream, the watch starts and then sends an ERROR event.
-        Err(error) => stream.error(&unreadable(&error)),
+        Err(error) => stream.error(&revision_error(&error)),
     }
-    let pieces = futures::stream::unfold(stream, |mut stream| async move {
-        let piece = stream.next().await?;
-        Some((piece, stream))
+    let chunks = futures::stream::unfold(stream, |mut stream| async move {
+        let chunk = stream.next().await?;
+        Some((chunk, stream))
     });
-    let kind = if form.syntax == Syntax::Protobuf {
+    let kind = if format.encoding == Encoding::Protobuf {
         "application/vnd.kubernetes.protobuf;stream=watch"
     } else {
         "application/json"
     };
-    Ok(response::new(StatusCode::OK, HeaderValue::from_static(kind), response::stream(pieces)))
+    Ok(response::new(StatusCode::OK, HeaderValue::from_static(kind), response::stream(chunks)))
 }
 
 /// One client's watch. It is pull-based and buffers at most one chunk: a slow client falls behind in the store's ring
 /// buffer, and gets an error once its position is overwritten.
-struct Stream {
+struct WatchStream {
     watches: Arc<Watches>,
-    events: Events,
+    events: EventWriter,
     filter: Filter,
     bookmarks: bool,
     next_bookmark: Instant,
     end: Instant,
     /// When the last chunk was sent; `None` until the initial events are done.
     sent: Option<Instant>,
-    fed: Fed,
+    activity: Activity,
     /// In-process clients are not batched: sending is cheap, and their latency affects others.
     in_process: bool,
     stopping: CancellationToken,
     /// Initial events that remain to be sent.
-    state: Option<State>,
+    initial: Option<InitialEvents>,
     /// `None` once the watch has ended.
     watch: Option<Watch>,
 }
 
 /// Cursor over the objects of one revision, sent a chunk at a time. The snapshot is not held between chunks, so the
 /// watch fails if the revision is compacted.
-struct State {
+struct InitialEvents {
     revision: Revision,
     prefix: Bytes,
     /// The next key to read; `None` at the end.
     next: Option<Bytes>,
     /// Objects read ahead, because reopening a revision is costly.
-    found: VecDeque<Bytes>,
+    buffered: VecDeque<Bytes>,
     /// Whether to send the `initial-events-end` bookmark.
-    tells_end: bool,
+    sends_end_bookmark: bool,
 }
 
-enum Turn {
+enum Wakeup {
     Events(Arc<[Event]>),
-    Over(Option<RevisionError>),
+    End(Option<RevisionError>),
     Bookmark,
 }
 
-impl Stream {
+impl WatchStream {
     /// Returns the next chunk; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            self.show_state();
-            self.gather();
+            self.send_initial_events();
+            self.drain_ready();
             if !self.events.is_empty() {
                 self.wait_for_more().await;
                 return self.events.take();
             }
             let watch = self.watch.as_mut()?;
-            let turn = tokio::select! {
+            let wakeup = tokio::select! {
                 biased;
-                () = self.stopping.cancelled() => Turn::Over(None),
-                events = watch.next() => events.map_or_else(|error| Turn::Over(Some(error)), Turn::Events),
-                () = tokio::time::sleep_until(self.end) => Turn::Over(None),
-                () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => Turn::Bookmark,
+                () = self.stopping.cancelled() => Wakeup::End(None),
+                events = watch.next() => events.map_or_else(|error| Wakeup::End(Some(error)), Wakeup::Events),
+                () = tokio::time::sleep_until(self.end) => Wakeup::End(None),
+                () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => Wakeup::Bookmark,
             };
-            match turn {
-                Turn::Events(events) => self.changes(&events),
-                Turn::Over(None) => self.watch = None,
-                Turn::Over(Some(error)) => self.error(&unreadable(&error)),
-                Turn::Bookmark => {
+            match wakeup {
+                Wakeup::Events(events) => self.changes(&events),
+                Wakeup::End(None) => self.watch = None,
+                Wakeup::End(Some(error)) => self.error(&revision_error(&error)),
+                Wakeup::Bookmark => {
                     let progress = watch.progress();
-                    self.next_bookmark = Instant::now() + BOOKMARK_EVERY;
+                    self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
                     self.events.bookmark(progress, false);
                 }
             }
@@ -211,68 +211,68 @@ impl Stream {
 
     /// Waits for the batching delay, then adds the events that arrived meanwhile.
     async fn wait_for_more(&mut self) {
-        if self.in_process || self.state.is_some() {
+        if self.in_process || self.initial.is_some() {
             return;
         }
         let batching = &self.watches.batching;
-        let due = self.sent.map(|sent| sent + batching.apart());
-        batching.note(&mut self.fed);
+        let due = self.sent.map(|sent| sent + batching.delay());
+        batching.record_send(&mut self.activity);
         if let Some(due) = due
             // Timers have millisecond resolution.
             && due.saturating_duration_since(Instant::now()) >= TICK
             && !self.events.is_full()
         {
             tokio::time::sleep_until(due).await;
-            self.gather();
+            self.drain_ready();
         }
         self.sent = Some(Instant::now());
     }
 
     /// Buffers the events that are ready, up to one chunk.
-    fn gather(&mut self) {
-        while self.state.is_none() && !self.events.is_full() {
+    fn drain_ready(&mut self) {
+        while self.initial.is_none() && !self.events.is_full() {
             if self.stopping.is_cancelled() || Instant::now() >= self.end {
                 return self.watch = None;
             }
             let Some(watch) = &mut self.watch else { return };
             match watch.next().now_or_never() {
                 Some(Ok(events)) => self.changes(&events),
-                Some(Err(error)) => self.error(&unreadable(&error)),
+                Some(Err(error)) => self.error(&revision_error(&error)),
                 None => return,
             }
         }
     }
 
     /// Buffers one chunk of initial events.
-    fn show_state(&mut self) {
-        let shown = self.state.take().map(|state| self.show(state));
-        match shown {
-            Some(Ok(rest)) => self.state = rest,
+    fn send_initial_events(&mut self) {
+        let result = self.initial.take().map(|state| self.write_initial_chunk(state));
+        match result {
+            Some(Ok(rest)) => self.initial = rest,
             Some(Err(status)) => self.error(&status),
             None => {}
         }
     }
 
     /// Buffers one chunk of initial events and returns the cursor if more remain.
-    fn show(&mut self, mut state: State) -> Result<Option<State>, Status> {
+    fn write_initial_chunk(&mut self, mut state: InitialEvents) -> Result<Option<InitialEvents>, Status> {
         while !self.events.is_full() {
-            if let Some(object) = state.found.pop_front() {
+            if let Some(object) = state.buffered.pop_front() {
                 self.events.object("ADDED", &object)?;
             } else if let Some(start) = state.next.take() {
                 let snapshot =
-                    self.watches.storage.store().snapshot_at(state.revision).map_err(|error| unreadable(&error))?;
+                    self.watches.storage.store().snapshot_at(state.revision).map_err(|error| revision_error(&error))?;
                 let here = snapshot.range(start..).take_while(|(key, _)| key.starts_with(&state.prefix));
                 for (key, entry) in here {
-                    if state.found.len() == FOUND {
+                    if state.buffered.len() == INITIAL_BATCH_SIZE {
                         state.next = Some(key.clone());
                         break;
                     }
                     if self.filter.matches(&entry.value) {
-                        state.found.push_back(entry.value.clone());
+                        state.buffered.push_back(entry.value.clone());
                     }
                 }
             } else {
-                if state.tells_end {
+                if state.sends_end_bookmark {
                     self.events.bookmark(state.revision, true);
                 }
                 return Ok(None);
@@ -290,23 +290,24 @@ impl Stream {
     }
 
     fn change(&mut self, event: &Event) -> Result<(), Status> {
-        let chosen = |entry: &&corten_store::Entry| {
-            self.filter.is_empty() || self.filter.matches_facts(&self.events.facts(&event.key, entry), &entry.value)
+        let is_selected = |entry: &&corten_store::Entry| {
+            self.filter.is_empty()
+                || self.filter.matches_attributes(&self.events.attributes(&event.key, entry), &entry.value)
         };
-        let before = event.previous.as_ref().filter(chosen);
-        let after = event.entry.as_ref().filter(chosen);
+        let before = event.previous.as_ref().filter(is_selected);
+        let after = event.entry.as_ref().filter(is_selected);
         match (before, after) {
             (None, None) => Ok(()),
-            (None, Some(entry)) => self.events.change("ADDED", event, &Seen::Now(entry)),
-            (Some(_), Some(entry)) => self.events.change("MODIFIED", event, &Seen::Now(entry)),
-            (Some(entry), None) => self.events.change("DELETED", event, &Seen::Last(entry)),
+            (None, Some(entry)) => self.events.change("ADDED", event, &EventObject::Current(entry)),
+            (Some(_), Some(entry)) => self.events.change("MODIFIED", event, &EventObject::Current(entry)),
+            (Some(entry), None) => self.events.change("DELETED", event, &EventObject::Previous(entry)),
         }
     }
 
     /// Sends an ERROR event and ends the watch.
     fn error(&mut self, status: &Status) {
         self.events.error(status);
-        self.state = None;
+        self.initial = None;
         self.watch = None;
     }
 }

@@ -11,56 +11,56 @@ use tokio::time::Instant;
 /// A watch counts as active for at least this long after a send.
 const PERIOD: Duration = Duration::from_millis(250);
 /// Delay per active watch: about twice the CPU cost of sending a chunk, to leave time for other work.
-const PIECE: Duration = Duration::from_micros(200);
+const DELAY_PER_WATCH: Duration = Duration::from_micros(200);
 /// Upper bound of the batching delay.
-const MOST: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_millis(100);
 
 /// Counts active watches.
 pub(crate) struct WatchBatching {
     start: Instant,
-    counted: Mutex<Counted>,
+    counts: Mutex<Counts>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Counted {
+struct Counts {
     /// Index of the current period.
     period: u128,
-    fed: u32,
-    fed_before: u32,
+    active: u32,
+    previously_active: u32,
 }
 
 /// The period in which a watch was last counted.
 #[derive(Default)]
-pub(crate) struct Fed(Option<u128>);
+pub(crate) struct Activity(Option<u128>);
 
 impl Default for WatchBatching {
     fn default() -> Self {
-        Self { start: Instant::now(), counted: Mutex::default() }
+        Self { start: Instant::now(), counts: Mutex::default() }
     }
 }
 
 impl WatchBatching {
     /// Records a send on a watch.
-    pub(crate) fn note(&self, watch: &mut Fed) {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        *counted = self.renewed(*counted);
-        if watch.0.replace(counted.period) != Some(counted.period) {
-            counted.fed += 1;
+    pub(crate) fn record_send(&self, watch: &mut Activity) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        *counts = self.roll_over(*counts);
+        if watch.0.replace(counts.period) != Some(counts.period) {
+            counts.active += 1;
         }
     }
 
     /// Returns the minimum delay between two chunks of a watch.
-    pub(crate) fn apart(&self) -> Duration {
-        let counted = self.renewed(*self.counted.lock().unwrap_or_else(PoisonError::into_inner));
-        PIECE.saturating_mul(counted.fed.max(counted.fed_before)).min(MOST)
+    pub(crate) fn delay(&self) -> Duration {
+        let counts = self.roll_over(*self.counts.lock().unwrap_or_else(PoisonError::into_inner));
+        DELAY_PER_WATCH.saturating_mul(counts.active.max(counts.previously_active)).min(MAX_DELAY)
     }
 
-    fn renewed(&self, counted: Counted) -> Counted {
+    fn roll_over(&self, counts: Counts) -> Counts {
         let period = self.start.elapsed().as_nanos() / PERIOD.as_nanos();
-        match period - counted.period {
-            0 => counted,
-            1 => Counted { period, fed: 0, fed_before: counted.fed },
-            _ => Counted { period, ..Counted::default() },
+        match period - counts.period {
+            0 => counts,
+            1 => Counts { period, active: 0, previously_active: counts.active },
+            _ => Counts { period, ..Counts::default() },
         }
     }
 }
@@ -70,21 +70,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_more_are_fed_the_longer_each_waits() {
-        let crowd = WatchBatching::default();
-        let mut watches: Vec<Fed> = (0..1000).map(|_| Fed::default()).collect();
-        let mut feed = |count: usize| watches.iter_mut().take(count).for_each(|watch| crowd.note(watch));
-        assert_eq!(crowd.apart(), Duration::ZERO);
+    async fn delay_grows_with_active_watches() {
+        let batching = WatchBatching::default();
+        let mut watches: Vec<Activity> = (0..1000).map(|_| Activity::default()).collect();
+        let mut feed = |count: usize| watches.iter_mut().take(count).for_each(|watch| batching.record_send(watch));
+        assert_eq!(batching.delay(), Duration::ZERO);
         feed(1);
         feed(1);
-        assert_eq!(crowd.apart(), PIECE, "a watch counts once per period");
+        assert_eq!(batching.delay(), DELAY_PER_WATCH, "a watch counts once per period");
         feed(50);
-        assert_eq!(crowd.apart(), PIECE * 50);
+        assert_eq!(batching.delay(), DELAY_PER_WATCH * 50);
         tokio::time::advance(PERIOD).await;
-        assert_eq!(crowd.apart(), PIECE * 50, "the previous period still counts");
+        assert_eq!(batching.delay(), DELAY_PER_WATCH * 50, "the previous period still counts");
         feed(1000);
-        assert_eq!(crowd.apart(), MOST);
+        assert_eq!(batching.delay(), MAX_DELAY);
         tokio::time::advance(2 * PERIOD).await;
-        assert_eq!(crowd.apart(), Duration::ZERO);
+        assert_eq!(batching.delay(), Duration::ZERO);
     }
 }

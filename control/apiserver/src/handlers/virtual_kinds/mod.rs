@@ -53,12 +53,12 @@ fn review(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept_no_table(request.header(ACCEPT))?;
-    let (asked, warnings) = decode::object(request, target.kind.names())?;
+    let format = negotiate::accept_no_table(request.header(ACCEPT))?;
+    let (object, warnings) = decode::object(request, target.kind.names())?;
     let (names, namespace) = (target.kind.names(), target.namespace.as_deref());
-    let answered = reviews::review(authenticator, authorizer, &request.user, names, namespace, asked)?;
-    let bytes = answered.to_string().into();
-    encode::object(authenticator.storage.clock(), request, form, target.kind, &bytes, StatusCode::CREATED, &warnings)
+    let reviewed = reviews::review(authenticator, authorizer, &request.user, names, namespace, object)?;
+    let bytes = reviewed.to_string().into();
+    encode::object(authenticator.storage.clock(), request, format, target.kind, &bytes, StatusCode::CREATED, &warnings)
 }
 
 /// The legacy `bindings` resource, where the Binding names the pod.
@@ -90,12 +90,12 @@ async fn component(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let name = target.name.as_deref().unwrap_or_default();
     let checked = components.check(storage.store()).await.into_iter().find(|checked| checked.name == name);
     let checked = checked.ok_or_else(|| Status::not_found(target.kind.names(), name))?;
     let bytes = component_status(&checked).to_string().into();
-    encode::object(storage.clock(), request, form, target.kind, &bytes, StatusCode::OK, &Vec::new())
+    encode::object(storage.clock(), request, format, target.kind, &bytes, StatusCode::OK, &Vec::new())
 }
 
 async fn all_components(
@@ -104,15 +104,15 @@ async fn all_components(
     request: &Request,
     target: &Target,
 ) -> Result<Response, Status> {
-    let form = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::accept(request.header(ACCEPT))?;
     let filter = Filter::parse(target.kind, &request.query)?;
     let checked = components.check(storage.store()).await;
     let all = checked.iter().map(|checked| Bytes::from(component_status(checked).to_string()));
     let items: Vec<Bytes> = all.filter(|item| filter.matches(item)).collect();
-    encode::list(storage.clock(), request, form, target, &items, &json!({}))
+    encode::list(storage.clock(), request, format, target, &items, &json!({}))
 }
 
-fn component_status(checked: &components::Checked) -> Value {
+fn component_status(checked: &components::CheckResult) -> Value {
     let condition = match &checked.failure {
         None => json!({"type": "Healthy", "status": "True", "message": "ok"}),
         Some(why) => json!({"type": "Healthy", "status": "False", "message": why, "error": why}),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::authn::{Authenticator, Bearer};
 use crate::authz::rules::Rule;
-use crate::authz::{Attributes, Authorizer, KEEPER_LABEL, NODE_FIELD, Node, Resource, What};
+use crate::authz::{Attributes, Authorizer, AuthzTarget, NODE_FIELD, Node, Resource, VOLUME_NODE_LABEL};
 use crate::identity::Identity;
 use crate::meta;
 
@@ -23,31 +23,31 @@ pub(crate) fn review(
     user: &Identity,
     names: &Names,
     namespace: Option<&str>,
-    mut asked: Value,
+    mut object: Value,
 ) -> Result<Value, Status> {
     let status = match names.kind {
         "SelfSubjectReview" => json!({"userInfo": user.to_json()}),
-        "TokenReview" => token(authenticator, &asked["spec"])?,
-        "SelfSubjectRulesReview" => rules(authorizer, user, &asked["spec"])?,
+        "TokenReview" => token(authenticator, &object["spec"])?,
+        "SelfSubjectRulesReview" => rules(authorizer, user, &object["spec"])?,
         "SelfSubjectAccessReview" => {
-            validate(names, &asked, None, false)?;
-            access(authorizer, user, &asked["spec"])
+            validate(names, &object, None, false)?;
+            access(authorizer, user, &object["spec"])
         }
         "SubjectAccessReview" => {
-            validate(names, &asked, None, true)?;
-            access(authorizer, &subject(&asked["spec"]), &asked["spec"])
+            validate(names, &object, None, true)?;
+            access(authorizer, &subject(&object["spec"]), &object["spec"])
         }
         "LocalSubjectAccessReview" => {
-            validate(names, &asked, Some(namespace.unwrap_or_default()), true)?;
-            access(authorizer, &subject(&asked["spec"]), &asked["spec"])
+            validate(names, &object, Some(namespace.unwrap_or_default()), true)?;
+            access(authorizer, &subject(&object["spec"]), &object["spec"])
         }
         _ => return Err(Status::method_not_allowed()),
     };
     if names.kind == "SelfSubjectReview" {
-        asked["metadata"] = json!({"creationTimestamp": meta::time(authenticator.storage.clock().now())});
+        object["metadata"] = json!({"creationTimestamp": meta::time(authenticator.storage.clock().now())});
     }
-    asked["status"] = status;
-    Ok(asked)
+    object["status"] = status;
+    Ok(object)
 }
 
 fn text(value: &Value) -> &str {
@@ -55,7 +55,7 @@ fn text(value: &Value) -> &str {
 }
 
 fn texts(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(|own| own.as_str().map(str::to_owned)).collect()
+    value.as_array().into_iter().flatten().filter_map(|item| item.as_str().map(str::to_owned)).collect()
 }
 
 /// Returns the subject of a review exactly as given, without implicit groups.
@@ -75,22 +75,22 @@ fn subject(spec: &Value) -> Identity {
 }
 
 fn access(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Value {
-    let of = &spec["resourceAttributes"];
-    let asked = if of.is_object() {
+    let given = &spec["resourceAttributes"];
+    let attributes = if given.is_object() {
         let resource = Resource {
-            group: text(&of["group"]),
-            resource: text(&of["resource"]),
-            subresource: text(&of["subresource"]),
-            namespace: text(&of["namespace"]),
-            name: text(&of["name"]).into(),
-            node: selected_node(of).map(Into::into),
+            group: text(&given["group"]),
+            resource: text(&given["resource"]),
+            subresource: text(&given["subresource"]),
+            namespace: text(&given["namespace"]),
+            name: text(&given["name"]).into(),
+            node: selected_node(given).map(Into::into),
         };
-        Attributes::to(text(&of["verb"]), resource)
+        Attributes::for_resource(text(&given["verb"]), resource)
     } else {
-        let of = &spec["nonResourceAttributes"];
-        Attributes { verb: text(&of["verb"]).into(), what: What::Path(text(&of["path"])) }
+        let given = &spec["nonResourceAttributes"];
+        Attributes { verb: text(&given["verb"]).into(), target: AuthzTarget::Path(text(&given["path"])) }
     };
-    let decision = authorizer.explain(user, &asked);
+    let decision = authorizer.explain(user, &attributes);
     let mut status = json!({"allowed": decision.allowed});
     if !decision.reason.is_empty() {
         status["reason"] = decision.reason.into();
@@ -99,17 +99,22 @@ fn access(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Value {
 }
 
 /// Returns the node that the review's selectors restrict it to, as in an actual request.
-fn selected_node(of: &Value) -> Option<String> {
-    let of_volumes = (text(&of["group"]), text(&of["resource"])) == ("", "persistentvolumes");
-    let (selector, key) =
-        if of_volumes { (&of["labelSelector"], KEEPER_LABEL) } else { (&of["fieldSelector"], NODE_FIELD) };
+fn selected_node(attributes: &Value) -> Option<String> {
+    let of_volumes = (text(&attributes["group"]), text(&attributes["resource"])) == ("", "persistentvolumes");
+    let (selector, key) = if of_volumes {
+        (&attributes["labelSelector"], VOLUME_NODE_LABEL)
+    } else {
+        (&attributes["fieldSelector"], NODE_FIELD)
+    };
     // Only a single value restricts the request to one node.
-    let demanded = |own: &Value| match own["values"].as_array().map(Vec::as_slice) {
-        Some([Value::String(node)]) if own["key"] == key && own["operator"] == "In" => Some(node.clone()),
+    let required_node = |requirement: &Value| match requirement["values"].as_array().map(Vec::as_slice) {
+        Some([Value::String(node)]) if requirement["key"] == key && requirement["operator"] == "In" => {
+            Some(node.clone())
+        }
         _ => None,
     };
     let mut requirements = selector["requirements"].as_array().into_iter().flatten();
-    if let Some(node) = requirements.find_map(demanded) {
+    if let Some(node) = requirements.find_map(required_node) {
         return Some(node);
     }
     let raw = text(&selector["rawSelector"]);
@@ -121,9 +126,9 @@ fn selected_node(of: &Value) -> Option<String> {
 }
 
 /// Wording: pkg/apis/authorization/validation of Kubernetes. `namespace` is that of a local review.
-fn validate(names: &Names, asked: &Value, namespace: Option<&str>, of_others: bool) -> Result<(), Status> {
+fn validate(names: &Names, object: &Value, namespace: Option<&str>, needs_subject: bool) -> Result<(), Status> {
     let mut errs = FieldErrors::default();
-    let spec = &asked["spec"];
+    let spec = &object["spec"];
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let shown = |value: &Value, why: &str| Problem::Invalid(value.to_string(), why.to_owned());
     if resource.is_object() && path.is_object() {
@@ -134,26 +139,26 @@ fn validate(names: &Names, asked: &Value, namespace: Option<&str>, of_others: bo
         let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
         errs.push("spec.resourceAttributes", shown(&Value::Null, why));
     }
-    if of_others && text(&spec["user"]).is_empty() && texts(&spec["groups"]).is_empty() {
+    if needs_subject && text(&spec["user"]).is_empty() && texts(&spec["groups"]).is_empty() {
         errs.invalid("spec.user", text(&spec["user"]), "at least one of user or group must be specified");
     }
     // Ignore fields that clients add automatically; a name or labels suggest that the client expects the review to be
     // stored.
     let harmless = ["managedFields", "creationTimestamp", "namespace"];
-    let metadata = asked["metadata"].as_object().into_iter().flatten();
+    let metadata = object["metadata"].as_object().into_iter().flatten();
     let mut given = metadata.filter(|(key, value)| !value.is_null() && !harmless.contains(&key.as_str()));
-    let own_namespace = text(&asked["metadata"]["namespace"]);
+    let object_namespace = text(&object["metadata"]["namespace"]);
     match namespace {
-        None if given.next().is_some() || !own_namespace.is_empty() => {
-            errs.push("metadata", shown(&asked["metadata"], "must be empty"));
+        None if given.next().is_some() || !object_namespace.is_empty() => {
+            errs.push("metadata", shown(&object["metadata"], "must be empty"));
         }
         Some(_) if given.next().is_some() => {
-            errs.push("metadata", shown(&asked["metadata"], "must be empty except for namespace"));
+            errs.push("metadata", shown(&object["metadata"], "must be empty except for namespace"));
         }
         _ => {}
     }
     if let Some(namespace) = namespace {
-        if !own_namespace.is_empty() && own_namespace != namespace {
+        if !object_namespace.is_empty() && object_namespace != namespace {
             let why = "the namespace of the provided object does not match the namespace sent on the request";
             return Err(Status::bad_request(why));
         }
@@ -175,7 +180,7 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
         return Err(Status::bad_request("no namespace on request"));
     }
     let (rules, mut missing) = authorizer.policy(|policy| policy.rules_of(user, namespace));
-    if Node::of(user).is_some() {
+    if Node::from_user(user).is_some() {
         missing.insert(0, "node authorizer does not support user rule resolution".to_owned());
     }
     let of_resources = |rule: &&Rule| !rule.resources.is_empty();

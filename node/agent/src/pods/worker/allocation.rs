@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::super::admission::Refusal;
+use super::super::admission::Rejection;
 use super::super::images::next_delay;
-use super::super::is_over;
-use super::super::model::{Sandbox, Slot, final_phase};
+use super::super::is_terminal;
+use super::super::model::{ContainerSlot, Sandbox, final_phase};
 use super::Worker;
-use crate::devices::Lack;
+use crate::devices::AllocationError;
 
 /// Retry interval for resources that are about to be released.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const REASON: &str = "UnexpectedAdmissionError";
 
 /// How to proceed after an allocation error, with its message.
@@ -21,19 +21,21 @@ enum Outcome {
     /// Retry with backoff.
     BackOff(String),
     /// Continue without the resource.
-    GoOn(String),
+    Continue(String),
     /// Fail the pod, so that its controller creates a replacement.
-    Refuse(String),
+    Reject(String),
 }
 
-fn outcome(lack: Lack, has_run: bool, runs: bool) -> Outcome {
-    match lack {
-        Lack::Passing => Outcome::Wait,
+fn outcome(error: AllocationError, has_run: bool, is_running: bool) -> Outcome {
+    match error {
+        AllocationError::Transient => Outcome::Wait,
         // Shared CPUs are better than terminating a running pod.
-        Lack::Processors(why) if runs => Outcome::GoOn(why),
+        AllocationError::Cpus(why) if is_running => Outcome::Continue(why),
         // It was admitted before, and its devices may return.
-        Lack::Devices(why) if has_run => Outcome::BackOff(why),
-        Lack::Devices(why) | Lack::Loss(why) | Lack::Processors(why) => Outcome::Refuse(why),
+        AllocationError::Devices(why) if has_run => Outcome::BackOff(why),
+        AllocationError::Devices(why) | AllocationError::DevicesLost(why) | AllocationError::Cpus(why) => {
+            Outcome::Reject(why)
+        }
     }
 }
 
@@ -41,43 +43,45 @@ impl Worker {
     /// Allocates devices and CPUs. Returns whether the pod can proceed; otherwise it is retried or rejected.
     pub(super) async fn allocate(&mut self) -> bool {
         let has_run = self.observed.slots.values().any(|slot| slot.newest.is_some());
-        let runs = self.observed.slots.values().any(Slot::is_running);
-        let Err(lack) = self.try_allocate(runs).await else { return true };
-        match outcome(lack, has_run, runs) {
-            Outcome::Wait => self.observed.sandbox = Sandbox::Failed { until: self.now() + AGAIN },
+        let is_running = self.observed.slots.values().any(ContainerSlot::is_running);
+        let Err(error) = self.try_allocate(is_running).await else { return true };
+        match outcome(error, has_run, is_running) {
+            Outcome::Wait => self.observed.sandbox = Sandbox::Failed { until: self.now() + RETRY_INTERVAL },
             Outcome::BackOff(why) => {
                 let delay = next_delay(self.sandbox_delay);
                 self.sandbox_delay = Some(delay);
                 self.observed.sandbox = Sandbox::Failed { until: self.now() + delay };
                 self.events.warning(None, REASON, why);
             }
-            Outcome::GoOn(why) => {
+            Outcome::Continue(why) => {
                 self.events.warning(None, REASON, format!("{why}: the pod uses the shared CPU pool"));
                 return true;
             }
-            Outcome::Refuse(why) => {
+            Outcome::Reject(why) => {
                 // Upstream's message.
                 let message = format!("Allocate failed due to {why}, which is unexpected");
                 self.events.warning(None, REASON, message.clone());
-                self.observed.refusal = Some(Refusal { reason: REASON.to_owned(), message });
+                self.observed.rejection = Some(Rejection { reason: REASON.to_owned(), message });
             }
         }
         false
     }
 
-    async fn try_allocate(&self, runs: bool) -> Result<(), Lack> {
+    async fn try_allocate(&self, is_running: bool) -> Result<(), AllocationError> {
         let needs_nothing = |uid: &str| {
-            let pod = self.shared.bound().into_iter().find(|pod| pod.metadata.uid.as_deref() == Some(uid));
+            let pod = self.shared.desired_pods().into_iter().find(|pod| pod.metadata.uid.as_deref() == Some(uid));
             // A pod deleted from the API server may still be terminating here.
-            pod.is_none_or(|pod| is_over(&pod))
+            pod.is_none_or(|pod| is_terminal(&pod))
         };
-        self.shared.devices.allocate(&self.pod, runs, needs_nothing).await?;
+        self.shared.devices.allocate(&self.pod, is_running, needs_nothing).await?;
         self.shared.cpus.allocate(&self.pod, needs_nothing)
     }
 
     /// Releases a terminated pod's devices and CPUs. Other pods may need them as soon as its termination is visible.
-    pub(super) fn give_back(&self) {
-        if final_phase(&self.pod, &self.observed).is_some() && !self.observed.slots.values().any(Slot::is_running) {
+    pub(super) fn release_resources(&self) {
+        if final_phase(&self.pod, &self.observed).is_some()
+            && !self.observed.slots.values().any(ContainerSlot::is_running)
+        {
             self.shared.devices.retain(|uid| uid != self.uid);
             self.shared.cpus.retain(|uid| uid != self.uid);
         }
@@ -89,22 +93,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_goes_on_waits_or_fails() {
+    fn allocation_errors_lead_to_retry_fallback_or_rejection() {
         let why = || "why".to_owned();
         let (new, has_run, runs) = ((false, false), (true, false), (true, true));
-        for (lack, past, expected) in [
-            (Lack::Passing, new, Outcome::Wait),
-            (Lack::Passing, runs, Outcome::Wait),
-            (Lack::Devices(why()), new, Outcome::Refuse(why())),
-            (Lack::Devices(why()), has_run, Outcome::BackOff(why())),
-            (Lack::Devices(why()), runs, Outcome::BackOff(why())),
-            (Lack::Loss(why()), has_run, Outcome::Refuse(why())),
-            (Lack::Processors(why()), new, Outcome::Refuse(why())),
-            (Lack::Processors(why()), has_run, Outcome::Refuse(why())),
-            (Lack::Processors(why()), runs, Outcome::GoOn(why())),
+        for (error, past, expected) in [
+            (AllocationError::Transient, new, Outcome::Wait),
+            (AllocationError::Transient, runs, Outcome::Wait),
+            (AllocationError::Devices(why()), new, Outcome::Reject(why())),
+            (AllocationError::Devices(why()), has_run, Outcome::BackOff(why())),
+            (AllocationError::Devices(why()), runs, Outcome::BackOff(why())),
+            (AllocationError::DevicesLost(why()), has_run, Outcome::Reject(why())),
+            (AllocationError::Cpus(why()), new, Outcome::Reject(why())),
+            (AllocationError::Cpus(why()), has_run, Outcome::Reject(why())),
+            (AllocationError::Cpus(why()), runs, Outcome::Continue(why())),
         ] {
-            let shown = format!("{lack:?} {past:?}");
-            assert_eq!(outcome(lack, past.0, past.1), expected, "{shown}");
+            let shown = format!("{error:?} {past:?}");
+            assert_eq!(outcome(error, past.0, past.1), expected, "{shown}");
         }
     }
 }

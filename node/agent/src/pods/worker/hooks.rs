@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{Container, LifecycleHandler};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::super::model::{PostStart, Slot, Stage};
+use super::super::model::{ContainerSlot, PostStart, StopStage};
 use super::{HookKind, Message, Worker};
 use crate::probes::hooks::Hook;
 
@@ -25,32 +25,32 @@ impl Worker {
             pod_ip: self.observed.ips.first().copied(),
             handler,
         };
-        let (own, told) = (self.own.clone(), id.clone());
+        let (sender, container_id) = (self.self_sender.clone(), id.clone());
         let task = tokio::spawn(async move {
             let result = hook.run().await;
-            if let Some(own) = own.upgrade() {
-                let _ = own.send(Message::Hooked { id: told, hook: kind, result });
+            if let Some(sender) = sender.upgrade() {
+                let _ = sender.send(Message::HookFinished { id: container_id, hook: kind, result });
             }
         });
         self.hooks.insert(id, AbortOnDropHandle::new(task));
     }
 
     /// Handles the result of a hook.
-    pub(super) fn hooked(&mut self, id: &str, kind: HookKind, result: Result<(), String>) {
+    pub(super) fn on_hook_finished(&mut self, id: &str, kind: HookKind, result: Result<(), String>) {
         let slots = &mut self.observed.slots;
-        let is_own = |slot: &Slot| slot.newest.as_ref().is_some_and(|own| own.id == id);
-        let Some((name, slot)) = slots.iter_mut().find(|(_, slot)| slot.is_running() && is_own(slot)) else { return };
+        let has_id = |slot: &ContainerSlot| slot.newest.as_ref().is_some_and(|newest| newest.id == id);
+        let Some((name, slot)) = slots.iter_mut().find(|(_, slot)| slot.is_running() && has_id(slot)) else { return };
         let name = name.clone();
         match (kind, result) {
             (HookKind::PostStart, Ok(())) => slot.post_start = PostStart::Done,
             (HookKind::PostStart, Err(why)) => {
                 slot.post_start = PostStart::Failed(why);
                 self.events.warning(Some(&name), "FailedPostStartHook", "PostStartHook failed");
-                self.stop_container(&name, self.now() + self.own_grace(), "FailedPostStartHook");
+                self.stop_container(&name, self.now() + self.spec_grace(), "FailedPostStartHook");
             }
             (HookKind::PreStop, result) => {
-                if let Some(stopping) = slot.stopping.as_mut().filter(|stopping| stopping.stage == Stage::Hook) {
-                    stopping.stage = Stage::Waits;
+                if let Some(stopping) = slot.stopping.as_mut().filter(|stopping| stopping.stage == StopStage::Hook) {
+                    stopping.stage = StopStage::AwaitingSignal;
                 }
                 if result.is_err() {
                     self.events.warning(Some(&name), "FailedPreStopHook", "PreStopHook failed");

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 
 use super::Worker;
 use crate::pod_logs::PodLogs;
-use crate::pods::model::Slot;
+use crate::pods::model::ContainerSlot;
 
 impl Worker {
     pub(super) fn logs(&self) -> PodLogs {
@@ -24,12 +24,12 @@ impl Worker {
         let Some(root) = self.shared.config.pod_logs_dir.clone() else { return };
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         let slots = self.observed.slots.values();
-        let has_writers = slots.clone().any(Slot::is_running);
+        let has_writers = slots.clone().any(ContainerSlot::is_running);
         let containers: Vec<_> = slots.flat_map(|slot| [&slot.newest, &slot.previous]).flatten().cloned().collect();
         let (logs, directory) = (self.logs(), root.clone());
         let work = corten_base::blocking(move || {
-            let placed = logs.place(&directory, has_writers);
-            placed.and(containers.iter().try_for_each(|container| logs.link(&namespace, &name, container)))
+            let moved = logs.move_to(&directory, has_writers);
+            moved.and(containers.iter().try_for_each(|container| logs.link(&namespace, &name, container)))
         });
         if let Err(error) = work.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
             let message =

@@ -11,22 +11,22 @@ use crate::resources;
 
 impl Worker {
     /// Allocates the desired resources, if the node has them.
-    pub(super) fn consider_resize(&mut self) {
+    pub(super) fn admit_resize(&mut self) {
         let over = self.observed.stop.is_some() || final_phase(&self.pod, &self.observed).is_some();
-        if Arc::ptr_eq(&self.wanted, &self.pod) || over {
+        if Arc::ptr_eq(&self.desired, &self.pod) || over {
             self.observed.resize.pending = None;
             return;
         }
-        let asked = if [&self.pod, &self.wanted].into_iter().any(|pod| self.shared.cpus.are_fixed(pod)) {
+        let result = if [&self.pod, &self.desired].into_iter().any(|pod| self.shared.cpus.uses_exclusive_cpus(pod)) {
             Err(("Infeasible", "cannot resize a running pod that has exclusive CPUs".to_owned()))
         } else {
-            self.shared.grants.ask(&self.wanted, self.shared.bound(), &self.shared.node.allocatable)
+            self.shared.allocations.allocate(&self.desired, self.shared.desired_pods(), &self.shared.node.allocatable)
         };
-        match asked {
+        match result {
             Ok(()) => {
                 // The new allocation may be smaller than the old one.
-                self.shared.room.send_replace(());
-                self.pod = Arc::clone(&self.wanted);
+                self.shared.resources_freed.send_replace(());
+                self.pod = Arc::clone(&self.desired);
                 self.volumes.iter().for_each(|volumes| volumes.pod_changed(&self.pod));
                 self.observed.resize = resize::Resize::default();
                 self.resizing = true;
@@ -36,7 +36,7 @@ impl Worker {
             Err(pending) => {
                 let (reason, why) = &pending;
                 if self.observed.resize.pending.as_ref() != Some(&pending) {
-                    let message = format!("Pod resize {reason}: {}", summary(&self.wanted, Some(why)));
+                    let message = format!("Pod resize {reason}: {}", summary(&self.desired, Some(why)));
                     let event = if *reason == "Deferred" { "ResizeDeferred" } else { "ResizeInfeasible" };
                     self.events.warning(None, event, message);
                 }
@@ -52,9 +52,9 @@ impl Worker {
             let message = format!("Pod resize error: {}", summary(&self.pod, Some(why)));
             self.events.warning(None, "ResizeError", message);
         }
-        let before = self.observed.resize.trouble.as_ref().map(|(_, _, delay)| *delay);
+        let before = self.observed.resize.error.as_ref().map(|(_, _, delay)| *delay);
         let delay = next_delay(before);
-        self.observed.resize.trouble = result.err().map(|why| (why, self.now() + delay, delay));
+        self.observed.resize.error = result.err().map(|why| (why, self.now() + delay, delay));
     }
 
     async fn try_resize(&mut self) -> Result<(), String> {
@@ -68,18 +68,18 @@ impl Worker {
                 continue;
             };
             let same = is_same(slot.resources.as_ref(), container.resources.as_ref());
-            if same || slot.outdated(&container).is_some() {
+            if same || slot.restart_reason(&container).is_some() {
                 continue;
             }
             let id = slot.newest.as_ref().map(|newest| newest.id.clone());
-            let limits = resources::treated_container(&self.pod, &container, &self.shared.node);
+            let limits = resources::container_with_qos(&self.pod, &container, &self.shared.node);
             self.update(id.as_deref(), limits).await?;
             if let Some(slot) = self.observed.slots.get_mut(&container.name) {
                 slot.resources = container.resources.clone();
             }
         }
         let qos = self.shared.node.memory_qos;
-        self.update(None, qos.treat_pod(after.clone(), &self.pod)).await?;
+        self.update(None, qos.apply_to_pod(after.clone(), &self.pod)).await?;
         self.observed.limits = Some(after);
         Ok(())
     }
@@ -89,8 +89,8 @@ impl Worker {
     }
 
     /// Records an event once the resize is fully applied.
-    pub(super) fn tell_of_resize(&mut self) {
-        if self.resizing && !resize::is_under_way(&self.pod, &self.observed) {
+    pub(super) fn record_resize_completed(&mut self) {
+        if self.resizing && !resize::is_in_progress(&self.pod, &self.observed) {
             self.resizing = false;
             let message = format!("Pod resize completed: {}", summary(&self.pod, None));
             self.events.normal(None, "ResizeCompleted", message);

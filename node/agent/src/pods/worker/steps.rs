@@ -8,8 +8,10 @@ use corten_base::{Timestamp, chain};
 
 use super::super::admission::host_ports;
 use super::super::adopt::adopt_missed;
-use super::super::images::{self, Missing};
-use super::super::model::{End, ImageState, PostStart, Sandbox, Slot, Stage, Stopping, Trouble, container_named};
+use super::super::images::{self, ImageFailure};
+use super::super::model::{
+    ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason, container_named,
+};
 use super::super::signals;
 use super::{HookKind, Message, Worker};
 use crate::container::{self, container_spec, pod_spec};
@@ -20,13 +22,13 @@ use crate::resources;
 use crate::volumes::VolumeError;
 
 /// Maximum backoff after a failed container start, and after a failure to create or remove the sandbox.
-const MOST_START_DELAY: Duration = Duration::from_secs(20);
-const MOST_SANDBOX_DELAY: Duration = Duration::from_secs(10);
+const MAX_START_DELAY: Duration = Duration::from_secs(20);
+const MAX_SANDBOX_DELAY: Duration = Duration::from_secs(10);
 /// Maximum backoff after a volume setup failure, as in upstream's volume manager.
-const MOST_VOLUME_DELAY: Duration = Duration::from_secs(122);
-const FIRST_SANDBOX_DELAY: Duration = Duration::from_millis(500);
+const MAX_VOLUME_DELAY: Duration = Duration::from_secs(122);
+const INITIAL_SANDBOX_DELAY: Duration = Duration::from_millis(500);
 /// Retry interval after a failed kill.
-const KILL_AGAIN: Duration = Duration::from_secs(1);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The runtime's error reason for a program that cannot be executed, and the exit code reported for it.
 const START_ERROR: &str = "StartError";
 const START_ERROR_CODE: i32 = 128;
@@ -36,7 +38,7 @@ const IMAGE_ERROR: &str = "ImageInspectError";
 impl Worker {
     pub(super) async fn create_sandbox(&mut self) {
         if self.sources.is_none() {
-            self.follow_sources();
+            self.watch_sources();
         }
         if !self.allocate().await {
             return;
@@ -46,14 +48,14 @@ impl Worker {
                 self.observed.sandbox = Sandbox::Ready;
                 self.observed.limits.get_or_insert_with(|| resources::pod(&self.pod));
                 self.sandbox_delay = None;
-                if self.observed.slots.values().any(Slot::is_running) {
+                if self.observed.slots.values().any(ContainerSlot::is_running) {
                     // Adopted containers may write to another directory.
                     self.reconcile_logs().await;
                 }
             }
             Err((reason, message)) => {
-                let most = if reason == VolumeError::REASON { MOST_VOLUME_DELAY } else { MOST_SANDBOX_DELAY };
-                let delay = self.sandbox_delay.map_or(FIRST_SANDBOX_DELAY, |delay| delay * 2).min(most);
+                let max = if reason == VolumeError::REASON { MAX_VOLUME_DELAY } else { MAX_SANDBOX_DELAY };
+                let delay = self.sandbox_delay.map_or(INITIAL_SANDBOX_DELAY, |delay| delay * 2).min(max);
                 self.sandbox_delay = Some(delay);
                 self.observed.sandbox = Sandbox::Failed { until: self.now() + delay };
                 self.events.warning(None, reason, message);
@@ -61,8 +63,8 @@ impl Worker {
         }
     }
 
-    pub(super) fn follow_sources(&mut self) {
-        let used = self.shared.sources.follow(&self.pod);
+    pub(super) fn watch_sources(&mut self) {
+        let used = self.shared.sources.watch_pod(&self.pod);
         let changes = used.changes();
         self.sources = Some((used, changes));
     }
@@ -77,13 +79,17 @@ impl Worker {
         let config = &self.shared.config;
         let mut spec = pod_spec(&self.pod, &self.shared.node).map_err(failed("invalid pod spec"))?;
         spec.handler = handler;
-        self.shared.cpus.fit(&mut spec.resources, &self.uid, None);
+        self.shared.cpus.apply_to(&mut spec.resources, &self.uid, None);
         let state = config.runtime.create_pod(spec).await.map_err(failed("cannot create namespaces"))?;
         adopt_missed(&mut self.observed, &self.pod, &state, config.clock.now());
         self.observed.ips = match &state.netns {
             Some(netns) => {
-                if std::mem::take(&mut self.relink) {
-                    config.network.detach(&self.uid).await.map_err(failed("cannot detach the old network namespace"))?;
+                if std::mem::take(&mut self.reattach_network) {
+                    config
+                        .network
+                        .detach(&self.uid)
+                        .await
+                        .map_err(failed("cannot detach the old network namespace"))?;
                 }
                 let ips = config.network.attach(&self.uid, netns).await;
                 let ips = ips.map_err(failed("cannot set up network"))?;
@@ -95,7 +101,7 @@ impl Worker {
         };
         let volumes = self.shared.volumes.mount(&self.pod, &self.observed.ips).await;
         let volumes = Arc::new(volumes.map_err(|error| (VolumeError::REASON, error.to_string()))?);
-        self.shared.lookup.note_volumes(&self.uid, &volumes);
+        self.shared.lookup.register_volumes(&self.uid, &volumes);
         self.volumes = Some(volumes);
         Ok(())
     }
@@ -107,7 +113,7 @@ impl Worker {
             return Ok(String::new());
         }
         let handler = self.shared.sources.runtime_handler(class).await;
-        let runs = self.observed.slots.values().any(Slot::is_running);
+        let runs = self.observed.slots.values().any(ContainerSlot::is_running);
         match handler {
             Ok(Some(handler)) if self.shared.config.runtime.has_handler(&handler) => Ok(handler),
             // A running pod was already admitted.
@@ -135,7 +141,7 @@ impl Worker {
         };
         if let Err(why) = removed {
             self.events.warning(None, "FailedKillPod", format!("error killing pod: {why}"));
-            let delay = self.removal_delay.map_or(FIRST_SANDBOX_DELAY, |delay| delay * 2).min(MOST_SANDBOX_DELAY);
+            let delay = self.removal_delay.map_or(INITIAL_SANDBOX_DELAY, |delay| delay * 2).min(MAX_SANDBOX_DELAY);
             self.removal_delay = Some(delay);
             self.publish();
             tokio::time::sleep(delay).await;
@@ -156,25 +162,27 @@ impl Worker {
         let reference = container.image.clone();
         let (shared, pod, events) = (Arc::clone(&self.shared), Arc::clone(&self.pod), self.events.clone());
         let work =
-            tokio::spawn(async move { images::fetch(&shared.pulls, &shared.sources, &pod, &container, &events).await });
-        let (own, name) = (self.own.clone(), name.to_owned());
+            tokio::spawn(
+                async move { images::fetch(&shared.puller, &shared.sources, &pod, &container, &events).await },
+            );
+        let (sender, name) = (self.self_sender.clone(), name.to_owned());
         let reference = reference.unwrap_or_default();
         let named = reference.clone();
         tokio::spawn(async move {
             let died = |error| {
                 let message = format!("image pull task failed: {error}");
-                Missing { reference: named, reason: "ErrImagePull", message }
+                ImageFailure { reference: named, reason: "ErrImagePull", message }
             };
             let result = work.await.unwrap_or_else(|error| Err(died(error)));
-            if let Some(own) = own.upgrade() {
-                let _ = own.send(Message::Fetched { container: name, reference, result: Box::new(result) });
+            if let Some(sender) = sender.upgrade() {
+                let _ = sender.send(Message::Fetched { container: name, reference, result: Box::new(result) });
             }
         });
     }
 
-    pub(super) async fn look_for_image(&mut self, name: &str) {
+    pub(super) async fn recheck_image(&mut self, name: &str) {
         let Some(container) = self.container(name) else { return };
-        let found = images::look(&self.shared.pulls, &self.pod, &container, &self.events).await;
+        let found = images::find_present(&self.shared.puller, &self.pod, &container, &self.events).await;
         let now = self.now();
         let Some(slot) = self.observed.slots.get_mut(name) else { return };
         match (found, &mut slot.image) {
@@ -182,7 +190,7 @@ impl Worker {
                 slot.pull_delay = None;
                 slot.image = ImageState::Present(Box::new(fetched));
             }
-            (None, ImageState::Failed { look, .. }) => *look = now + super::LOOK,
+            (None, ImageState::Failed { recheck_at, .. }) => *recheck_at = now + super::IMAGE_RECHECK_INTERVAL,
             (None, _) => {}
         }
     }
@@ -196,15 +204,16 @@ impl Worker {
         let now = self.now();
         self.events.warning(Some(name), "Failed", format!("Error: {message}"));
         if reason == START_ERROR {
-            return self.could_not_execute(&container, id, message).await;
+            return self.record_start_error(&container, id, message).await;
         }
         let slot = self.observed.slots.entry(name.to_owned()).or_default();
         if reason == IMAGE_ERROR {
             // The image may have been garbage-collected since it was found.
             slot.image = ImageState::Unknown;
         }
-        let delay = images::next_delay(slot.trouble.as_ref().map(|trouble| trouble.delay)).min(MOST_START_DELAY);
-        slot.trouble = Some(Trouble { reason: reason.to_owned(), message, until: now + delay, delay });
+        let delay = images::next_delay(slot.waiting_reason.as_ref().map(|waiting_reason| waiting_reason.delay))
+            .min(MAX_START_DELAY);
+        slot.waiting_reason = Some(WaitingReason { reason: reason.to_owned(), message, until: now + delay, delay });
     }
 
     async fn try_start(&mut self, container: &Container, id: String) -> Result<(), PortError> {
@@ -217,8 +226,8 @@ impl Worker {
         self.reconcile_logs().await;
         let log_dir = self.logs().0;
         let pod = &self.pod;
-        let equipment = self.shared.devices.equipment(&self.uid, &container.name).await;
-        let start = container::Start {
+        let device_options = self.shared.devices.run_options(&self.uid, &container.name).await;
+        let start = container::StartParams {
             pod,
             container,
             images,
@@ -228,18 +237,18 @@ impl Worker {
             id,
             attempt,
             target,
-            equipment: equipment.map_err(|why| config_error(format!("cannot prepare its devices: {why}")))?,
+            device_options: device_options.map_err(|why| config_error(format!("cannot prepare its devices: {why}")))?,
         };
         let mut spec = container_spec(start).await?;
         let name = Some(container.name.as_str());
-        self.shared.cpus.fit(&mut spec.resources, &self.uid, name);
+        self.shared.cpus.apply_to(&mut spec.resources, &self.uid, name);
         let state = config.runtime.start_container(spec).await?;
         self.events.normal(name, "Created", "Container created");
         self.events.normal(name, "Started", "Container started");
-        self.began(container, state).await;
+        self.record_start(container, state).await;
         let post_start = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.clone());
         if let Some(handler) = post_start {
-            self.observed.slots.entry(container.name.clone()).or_default().post_start = PostStart::Runs;
+            self.observed.slots.entry(container.name.clone()).or_default().post_start = PostStart::Running;
             self.start_hook(container, HookKind::PostStart, handler);
         }
         Ok(())
@@ -248,17 +257,19 @@ impl Worker {
     /// Returns the ID of an ephemeral container's target container.
     fn target_of(&self, name: &str) -> Result<Option<String>, PortError> {
         let ephemeral = self.pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
-        let wanted = ephemeral.filter(|own| own.name == name).find_map(|own| own.target_container_name.as_deref());
-        let Some(wanted) = wanted.filter(|wanted| !wanted.is_empty()) else { return Ok(None) };
-        match self.observed.slots.get(wanted).filter(|slot| slot.is_running()).and_then(|slot| slot.newest.as_ref()) {
+        let target = ephemeral
+            .filter(|container| container.name == name)
+            .find_map(|container| container.target_container_name.as_deref());
+        let Some(target) = target.filter(|target| !target.is_empty()) else { return Ok(None) };
+        match self.observed.slots.get(target).filter(|slot| slot.is_running()).and_then(|slot| slot.newest.as_ref()) {
             Some(newest) => Ok(Some(newest.id.clone())),
-            None => Err(config_error(format!("unable to find target container {wanted}"))),
+            None => Err(config_error(format!("unable to find target container {target}"))),
         }
     }
 
     /// Records a program that cannot be executed as an attempt that exited immediately, as upstream's runtimes report
     /// it.
-    async fn could_not_execute(&mut self, container: &Container, id: String, message: String) {
+    async fn record_start_error(&mut self, container: &Container, id: String, message: String) {
         let slot = self.observed.slots.get(&container.name).cloned().unwrap_or_default();
         let image = match &slot.image {
             ImageState::Present(images) => images.image.id.clone(),
@@ -267,25 +278,25 @@ impl Worker {
         let (name, attempt, now) = (container.name.clone(), slot.next_attempt(), self.now());
         let (mounted, pid, user, exit) = (Vec::new(), None, None, None);
         let state = ContainerState { id, name, attempt, image, mounted, pid, user, started_at: now, exit };
-        self.began(container, state).await;
+        self.record_start(container, state).await;
         let slot = self.observed.slots.entry(container.name.clone()).or_default();
-        slot.ended(Exit { code: START_ERROR_CODE, signal: 0, oom_killed: false, at: now });
-        slot.end = End { reason: Some(START_ERROR.to_owned()), message: Some(message) };
+        slot.record_exit(Exit { code: START_ERROR_CODE, signal: 0, oom_killed: false, at: now });
+        slot.termination = TerminationInfo { reason: Some(START_ERROR.to_owned()), message: Some(message) };
     }
 
     /// Records a new attempt and removes the one before the previous.
-    async fn began(&mut self, container: &Container, state: ContainerState) {
+    async fn record_start(&mut self, container: &Container, state: ContainerState) {
         let attempt = state.attempt;
         let slot = self.observed.slots.entry(container.name.clone()).or_default();
         let oldest = slot.previous.take();
         slot.previous = slot.newest.replace(state);
-        slot.trouble = None;
+        slot.waiting_reason = None;
         slot.stopping = None;
-        slot.anew = false;
+        slot.force_restart = false;
         slot.stale = false;
         slot.reference = container.image.clone();
         slot.resources = container.resources.clone();
-        slot.previous_end = std::mem::take(&mut slot.end);
+        slot.previous_termination = std::mem::take(&mut slot.termination);
         // The next attempt checks the image again.
         slot.image = ImageState::Unknown;
         slot.started = container.startup_probe.is_none();
@@ -294,10 +305,10 @@ impl Worker {
             let _ = self.shared.config.runtime.remove_container(&self.uid, &oldest.id).await;
         }
         if let Some(oldest) = attempt.checked_sub(2) {
-            let (log, last_words) = self.leavings(&container.name, oldest);
+            let (log, termination_log) = self.attempt_files(&container.name, oldest);
             log_files::remove(&log);
             self.logs().prune_links();
-            let _ = std::fs::remove_file(last_words);
+            let _ = std::fs::remove_file(termination_log);
         }
         self.reconcile_logs().await;
     }
@@ -308,11 +319,11 @@ impl Worker {
         let Some(container) = self.container(name) else { return };
         let Some(slot) = self.observed.slots.get_mut(name) else { return };
         if let Some(stopping) = &mut slot.stopping {
-            return stopping.hasten(until, now);
+            return stopping.shorten(until, now);
         }
         let hook =
             container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.clone()).filter(|_| until > now);
-        let stage = if hook.is_some() { Stage::Hook } else { Stage::Waits };
+        let stage = if hook.is_some() { StopStage::Hook } else { StopStage::AwaitingSignal };
         slot.stopping = Some(Stopping { deadline: until, stage });
         self.events.normal(Some(name), "Killing", why);
         if let Some(handler) = hook {
@@ -327,7 +338,7 @@ impl Worker {
         let now = self.now();
         let Some(slot) = self.observed.slots.get_mut(name) else { return };
         let (Some(stopping), Some(newest)) = (&mut slot.stopping, &slot.newest) else { return };
-        stopping.asked(now);
+        stopping.mark_signalled(now);
         // If it has already exited, its exit event is on the way.
         let _ = self.shared.config.runtime.signal(&self.uid, &newest.id, signal).await;
     }
@@ -350,8 +361,8 @@ impl Worker {
         }
         if let Some(stopping) = &mut slot.stopping {
             stopping.stage = match result {
-                Ok(()) => Stage::Killed,
-                Err(_) => Stage::Asked { kill_at: self.shared.config.clock.now() + KILL_AGAIN },
+                Ok(()) => StopStage::Killed,
+                Err(_) => StopStage::Signalled { kill_at: self.shared.config.clock.now() + KILL_RETRY_INTERVAL },
             };
         }
     }

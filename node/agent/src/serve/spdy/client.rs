@@ -28,7 +28,7 @@ type Streams = HashMap<u32, Channel>;
 
 /// Result of a session.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
+enum SessionResult {
     /// The command exited with this code.
     Exit(i32),
     /// The command could not be run or the connection failed, with the reason.
@@ -44,29 +44,30 @@ pub fn remote_session<S>(connection: S, stdin: bool, tty: bool) -> io::Result<Se
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
-    let wanted = [(Channel::Error, true), (Channel::Stdin, stdin), (Channel::Stdout, true)];
-    let wanted = wanted.into_iter().chain([(Channel::Stderr, !tty), (Channel::Resize, tty)]);
+    let channels = [(Channel::Error, true), (Channel::Stdin, stdin), (Channel::Stdout, true)];
+    let channels = channels.into_iter().chain([(Channel::Stderr, !tty), (Channel::Resize, tty)]);
     let numbers = (1..).step_by(2);
-    let streams: Streams = numbers.zip(wanted.filter_map(|(channel, wanted)| wanted.then_some(channel))).collect();
-    let number = |wanted: Channel| streams.iter().find(|(_, own)| **own == wanted).map(|(number, _)| *number);
+    let streams: Streams = numbers.zip(channels.filter_map(|(channel, enabled)| enabled.then_some(channel))).collect();
+    let number =
+        |channel: Channel| streams.iter().find(|(_, candidate)| **candidate == channel).map(|(number, _)| *number);
     let (frames, queue) = mpsc::channel(64);
-    let mut opening: Vec<(u32, Channel)> = streams.iter().map(|(number, own)| (*number, *own)).collect();
+    let mut opening: Vec<(u32, Channel)> = streams.iter().map(|(number, channel)| (*number, *channel)).collect();
     opening.sort_by_key(|(number, _)| *number);
-    for (stream, own) in opening {
-        let headers = Headers::from([("streamtype".to_owned(), channel_name(own).to_owned())]);
+    for (stream, channel) in opening {
+        let headers = Headers::from([("streamtype".to_owned(), channel_name(channel).to_owned())]);
         // The queue has capacity for all of them.
         let _ = frames.try_send(Frame::SynStream { stream, headers, fin: false });
     }
 
     let (mut outputs, mut writers) = (HashMap::new(), Vec::new());
-    let mut output = |wanted: Channel| -> io::Result<Option<OwnedFd>> {
-        if number(wanted).is_none() {
+    let mut output = |channel: Channel| -> io::Result<Option<OwnedFd>> {
+        if number(channel).is_none() {
             return Ok(None);
         }
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         let (sender, receiver) = mpsc::channel(16);
-        writers.push(fill(AsyncFile::new(writer)?, receiver));
-        outputs.insert(wanted, sender);
+        writers.push(write_to_pipe(AsyncFile::new(writer)?, receiver));
+        outputs.insert(channel, sender);
         Ok(Some(reader))
     };
     let (stdout, stderr) = (output(Channel::Stdout)?, output(Channel::Stderr)?);
@@ -86,20 +87,20 @@ where
     let (reader, writer) = tokio::io::split(connection);
     let (mut ended, exit) = oneshot::channel();
     tokio::spawn(async move {
-        let words = outputs.get(&Channel::Stderr).or(outputs.get(&Channel::Stdout)).cloned();
+        let error_output = outputs.get(&Channel::Stderr).or(outputs.get(&Channel::Stdout)).cloned();
         let work = async {
             // Keep reading and writing until the server ends the session.
             let end = tokio::select! {
                 end = read(reader, &streams, outputs, frames) => end,
-                Err(error) = write(writer, queue) => away(&error),
+                Err(error) = write(writer, queue) => connection_failed(&error),
             };
-            match (end, words) {
-                (End::Exit(code), _) => code,
-                (End::Failed(why), Some(words)) => {
-                    let _ = words.send(Bytes::from(format!("{why}\n"))).await;
+            match (end, error_output) {
+                (SessionResult::Exit(code), _) => code,
+                (SessionResult::Failed(why), Some(error_output)) => {
+                    let _ = error_output.send(Bytes::from(format!("{why}\n"))).await;
                     CANNOT_RUN
                 }
-                (End::Failed(_), None) => CANNOT_RUN,
+                (SessionResult::Failed(_), None) => CANNOT_RUN,
             }
         };
         let (code, _) = tokio::select! {
@@ -112,12 +113,12 @@ where
     Ok(Session { stdin, stdout, stderr, resize, exit })
 }
 
-fn away(error: &io::Error) -> End {
-    End::Failed(format!("lost connection to the container runtime: {error}"))
+fn connection_failed(error: &io::Error) -> SessionResult {
+    SessionResult::Failed(format!("lost connection to the container runtime: {error}"))
 }
 
 /// Writes received chunks to a pipe until the channel or the pipe is closed.
-async fn fill(mut pipe: AsyncFile, mut bytes: mpsc::Receiver<Bytes>) {
+async fn write_to_pipe(mut pipe: AsyncFile, mut bytes: mpsc::Receiver<Bytes>) {
     while let Some(bytes) = bytes.recv().await {
         if pipe.write_all(&bytes).await.is_err() {
             return;
@@ -151,7 +152,7 @@ async fn read<S>(
     streams: &Streams,
     outputs: HashMap<Channel, mpsc::Sender<Bytes>>,
     frames: mpsc::Sender<Frame>,
-) -> End
+) -> SessionResult
 where
     S: AsyncRead + AsyncWrite,
 {
@@ -159,18 +160,18 @@ where
     loop {
         let frame = match frame::read(&mut from, &mut inflate).await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return End::Failed("the container runtime closed the connection".to_owned()),
-            Err(error) => return away(&error),
+            Ok(None) => return SessionResult::Failed("the container runtime closed the connection".to_owned()),
+            Err(error) => return connection_failed(&error),
         };
         match frame {
             Frame::Data { stream, bytes, fin } => match streams.get(&stream) {
                 Some(Channel::Error) => {
                     status.extend_from_slice(&bytes);
-                    if let Some(end) = end(&status) {
+                    if let Some(end) = parse_status(&status) {
                         return end;
                     }
                     if fin || status.len() > STATUS_LIMIT {
-                        return End::Failed(String::from_utf8_lossy(&status).into_owned());
+                        return SessionResult::Failed(String::from_utf8_lossy(&status).into_owned());
                     }
                 }
                 Some(channel) => {
@@ -188,20 +189,18 @@ where
 }
 
 /// Parses the final `metav1.Status`, which carries the exit code as a cause. Returns `None` if it is incomplete.
-fn end(status: &[u8]) -> Option<End> {
+fn parse_status(status: &[u8]) -> Option<SessionResult> {
     let status: Value = serde_json::from_slice(status).ok()?;
     if status["status"] == "Success" {
-        return Some(End::Exit(0));
+        return Some(SessionResult::Exit(0));
     }
     let causes = status["details"]["causes"].as_array();
     let code = causes.into_iter().flatten().find(|cause| cause["reason"] == "ExitCode");
     let code = code.and_then(|cause| cause["message"].as_str()?.parse().ok());
-    Some(
-        code.map_or_else(
-            || End::Failed(status["message"].as_str().unwrap_or("the command failed").to_owned()),
-            End::Exit,
-        ),
-    )
+    Some(code.map_or_else(
+        || SessionResult::Failed(status["message"].as_str().unwrap_or("the command failed").to_owned()),
+        SessionResult::Exit,
+    ))
 }
 
 #[cfg(test)]
@@ -210,21 +209,21 @@ mod tests {
 
     use super::*;
     use crate::serve::spdy::remote;
-    use crate::serve::streams::{Ending, Wanted, run};
+    use crate::serve::streams::{ExitReport, StreamOptions, run};
 
     /// Returns a client session connected to this crate's SPDY server, which serves `command`.
-    async fn through_the_wire(command: Session, stdin: bool, tty: bool) -> Session {
+    async fn session_over_spdy(command: Session, stdin: bool, tty: bool) -> Session {
         let (near, far) = tokio::io::duplex(4096);
         tokio::spawn(async move {
-            let wanted = Wanted { stdin, stdout: true, stderr: !tty, tty };
-            let (remote, protocol) = remote(far, wanted).await.expect("opened");
-            run(Ok(command), remote, Ending::ExitCode).await;
+            let options = StreamOptions { stdin, stdout: true, stderr: !tty, tty };
+            let (remote, protocol) = remote(far, options).await.expect("opened");
+            run(Ok(command), remote, ExitReport::ExitCode).await;
             let _ = protocol.await;
         });
         remote_session(near, stdin, tty).expect("a session")
     }
 
-    async fn all(from: Option<OwnedFd>) -> String {
+    async fn read_all(from: Option<OwnedFd>) -> String {
         let mut text = String::new();
         let mut file = AsyncFile::new(from.expect("a stream")).expect("a pipe");
         file.read_to_string(&mut text).await.expect("read to its end");
@@ -245,34 +244,34 @@ mod tests {
             ended.send(7)
         });
         let command = Session { stdin: Some(stdin), stdout: Some(stdout), stderr: None, resize, exit };
-        let mut session = through_the_wire(command, true, false).await;
+        let mut session = session_over_spdy(command, true, false).await;
         let mut typed = AsyncFile::new(session.stdin.take().expect("stdin")).expect("a pipe");
         let text = "0123456789".repeat(20_000);
-        let (wanted, reading) = (text.clone(), tokio::spawn(all(session.stdout.take())));
+        let (expected, reading) = (text.clone(), tokio::spawn(read_all(session.stdout.take())));
         typed.write_all(text.as_bytes()).await.expect("taken");
         drop(typed);
-        assert!(reading.await.expect("read") == wanted);
-        assert_eq!(all(session.stderr.take()).await, "");
+        assert!(reading.await.expect("read") == expected);
+        assert_eq!(read_all(session.stderr.take()).await, "");
         assert_eq!(tokio::time::timeout(Duration::from_secs(5), session.exit).await.expect("in time"), Ok(7));
     }
 
     #[tokio::test]
-    async fn who_hangs_up_gives_no_exit_code_of_the_command() {
+    async fn server_disconnect_reports_cannot_run() {
         let (near, far) = tokio::io::duplex(4096);
         let mut session = remote_session(near, false, false).expect("a session");
         drop(far);
-        assert!(all(session.stderr.take()).await.contains("container runtime"));
+        assert!(read_all(session.stderr.take()).await.contains("container runtime"));
         assert_eq!(session.exit.await, Ok(CANNOT_RUN));
     }
 
     #[test]
-    fn statuses_are_understood() {
-        assert_eq!(end(br#"{"metadata":{},"status":"Success"}"#), Some(End::Exit(0)));
+    fn statuses_are_parsed() {
+        assert_eq!(parse_status(br#"{"metadata":{},"status":"Success"}"#), Some(SessionResult::Exit(0)));
         let code = br#"{"status":"Failure","reason":"NonZeroExitCode","message":"x",
             "details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#;
-        assert_eq!(end(code), Some(End::Exit(3)));
+        assert_eq!(parse_status(code), Some(SessionResult::Exit(3)));
         let failed = br#"{"status":"Failure","message":"no such file","reason":"InternalError"}"#;
-        assert_eq!(end(failed), Some(End::Failed("no such file".to_owned())));
-        assert_eq!(end(br#"{"status":"Fail"#), None);
+        assert_eq!(parse_status(failed), Some(SessionResult::Failed("no such file".to_owned())));
+        assert_eq!(parse_status(br#"{"status":"Fail"#), None);
     }
 }

@@ -109,14 +109,14 @@ pub(crate) fn encode(frame: &Frame, deflate: &mut Compressor) -> io::Result<Byte
     match frame {
         Frame::SynStream { stream, headers, fin } => {
             let block = deflate.block(headers)?;
-            control(&mut out, SYN_STREAM, u8::from(*fin), 10 + block.len());
+            put_control_header(&mut out, SYN_STREAM, u8::from(*fin), 10 + block.len());
             out.put_u32(*stream);
             out.put_slice(&[0; 6]);
             out.put_slice(&block);
         }
         Frame::SynReply { stream } => {
             let block = deflate.block(&Headers::new())?;
-            control(&mut out, SYN_REPLY, 0, 4 + block.len());
+            put_control_header(&mut out, SYN_REPLY, 0, 4 + block.len());
             out.put_u32(*stream);
             out.put_slice(&block);
         }
@@ -128,16 +128,16 @@ pub(crate) fn encode(frame: &Frame, deflate: &mut Compressor) -> io::Result<Byte
         }
         Frame::Reset { stream } => {
             const CANCEL: u32 = 5;
-            control(&mut out, RST_STREAM, 0, 8);
+            put_control_header(&mut out, RST_STREAM, 0, 8);
             out.put_u32(*stream);
             out.put_u32(CANCEL);
         }
         Frame::Ping { id } => {
-            control(&mut out, PING, 0, 4);
+            put_control_header(&mut out, PING, 0, 4);
             out.put_u32(*id);
         }
         Frame::GoAway => {
-            control(&mut out, GOAWAY, 0, 8);
+            put_control_header(&mut out, GOAWAY, 0, 8);
             out.put_u64(0);
         }
         Frame::Other => {}
@@ -145,7 +145,7 @@ pub(crate) fn encode(frame: &Frame, deflate: &mut Compressor) -> io::Result<Byte
     Ok(out.freeze())
 }
 
-fn control(out: &mut BytesMut, kind: u16, flags: u8, length: usize) {
+fn put_control_header(out: &mut BytesMut, kind: u16, flags: u8, length: usize) {
     out.put_u32(CONTROL | VERSION << 16 | u32::from(kind));
     out.put_u32(u32::from(flags) << 24 | u32::try_from(length).unwrap_or(0));
 }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_survive_the_wire() {
+    async fn frames_round_trip() {
         let headers =
             Headers::from([("streamtype".to_owned(), "stdin".to_owned()), ("port".to_owned(), "8080".to_owned())]);
         let frames = [

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dictionary_is_the_protocols() {
+    fn dictionary_matches_the_specification() {
         assert_eq!(DICTIONARY.len(), 1423);
         // zlib writes the dictionary's Adler-32 after its two-byte header: the start of every SPDY/3 connection.
         let packed = Compressor::new().expect("zlib").block(&Headers::new()).expect("packed");

@@ -15,14 +15,14 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::serve::streams::{Channel, Remote, Wanted};
+use crate::serve::streams::{Channel, Remote, StreamOptions};
 use frame::Frame;
 use headers::{Compressor, Decompressor, Headers};
 
 /// Time allowed for a client to open the streams it requested.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to wait for the client to disconnect after the session ends.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of open streams per connection.
 const STREAM_LIMIT: usize = 1024;
 
@@ -43,20 +43,20 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) async fn send(&self, bytes: Bytes) -> io::Result<()> {
-        self.put(Frame::Data { stream: self.stream, bytes, fin: false }).await
+        self.send_frame(Frame::Data { stream: self.stream, bytes, fin: false }).await
     }
 
     /// Half-closes the stream.
     pub(crate) async fn finish(&self) {
-        let _ = self.put(Frame::Data { stream: self.stream, bytes: Bytes::new(), fin: true }).await;
+        let _ = self.send_frame(Frame::Data { stream: self.stream, bytes: Bytes::new(), fin: true }).await;
     }
 
     /// Aborts the stream in both directions.
     pub(crate) async fn reset(&self) {
-        let _ = self.put(Frame::Reset { stream: self.stream }).await;
+        let _ = self.send_frame(Frame::Reset { stream: self.stream }).await;
     }
 
-    async fn put(&self, frame: Frame) -> io::Result<()> {
+    async fn send_frame(&self, frame: Frame) -> io::Result<()> {
         self.frames.send(frame).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
@@ -75,7 +75,7 @@ where
         tokio::pin!(reading);
         tokio::select! {
             _ = write(writer, queue) => {
-                let _ = tokio::time::timeout(GOODBYE_TIMEOUT, reading).await;
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, reading).await;
             }
             _ = &mut reading => {}
         }
@@ -90,23 +90,23 @@ where
 {
     let mut inflate = Decompressor::new();
     let mut inputs: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
-    let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+    let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
     while let Some(frame) = frame::read(&mut from, &mut inflate).await? {
         match frame {
             Frame::SynStream { stream, headers, fin } => {
                 inputs.retain(|_, input| !input.is_closed());
                 if inputs.len() >= STREAM_LIMIT {
-                    frames.send(Frame::Reset { stream }).await.map_err(gone)?;
+                    frames.send(Frame::Reset { stream }).await.map_err(broken_pipe)?;
                     continue;
                 }
                 let (input, receiver) = mpsc::channel(16);
                 if !fin {
                     inputs.insert(stream, input);
                 }
-                frames.send(Frame::SynReply { stream }).await.map_err(gone)?;
+                frames.send(Frame::SynReply { stream }).await.map_err(broken_pipe)?;
                 let output = Output { stream, frames: frames.clone() };
                 if opened.send(Stream { headers, input: receiver, output }).await.is_err() {
-                    frames.send(Frame::Reset { stream }).await.map_err(gone)?;
+                    frames.send(Frame::Reset { stream }).await.map_err(broken_pipe)?;
                 }
             }
             Frame::Data { stream, bytes, fin } => {
@@ -123,7 +123,7 @@ where
             Frame::Reset { stream } => {
                 inputs.remove(&stream);
             }
-            Frame::Ping { id } if id % 2 == 1 => frames.send(Frame::Ping { id }).await.map_err(gone)?,
+            Frame::Ping { id } if id % 2 == 1 => frames.send(Frame::Ping { id }).await.map_err(broken_pipe)?,
             Frame::GoAway => return Ok(()),
             Frame::Ping { .. } | Frame::SynReply { .. } | Frame::Other => {}
         }
@@ -150,17 +150,17 @@ where
 }
 
 /// Serves the streams of a remote command. Returns `None` if the client does not open the streams it requested.
-pub(crate) async fn remote<S>(connection: S, wanted: Wanted) -> Option<(Remote, JoinHandle<()>)>
+pub(crate) async fn remote<S>(connection: S, options: StreamOptions) -> Option<(Remote, JoinHandle<()>)>
 where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
     let (mut opened, connection) = accept(connection);
     let mut missing = vec![Channel::Error];
     for (channel, want) in [
-        (Channel::Stdin, wanted.stdin),
-        (Channel::Stdout, wanted.stdout),
-        (Channel::Stderr, wanted.stderr),
-        (Channel::Resize, wanted.tty),
+        (Channel::Stdin, options.stdin),
+        (Channel::Stdout, options.stdout),
+        (Channel::Stderr, options.stderr),
+        (Channel::Resize, options.tty),
     ] {
         if want {
             missing.push(channel);
@@ -171,7 +171,7 @@ where
         while !missing.is_empty() {
             let stream = opened.recv().await?;
             let channel = channel(stream.headers.get("streamtype")?)?;
-            missing.retain(|&wanted| wanted != channel);
+            missing.retain(|&pending| pending != channel);
             streams.insert(channel, stream);
         }
         Some(())
@@ -204,7 +204,7 @@ where
                 output.finish().await;
             }
             if let Some(output) = outputs.values().next() {
-                let _ = output.put(Frame::GoAway).await;
+                let _ = output.send_frame(Frame::GoAway).await;
             }
         };
         forward.await;
@@ -228,7 +228,7 @@ fn channel(stream_type: &str) -> Option<Channel> {
 }
 
 fn channel_name(channel: Channel) -> &'static str {
-    CHANNELS.into_iter().find(|(_, own)| *own == channel).map_or("", |(name, _)| name)
+    CHANNELS.into_iter().find(|(_, candidate)| *candidate == channel).map_or("", |(name, _)| name)
 }
 
 #[cfg(test)]
@@ -267,8 +267,8 @@ mod tests {
     async fn a_command_gets_its_input_and_the_client_its_output() {
         let (near, far) = tokio::io::duplex(4096);
         let mut client = Client::new(near);
-        let wanted = Wanted { stdin: true, stdout: true, stderr: false, tty: false };
-        let serving = tokio::spawn(remote(far, wanted));
+        let options = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };
+        let serving = tokio::spawn(remote(far, options));
         client.open(1, "error").await;
         client.open(3, "stdin").await;
         client.open(5, "stdout").await;
@@ -294,9 +294,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_opens_nothing_is_given_up() {
+    async fn client_that_opens_no_streams_times_out() {
         let (_near, far) = tokio::io::duplex(4096);
-        let wanted = Wanted { stdin: false, stdout: true, stderr: false, tty: false };
-        assert!(remote(far, wanted).await.is_none());
+        let options = StreamOptions { stdin: false, stdout: true, stderr: false, tty: false };
+        assert!(remote(far, options).await.is_none());
     }
 }

@@ -24,29 +24,29 @@ use super::record::Record;
 use crate::sources::Sources;
 
 /// How long to wait for an attachment before reporting an error for the pod.
-const PATIENCE: Duration = Duration::from_secs(120);
-const RETRY: Duration = Duration::from_secs(1);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Attachments {
     sources: Arc<Sources>,
     /// IDs of the volumes in use, each with the directory of its record.
     used: watch::Sender<BTreeSet<(String, PathBuf)>>,
-    said: watch::Sender<Said>,
+    status: watch::Sender<NodeVolumeStatus>,
 }
 
 /// Volume fields of the Node's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Said {
-    there: bool,
+struct NodeVolumeStatus {
+    node_exists: bool,
     attached: BTreeSet<String>,
     in_use: Vec<String>,
 }
 
-impl Said {
-    fn of(node: Option<&Node>) -> Self {
+impl NodeVolumeStatus {
+    fn from_node(node: Option<&Node>) -> Self {
         let status = node.and_then(|node| node.status.clone()).unwrap_or_default();
         Self {
-            there: node.is_some(),
+            node_exists: node.is_some(),
             attached: status.volumes_attached.into_iter().flatten().map(|volume| volume.name).collect(),
             in_use: status.volumes_in_use.unwrap_or_default(),
         }
@@ -55,41 +55,41 @@ impl Said {
 
 impl Attachments {
     pub(super) fn new(sources: Arc<Sources>) -> Self {
-        Self { sources, used: watch::Sender::default(), said: watch::Sender::default() }
+        Self { sources, used: watch::Sender::default(), status: watch::Sender::default() }
     }
 
     /// Keeps `status.volumesInUse` up to date until the future is dropped. `records` are the volumes in use before the
     /// agent restarted.
-    pub(super) async fn run(&self, known: Vec<(PathBuf, Record)>) {
-        for (dir, volume) in known.into_iter().filter(|(_, volume)| volume.attachment.is_some()) {
+    pub(super) async fn run(&self, records: Vec<(PathBuf, Record)>) {
+        for (dir, volume) in records.into_iter().filter(|(_, volume)| volume.attachment.is_some()) {
             self.used.send_if_modified(|used| used.insert((volume.id(), dir)));
         }
-        let (said, own) = (self.said.clone(), self.sources.node_name().to_owned());
+        let (status, node_name) = (self.status.clone(), self.sources.node_name().to_owned());
         self.sources.nodes().on_change(move |old, new| {
-            if new.or(old).is_some_and(|node| node.name_any() == own) {
-                let now = Said::of(new);
-                said.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+            if new.or(old).is_some_and(|node| node.name_any() == node_name) {
+                let current = NodeVolumeStatus::from_node(new);
+                status.send_if_modified(|before| std::mem::replace(before, current.clone()) != current);
             }
         });
-        let (mut used, mut said) = (self.used.subscribe(), self.said.subscribe());
+        let (mut used, mut status) = (self.used.subscribe(), self.status.subscribe());
         loop {
             let ids: BTreeSet<String> =
                 used.borrow_and_update().iter().map(|(id, _)| format!("{VOLUME_PREFIX}{id}")).collect();
             let ids: Vec<String> = ids.into_iter().collect();
-            let now = said.borrow_and_update().clone();
-            if now.there && now.in_use != ids {
+            let current = status.borrow_and_update().clone();
+            if current.node_exists && current.in_use != ids {
                 let patch = Patch::Merge(json!({"status": {"volumesInUse": ids}}));
                 let nodes: Api<Node> = Api::all(self.sources.client().clone());
                 let name = self.sources.node_name();
                 if let Err(error) = nodes.patch_status(name, &PatchParams::default(), &patch).await {
                     tracing::warn!(error = chain(&error), "cannot update the node's volumesInUse");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
             tokio::select! {
                 Ok(()) = used.changed() => {}
-                Ok(()) = said.changed() => {}
+                Ok(()) = status.changed() => {}
                 else => return,
             }
         }
@@ -97,13 +97,13 @@ impl Attachments {
 
     /// Marks a volume as in use until [`Self::release`] and waits until it is attached. Returns the publish context,
     /// which is empty for volumes that need no attachment.
-    pub(super) async fn hold(&self, volume: &Record, dir: &Path) -> Result<BTreeMap<String, String>, String> {
+    pub(super) async fn acquire(&self, volume: &Record, dir: &Path) -> Result<BTreeMap<String, String>, String> {
         let Some(attachment) = &volume.attachment else { return Ok(BTreeMap::new()) };
         let id = format!("{VOLUME_PREFIX}{}", volume.id());
         self.used.send_if_modified(|used| used.insert((volume.id(), dir.to_owned())));
-        let mut said = self.said.subscribe();
-        let is_ready = |said: &Said| said.attached.contains(&id) && said.in_use.contains(&id);
-        if tokio::time::timeout(PATIENCE, said.wait_for(is_ready)).await.is_err() {
+        let mut node_status = self.status.subscribe();
+        let is_ready = |status: &NodeVolumeStatus| status.attached.contains(&id) && status.in_use.contains(&id);
+        if tokio::time::timeout(ATTACH_TIMEOUT, node_status.wait_for(is_ready)).await.is_err() {
             return Err(format!("Volume not attached according to node status for volume {id:?}"));
         }
         let api: Api<VolumeAttachment> = Api::all(self.sources.client().clone());

@@ -15,16 +15,16 @@ use corten_grpc::tonic::transport::Channel;
 use corten_grpc::tonic::{Request, Response, Status};
 use tokio::sync::watch;
 
-use super::Turn;
+use super::VolumeGuard;
 use super::record::is_driver_name;
 use crate::plugins::Plugin;
 
 /// Timeout of a driver call, as upstream.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for an unregistered driver: registration takes a moment after node startup.
-const SOON: Duration = Duration::from_secs(3);
+const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
 /// Maximum number of characters kept from a driver's error message, so that it fits in an event.
-const MOST_WORDS: usize = 700;
+const MAX_MESSAGE_CHARS: usize = 700;
 
 /// Node service capabilities of a driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) struct Driver {
 
 impl Driver {
     /// Connects to a plugin, and validates its name, CSI version and reported identity.
-    pub(super) async fn meet(plugin: &Plugin) -> Result<Self, String> {
+    pub(super) async fn connect(plugin: &Plugin) -> Result<Self, String> {
         let name = &plugin.name;
         if !is_driver_name(name) {
             return Err(format!("invalid CSI driver name {name:?}"));
@@ -57,7 +57,9 @@ impl Driver {
         }
         let driver = Self { plugin: plugin.clone(), channel: plugin.connect() };
         let mut identity = IdentityClient::new(driver.channel.clone());
-        let info = driver.answer("GetPluginInfo", identity.get_plugin_info(timed(GetPluginInfoRequest {}))).await?;
+        let info = driver
+            .await_response("GetPluginInfo", identity.get_plugin_info(with_deadline(GetPluginInfoRequest {})))
+            .await?;
         if info.name != *name {
             return Err(format!("the driver at its endpoint is {:?}, not {name:?}", info.name));
         }
@@ -72,95 +74,114 @@ impl Driver {
         NodeClient::new(self.channel.clone())
     }
 
-    async fn answer<T>(
+    async fn await_response<T>(
         &self,
         call: &str,
-        asked: impl Future<Output = Result<Response<T>, Status>>,
+        rpc: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, String> {
-        match tokio::time::timeout(PATIENCE, asked).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+        match tokio::time::timeout(CALL_TIMEOUT, rpc).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
-                let words: String = status.message().chars().take(MOST_WORDS).collect();
-                Err(format!("{call} failed: rpc error: code = {:?} desc = {words}", status.code()))
+                let message: String = status.message().chars().take(MAX_MESSAGE_CHARS).collect();
+                Err(format!("{call} failed: rpc error: code = {:?} desc = {message}", status.code()))
             }
-            Err(_) => Err(format!("{call} failed: driver {} did not respond within {PATIENCE:?}", self.plugin.name)),
+            Err(_) => {
+                Err(format!("{call} failed: driver {} did not respond within {CALL_TIMEOUT:?}", self.plugin.name))
+            }
         }
     }
 
     /// Calls `NodeGetInfo` for the node's ID, topology and volume limit.
     pub(super) async fn node_info(&self) -> Result<NodeGetInfoResponse, String> {
-        self.answer("NodeGetInfo", self.node().node_get_info(timed(NodeGetInfoRequest {}))).await
+        self.await_response("NodeGetInfo", self.node().node_get_info(with_deadline(NodeGetInfoRequest {}))).await
     }
 
     pub(super) async fn capabilities(&self) -> Result<Capabilities, String> {
-        let asked = timed(NodeGetCapabilitiesRequest {});
-        let answer = self.answer("NodeGetCapabilities", self.node().node_get_capabilities(asked)).await?;
-        let mut can = Capabilities::default();
-        for capability in answer.capabilities {
-            let Some(Type::Rpc(own)) = capability.r#type else { continue };
-            match own.r#type() {
-                rpc::Type::StageUnstageVolume => can.stage = true,
-                rpc::Type::ExpandVolume => can.expand = true,
-                rpc::Type::SingleNodeMultiWriter => can.single_node_multi_writer = true,
-                rpc::Type::VolumeMountGroup => can.volume_mount_group = true,
+        let request = with_deadline(NodeGetCapabilitiesRequest {});
+        let response = self.await_response("NodeGetCapabilities", self.node().node_get_capabilities(request)).await?;
+        let mut capabilities = Capabilities::default();
+        for capability in response.capabilities {
+            let Some(Type::Rpc(rpc_capability)) = capability.r#type else { continue };
+            match rpc_capability.r#type() {
+                rpc::Type::StageUnstageVolume => capabilities.stage = true,
+                rpc::Type::ExpandVolume => capabilities.expand = true,
+                rpc::Type::SingleNodeMultiWriter => capabilities.single_node_multi_writer = true,
+                rpc::Type::VolumeMountGroup => capabilities.volume_mount_group = true,
                 rpc::Type::Unknown | rpc::Type::GetVolumeStats | rpc::Type::VolumeCondition => {}
             }
         }
-        Ok(can)
+        Ok(capabilities)
     }
 
     /// Makes a call about a volume. The volume lock is held until the call finishes, even if the caller is cancelled,
     /// because the driver would keep working.
-    async fn ask<T: Send>(
+    async fn call_locked<T: Send>(
         &self,
-        turn: &Turn,
+        guard: &VolumeGuard,
         call: &'static str,
-        asked: impl Future<Output = Result<Response<T>, Status>> + Send + 'static,
+        rpc: impl Future<Output = Result<Response<T>, Status>> + Send + 'static,
     ) -> Result<(), String> {
-        let (driver, turn) = (self.clone(), Arc::clone(turn));
+        let (driver, guard) = (self.clone(), Arc::clone(guard));
         let work = tokio::spawn(async move {
-            let answer = driver.answer(call, asked).await;
-            drop(turn);
-            answer.map(drop)
+            let response = driver.await_response(call, rpc).await;
+            drop(guard);
+            response.map(drop)
         });
         work.await.unwrap_or_else(|error| Err(format!("{call} failed: {error}")))
     }
 
-    pub(super) async fn stage(&self, turn: &Turn, asked: NodeStageVolumeRequest) -> Result<(), String> {
+    pub(super) async fn stage(&self, guard: &VolumeGuard, request: NodeStageVolumeRequest) -> Result<(), String> {
         let mut node = self.node();
-        self.ask(turn, "NodeStageVolume", async move { node.node_stage_volume(timed(asked)).await }).await
+        self.call_locked(guard, "NodeStageVolume", async move { node.node_stage_volume(with_deadline(request)).await })
+            .await
     }
 
-    pub(super) async fn publish(&self, turn: &Turn, asked: NodePublishVolumeRequest) -> Result<(), String> {
+    pub(super) async fn publish(&self, guard: &VolumeGuard, request: NodePublishVolumeRequest) -> Result<(), String> {
         let mut node = self.node();
-        self.ask(turn, "NodePublishVolume", async move { node.node_publish_volume(timed(asked)).await }).await
+        self.call_locked(
+            guard,
+            "NodePublishVolume",
+            async move { node.node_publish_volume(with_deadline(request)).await },
+        )
+        .await
     }
 
-    pub(super) async fn unpublish(&self, turn: &Turn, volume_id: String, target_path: String) -> Result<(), String> {
-        let (mut node, asked) = (self.node(), timed(NodeUnpublishVolumeRequest { volume_id, target_path }));
-        self.ask(turn, "NodeUnpublishVolume", async move { node.node_unpublish_volume(asked).await }).await
+    pub(super) async fn unpublish(
+        &self,
+        guard: &VolumeGuard,
+        volume_id: String,
+        target_path: String,
+    ) -> Result<(), String> {
+        let (mut node, request) = (self.node(), with_deadline(NodeUnpublishVolumeRequest { volume_id, target_path }));
+        self.call_locked(guard, "NodeUnpublishVolume", async move { node.node_unpublish_volume(request).await }).await
     }
 
     pub(super) async fn unstage(
         &self,
-        turn: &Turn,
+        guard: &VolumeGuard,
         volume_id: String,
         staging_target_path: String,
     ) -> Result<(), String> {
-        let (mut node, asked) = (self.node(), timed(NodeUnstageVolumeRequest { volume_id, staging_target_path }));
-        self.ask(turn, "NodeUnstageVolume", async move { node.node_unstage_volume(asked).await }).await
+        let (mut node, request) =
+            (self.node(), with_deadline(NodeUnstageVolumeRequest { volume_id, staging_target_path }));
+        self.call_locked(guard, "NodeUnstageVolume", async move { node.node_unstage_volume(request).await }).await
     }
 
-    pub(super) async fn expand(&self, turn: &Turn, asked: NodeExpandVolumeRequest) -> Result<(), String> {
+    pub(super) async fn expand(&self, guard: &VolumeGuard, request: NodeExpandVolumeRequest) -> Result<(), String> {
         let mut node = self.node();
-        self.ask(turn, "NodeExpandVolume", async move { node.node_expand_volume(timed(asked)).await }).await
+        self.call_locked(
+            guard,
+            "NodeExpandVolume",
+            async move { node.node_expand_volume(with_deadline(request)).await },
+        )
+        .await
     }
 }
 
 /// Wraps a message in a request with a gRPC deadline.
-fn timed<T>(message: T) -> Request<T> {
+fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(PATIENCE);
+    request.set_timeout(CALL_TIMEOUT);
     request
 }
 
@@ -170,14 +191,14 @@ pub(super) struct Drivers(watch::Sender<HashMap<String, Driver>>);
 
 impl Drivers {
     pub(super) fn add(&self, driver: Driver) {
-        self.0.send_modify(|known| drop(known.insert(driver.plugin.name.clone(), driver)));
+        self.0.send_modify(|drivers| drop(drivers.insert(driver.plugin.name.clone(), driver)));
     }
 
     /// Removes a driver unless a newer registration has replaced it. Returns whether it was removed.
     pub(super) fn remove(&self, plugin: &Plugin) -> bool {
-        self.0.send_if_modified(|known| {
-            let is_it = known.get(&plugin.name).is_some_and(|driver| driver.plugin.is(plugin));
-            is_it && known.remove(&plugin.name).is_some()
+        self.0.send_if_modified(|drivers| {
+            let is_same = drivers.get(&plugin.name).is_some_and(|driver| driver.plugin.is_same_registration(plugin));
+            is_same && drivers.remove(&plugin.name).is_some()
         })
     }
 
@@ -188,9 +209,10 @@ impl Drivers {
 
     /// Returns a driver, waiting briefly for it to register.
     pub(super) async fn get(&self, name: &str) -> Result<Driver, String> {
-        let mut known = self.0.subscribe();
-        let found = tokio::time::timeout(SOON, known.wait_for(|known| known.contains_key(name))).await;
-        let driver = found.ok().and_then(Result::ok).and_then(|known| known.get(name).cloned());
+        let mut drivers = self.0.subscribe();
+        let found =
+            tokio::time::timeout(REGISTRATION_WAIT, drivers.wait_for(|registered| registered.contains_key(name))).await;
+        let driver = found.ok().and_then(Result::ok).and_then(|registered| registered.get(name).cloned());
         driver.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 }

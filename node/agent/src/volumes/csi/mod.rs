@@ -16,14 +16,14 @@
 
 mod attachments;
 mod driver;
+mod maintenance;
 mod node_info;
-mod place;
+mod paths;
 mod policy;
 mod record;
 mod request;
 mod set_up;
 mod tear_down;
-mod upkeep;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -43,16 +43,16 @@ use crate::sources::Sources;
 use crate::volumes::tokens::Tokens;
 use attachments::Attachments;
 use driver::{Driver, Drivers};
-use node_info::NodeInfo;
-use place::Place;
-use policy::Policy;
+use node_info::NodeInfoManager;
+use paths::VolumePaths;
+use policy::DriverPolicy;
 
-pub(super) use place::PLUGIN;
-pub(super) use request::Wanted;
-pub(super) use set_up::check;
+pub(super) use paths::PLUGIN;
+pub(super) use request::CsiVolume;
+pub(super) use set_up::check_published;
 
 /// How long to retry API server writes before a driver's registration fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// CSI volume manager of a node.
 pub(crate) struct Csi {
@@ -62,9 +62,9 @@ pub(crate) struct Csi {
     recorder: Arc<Recorder>,
     clock: Clock,
     drivers: Drivers,
-    info: NodeInfo,
+    info: NodeInfoManager,
     attachments: Attachments,
-    turns: Turns,
+    locks: VolumeLocks,
     /// Service account tokens requested by drivers, by pod UID.
     tokens: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Tokens>>>>,
 }
@@ -73,39 +73,41 @@ impl Csi {
     pub(super) fn new(data_dir: &Path, sources: Arc<Sources>, recorder: Arc<Recorder>, clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             data_dir: data_dir.to_owned(),
-            info: NodeInfo::new(Arc::clone(&sources)),
+            info: NodeInfoManager::new(Arc::clone(&sources)),
             attachments: Attachments::new(Arc::clone(&sources)),
             sources,
             recorder,
             clock,
             drivers: Drivers::default(),
-            turns: Turns::default(),
+            locks: VolumeLocks::default(),
             tokens: Mutex::default(),
         })
     }
 
     /// Keeps this node's driver info and volumes in use up to date in the API server, until the future is dropped.
     pub(crate) async fn run(&self) {
-        let known = record::all(&self.data_dir).unwrap_or_else(|error| {
+        let records = record::list_all(&self.data_dir).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read which volumes are in use");
             Vec::new()
         });
-        let known = known.into_iter().filter_map(|(dir, volume)| volume.ok().map(|volume| (dir, volume)));
-        tokio::join!(self.attachments.run(known.collect()), self.introduce_again());
+        let records = records.into_iter().filter_map(|(dir, volume)| volume.ok().map(|volume| (dir, volume)));
+        tokio::join!(self.attachments.run(records.collect()), self.reinstall_on_node_recreation());
     }
 
     /// Reinstalls the drivers' node info whenever the Node is deleted and recreated.
-    async fn introduce_again(&self) {
+    async fn reinstall_on_node_recreation(&self) {
         let uid = watch::Sender::new(None);
-        let (mut uids, own) = (uid.subscribe(), self.sources.node_name().to_owned());
+        let (mut uids, node_name) = (uid.subscribe(), self.sources.node_name().to_owned());
         self.sources.nodes().on_change(move |_, new| {
-            if let Some(node) = new.filter(|node| node.name_any() == own) {
-                uid.send_if_modified(|known| *known != node.uid() && std::mem::replace(known, node.uid()).is_some());
+            if let Some(node) = new.filter(|node| node.name_any() == node_name) {
+                uid.send_if_modified(|current| {
+                    *current != node.uid() && std::mem::replace(current, node.uid()).is_some()
+                });
             }
         });
         while uids.changed().await.is_ok() {
             for driver in self.drivers.all() {
-                if let Err(why) = self.introduce(&driver).await {
+                if let Err(why) = self.install_driver(&driver).await {
                     tracing::warn!(driver = driver.name(), why, "cannot install CSI driver info on the recreated Node");
                 }
             }
@@ -114,28 +116,28 @@ impl Csi {
 
     /// Publishes a driver's node info. Retries, because the API server may be briefly unreachable, for example at node
     /// startup.
-    async fn introduce(&self, driver: &Driver) -> Result<(), String> {
+    async fn install_driver(&self, driver: &Driver) -> Result<(), String> {
         let info = driver.node_info().await?;
         let mut backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(5));
         let start = Instant::now();
         loop {
             match self.info.install(driver.name(), info.clone()).await {
-                Err(_) if start.elapsed() < PATIENCE => tokio::time::sleep(backoff.next_delay()).await,
+                Err(_) if start.elapsed() < REGISTRATION_TIMEOUT => tokio::time::sleep(backoff.next_delay()).await,
                 result => return result,
             }
         }
     }
 
     /// Returns the target path of a volume for a pod.
-    pub(super) fn target(&self, uid: &str, wanted: &Wanted) -> PathBuf {
-        Place::of(&self.data_dir, uid, wanted.record()).target
+    pub(super) fn target(&self, uid: &str, volume: &CsiVolume) -> PathBuf {
+        VolumePaths::new(&self.data_dir, uid, volume.record()).target
     }
 
     /// Fetches a driver's policy from its CSIDriver object.
-    async fn policy(&self, driver: &str) -> Result<Policy, String> {
+    async fn policy(&self, driver: &str) -> Result<DriverPolicy, String> {
         let api: Api<CSIDriver> = Api::all(self.sources.client().clone());
         let found = api.get_opt(driver).await.map_err(|error| chain(&error))?;
-        Ok(Policy::new(driver, found.map(|found| found.spec)))
+        Ok(DriverPolicy::new(driver, found.map(|found| found.spec)))
     }
 }
 
@@ -146,11 +148,11 @@ impl Handler for Csi {
     }
 
     async fn register(&self, plugin: &Plugin) -> Result<(), String> {
-        let driver = Driver::meet(plugin).await?;
-        self.introduce(&driver).await?;
+        let driver = Driver::connect(plugin).await?;
+        self.install_driver(&driver).await?;
         self.drivers.add(driver);
         // Wake the pods that may be waiting for this driver.
-        self.sources.tell_of_volumes(None);
+        self.sources.notify_volumes(None);
         Ok(())
     }
 
@@ -164,21 +166,21 @@ impl Handler for Csi {
 }
 
 /// Lock on one volume, shared by all steps of an operation.
-type Turn = Arc<OwnedMutexGuard<()>>;
+type VolumeGuard = Arc<OwnedMutexGuard<()>>;
 
 /// Keyed mutex that allows one call per volume at a time, as drivers expect.
 #[derive(Default)]
-struct Turns(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
+struct VolumeLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
-impl Turns {
-    async fn take(&self, volume: String) -> Turn {
-        let turn = {
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            known.retain(|_, turn| turn.strong_count() > 0);
-            let turn = known.get(&volume).and_then(Weak::upgrade).unwrap_or_default();
-            known.insert(volume, Arc::downgrade(&turn));
-            turn
+impl VolumeLocks {
+    async fn lock(&self, volume: String) -> VolumeGuard {
+        let mutex = {
+            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            locks.retain(|_, mutex| mutex.strong_count() > 0);
+            let mutex = locks.get(&volume).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(volume, Arc::downgrade(&mutex));
+            mutex
         };
-        Arc::new(turn.lock_owned().await)
+        Arc::new(mutex.lock_owned().await)
     }
 }

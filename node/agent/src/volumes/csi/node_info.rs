@@ -19,19 +19,19 @@ use tokio::sync::Mutex;
 use crate::sources::Sources;
 
 /// Node annotation in which older drivers look up their node ID.
-const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 /// Maximum number of write attempts. Other writers are rare, so more conflicts than this indicate a fault.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 
 /// Writes driver node info, one driver at a time.
-pub(super) struct NodeInfo {
+pub(super) struct NodeInfoManager {
     sources: Arc<Sources>,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-impl NodeInfo {
+impl NodeInfoManager {
     pub(super) fn new(sources: Arc<Sources>) -> Self {
-        Self { sources, writing: Mutex::default() }
+        Self { sources, write_lock: Mutex::default() }
     }
 
     /// Adds or updates a driver's node info.
@@ -44,46 +44,52 @@ impl NodeInfo {
             accessible_topology.into_iter().flat_map(|topology| topology.segments).collect();
         let keys: Vec<String> = topology.keys().cloned().collect();
         let count = i32::try_from(max_volumes_per_node).ok().filter(|count| *count > 0);
-        let own = CSINodeDriver {
+        let entry = CSINodeDriver {
             name: driver.to_owned(),
             node_id: node_id.clone(),
             topology_keys: (!keys.is_empty()).then_some(keys),
             allocatable: count.map(|count| VolumeNodeResources { count: Some(count) }),
         };
-        let _one = self.writing.lock().await;
-        self.label(driver, Some(&node_id), &topology).await?;
-        self.change(|known| with(known, &own)).await
+        let _guard = self.write_lock.lock().await;
+        self.update_node(driver, Some(&node_id), &topology).await?;
+        self.update_csi_node(|existing| with_driver(existing, &entry)).await
     }
 
     /// Removes a driver's node info. Its topology labels stay, as upstream.
     pub(super) async fn uninstall(&self, driver: &str) -> Result<(), String> {
-        let _one = self.writing.lock().await;
-        self.change(|known| known.iter().filter(|own| own.name != driver).cloned().collect()).await?;
-        self.label(driver, None, &BTreeMap::new()).await
+        let _guard = self.write_lock.lock().await;
+        self.update_csi_node(|existing| existing.iter().filter(|entry| entry.name != driver).cloned().collect())
+            .await?;
+        self.update_node(driver, None, &BTreeMap::new()).await
     }
 
-    async fn label(&self, driver: &str, id: Option<&str>, topology: &BTreeMap<String, String>) -> Result<(), String> {
-        let node = self.sources.own_node().await?;
+    async fn update_node(
+        &self,
+        driver: &str,
+        id: Option<&str>,
+        topology: &BTreeMap<String, String>,
+    ) -> Result<(), String> {
+        let node = self.sources.fetch_node().await?;
         let labels = node.metadata.labels.clone().unwrap_or_default();
-        collision(&labels, topology)?;
-        let annotation = node.annotations().get(NODE_IDS).cloned().unwrap_or_default();
+        check_topology_collision(&labels, topology)?;
+        let annotation = node.annotations().get(NODE_ID_ANNOTATION).cloned().unwrap_or_default();
         let ids = with_id(&annotation, driver, id);
         if ids == annotation && topology.iter().all(|(key, value)| labels.get(key) == Some(value)) {
             return Ok(());
         }
         let ids = Some(ids).filter(|ids| !ids.is_empty());
-        let patch = json!({"metadata": {"labels": topology, "annotations": {NODE_IDS: ids}}});
+        let patch = json!({"metadata": {"labels": topology, "annotations": {NODE_ID_ANNOTATION: ids}}});
         let nodes: Api<Node> = Api::all(self.sources.client().clone());
         let written = nodes.patch(&node.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
         written.map(drop).map_err(|error| format!("cannot label the node: {}", chain(&error)))
     }
 
     /// Applies `next` to the CSINode's drivers until they no longer change.
-    async fn change(&self, next: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>) -> Result<(), String> {
+    async fn update_csi_node(&self, next: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>) -> Result<(), String> {
         let api: Api<CSINode> = Api::all(self.sources.client().clone());
         let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", chain(error));
         let name = self.sources.node_name();
-        let node = self.sources.own_node().await?;
+        let node = self.sources.fetch_node().await?;
         let owner = OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Node".to_owned(),
@@ -91,12 +97,12 @@ impl NodeInfo {
             uid: node.uid().unwrap_or_default(),
             ..OwnerReference::default()
         };
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let found = api.get_opt(name).await.map_err(|error| failed(&error))?;
             let drivers = next(found.as_ref().map_or(&[], |found| &found.spec.drivers));
             // The CSINode of a recreated Node still has the old owner, and would be garbage-collected.
             let owners = found.as_ref().and_then(|found| found.metadata.owner_references.as_ref());
-            let is_owned = owners.into_iter().flatten().any(|own| own.uid == owner.uid);
+            let is_owned = owners.into_iter().flatten().any(|reference| reference.uid == owner.uid);
             let written = match found {
                 Some(found) if found.spec.drivers == drivers && is_owned => return Ok(()),
                 None if drivers.is_empty() => return Ok(()),
@@ -125,12 +131,12 @@ impl NodeInfo {
 
 /// Returns the driver list with `entry` added or updated. Node ID and topology keys are immutable, so an entry that
 /// changes them is removed first and added by the next call.
-fn with(known: &[CSINodeDriver], own: &CSINodeDriver) -> Vec<CSINodeDriver> {
-    let mut drivers = known.to_vec();
-    match drivers.iter().position(|other| other.name == own.name) {
-        None => drivers.push(own.clone()),
-        Some(at) if drivers[at].node_id == own.node_id && drivers[at].topology_keys == own.topology_keys => {
-            drivers[at] = own.clone();
+fn with_driver(existing: &[CSINodeDriver], entry: &CSINodeDriver) -> Vec<CSINodeDriver> {
+    let mut drivers = existing.to_vec();
+    match drivers.iter().position(|other| other.name == entry.name) {
+        None => drivers.push(entry.clone()),
+        Some(at) if drivers[at].node_id == entry.node_id && drivers[at].topology_keys == entry.topology_keys => {
+            drivers[at] = entry.clone();
         }
         Some(at) => drop(drivers.remove(at)),
     }
@@ -138,11 +144,14 @@ fn with(known: &[CSINodeDriver], own: &CSINodeDriver) -> Vec<CSINodeDriver> {
 }
 
 /// Fails if the driver's topology conflicts with an existing node label.
-fn collision(labels: &BTreeMap<String, String>, topology: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_topology_collision(
+    labels: &BTreeMap<String, String>,
+    topology: &BTreeMap<String, String>,
+) -> Result<(), String> {
     for (key, value) in topology {
-        if let Some(known) = labels.get(key).filter(|known| *known != value) {
+        if let Some(existing) = labels.get(key).filter(|existing| *existing != value) {
             return Err(format!(
-                "detected topology value collision: driver reported {key:?}:{value:?} but existing label is {key:?}:{known:?}"
+                "detected topology value collision: driver reported {key:?}:{value:?} but existing label is {key:?}:{existing:?}"
             ));
         }
     }
@@ -164,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drivers_come_change_and_go() {
+    fn drivers_are_added_updated_and_replaced() {
         let driver = |name: &str, id: &str, count: Option<i32>| CSINodeDriver {
             name: name.to_owned(),
             node_id: id.to_owned(),
@@ -172,21 +181,24 @@ mod tests {
             topology_keys: None,
         };
         let (a, b) = (driver("a", "1", None), driver("b", "1", None));
-        assert_eq!(with(&[], &a), std::slice::from_ref(&a));
-        assert_eq!(with(std::slice::from_ref(&b), &a), [b.clone(), a.clone()]);
+        assert_eq!(with_driver(&[], &a), std::slice::from_ref(&a));
+        assert_eq!(with_driver(std::slice::from_ref(&b), &a), [b.clone(), a.clone()]);
         let larger = driver("a", "1", Some(5));
-        assert_eq!(with(&[a.clone(), b.clone()], &larger), [larger, b.clone()]);
+        assert_eq!(with_driver(&[a.clone(), b.clone()], &larger), [larger, b.clone()]);
         let moved = driver("a", "2", None);
-        let between = with(&[a, b.clone()], &moved);
+        let between = with_driver(&[a, b.clone()], &moved);
         assert_eq!(between, std::slice::from_ref(&b));
-        assert_eq!(with(&between, &moved), [b, moved]);
+        assert_eq!(with_driver(&between, &moved), [b, moved]);
     }
 
     #[test]
-    fn a_node_is_in_one_place() {
+    fn conflicting_topology_labels_are_rejected() {
         let map = |value: &str| BTreeMap::from([("example.com/zone".to_owned(), value.to_owned())]);
-        assert!(collision(&BTreeMap::new(), &map("a")).is_ok() && collision(&map("a"), &map("a")).is_ok());
-        assert!(collision(&map("a"), &map("b")).is_err());
+        assert!(
+            check_topology_collision(&BTreeMap::new(), &map("a")).is_ok()
+                && check_topology_collision(&map("a"), &map("a")).is_ok()
+        );
+        assert!(check_topology_collision(&map("a"), &map("b")).is_err());
     }
 
     #[test]

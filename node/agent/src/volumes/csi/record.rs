@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use super::place::folder;
+use super::paths::records_dir;
 
 const FILE: &str = "vol_data.json";
 /// Temporary file name used during a write.
-const HALF: &str = ".new";
+const TEMP_FILE: &str = ".new";
 
 /// Setup progress of a pod's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
     /// The driver has not been asked to stage or publish it.
     #[default]
-    Wanted,
+    NotStarted,
     /// The driver has been called, so teardown may be needed.
-    Asked,
+    Started,
     /// The volume is published and ready for use.
     Done,
 }
@@ -35,7 +35,7 @@ pub(in crate::volumes) struct Record {
     /// The driver's volume ID.
     pub(super) handle: String,
     /// Whether the volume mode is Block.
-    pub(super) disk: bool,
+    pub(super) block: bool,
     /// Whether it is an inline ephemeral volume.
     pub(super) ephemeral: bool,
     /// Name of the VolumeAttachment, if the volume needs one.
@@ -46,7 +46,7 @@ pub(in crate::volumes) struct Record {
 impl Record {
     /// Creates a record with only the name set.
     #[cfg(test)]
-    pub(super) fn of(name: &str) -> Self {
+    pub(super) fn named(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
@@ -65,25 +65,25 @@ impl Record {
             ("volumeLifecycleMode", mode),
         ];
         fields.extend(self.attachment.as_deref().map(|name| ("attachmentID", name)));
-        fields.extend(self.disk.then_some(("volumeMode", "Block")));
+        fields.extend(self.block.then_some(("volumeMode", "Block")));
         fields.extend(match self.progress {
-            Progress::Wanted => None,
-            Progress::Asked => Some(("setUp", "asked")),
+            Progress::NotStarted => None,
+            Progress::Started => Some(("setUp", "asked")),
             Progress::Done => Some(("setUp", "done")),
         });
         let fields: Map<String, Value> = fields.into_iter().map(|(key, text)| (key.to_owned(), text.into())).collect();
         fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
         // Write atomically in case of a crash.
-        let half = dir.join(HALF);
-        let mut file = fs::File::create(&half)?;
+        let temp = dir.join(TEMP_FILE);
+        let mut file = fs::File::create(&temp)?;
         file.write_all(Value::Object(fields).to_string().as_bytes())?;
         file.sync_all()?;
-        fs::rename(half, dir.join(FILE))
+        fs::rename(temp, dir.join(FILE))
     }
 
     /// Removes a record and its directory, which must be otherwise empty.
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
-        let _ = fs::remove_file(dir.join(HALF));
+        let _ = fs::remove_file(dir.join(TEMP_FILE));
         fs::remove_file(dir.join(FILE))?;
         fs::remove_dir(dir)
     }
@@ -101,19 +101,22 @@ impl Record {
             name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             driver: text("driverName"),
             handle: text("volumeHandle"),
-            disk: fields["volumeMode"] == "Block",
+            block: fields["volumeMode"] == "Block",
             ephemeral: fields["volumeLifecycleMode"] == "Ephemeral",
             attachment: fields["attachmentID"].as_str().map(str::to_owned),
             progress: match fields["setUp"].as_str() {
                 Some("done") => Progress::Done,
-                Some(_) => Progress::Asked,
-                None => Progress::Wanted,
+                Some(_) => Progress::Started,
+                None => Progress::NotStarted,
             },
         };
         if is_driver_name(&record.driver) && !record.handle.is_empty() {
             return Ok(Some(record));
         }
-        Err(io::Error::new(ErrorKind::InvalidData, format!("{} has no valid driver name or volume handle", dir.join(FILE).display())))
+        Err(io::Error::new(
+            ErrorKind::InvalidData,
+            format!("{} has no valid driver name or volume handle", dir.join(FILE).display()),
+        ))
     }
 }
 
@@ -124,11 +127,11 @@ pub(super) fn is_driver_name(name: &str) -> bool {
 }
 
 /// A record's directory, and the record or its read error.
-type Found = (PathBuf, io::Result<Record>);
+type RecordEntry = (PathBuf, io::Result<Record>);
 
 /// Lists the records of a pod.
-pub(super) fn of_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<Found>> {
-    let entries = match fs::read_dir(folder(data_dir, uid)) {
+pub(super) fn list_for_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<RecordEntry>> {
+    let entries = match fs::read_dir(records_dir(data_dir, uid)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -143,14 +146,14 @@ pub(super) fn of_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<Found>> {
 }
 
 /// Lists the records of all pods.
-pub(super) fn all(data_dir: &Path) -> io::Result<Vec<Found>> {
+pub(super) fn list_all(data_dir: &Path) -> io::Result<Vec<RecordEntry>> {
     let mut all = Vec::new();
     let pods = match fs::read_dir(data_dir.join("pods")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(all),
         pods => pods?,
     };
     for pod in pods {
-        all.extend(of_pod(data_dir, &pod?.file_name().to_string_lossy())?);
+        all.extend(list_for_pod(data_dir, &pod?.file_name().to_string_lossy())?);
     }
     Ok(all)
 }
@@ -161,38 +164,41 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        let data = tempfile::tempdir().expect("a folder");
-        let plain = Record { driver: "x.example".to_owned(), handle: "h/1".to_owned(), ..Record::of("pv") };
+        let data = tempfile::tempdir().expect("a directory");
+        let plain = Record { driver: "x.example".to_owned(), handle: "h/1".to_owned(), ..Record::named("pv") };
         let full =
-            Record { disk: true, attachment: Some("csi-1".to_owned()), progress: Progress::Done, ..plain.clone() };
-        let inline = Record { ephemeral: true, progress: Progress::Asked, ..plain.clone() };
+            Record { block: true, attachment: Some("csi-1".to_owned()), progress: Progress::Done, ..plain.clone() };
+        let inline = Record { ephemeral: true, progress: Progress::Started, ..plain.clone() };
         for record in [plain, full, inline] {
-            let dir = folder(data.path(), "u").join("pv");
+            let dir = records_dir(data.path(), "u").join("pv");
             record.write(&dir).expect("written");
-            let found =
-                of_pod(data.path(), "u").expect("read").into_iter().map(|(dir, own)| (dir, own.expect("whole")));
+            let found = list_for_pod(data.path(), "u")
+                .expect("read")
+                .into_iter()
+                .map(|(dir, record)| (dir, record.expect("whole")));
             assert_eq!(found.collect::<Vec<_>>(), [(dir, record)]);
         }
-        let done = folder(data.path(), "done").join("pv");
-        Record { driver: "x".to_owned(), handle: "h".to_owned(), ..Record::of("pv") }.write(&done).expect("written");
-        fs::write(done.join(HALF), "{").expect("partial file written");
+        let done = records_dir(data.path(), "done").join("pv");
+        Record { driver: "x".to_owned(), handle: "h".to_owned(), ..Record::named("pv") }.write(&done).expect("written");
+        fs::write(done.join(TEMP_FILE), "{").expect("partial file written");
         Record::remove(&done).expect("removed");
         assert!(!done.exists());
-        assert_eq!(all(data.path()).expect("read").len(), 1);
-        assert!(of_pod(data.path(), "other").expect("nothing").is_empty());
-        let dir = folder(data.path(), "u").join("bad");
-        fs::create_dir(&dir).expect("made");
+        assert_eq!(list_all(data.path()).expect("read").len(), 1);
+        assert!(list_for_pod(data.path(), "other").expect("nothing").is_empty());
+        let dir = records_dir(data.path(), "u").join("bad");
+        fs::create_dir(&dir).expect("created");
         assert_eq!(Record::read(&dir).expect("no record"), None);
         for text in ["", "{}", r#"{"driverName": "../../etc", "volumeHandle": "h"}"#] {
             fs::write(dir.join(FILE), text).expect("written");
             assert!(Record::read(&dir).is_err(), "{text}");
         }
-        let whole = of_pod(data.path(), "u").expect("read").into_iter().filter(|(_, own)| own.is_ok()).count();
-        assert_eq!(whole, 1, "a corrupt record does not hide the others");
+        let valid =
+            list_for_pod(data.path(), "u").expect("read").into_iter().filter(|(_, record)| record.is_ok()).count();
+        assert_eq!(valid, 1, "a corrupt record does not hide the others");
     }
 
     #[test]
-    fn names_of_drivers_are_no_paths() {
+    fn driver_names_cannot_contain_paths() {
         for name in ["ebs.csi.aws.com", "x", "Driver-1"] {
             assert!(is_driver_name(name), "{name}");
         }

@@ -11,7 +11,7 @@ use corten_grpc::csi::{
 use kube::ResourceExt;
 
 use super::driver::Capabilities;
-use super::place::digest;
+use super::paths::digest;
 use super::record::Record;
 
 /// Namespace and name of a Secret.
@@ -19,7 +19,7 @@ pub(super) type SecretName = (String, String);
 
 /// Parameters of a pod's CSI volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::volumes) struct Wanted {
+pub(in crate::volumes) struct CsiVolume {
     pub(super) record: Record,
     pub(super) fs_type: String,
     pub(super) mount_options: Vec<String>,
@@ -33,25 +33,28 @@ pub(in crate::volumes) struct Wanted {
     pub(super) expand_secret: Option<SecretName>,
 }
 
-impl Wanted {
+impl CsiVolume {
     /// Creates the parameters of a claim's PersistentVolume.
-    pub(in crate::volumes) fn claimed(
+    pub(in crate::volumes) fn persistent(
         volume: &PersistentVolume,
         source: CSIPersistentVolumeSource,
         read_only: bool,
     ) -> Self {
         let spec = volume.spec.clone().unwrap_or_default();
-        let of_claim = spec.claim_ref.and_then(|claim| claim.namespace).unwrap_or_default();
+        let claim_namespace = spec.claim_ref.and_then(|claim| claim.namespace).unwrap_or_default();
         let secret = |reference: Option<SecretReference>| {
             let SecretReference { name, namespace } = reference?;
-            Some((namespace.filter(|own| !own.is_empty()).unwrap_or_else(|| of_claim.clone()), name?))
+            Some((
+                namespace.filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| claim_namespace.clone()),
+                name?,
+            ))
         };
         Self {
             record: Record {
                 name: volume.name_any(),
                 driver: source.driver,
                 handle: source.volume_handle,
-                disk: spec.volume_mode.as_deref() == Some("Block"),
+                block: spec.volume_mode.as_deref() == Some("Block"),
                 ..Record::default()
             },
             fs_type: source.fs_type.unwrap_or_default(),
@@ -95,19 +98,19 @@ impl Wanted {
     }
 
     /// Returns whether the volume mode is Block.
-    pub(in crate::volumes) fn is_disk(&self) -> bool {
-        self.record.disk
+    pub(in crate::volumes) fn is_block(&self) -> bool {
+        self.record.block
     }
 
     /// Returns whether the volume has a single-node access mode.
-    pub(super) fn has_one_node(&self) -> bool {
+    pub(super) fn is_single_node(&self) -> bool {
         self.access_modes.iter().any(|mode| ["ReadWriteOnce", "ReadWriteOncePod"].contains(&&**mode))
     }
 
     /// Maps the first access mode to CSI. Only drivers with `SINGLE_NODE_MULTI_WRITER` distinguish one pod from
     /// several.
-    fn mode(&self, can: Capabilities) -> Mode {
-        match (self.access_modes.first().map(String::as_str), can.single_node_multi_writer) {
+    fn access_mode(&self, capabilities: Capabilities) -> Mode {
+        match (self.access_modes.first().map(String::as_str), capabilities.single_node_multi_writer) {
             (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
             (Some("ReadWriteMany"), _) => Mode::MultiNodeMultiWriter,
             (Some("ReadWriteOncePod"), true) => Mode::SingleNodeSingleWriter,
@@ -118,9 +121,9 @@ impl Wanted {
 }
 
 /// Builds the Node service requests for a volume.
-pub(super) struct Order<'a> {
-    pub(super) wanted: &'a Wanted,
-    pub(super) can: Capabilities,
+pub(super) struct RequestBuilder<'a> {
+    pub(super) volume: &'a CsiVolume,
+    pub(super) capabilities: Capabilities,
     /// The pod's `fsGroup`.
     pub(super) group: Option<u32>,
     /// Attachment metadata from the VolumeAttachment.
@@ -132,56 +135,56 @@ pub(super) struct Order<'a> {
 
 type Fields = HashMap<String, String>;
 
-impl Order<'_> {
+impl RequestBuilder<'_> {
     fn is_staged(&self) -> bool {
-        self.can.stage && !self.wanted.record.ephemeral
+        self.capabilities.stage && !self.volume.record.ephemeral
     }
 
     fn capability(&self) -> VolumeCapability {
-        let wanted = self.wanted;
-        let access_type = if wanted.record.disk {
+        let volume = self.volume;
+        let access_type = if volume.record.block {
             AccessType::Block(BlockVolume {})
         } else {
-            let group = self.group.filter(|_| self.can.volume_mount_group);
+            let group = self.group.filter(|_| self.capabilities.volume_mount_group);
             AccessType::Mount(MountVolume {
-                fs_type: wanted.fs_type.clone(),
-                mount_flags: wanted.mount_options.clone(),
+                fs_type: volume.fs_type.clone(),
+                mount_flags: volume.mount_options.clone(),
                 volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
             })
         };
-        let mode = wanted.mode(self.can).into();
+        let mode = volume.access_mode(self.capabilities).into();
         VolumeCapability { access_mode: Some(AccessMode { mode }), access_type: Some(access_type) }
     }
 
     pub(super) fn stage(&self, secrets: Fields) -> NodeStageVolumeRequest {
         NodeStageVolumeRequest {
-            volume_id: self.wanted.record.handle.clone(),
+            volume_id: self.volume.record.handle.clone(),
             publish_context: self.publish_context.clone().into_iter().collect(),
             staging_target_path: self.staging.clone(),
             volume_capability: Some(self.capability()),
             secrets,
-            volume_context: self.wanted.attributes.clone().into_iter().collect(),
+            volume_context: self.volume.attributes.clone().into_iter().collect(),
         }
     }
 
     /// Builds a publish request. `extra_context` is added to the volume attributes.
-    pub(super) fn publish(&self, told: Vec<(String, String)>, secrets: Fields) -> NodePublishVolumeRequest {
+    pub(super) fn publish(&self, extra_context: Vec<(String, String)>, secrets: Fields) -> NodePublishVolumeRequest {
         NodePublishVolumeRequest {
-            volume_id: self.wanted.record.handle.clone(),
+            volume_id: self.volume.record.handle.clone(),
             publish_context: self.publish_context.clone().into_iter().collect(),
             staging_target_path: if self.is_staged() { self.staging.clone() } else { String::new() },
             target_path: self.target.clone(),
             volume_capability: Some(self.capability()),
-            readonly: self.wanted.read_only,
+            readonly: self.volume.read_only,
             secrets,
-            volume_context: self.wanted.attributes.clone().into_iter().chain(told).collect(),
+            volume_context: self.volume.attributes.clone().into_iter().chain(extra_context).collect(),
         }
     }
 
     /// Builds a request to expand the volume to `size` bytes.
     pub(super) fn expand(&self, size: i64, secrets: Fields) -> NodeExpandVolumeRequest {
         NodeExpandVolumeRequest {
-            volume_id: self.wanted.record.handle.clone(),
+            volume_id: self.volume.record.handle.clone(),
             volume_path: self.target.clone(),
             capacity_range: Some(CapacityRange { required_bytes: size, limit_bytes: 0 }),
             staging_target_path: if self.is_staged() { self.staging.clone() } else { String::new() },
@@ -197,14 +200,14 @@ mod tests {
 
     use super::*;
 
-    fn order(wanted: &Wanted, can: Capabilities) -> Order<'_> {
+    fn builder(volume: &CsiVolume, capabilities: Capabilities) -> RequestBuilder<'_> {
         let publish_context = BTreeMap::from([("device".to_owned(), "sda".to_owned())]);
         let (target, staging) = ("/target".to_owned(), "/staging".to_owned());
-        Order { wanted, can, group: Some(7), publish_context, target, staging }
+        RequestBuilder { volume, capabilities, group: Some(7), publish_context, target, staging }
     }
 
     #[test]
-    fn a_claimed_volume_is_asked_for_with_all_that_it_has() {
+    fn publish_request_includes_all_persistent_volume_fields() {
         let volume: PersistentVolume = serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": {
             "accessModes": ["ReadWriteOnce"], "mountOptions": ["noatime"], "claimRef": {"namespace": "demo"},
             "csi": {"driver": "x.example", "volumeHandle": "h", "fsType": "xfs", "volumeAttributes": {"size": "big"},
@@ -213,12 +216,13 @@ mod tests {
         }}))
         .expect("a volume");
         let source = volume.spec.as_ref().and_then(|spec| spec.csi.clone()).expect("a source");
-        let wanted = Wanted::claimed(&volume, source, true);
-        assert_eq!(wanted.stage_secret, Some(("kube-system".to_owned(), "stage".to_owned())));
-        assert_eq!(wanted.publish_secret, Some(("demo".to_owned(), "publish".to_owned())));
-        let can = Capabilities { stage: true, volume_mount_group: true, ..Capabilities::default() };
-        let asked = order(&wanted, can).publish(vec![("pod".to_owned(), "p".to_owned())], HashMap::new());
-        let capability = asked.volume_capability.clone().expect("a capability");
+        let csi_volume = CsiVolume::persistent(&volume, source, true);
+        assert_eq!(csi_volume.stage_secret, Some(("kube-system".to_owned(), "stage".to_owned())));
+        assert_eq!(csi_volume.publish_secret, Some(("demo".to_owned(), "publish".to_owned())));
+        let capabilities = Capabilities { stage: true, volume_mount_group: true, ..Capabilities::default() };
+        let request =
+            builder(&csi_volume, capabilities).publish(vec![("pod".to_owned(), "p".to_owned())], HashMap::new());
+        let capability = request.volume_capability.clone().expect("a capability");
         assert_eq!(capability.access_mode.expect("a mode").mode(), Mode::SingleNodeWriter);
         let mount = MountVolume {
             fs_type: "xfs".to_owned(),
@@ -226,40 +230,47 @@ mod tests {
             volume_mount_group: "7".to_owned(),
         };
         assert_eq!(capability.access_type, Some(AccessType::Mount(mount)));
-        assert_eq!((asked.staging_target_path.as_str(), asked.readonly), ("/staging", true));
-        let context: BTreeMap<_, _> = asked.volume_context.into_iter().collect();
+        assert_eq!((request.staging_target_path.as_str(), request.readonly), ("/staging", true));
+        let context: BTreeMap<_, _> = request.volume_context.into_iter().collect();
         assert_eq!(format!("{context:?}"), r#"{"pod": "p", "size": "big"}"#);
-        assert_eq!(asked.publish_context["device"], "sda");
+        assert_eq!(request.publish_context["device"], "sda");
         // The staging path and mount group are sent only to drivers with those capabilities.
-        let asked = order(&wanted, Capabilities::default()).publish(Vec::new(), HashMap::new());
-        assert_eq!(asked.staging_target_path, "");
-        assert!(format!("{:?}", asked.volume_capability).contains("volume_mount_group: \"\""));
+        let request = builder(&csi_volume, Capabilities::default()).publish(Vec::new(), HashMap::new());
+        assert_eq!(request.staging_target_path, "");
+        assert!(format!("{:?}", request.volume_capability).contains("volume_mount_group: \"\""));
     }
 
     #[test]
-    fn access_modes_are_as_fine_as_the_driver_knows_them() {
+    fn access_mode_mapping_depends_on_driver_capabilities() {
         let fine = Capabilities { single_node_multi_writer: true, ..Capabilities::default() };
-        for (own, plain, exact) in [
+        for (access_mode, plain, exact) in [
             (Some("ReadWriteOnce"), Mode::SingleNodeWriter, Mode::SingleNodeMultiWriter),
             (Some("ReadWriteOncePod"), Mode::SingleNodeWriter, Mode::SingleNodeSingleWriter),
             (Some("ReadOnlyMany"), Mode::MultiNodeReaderOnly, Mode::MultiNodeReaderOnly),
             (Some("ReadWriteMany"), Mode::MultiNodeMultiWriter, Mode::MultiNodeMultiWriter),
             (None, Mode::SingleNodeWriter, Mode::SingleNodeMultiWriter),
         ] {
-            let wanted = Wanted { access_modes: own.map(str::to_owned).into_iter().collect(), ..Wanted::default() };
-            assert_eq!((wanted.mode(Capabilities::default()), wanted.mode(fine)), (plain, exact), "{own:?}");
+            let volume = CsiVolume {
+                access_modes: access_mode.map(str::to_owned).into_iter().collect(),
+                ..CsiVolume::default()
+            };
+            assert_eq!(
+                (volume.access_mode(Capabilities::default()), volume.access_mode(fine)),
+                (plain, exact),
+                "{access_mode:?}"
+            );
         }
     }
 
     #[test]
-    fn an_inline_volume_is_its_pods_alone() {
+    fn inline_volume_has_a_per_pod_handle_and_is_not_staged() {
         let pod = crate::testing::pod(json!({"metadata": {"name": "p", "namespace": "demo", "uid": "u"}}));
         let source = json!({"driver": "x.example", "nodePublishSecretRef": {"name": "key"}, "readOnly": true});
-        let wanted = Wanted::inline("v", serde_json::from_value(source).expect("a source"), &pod);
-        assert_eq!(wanted.record.handle, format!("csi-{}", digest("uv")));
-        assert!(wanted.record.ephemeral && wanted.read_only);
-        assert_eq!(wanted.publish_secret, Some(("demo".to_owned(), "key".to_owned())));
-        let can = Capabilities { stage: true, ..Capabilities::default() };
-        assert_eq!(order(&wanted, can).publish(Vec::new(), HashMap::new()).staging_target_path, "");
+        let volume = CsiVolume::inline("v", serde_json::from_value(source).expect("a source"), &pod);
+        assert_eq!(volume.record.handle, format!("csi-{}", digest("uv")));
+        assert!(volume.record.ephemeral && volume.read_only);
+        assert_eq!(volume.publish_secret, Some(("demo".to_owned(), "key".to_owned())));
+        let capabilities = Capabilities { stage: true, ..Capabilities::default() };
+        assert_eq!(builder(&volume, capabilities).publish(Vec::new(), HashMap::new()).staging_target_path, "");
     }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::Csi;
-use super::place::{Place, seen};
+use super::paths::{VolumePaths, driver_path};
 use super::record::{self, Progress, Record};
 use crate::volumes::{VolumeError, blocking, tree};
 
 /// How long to wait for an earlier call on the volume before reporting an error.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Csi {
     /// Tears down all CSI volumes of a pod whose setup operations have been stopped. Idempotent. A volume that fails is
@@ -22,13 +22,13 @@ impl Csi {
     pub(in crate::volumes) async fn unmount(&self, uid: &str) -> Result<(), String> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         let mut failed = None;
-        let records = record::of_pod(&self.data_dir, uid);
+        let records = record::list_for_pod(&self.data_dir, uid);
         for (dir, volume) in records.map_err(|error| format!("cannot read the pod's volumes: {error}"))? {
-            let taken_back = match volume {
-                Ok(volume) => self.take_back(uid, &dir, &volume).await,
-                Err(error) => forget(&dir, &error),
+            let result = match volume {
+                Ok(volume) => self.tear_down(uid, &dir, &volume).await,
+                Err(error) => discard_unreadable(&dir, &error),
             };
-            if let Err(why) = taken_back {
+            if let Err(why) = result {
                 let name = dir.file_name().unwrap_or_default();
                 failed.get_or_insert(format!("UnmountVolume.TearDown failed for volume {name:?} : {why}"));
             }
@@ -36,45 +36,46 @@ impl Csi {
         failed.map_or(Ok(()), Err)
     }
 
-    async fn take_back(&self, uid: &str, dir: &Path, volume: &Record) -> Result<(), String> {
+    async fn tear_down(&self, uid: &str, dir: &Path, volume: &Record) -> Result<(), String> {
         // Hold the lock until the record is removed: if two pods stop together, the second must not count the first as
         // a user.
-        let turn = tokio::time::timeout(PATIENCE, self.turns.take(volume.id())).await;
-        let turn = turn.map_err(|_| format!("driver {} still has an operation in progress on it", volume.driver))?;
-        if volume.progress > Progress::Wanted {
+        let guard = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(volume.id())).await;
+        let guard = guard.map_err(|_| format!("driver {} still has an operation in progress on it", volume.driver))?;
+        if volume.progress > Progress::NotStarted {
             let driver = self.drivers.get(&volume.driver).await?;
-            let place = Place::of(&self.data_dir, uid, volume);
-            driver.unpublish(&turn, volume.handle.clone(), seen(&place.target, &self.data_dir)).await?;
-            remove(place.target).await?;
+            let paths = VolumePaths::new(&self.data_dir, uid, volume);
+            driver.unpublish(&guard, volume.handle.clone(), driver_path(&paths.target, &self.data_dir)).await?;
+            remove(paths.target).await?;
             if !volume.ephemeral && !self.is_used_by_others(dir, volume) && driver.capabilities().await?.stage {
-                driver.unstage(&turn, volume.handle.clone(), seen(&place.staging, &self.data_dir)).await?;
-                remove(place.staging).await?;
+                driver.unstage(&guard, volume.handle.clone(), driver_path(&paths.staging, &self.data_dir)).await?;
+                remove(paths.staging).await?;
             }
         }
         Record::remove(dir).map_err(|error| format!("cannot remove {}: {error}", dir.display()))?;
         self.attachments.release(volume, dir);
-        drop(turn);
+        drop(guard);
         Ok(())
     }
 
     /// Returns whether another pod uses the volume. An unreadable record counts as a user: a leftover mount is safer
     /// than data loss. A pod that has not called the driver yet does not count; it waits for the lock and stages the
     /// volume again.
-    fn is_used_by_others(&self, own: &Path, volume: &Record) -> bool {
-        let is_it = |other: &io::Result<Record>| {
-            other.as_ref().map_or(true, |other| other.progress > Progress::Wanted && other.id() == volume.id())
+    fn is_used_by_others(&self, record_dir: &Path, volume: &Record) -> bool {
+        let is_user = |other: &io::Result<Record>| {
+            other.as_ref().map_or(true, |other| other.progress > Progress::NotStarted && other.id() == volume.id())
         };
-        record::all(&self.data_dir).map_or(true, |all| all.iter().any(|(dir, other)| dir != own && is_it(other)))
+        record::list_all(&self.data_dir)
+            .map_or(true, |all| all.iter().any(|(dir, other)| dir != record_dir && is_user(other)))
     }
 }
 
 /// Removes an unreadable record, provided that nothing is mounted in its directory.
-fn forget(dir: &Path, error: &io::Error) -> Result<(), String> {
+fn discard_unreadable(dir: &Path, error: &io::Error) -> Result<(), String> {
     let mounted = tree::mounts_below(dir).map_err(|error| error.to_string())?;
-    if let Some(place) = mounted.first() {
-        return Err(format!("its record cannot be read ({error}), and {} is still mounted", place.display()));
+    if let Some(mount_point) = mounted.first() {
+        return Err(format!("its record cannot be read ({error}), and {} is still mounted", mount_point.display()));
     }
-    tracing::warn!(folder = %dir.display(), %error, "discarding unreadable CSI volume record");
+    tracing::warn!(dir = %dir.display(), %error, "discarding unreadable CSI volume record");
     tree::remove(dir).map_err(|error| error.to_string())
 }
 
@@ -86,8 +87,8 @@ async fn remove(path: PathBuf) -> Result<(), String> {
 }
 
 fn remove_empty(path: &Path) -> io::Result<()> {
-    for place in tree::mounts_below(path)? {
-        unmount(&place, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+    for mount_point in tree::mounts_below(path)? {
+        unmount(&mount_point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir(path),
@@ -108,15 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_driver_leaves_goes_unless_it_is_data() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn leftover_mount_points_are_removed_unless_they_hold_data() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = |name: &str| dir.path().join(name);
-        fs::create_dir_all(path("empty")).expect("made");
-        fs::create_dir_all(path("full/data")).expect("made");
+        fs::create_dir_all(path("empty")).expect("created");
+        fs::create_dir_all(path("full/data")).expect("created");
         fs::write(path("file"), "").expect("written");
-        for (name, goes) in [("empty", true), ("file", true), ("none", true), ("full", false)] {
-            assert_eq!(remove_empty(&path(name)).is_ok(), goes, "{name}");
-            assert_eq!(path(name).exists(), !goes, "{name}");
+        for (name, removed) in [("empty", true), ("file", true), ("none", true), ("full", false)] {
+            assert_eq!(remove_empty(&path(name)).is_ok(), removed, "{name}");
+            assert_eq!(path(name).exists(), !removed, "{name}");
             assert!(dir.path().exists(), "it holds others");
         }
     }

@@ -1,0 +1,113 @@
+//! Creates and deletes pods for an owner, and records the corresponding events.
+//!
+//! Behaviour: RealPodControl in pkg/controller/controller_utils.go of Kubernetes v1.36.
+
+use std::sync::Arc;
+
+use corten_api::api::core::v1::{Pod, PodTemplateSpec};
+use corten_api::meta::ObjectMeta;
+use corten_client::{Api, Informer, Kind, Writes, reference};
+use futures::future::join_all;
+use kube::api::{DeleteParams, PostParams, Preconditions};
+use kube::core::NamespaceResourceScope;
+use kube::{Resource, ResourceExt};
+
+use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
+use crate::{controller_ref, owners};
+
+/// Builds a pod from a template, controlled by `owner`. The API server generates its name from the owner's.
+pub(crate) fn from_template<O: Resource<DynamicType = ()>>(owner: &O, template: &PodTemplateSpec) -> Pod {
+    let meta = template.metadata.clone().unwrap_or_default();
+    Pod {
+        metadata: ObjectMeta {
+            generate_name: Some(format!("{}-", owner.name_any())),
+            namespace: owner.namespace(),
+            labels: meta.labels,
+            annotations: meta.annotations,
+            finalizers: meta.finalizers,
+            owner_references: Some(vec![owners::reference(owner)]),
+            ..ObjectMeta::default()
+        },
+        spec: template.spec.clone(),
+        status: None,
+    }
+}
+
+/// Creates pods with slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a
+/// hundred times. Stops without an error if the owner or the namespace is terminating.
+pub(crate) async fn create<O>(
+    cx: &Context,
+    owner: &O,
+    pods: Vec<Pod>,
+    cache: &Informer<Pod>,
+    writes: &mut Writes,
+) -> Result<(), Error>
+where
+    O: Kind + Resource<Scope = NamespaceResourceScope>,
+{
+    if pods.is_empty() || !controller_ref::is_owner_live(cx, owner).await? {
+        return Ok(());
+    }
+    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
+    let (params, clock) = (PostParams::default(), &cx.config.clock);
+    let (mut remaining, mut size) = (&*pods, 1);
+    while !remaining.is_empty() {
+        let (batch, rest) = remaining.split_at(size.min(remaining.len()));
+        let mut failure = None;
+        for result in join_all(batch.iter().map(|pod| api.create(&params, pod))).await {
+            match result {
+                Ok(pod) => {
+                    writes.record(cache, &pod);
+                    let message = format!("Created pod: {}", pod.name_any());
+                    cx.recorder.normal(clock, reference(owner), "SuccessfulCreate", message);
+                }
+                Err(error) if is_namespace_terminating(&error) => return Ok(()),
+                Err(error) => failure = Some(Error::from(error)),
+            }
+        }
+        if let Some(error) = failure {
+            let message = format!("Error creating: {error}");
+            cx.recorder.warning(clock, reference(owner), "FailedCreate", message);
+            return Err(error);
+        }
+        (remaining, size) = (rest, size * 2);
+    }
+    Ok(())
+}
+
+/// Deletes pods concurrently, ignoring `NotFound`.
+pub(crate) async fn delete<O>(
+    cx: &Context,
+    owner: &O,
+    pods: &[Arc<Pod>],
+    cache: &Informer<Pod>,
+    writes: &mut Writes,
+) -> Result<(), Error>
+where
+    O: Kind + Resource<Scope = NamespaceResourceScope>,
+{
+    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
+    let deletions = pods.iter().map(|pod| {
+        let api = api.clone();
+        let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
+        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+        async move { (pod, api.delete(&pod.name_any(), &params).await) }
+    });
+    let (clock, mut failure) = (&cx.config.clock, None);
+    for (pod, result) in join_all(deletions).await {
+        match ignore_not_found(result) {
+            Ok(None) => {}
+            Ok(Some(terminating)) => {
+                terminating.iter().for_each(|pod| writes.record(cache, pod));
+                let message = format!("Deleted pod: {}", pod.name_any());
+                cx.recorder.normal(clock, reference(owner), "SuccessfulDelete", message);
+            }
+            Err(error) => {
+                let error = Error::from(error);
+                cx.recorder.warning(clock, reference(owner), "FailedDelete", format!("Error deleting: {error}"));
+                failure = Some(error);
+            }
+        }
+    }
+    failure.map_or(Ok(()), Err)
+}

@@ -1,0 +1,61 @@
+//! Deletes the token Secrets of deleted ServiceAccounts. The API server populates these Secrets.
+
+use corten_api::api::core::v1::{Secret, ServiceAccount};
+use corten_client::{Api, Informer, Key, Next};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, Preconditions};
+
+use crate::context::{Context, Error, ignore_not_found};
+
+const TYPE: &str = "kubernetes.io/service-account-token";
+const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
+
+pub(crate) async fn run(cx: Context) {
+    let accounts = cx.informers.get::<ServiceAccount>();
+    let secrets = cx.informers.filtered::<Secret>(&format!("type={TYPE}"));
+    let (queue, secret_cache) = (cx.queue.clone(), secrets.clone());
+    accounts.on_change(move |old, new| {
+        if let (Some(deleted), None) = (old, new) {
+            secret_cache
+                .list_in(&deleted.namespace().unwrap_or_default())
+                .iter()
+                .for_each(|secret| queue.add(Key::from_object(&**secret)));
+        }
+    });
+    let queue = cx.queue.clone();
+    secrets.on_change(move |_, new| new.into_iter().for_each(|secret| queue.add(Key::from_object(secret))));
+    tokio::join!(accounts.synced(), secrets.synced());
+    cx.run_workers(1, move |cx, key| sync(cx, accounts.clone(), secrets.clone(), key)).await;
+}
+
+/// Whether a Secret belongs to this account rather than to an earlier one with the same name.
+fn belongs_to(secret: &Secret, account: &ServiceAccount) -> bool {
+    secret
+        .annotations()
+        .get(ACCOUNT_UID_ANNOTATION)
+        .is_none_or(|uid| uid.is_empty() || account.uid().as_ref() == Some(uid))
+}
+
+async fn sync(
+    cx: Context,
+    accounts: Informer<ServiceAccount>,
+    secrets: Informer<Secret>,
+    key: Key,
+) -> Result<Next, Error> {
+    let Some(secret) = secrets.by_key(&key) else { return Ok(Next::Wait) };
+    let Some(name) = secret.annotations().get(ACCOUNT_NAME_ANNOTATION) else { return Ok(Next::Wait) };
+    if accounts.get(&key.namespace, name).is_some_and(|account| belongs_to(&secret, &account)) {
+        return Ok(Next::Wait);
+    }
+    // The cache may not have a new account yet and deletion is irreversible, so check with the API server.
+    let api: Api<ServiceAccount> = Api::namespaced(cx.client.clone(), &key.namespace);
+    if api.get_opt(name).await?.is_some_and(|account| belongs_to(&secret, &account)) {
+        return Ok(Next::Wait);
+    }
+    let api: Api<Secret> = Api::namespaced(cx.client.clone(), &key.namespace);
+    let preconditions = Some(Preconditions { uid: secret.uid(), resource_version: None });
+    let params = DeleteParams { preconditions, ..DeleteParams::default() };
+    ignore_not_found(api.delete(&key.name, &params).await)?;
+    Ok(Next::Wait)
+}

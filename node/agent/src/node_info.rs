@@ -1,0 +1,73 @@
+//! Node properties that affect pods.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use crate::config::Config;
+use crate::memory_qos::MemoryQos;
+
+/// The node properties needed to prepare containers.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeInfo {
+    /// Host name of the machine, also used by host-network pods.
+    pub(crate) hostname: String,
+    /// Node addresses, also used by host-network pods.
+    pub(crate) ips: Vec<IpAddr>,
+    /// Node allocatable resources; the default for unset limits.
+    pub(crate) allocatable: Allocatable,
+    /// Memory capacity in bytes.
+    pub(crate) memory_capacity: i64,
+    /// Memory QoS settings.
+    pub(crate) memory_qos: MemoryQos,
+    /// PID limit per pod.
+    pub(crate) pod_max_pids: Option<i64>,
+    /// Cluster DNS servers.
+    pub(crate) cluster_dns: Vec<IpAddr>,
+    /// Such as `cluster.local`.
+    pub(crate) cluster_domain: String,
+    /// Path of the node's resolver configuration.
+    pub(crate) resolv_conf: PathBuf,
+    /// Directory of `Localhost` seccomp profiles.
+    pub(crate) seccomp_dir: PathBuf,
+    /// Whether AppArmor is enabled in the kernel.
+    pub(crate) app_armor: bool,
+    /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
+    pub(crate) unsafe_sysctls: Vec<String>,
+}
+
+/// Node allocatable: the resources available to all pods together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Allocatable {
+    /// Maximum number of pods.
+    pub(crate) pods: i64,
+    /// Millicores.
+    pub(crate) cpu_millis: i64,
+    /// Bytes.
+    pub(crate) memory_bytes: i64,
+    /// Bytes.
+    pub(crate) ephemeral_bytes: i64,
+    /// Bytes of huge pages by page size, such as `2Mi`.
+    pub(crate) huge_pages: BTreeMap<String, i64>,
+}
+
+impl NodeInfo {
+    /// Combines the configuration with the measured capacity.
+    pub(crate) fn new(config: &Config, allocatable: Allocatable, memory_capacity: i64) -> Self {
+        let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        Self {
+            hostname,
+            ips: vec![config.node_ip],
+            allocatable,
+            memory_capacity,
+            memory_qos: config.node.memory_qos.supported_by(&config.machine),
+            pod_max_pids: config.node.pod_max_pids,
+            cluster_dns: config.cluster_dns.clone(),
+            cluster_domain: config.cluster_domain.clone(),
+            resolv_conf: config.resolv_conf.clone(),
+            seccomp_dir: config.data_dir.join("seccomp"),
+            app_armor: config.machine.app_armor,
+            unsafe_sysctls: config.unsafe_sysctls.clone(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Image puller. Concurrent pulls of the same image with the same credentials are deduplicated.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, WeakShared};
+
+use super::credentials::Credential;
+use super::pull_records::PullRecords;
+use crate::ports::{Image, Images, PortError};
+
+/// Image reference, and user names with passwords.
+type Key = (String, Vec<(String, String)>);
+type Pull = BoxFuture<'static, Result<Image, PortError>>;
+
+/// The image service and the pulls in progress.
+pub(crate) struct ImagePuller {
+    pub(super) images: Arc<dyn Images>,
+    pub(super) records: Arc<PullRecords>,
+    in_progress: Mutex<HashMap<Key, WeakShared<Pull>>>,
+}
+
+impl ImagePuller {
+    pub(crate) fn new(images: Arc<dyn Images>, records: Arc<PullRecords>) -> Self {
+        Self { images, records, in_progress: Mutex::default() }
+    }
+
+    /// Starts a pull, or joins one in progress. A pull is cancelled when its last waiter leaves, unless it uses
+    /// credentials: the image might arrive anyway, with no record of who may use it.
+    pub(super) async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PortError> {
+        self.join(reference, credentials).await
+    }
+
+    fn join(&self, reference: &str, credentials: &[Credential]) -> Shared<Pull> {
+        let key: Key = (reference.to_owned(), credentials.iter().map(|credential| credential.login.clone()).collect());
+        let mut all = self.in_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        // A finished pull stays alive until its waiters have read the result, but new callers must not join it.
+        all.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
+        if let Some(pull) = all.get(&key).and_then(WeakShared::upgrade) {
+            return pull;
+        }
+        let (images, records) = (Arc::clone(&self.images), Arc::clone(&self.records));
+        let (reference, credentials) = (reference.to_owned(), credentials.to_vec());
+        let pull = async move { pull(&*images, &records, &reference, &credentials).await }.boxed().shared();
+        if !key.1.is_empty() {
+            tokio::spawn(pull.clone());
+        }
+        all.extend(pull.downgrade().map(|pull| (key, pull)));
+        pull
+    }
+}
+
+/// Tries each credential in turn, as upstream: the registry may accept only some of those that match it.
+async fn pull(
+    images: &dyn Images,
+    records: &Arc<PullRecords>,
+    reference: &str,
+    credentials: &[Credential],
+) -> Result<Image, PortError> {
+    let attempts = if credentials.is_empty() { vec![None] } else { credentials.iter().map(Some).collect() };
+    let mut failure = PortError { reason: "ErrImagePull", message: String::new() };
+    for credential in attempts {
+        if credential.is_some() {
+            records.begin(reference).await;
+        }
+        let pulled = images.pull(reference, credential.map(|credential| &credential.login)).await;
+        records.end(reference, pulled.as_ref().ok().map(|image| &*image.id), credential).await;
+        match pulled {
+            Ok(image) => return Ok(image),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use async_trait::async_trait;
+
+    use super::*;
+
+    /// A registry that fails every pull after one second and records the requests.
+    #[derive(Default)]
+    struct Registry(Mutex<Vec<String>>);
+
+    #[async_trait]
+    impl Images for Registry {
+        async fn find(&self, _: &str) -> Result<Option<Image>, PortError> {
+            Ok(None)
+        }
+
+        async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
+            let user = credential.map(|(user, _)| format!("{user}@")).unwrap_or_default();
+            self.0.lock().expect("no panic").push(format!("{user}{reference}"));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Err(PortError { reason: "ErrImagePull", message: "not found".to_owned() })
+        }
+
+        async fn list(&self) -> Result<Vec<Image>, PortError> {
+            Ok(Vec::new())
+        }
+
+        async fn remove(&self, _: &str) -> Result<(), PortError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_that_start_together_pull_an_image_once() {
+        let registry = Arc::new(Registry::default());
+        let dir = tempfile::tempdir().expect("a directory");
+        let pulls = ImagePuller::new(registry.clone(), Arc::new(PullRecords::new(dir.path())));
+        let credentials = [Credential::for_test("jane", "new")];
+        // The caller that started the pull leaves before it ends.
+        let impatient = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:1", &[]));
+        let (cancelled, one, other, authenticated, _) = tokio::join!(
+            impatient,
+            pulls.pull("web:1", &[]),
+            pulls.pull("web:1", &[]),
+            pulls.pull("web:1", &credentials),
+            pulls.pull("web:2", &[]),
+        );
+        assert!(cancelled.is_err());
+        for result in [one, other, authenticated] {
+            assert_eq!(result.expect_err("every waiter gets the error").message, "not found");
+        }
+        assert_eq!(*registry.0.lock().expect("no panic"), ["web:1", "jane@web:1", "web:2"]);
+        let _ = pulls.pull("web:1", &[]).await;
+        assert_eq!(registry.0.lock().expect("no panic").len(), 4, "what has failed is tried again");
+        let both = [Credential::for_test("joe", "old"), credentials[0].clone()];
+        let _ = pulls.pull("web:3", &both).await;
+        assert_eq!(registry.0.lock().expect("no panic")[4..], ["joe@web:3", "jane@web:3"], "one after the other");
+        let gone = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:4", &both)).await;
+        assert!(gone.is_err());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(
+            registry.0.lock().expect("no panic")[6..],
+            ["joe@web:4", "jane@web:4"],
+            "it continues without waiters"
+        );
+    }
+}

@@ -1,0 +1,382 @@
+//! Cache of Services and EndpointSlices, reduced to the fields that the service rules and DNS need.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+
+use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
+use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
+use corten_client::Key;
+use serde::{Deserialize, Serialize};
+
+use crate::{Range, in_range};
+
+/// Label that links an EndpointSlice to its Service.
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// Label that assigns a Service to another service proxy.
+const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+/// Node label for the topology zone.
+const ZONE: &str = "topology.kubernetes.io/zone";
+/// Default timeout of `ClientIP` session affinity.
+const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
+
+/// All Services and their IPv4 EndpointSlices.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceCache {
+    services: BTreeMap<Key, Service>,
+    /// Slices by service and name.
+    slices: BTreeMap<Key, BTreeMap<String, Slice>>,
+    by_address: HashMap<Ipv4Addr, Key>,
+    /// This node's zone; empty if it has no zone label.
+    zone: String,
+    /// Services that changed since the DNS server was last updated.
+    changed: BTreeSet<Key>,
+}
+
+/// A Service with its EndpointSlices, as sent to the DNS server's cache.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Entry {
+    namespace: String,
+    name: String,
+    service: Option<Service>,
+    slices: Option<BTreeMap<String, Slice>>,
+}
+
+/// A service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Service {
+    pub(crate) cluster_ip: Option<Ipv4Addr>,
+    /// Target of an ExternalName Service.
+    pub(crate) external_name: Option<String>,
+    pub(crate) external_ips: Vec<Ipv4Addr>,
+    /// Load balancer ingress IPs that traffic is delivered to unchanged (`ipMode: VIP`).
+    pub(crate) balancer_ips: Vec<Ipv4Addr>,
+    /// `loadBalancerSourceRanges`; `None` if unrestricted.
+    pub(crate) clients: Option<Vec<Range>>,
+    pub(crate) ports: Vec<Port>,
+    /// Session affinity timeout in seconds.
+    pub(crate) affinity: Option<u32>,
+    /// `internalTrafficPolicy: Local`.
+    pub(crate) internal_local: bool,
+    /// `externalTrafficPolicy: Local`.
+    pub(crate) external_local: bool,
+    /// `healthCheckNodePort`.
+    pub(crate) health_port: Option<u16>,
+    /// `publishNotReadyAddresses`: DNS records include endpoints that are not ready.
+    pub(crate) publish_not_ready: bool,
+    /// Handled by another service proxy.
+    pub(crate) foreign: bool,
+}
+
+/// Transport protocol of a port. Each discriminant is the IP protocol number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[repr(u8)]
+pub enum Protocol {
+    /// TCP.
+    Tcp = 6,
+    /// UDP.
+    Udp = 17,
+    /// SCTP.
+    Sctp = 132,
+}
+
+impl Protocol {
+    /// Parses `TCP`, `UDP` or `SCTP`. Defaults to TCP.
+    #[must_use]
+    pub fn parse(text: Option<&str>) -> Option<Self> {
+        match text.unwrap_or("TCP") {
+            "TCP" => Some(Self::Tcp),
+            "UDP" => Some(Self::Udp),
+            "SCTP" => Some(Self::Sctp),
+            _ => None,
+        }
+    }
+
+    /// Returns the lowercase name, as used in SRV record names.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::Sctp => "sctp",
+        }
+    }
+}
+
+/// A port of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Port {
+    pub(crate) name: String,
+    pub(crate) protocol: Protocol,
+    pub(crate) port: u16,
+    pub(crate) node_port: Option<u16>,
+}
+
+/// An endpoint slice.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Slice {
+    pub(crate) ports: Vec<Port>,
+    pub(crate) endpoints: Vec<Endpoint>,
+}
+
+/// An endpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Endpoint {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) hostname: Option<String>,
+    pub(crate) node: Option<String>,
+    pub(crate) ready: bool,
+    /// Terminating but still serving. Used only if no endpoint is ready.
+    pub(crate) last_resort: bool,
+    /// Topology hints: the nodes and zones that should prefer this endpoint.
+    pub(crate) for_nodes: Vec<String>,
+    pub(crate) for_zones: Vec<String>,
+}
+
+impl ServiceCache {
+    /// Applies a Service add, update or delete.
+    pub(crate) fn set_service(&mut self, before: Option<&ApiService>, after: Option<&ApiService>) {
+        if let Some(key) = after.or(before).map(Key::from_object) {
+            self.changed.insert(key.clone());
+            self.replace_service(key, after.map(Service::from_api));
+        }
+    }
+
+    fn replace_service(&mut self, key: Key, service: Option<Service>) {
+        // The cluster IP may already have been reassigned to another Service.
+        if let Some(address) = self.services.remove(&key).and_then(|old| old.cluster_ip)
+            && self.by_address.get(&address) == Some(&key)
+        {
+            self.by_address.remove(&address);
+        }
+        if let Some(service) = service {
+            self.by_address.extend(service.cluster_ip.map(|address| (address, key.clone())));
+            self.services.insert(key, service);
+        }
+    }
+
+    /// Returns the services that changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Makes the next [`Self::take_changed`] return exactly the existing services.
+    pub(crate) fn mark_all_changed(&mut self) {
+        self.changed = self.services.keys().cloned().collect();
+    }
+
+    /// Exports a Service with its slices.
+    pub(crate) fn entry(&self, key: Key) -> Entry {
+        let (service, slices) = (self.services.get(&key).cloned(), self.slices.get(&key).cloned());
+        Entry { namespace: key.namespace, name: key.name, service, slices }
+    }
+
+    /// Imports a Service with its slices.
+    pub(crate) fn set_entry(&mut self, Entry { namespace, name, service, slices }: Entry) {
+        let key = Key { namespace, name };
+        self.slices.remove(&key);
+        self.slices.extend(slices.map(|slices| (key.clone(), slices)));
+        self.replace_service(key, service);
+    }
+
+    /// Applies an EndpointSlice add, update or delete.
+    pub(crate) fn set_slice(&mut self, before: Option<&EndpointSlice>, after: Option<&EndpointSlice>) {
+        self.changed.extend([before, after].into_iter().flatten().filter_map(owner).map(|(key, _)| key));
+        if let Some((key, name)) = before.and_then(owner)
+            && let Some(slices) = self.slices.get_mut(&key)
+        {
+            slices.remove(&name);
+            if slices.is_empty() {
+                self.slices.remove(&key);
+            }
+        }
+        if let Some(after) = after
+            && let Some((key, name)) = owner(after)
+            && after.address_type == "IPv4"
+        {
+            self.slices.entry(key).or_default().insert(name, Slice::from_api(after));
+        }
+    }
+
+    /// Updates the zone from this node's labels. Returns whether it changed.
+    pub(crate) fn set_node(&mut self, node: &Node) -> bool {
+        let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
+        let is_new = self.zone != zone;
+        if is_new {
+            zone.clone_into(&mut self.zone);
+        }
+        is_new
+    }
+
+    /// The zone of this node; empty if it has none.
+    pub(crate) fn zone(&self) -> &str {
+        &self.zone
+    }
+
+    /// All services.
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&Key, &Service)> {
+        self.services.iter()
+    }
+
+    /// Looks up a Service by name.
+    pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<(&Key, &Service)> {
+        self.services.get_key_value(&Key::new(namespace, name))
+    }
+
+    /// Whether a namespace has a service.
+    pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
+        self.services.range(Key::new(namespace, "")..).next().is_some_and(|(key, _)| key.namespace == namespace)
+    }
+
+    /// Looks up a Service by cluster IP.
+    pub(crate) fn by_address(&self, address: Ipv4Addr) -> Option<&Key> {
+        self.by_address.get(&address)
+    }
+
+    /// The slices of a service.
+    pub(crate) fn slices(&self, service: &Key) -> impl Iterator<Item = &Slice> {
+        self.slices.get(service).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// All slices, and the services that they belong to.
+    pub(crate) fn all_slices(&self) -> impl Iterator<Item = (&Key, &Slice)> {
+        self.slices.iter().flat_map(|(key, slices)| slices.values().map(move |slice| (key, slice)))
+    }
+}
+
+/// The service that a slice belongs to, and the slice's name.
+fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
+    let service = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
+    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+    Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
+}
+
+/// Parses external IPs. Skips unspecified, loopback, link-local and multicast addresses, whose rules would capture the
+/// node's own traffic.
+fn parse_external_ips<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<Ipv4Addr> {
+    let is_reachable = |address: &Ipv4Addr| {
+        !(address.is_unspecified() || address.is_loopback() || address.is_link_local() || address.is_multicast())
+    };
+    ips.filter_map(|ip| ip.parse().ok()).filter(is_reachable).collect()
+}
+
+/// Parses the IPv4 source ranges, dropping those contained in another. `None` if all sources are allowed.
+fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Range>> {
+    let read = |range: &String| {
+        let (address, length) = range.trim().split_once('/')?;
+        let (address, length) =
+            (address.parse::<Ipv4Addr>().ok()?, length.parse().ok().filter(|length| *length <= 32)?);
+        let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
+        Some((Ipv4Addr::from(u32::from(address) & mask), length))
+    };
+    let mut all: Vec<Range> = ranges.iter().filter_map(read).collect();
+    all.sort_by_key(|(_, length)| *length);
+    let mut widest: Vec<Range> = Vec::new();
+    for range in all {
+        if !widest.iter().any(|wider| in_range(*wider, range.0)) {
+            widest.push(range);
+        }
+    }
+    let is_limited = !ranges.is_empty() && widest.iter().all(|(_, length)| *length > 0);
+    is_limited.then_some(widest)
+}
+
+impl Service {
+    fn from_api(service: &ApiService) -> Self {
+        let Some(spec) = &service.spec else { return Self::default() };
+        let is_external_name = spec.type_.as_deref() == Some("ExternalName");
+        let ingress = service.status.iter().filter_map(|s| s.load_balancer.as_ref()?.ingress.as_ref()).flatten();
+        // With `ipMode: Proxy` the load balancer sends to node ports or pods, and must not be bypassed.
+        let balancer = ingress.filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+        let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+            let client_ip = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+            client_ip.and_then(|client_ip| client_ip.timeout_seconds).unwrap_or(DEFAULT_AFFINITY_SECONDS)
+        });
+        let external_name = spec.external_name.clone().filter(|_| is_external_name);
+        Self {
+            cluster_ip: spec.cluster_ip.as_deref().filter(|_| !is_external_name).and_then(|ip| ip.parse().ok()),
+            external_name: external_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase()),
+            external_ips: parse_external_ips(spec.external_ips.iter().flatten()),
+            balancer_ips: parse_external_ips(balancer.filter_map(|ingress| ingress.ip.as_ref())),
+            clients: spec.load_balancer_source_ranges.as_deref().and_then(parse_source_ranges),
+            ports: spec.ports.iter().flatten().filter_map(Port::from_api).collect(),
+            affinity: affinity.and_then(|seconds| u32::try_from(seconds).ok()),
+            internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
+            external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
+            health_port: spec.health_check_node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0),
+            publish_not_ready: spec.publish_not_ready_addresses == Some(true),
+            foreign: service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME)),
+        }
+    }
+
+    /// Whether the Service has no cluster IP, so that its name resolves to its endpoints.
+    pub(crate) fn is_headless(&self) -> bool {
+        self.cluster_ip.is_none() && self.external_name.is_none()
+    }
+}
+
+impl Port {
+    fn from_api(port: &ApiPort) -> Option<Self> {
+        Some(Self {
+            name: port.name.clone().unwrap_or_default(),
+            protocol: Protocol::parse(port.protocol.as_deref())?,
+            port: u16::try_from(port.port).ok()?,
+            node_port: port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0),
+        })
+    }
+}
+
+impl Slice {
+    fn from_api(slice: &EndpointSlice) -> Self {
+        let ports = slice.ports.iter().flatten().filter_map(|port| {
+            Some(Port {
+                name: port.name.clone().unwrap_or_default(),
+                protocol: Protocol::parse(port.protocol.as_deref())?,
+                port: u16::try_from(port.port?).ok()?,
+                node_port: None,
+            })
+        });
+        Self {
+            ports: ports.collect(),
+            endpoints: slice.endpoints.iter().flatten().filter_map(Endpoint::from_api).collect(),
+        }
+    }
+}
+
+impl Endpoint {
+    fn from_api(endpoint: &ApiEndpoint) -> Option<Self> {
+        let is = |state: fn(&corten_api::api::discovery::v1::EndpointConditions) -> Option<bool>| {
+            endpoint.conditions.as_ref().and_then(state)
+        };
+        let ready = is(|conditions| conditions.ready).unwrap_or(true);
+        let hints = endpoint.hints.as_ref();
+        let for_nodes = hints.and_then(|hints| hints.for_nodes.as_ref()).into_iter().flatten();
+        let for_zones = hints.and_then(|hints| hints.for_zones.as_ref()).into_iter().flatten();
+        Some(Self {
+            address: endpoint.addresses.first()?.parse().ok()?,
+            hostname: endpoint.hostname.clone().filter(|name| !name.is_empty()),
+            node: endpoint.node_name.clone(),
+            ready,
+            last_resort: is(|c| c.serving).unwrap_or(ready) && is(|c| c.terminating).unwrap_or(false),
+            for_nodes: for_nodes.map(|node| node.name.clone()).collect(),
+            for_zones: for_zones.map(|zone| zone.name.clone()).collect(),
+        })
+    }
+}
+
+/// Builds a cache from Service, Node and EndpointSlice objects, for tests.
+#[cfg(test)]
+pub(crate) fn cache_of(objects: &[serde_json::Value]) -> ServiceCache {
+    let mut cache = ServiceCache::default();
+    for object in objects {
+        let object = object.clone();
+        match object["kind"].as_str() {
+            Some("Service") => {
+                cache.set_service(None, Some(&serde_json::from_value(object).expect("a service")));
+            }
+            Some("Node") => {
+                cache.set_node(&serde_json::from_value(object).expect("a node"));
+            }
+            _ => cache.set_slice(None, Some(&serde_json::from_value(object).expect("a slice"))),
+        }
+    }
+    cache
+}
