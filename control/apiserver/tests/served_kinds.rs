@@ -154,7 +154,7 @@ impl NodeDialer for MetricsDialer {
                         pod["containers"] = json!([{"name": "a", "usage": usage}, {"name": "b", "usage": usage}]);
                         pod
                     };
-                    let uids = UIDS.lock().expect("not poisoned").clone();
+                    let uids = UIDS.lock().clone();
                     response = json!({"items": uids.iter().map(pod).collect::<Vec<_>>()});
                 }
                 let body = http_body_util::Full::<bytes::Bytes>::new(response.to_string().into());
@@ -168,7 +168,7 @@ impl NodeDialer for MetricsDialer {
 }
 
 /// UIDs of the pods that the fake kubelets report.
-static UIDS: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
+static UIDS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
 
 #[tokio::test]
 async fn metrics_api_queries_kubelets() {
@@ -183,7 +183,7 @@ async fn metrics_api_queries_kubelets() {
             "spec": {"nodeName": node, "containers": [{"name": "a", "image": "web:1"}, {"name": "b", "image": "web:1"}]}});
         let (code, created) = api.post("/api/v1/namespaces/default/pods", &pod).await;
         assert_eq!(code, 201, "{created}");
-        UIDS.lock().expect("not poisoned").push(created["metadata"]["uid"].as_str().expect("a UID").to_owned());
+        UIDS.lock().push(created["metadata"]["uid"].as_str().expect("a UID").to_owned());
     }
     let (code, nodes) = api.get(&format!("{METRICS}/nodes")).await;
     assert_eq!(

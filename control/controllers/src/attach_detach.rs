@@ -4,7 +4,7 @@
 //! is never attached to two nodes, and no volume is detached while its node is ready and reports it in use.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::Typed;
@@ -14,6 +14,7 @@ use corten_api::attachment::{self, VOLUME_PREFIX};
 use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -263,10 +264,10 @@ impl Caches {
             (queue.clone(), self.volumes.clone(), Arc::clone(&self.unneeded_since));
         let index = Arc::clone(&self.index);
         self.attachments.on_change(move |old, new| {
-            index.lock().unwrap_or_else(PoisonError::into_inner).update(old, new);
+            index.lock().update(old, new);
             let Some(attachment) = new.or(old) else { return };
             if new.is_none() {
-                unneeded.lock().unwrap_or_else(PoisonError::into_inner).remove(&attachment.name_any());
+                unneeded.lock().remove(&attachment.name_any());
             }
             attachment_queue.add(Key::new("", &*attachment.spec.node_name));
             let volume = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
@@ -320,7 +321,7 @@ impl Caches {
                 desired.pods.push(format!("{namespace}/{}", pod.name_any()));
             }
         }
-        let names = self.index.lock().unwrap_or_else(PoisonError::into_inner).lookup(node, view.desired.keys());
+        let names = self.index.lock().lookup(node, view.desired.keys());
         view.attachments = names
             .iter()
             .filter_map(|name| {
@@ -342,7 +343,7 @@ impl Caches {
                 })
             })
             .collect();
-        let mut unneeded = self.unneeded_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unneeded = self.unneeded_since.lock();
         for attachment in view.attachments.iter_mut().filter(|attachment| attachment.node == node) {
             if view.desired.contains_key(&attachment.volume) {
                 unneeded.remove(&attachment.name);
@@ -395,7 +396,7 @@ impl Caches {
 
     /// Records each warning once as an event on its pod.
     fn record_warnings(&self, cx: &Context, node: &str, warnings: Vec<AttachWarning>) {
-        let mut last_warnings = self.last_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_warnings = self.last_warnings.lock();
         let before = last_warnings.remove(node).unwrap_or_default();
         for (pod, message) in warnings.iter().filter(|warning| !before.contains(warning)) {
             let Some((namespace, name)) = pod.split_once('/') else { continue };

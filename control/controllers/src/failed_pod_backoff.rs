@@ -1,9 +1,10 @@
 //! Backoff before a repeatedly failing pod is replaced.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Delay after the second failure; doubles with each further one.
@@ -27,7 +28,7 @@ struct Entry {
 impl FailedPodBackoff {
     /// Returns how long to wait before replacing this failed pod. The first call for a pod counts as a failure.
     pub(crate) fn remaining(&self, key: &str, uid: &str, now: Instant) -> Duration {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         // Old entries restart their backoff anyway, so prune them when the map is large.
         if entries.len() > 1000 {
             entries.retain(|_, entry| now.saturating_duration_since(entry.due) <= 2 * MAX_BACKOFF);

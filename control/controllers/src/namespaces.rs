@@ -258,9 +258,10 @@ async fn request(client: &Client, method: http::Method, path: &str, body: Vec<u8
 mod tests {
     use std::convert::Infallible;
     use std::future::ready;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use kube::client::Body;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -277,7 +278,7 @@ mod tests {
                 (_, false) => (200, json!({"items": []})),
             };
             if is_deletion {
-                log.lock().expect("no panic").push(resource_name(&path));
+                log.lock().push(resource_name(&path));
             }
             let mut response = http::Response::new(Body::from(body.to_string().into_bytes()));
             *response.status_mut() = http::StatusCode::from_u16(code).expect("a code");
@@ -291,7 +292,7 @@ mod tests {
         let (client, deletions) = server();
         let paths = ["/api/v1/namespaces/n/configmaps", "/apis/apps/v1/namespaces/n/deployments"].map(str::to_owned);
         let result = delete_content(&client, &paths).await;
-        assert_eq!(*deletions.lock().expect("no panic"), ["configmaps", "deployments.apps"]);
+        assert_eq!(*deletions.lock(), ["configmaps", "deployments.apps"]);
         let reported = conditions(&Namespace::default(), &result, Timestamp::UNIX_EPOCH).expect("changed conditions");
         let failure = reported
             .iter()

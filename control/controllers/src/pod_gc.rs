@@ -5,7 +5,7 @@
 //! period, because a manually deleted node registers again and its pods keep running.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, Pod};
@@ -13,6 +13,7 @@ use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Queue};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -102,7 +103,7 @@ async fn sync(
     let cached = nodes.by_key(&node);
     let node_pods = pods.on_node(&node.name);
     let remaining = {
-        let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut missing = missing.lock();
         if node_pods.is_empty() || cached.is_some() {
             missing.forget(&node.name);
             None
@@ -125,7 +126,7 @@ async fn sync(
     }
     // Check with the API server: the node may just have registered again.
     if Api::<Node>::all(cx.client.clone()).get_opt(&node.name).await?.is_some() {
-        missing.lock().unwrap_or_else(PoisonError::into_inner).forget(&node.name);
+        missing.lock().forget(&node.name);
         return Ok(Next::Wait);
     }
     for pod in node_pods {

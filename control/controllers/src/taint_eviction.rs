@@ -4,7 +4,7 @@
 //! controller first saw the pod with the taint.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, Pod, Taint, Toleration};
@@ -13,6 +13,7 @@ use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -44,17 +45,13 @@ pub(crate) async fn run(cx: Context) {
             .is_some_and(|node| !no_execute_taints(&node).is_empty());
         let changed = new.is_none_or(|new| old.is_none_or(|old| eviction_fields(old) != eviction_fields(new)));
         // Also enqueue a pod with a pending eviction, so that its entry is cleaned up.
-        let is_pending = || lock(&tracked).contains_key(&Key::from_object(pod));
+        let is_pending = || tracked.lock().contains_key(&Key::from_object(pod));
         if changed && (tainted || is_pending()) {
             queue.add(Key::from_object(pod));
         }
     });
     tokio::join!(nodes.synced(), pods.synced());
     cx.run_workers(4, move |cx, key| sync(cx, nodes.clone(), pods.clone(), Arc::clone(&pending), key)).await;
-}
-
-fn lock(pending: &PendingEvictions) -> std::sync::MutexGuard<'_, HashMap<Key, (Option<String>, Instant)>> {
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn node_of(pod: &Pod) -> Option<&str> {
@@ -103,14 +100,14 @@ async fn sync(
 ) -> Result<Next, Error> {
     let pod = pods.by_key(&key).filter(|pod| pod.metadata.deletion_timestamp.is_none() && !is_terminal(pod));
     let Some(pod) = pod else {
-        lock(&pending).remove(&key);
+        pending.lock().remove(&key);
         return Ok(Next::Wait);
     };
     let taints =
         node_of(&pod).and_then(|name| nodes.get("", name)).map(|node| no_execute_taints(&node)).unwrap_or_default();
     let clock = &cx.config.clock;
     let Tolerated::For(time) = toleration_time(&pod, &taints) else {
-        if lock(&pending).remove(&key).is_some() {
+        if pending.lock().remove(&key).is_some() {
             cx.recorder.normal(clock, reference(&*pod), REASON, format!("Cancelling deletion of Pod {key}"));
         }
         return Ok(Next::Wait);
@@ -118,7 +115,7 @@ async fn sync(
     let remaining = if time.is_zero() {
         time
     } else {
-        let mut pending = lock(&pending);
+        let mut pending = pending.lock();
         let since = pending.entry(key.clone()).or_insert_with(|| (pod.uid(), Instant::now()));
         if since.0 != pod.uid() {
             *since = (pod.uid(), Instant::now());
@@ -140,7 +137,7 @@ async fn sync(
     ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
     let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
     ignore_not_found(api.delete(&key.name, &DeleteParams::default().preconditions(preconditions)).await)?;
-    lock(&pending).remove(&key);
+    pending.lock().remove(&key);
     Ok(Next::Wait)
 }
 

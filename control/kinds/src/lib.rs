@@ -67,11 +67,11 @@ mod volume_attachments;
 mod volume_attributes_classes;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
 use corten_base::Timestamp;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -316,7 +316,7 @@ impl Warnings {
         if warnings.is_empty() {
             return;
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         for text in warnings {
             if all.len() < Self::MAX && !all.contains(&text) {
                 all.push(text);
@@ -327,7 +327,7 @@ impl Warnings {
     /// Returns the collected warnings and clears the list.
     #[must_use]
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

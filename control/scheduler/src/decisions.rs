@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corten_base::Timestamp;
 use corten_client::Key;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::cache::Cache;
@@ -116,7 +117,7 @@ impl Decisions {
     /// The last decision about a pod.
     #[must_use]
     pub fn get(&self, namespace: &str, pod: &str) -> Option<Decision> {
-        let store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let store = self.0.lock();
         let record = store.by_pod.get(&Key::new(namespace, pod)).cloned();
         drop(store);
         record.map(|record| record.to_decision())
@@ -131,7 +132,7 @@ impl Decisions {
 
     pub(crate) fn record(&self, record: Record) {
         let record = Arc::new(record);
-        let mut store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut store = self.0.lock();
         store.nodes += record.results.len();
         store.by_age.push_back(Arc::clone(&record));
         store.by_pod.insert(record.key.clone(), record);

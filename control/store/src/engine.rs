@@ -1,9 +1,10 @@
 //! The applied state and the write path: propose → log → apply → publish → acknowledge.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::command::{Command, LogEntry};
@@ -51,7 +52,7 @@ impl View {
 
     /// Runs `reader` under the read lock; it must return quickly.
     pub(crate) fn read<T>(&self, reader: impl FnOnce(&Inner) -> T) -> T {
-        reader(&self.inner.read().unwrap_or_else(PoisonError::into_inner))
+        reader(&self.inner.read())
     }
 
     pub(crate) fn keys(&self) -> (Revision, Keys) {
@@ -73,7 +74,7 @@ impl View {
 
     /// Applies entries in order, then notifies watchers.
     pub(crate) fn apply(&self, entries: &[LogEntry]) -> Vec<Outcome> {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         let before = inner.machine.revision;
         let mut touched = TouchedPrefixes::default();
         let outcomes = entries.iter().map(|entry| inner.apply(entry, &mut touched)).collect();

@@ -1,9 +1,10 @@
 //! Lease expiry. Deadlines are local to the proposer; an expiry is committed as an ordinary log entry.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -21,25 +22,25 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     /// Starts or restarts a lease's TTL.
     pub(crate) fn set(&self, id: LeaseId, ttl: Duration) {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner).insert(id, (Instant::now() + ttl, ttl));
+        self.ends.lock().insert(id, (Instant::now() + ttl, ttl));
         self.changed.notify_one();
     }
 
     /// Restarts a lease's TTL. Returns false if the lease is unknown. The deadline only moves later, so the expiry task
     /// need not be woken.
     pub(crate) fn renew(&self, id: LeaseId) -> bool {
-        let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.ends.lock();
         let Some((end, ttl)) = ends.get_mut(&id) else { return false };
         *end = Instant::now() + *ttl;
         true
     }
 
     pub(crate) fn remove(&self, id: LeaseId) {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.ends.lock().remove(&id);
     }
 
     fn earliest(&self) -> Option<(Instant, LeaseId)> {
-        let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let ends = self.ends.lock();
         ends.iter().map(|(id, (end, _))| (*end, *id)).min()
     }
 }

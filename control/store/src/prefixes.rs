@@ -1,10 +1,11 @@
 //! Per-prefix watch notification: a watcher wakes only for changes under its key prefix.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::model::{Event, Revision};
@@ -76,7 +77,7 @@ pub(crate) struct WatchedPrefixes(RwLock<HashMap<Box<[u8]>, Arc<PrefixState>>>);
 impl WatchedPrefixes {
     /// Returns the state of a prefix, creating it with the bounds `last` and `compacted` if it is not tracked yet.
     pub(crate) fn get(&self, prefix: &[u8], last: Revision, compacted: Revision) -> Arc<PrefixState> {
-        let mut prefixes = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut prefixes = self.0.write();
         if prefixes.len() > MAX_IDLE_PREFIXES {
             prefixes.retain(|_, state| Arc::strong_count(state) > 1);
         }
@@ -85,7 +86,7 @@ impl WatchedPrefixes {
 
     /// Updates the tracked prefixes and returns those that changed.
     pub(crate) fn update(&self, touched: &TouchedPrefixes, revision: Revision) -> Vec<Arc<PrefixState>> {
-        let prefixes = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let prefixes = self.0.read();
         for (prefix, revision) in &touched.compacted {
             if let Some(state) = prefixes.get(&prefix[..]) {
                 state.set_compacted(*revision);
@@ -162,7 +163,7 @@ mod tests {
         for number in 0..2 * MAX_IDLE_PREFIXES {
             prefixes.get(format!("/a/{number}/").as_bytes(), 1, 0);
         }
-        assert!(prefixes.0.read().expect("lock").len() <= MAX_IDLE_PREFIXES + 1);
+        assert!(prefixes.0.read().len() <= MAX_IDLE_PREFIXES + 1);
         assert!(Arc::ptr_eq(&watched, &prefixes.get(b"/a/kept/", 9, 0)));
     }
 }

@@ -4,13 +4,14 @@
 //! syncs once, then applies and acknowledges them (group commit).
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use corten_base::Clock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use thread_priority::unix::{
     NormalThreadSchedulePolicy, RealtimeThreadSchedulePolicy, ThreadSchedulePolicy, set_thread_priority_and_policy,
     thread_native_id,
@@ -52,7 +53,7 @@ impl InMemory {
 
 impl Consensus for InMemory {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, WriteError>> {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         let result = match next.as_mut() {
             None => Err(WriteError::Closed),
             Some(index) => {
@@ -70,7 +71,7 @@ impl Consensus for InMemory {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        *self.next.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.next.lock() = None;
         std::future::ready(()).boxed()
     }
 }
@@ -116,7 +117,7 @@ impl OnDisk {
 
 impl Consensus for OnDisk {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, WriteError>> {
-        let sender = self.proposals.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sender = self.proposals.lock().clone();
         async move {
             let (responder, outcome) = oneshot::channel();
             let sender = sender.ok_or(WriteError::Closed)?;
@@ -133,7 +134,7 @@ impl Consensus for OnDisk {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        self.proposals.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.proposals.lock().take();
         let mut done = self.done.clone();
         async move {
             // An error means that the sender was dropped: the writer thread has exited.

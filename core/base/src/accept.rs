@@ -65,8 +65,9 @@ pub async fn accept<L: Listener>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicU32, Ordering};
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -89,13 +90,12 @@ mod tests {
     async fn accept_error_does_not_stop_the_loop() {
         let (cancel, accepted) = (CancellationToken::new(), Mutex::new(Vec::new()));
         let listener = Flaky(AtomicU32::new(0));
-        let accepting =
-            accept(&listener, "a test", &cancel, |number| accepted.lock().expect("not poisoned").push(number));
+        let accepting = accept(&listener, "a test", &cancel, |number| accepted.lock().push(number));
         let end = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             cancel.cancel();
         };
         tokio::join!(accepting, end);
-        assert_eq!(*accepted.lock().expect("not poisoned"), [0, 1, 3, 4]);
+        assert_eq!(*accepted.lock(), [0, 1, 3, 4]);
     }
 }

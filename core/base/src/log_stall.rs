@@ -4,8 +4,9 @@
 //! another. A health check must be able to detect that without writing a line itself.
 
 use std::io::{self, Write};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Number of writes in flight, and the time since which they have made no progress.
 static PROGRESS: Mutex<WriteProgress> = Mutex::new(WriteProgress { in_flight: 0, since: None });
@@ -46,21 +47,21 @@ struct WriteGuard;
 
 impl WriteGuard {
     fn begin() -> Self {
-        PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).begin(Instant::now());
+        PROGRESS.lock().begin(Instant::now());
         Self
     }
 }
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).end(Instant::now());
+        PROGRESS.lock().end(Instant::now());
     }
 }
 
 /// Returns how long pending log writes have made no progress, or `None` if no write is pending.
 #[must_use]
 pub fn log_stuck_for() -> Option<Duration> {
-    PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).since.map(|since| since.elapsed())
+    PROGRESS.lock().since.map(|since| since.elapsed())
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Random number generator that tests can seed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -28,20 +29,20 @@ impl Random {
 
     /// Reseeds the generator shared by all clones.
     pub fn reseed(&self, seed: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = StdRng::seed_from_u64(seed);
+        *self.0.lock() = StdRng::seed_from_u64(seed);
     }
 
     /// Returns `length` random characters for a generated name suffix.
     #[must_use]
     pub fn suffix(&self, length: usize) -> String {
-        let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.0.lock();
         (0..length).map(|_| char::from(NAME_LETTERS[rng.random_range(0..NAME_LETTERS.len())])).collect()
     }
 
     /// 16 random bytes, for a version-4 UUID.
     #[must_use]
     pub fn bytes16(&self) -> [u8; 16] {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).random()
+        self.0.lock().random()
     }
 
     /// A number below `bound`; 0 if `bound` is 0.
@@ -50,7 +51,7 @@ impl Random {
         if bound == 0 {
             return 0;
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).random_range(0..bound)
+        self.0.lock().random_range(0..bound)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Supervision of long-running tasks.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +35,7 @@ impl Tasks {
     /// Starts a task that runs until the process stops.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let guard = EndGuard { name, cancel: self.cancel.clone() };
-        self.set.lock().unwrap_or_else(PoisonError::into_inner).spawn(async move {
+        self.set.lock().spawn(async move {
             let _guard = guard;
             task.await;
         });
@@ -43,7 +44,7 @@ impl Tasks {
     /// Asks all tasks to stop and waits up to `grace` for them; those still running are aborted.
     pub async fn stop(&self, grace: Duration) {
         self.cancel.cancel();
-        let mut set = std::mem::take(&mut *self.set.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut set = std::mem::take(&mut *self.set.lock());
         let all = async { while set.join_next().await.is_some() {} };
         if tokio::time::timeout(grace, all).await.is_err() {
             tracing::warn!("tasks did not stop within {grace:?}: aborting them");

@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use corten_api::Typed;
 use corten_api::api::core::v1::Pod;
@@ -11,6 +11,7 @@ use corten_base::chain;
 use futures::StreamExt;
 use kube::runtime::watcher::{self, Event};
 use kube::{Client, Resource, ResourceExt};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -190,7 +191,7 @@ impl<K: Kind> Informer<K> {
     /// Calls `listener` for every existing object, then for every change with the old and new object. It must be fast.
     pub fn on_change(&self, listener: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) {
         // Hold the lock so that no change is missed between the replay and the registration.
-        let mut listeners = self.0.listeners.write().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.0.listeners.write();
         let existing = self.read().find(None, |_| true);
         for object in existing.iter().filter_map(|(_, cached)| cached.decode()) {
             listener(None, Some(&object));
@@ -201,11 +202,11 @@ impl<K: Kind> Informer<K> {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Store<K>> {
-        self.0.objects.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.objects.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Store<K>> {
-        self.0.objects.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.objects.write()
     }
 
     fn new() -> Self {
@@ -227,7 +228,7 @@ impl<K: Kind> Informer<K> {
     fn set(&self, object: K) -> u64 {
         let version = version_of(&object);
         let (key, object) = (Key::from_object(&object), Arc::new(object));
-        let listeners = self.0.listeners.read().unwrap_or_else(PoisonError::into_inner);
+        let listeners = self.0.listeners.read();
         let before = self.write().insert(key, Arc::clone(&object));
         if !listeners.is_empty() {
             let before = before.and_then(|cached| cached.decode());
@@ -237,7 +238,7 @@ impl<K: Kind> Informer<K> {
     }
 
     fn remove(&self, key: &Key) {
-        let listeners = self.0.listeners.read().unwrap_or_else(PoisonError::into_inner);
+        let listeners = self.0.listeners.read();
         let before = self.write().remove(key);
         if let Some(before) = before.and_then(|cached| cached.decode()) {
             listeners.iter().for_each(|(_, listener)| listener(Some(&before), None));
@@ -354,7 +355,7 @@ impl Informers {
     /// empty selector is the same as [`Self::get`].
     #[must_use]
     pub fn filtered<K: Kind>(&self, fields: &str) -> Informer<K> {
-        let mut informers = self.informers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut informers = self.informers.lock();
         let key = (TypeId::of::<K>(), fields.to_owned());
         if let Some(informer) = informers.get(&key).and_then(|any| any.downcast_ref::<Informer<K>>()) {
             return Informer(Arc::clone(&informer.0), self.listening.clone());

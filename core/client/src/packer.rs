@@ -4,9 +4,10 @@
 //! dictionary, which leaves roughly the unique content of each object.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corten_api::Typed;
+use parking_lot::Mutex;
 use zstd::bulk::{Compressor, Decompressor};
 
 /// The fastest level; higher ones gain little with a dictionary.
@@ -37,7 +38,7 @@ impl Packer {
 
     pub(crate) fn pack(self: &Arc<Self>, object: &impl Typed) -> io::Result<Packed> {
         let text = object.to_json()?;
-        let bytes = self.0.lock().unwrap_or_else(PoisonError::into_inner).0.compress(&text)?;
+        let bytes = self.0.lock().0.compress(&text)?;
         let length = u32::try_from(text.len()).map_err(io::Error::other)?;
         Ok(Packed { packer: Arc::clone(self), bytes: bytes.into(), length })
     }
@@ -46,7 +47,7 @@ impl Packer {
 impl Packed {
     pub(crate) fn unpack<K: Typed>(&self) -> io::Result<K> {
         let length = usize::try_from(self.length).map_err(io::Error::other)?;
-        let text = self.packer.0.lock().unwrap_or_else(PoisonError::into_inner).1.decompress(&self.bytes, length)?;
+        let text = self.packer.0.lock().1.decompress(&self.bytes, length)?;
         Ok(K::from_json(&text)?)
     }
 

@@ -3,10 +3,11 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Display;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -88,8 +89,8 @@ impl Queue {
         });
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.0.state.lock()
     }
 
     async fn take(&self) -> Key {
@@ -275,7 +276,7 @@ mod tests {
         queue.add(Key::default());
         let (again, counted) = (queue.clone(), Arc::clone(&runs));
         let work = move |key| {
-            let mut runs = counted.lock().expect("not poisoned");
+            let mut runs = counted.lock();
             *runs += 1;
             assert!(*runs < 10_000, "hot loop");
             again.add(key);
@@ -286,7 +287,7 @@ mod tests {
             run_controller("test", queue, 1, CancellationToken::new(), work),
         )
         .await;
-        assert_eq!(*runs.lock().expect("not poisoned"), 3 * MAX_RECONCILES_PER_PERIOD);
+        assert_eq!(*runs.lock(), 3 * MAX_RECONCILES_PER_PERIOD);
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Container, Pod};
+use corten_base::blocking;
 
 use crate::devices::RunOptions;
 use crate::env::{EnvInputs, config_error, environment, expand};
@@ -83,7 +84,8 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
     let services = volumes.services().await;
     let files = {
         let (volumes, container) = (Arc::clone(volumes), container.clone());
-        blocking(move || volumes.files(&container)).await?
+        let files = blocking(move || volumes.files(&container)).await;
+        files.map_err(|error| config_error(format!("volume setup task failed: {error}")))??
     };
     let (ips, node) = (volumes.ips(), volumes.node());
     let inputs = EnvInputs { pod, ips, node, objects: &objects, services: &services, files: &files };
@@ -136,15 +138,6 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         oom_score_adj: resources::oom_score_adj(pod, container, volumes.node().memory_capacity),
         target,
     })
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, PortError> + Send + 'static,
-) -> Result<T, PortError> {
-    match corten_base::blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(config_error(format!("volume setup task failed: {error}"))),
-    }
 }
 
 /// Returns the command line with `$(VAR)` references expanded.

@@ -5,10 +5,11 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
 use corten_api::api::core::v1::Pod;
 use corten_base::Timestamp;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::ports::Runtime;
@@ -123,14 +124,14 @@ impl Lookup {
     /// The pod of that name on this node.
     #[must_use]
     pub fn pod(&self, namespace: &str, name: &str) -> Option<Arc<PodView>> {
-        let pods = self.pods.read().unwrap_or_else(PoisonError::into_inner);
+        let pods = self.pods.read();
         pods.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 
     /// All pods of this node, in no order.
     #[must_use]
     pub fn pods(&self) -> Vec<Arc<PodView>> {
-        self.pods.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.pods.read().values().cloned().collect()
     }
 
     /// Changes whenever any view does: to wait for a container to start or restart without polling.
@@ -152,19 +153,19 @@ impl Lookup {
 
     /// The volumes of a pod, while it has any.
     pub(crate) fn volumes(&self, uid: &str) -> Option<Arc<PodVolumes>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner).get(uid)?.upgrade()
+        self.volumes.lock().get(uid)?.upgrade()
     }
 
     /// Registers the volumes of a pod.
     pub(crate) fn register_volumes(&self, uid: &str, volumes: &Arc<PodVolumes>) {
-        let mut by_uid = self.volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_uid = self.volumes.lock();
         by_uid.retain(|_, volumes| volumes.strong_count() > 0);
         by_uid.insert(uid.to_owned(), Arc::downgrade(volumes));
     }
 
     /// Replaces the view of a pod.
     pub(crate) fn publish(&self, namespace: &str, name: &str, view: PodView) {
-        let mut pods = self.pods.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.pods.write();
         pods.insert((namespace.to_owned(), name.to_owned()), Arc::new(view));
         drop(pods);
         self.changed.send_modify(|version| *version += 1);
@@ -173,7 +174,7 @@ impl Lookup {
     /// Removes a pod, unless another pod has since reused the name.
     pub(crate) fn forget(&self, namespace: &str, name: &str, uid: &str) {
         let key = (namespace.to_owned(), name.to_owned());
-        let mut pods = self.pods.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.pods.write();
         if pods.get(&key).is_some_and(|view| view.uid == uid) {
             pods.remove(&key);
         }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{
@@ -18,6 +18,7 @@ use futures::StreamExt;
 use kube::api::WatchEvent;
 use kube::core::NamespaceResourceScope;
 use kube::{Client, Resource};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -360,7 +361,7 @@ impl<K> Default for Cache<K> {
 
 impl<K: Kind> Cache<K> {
     fn watch(&self, client: &Client, namespace: &str, name: &str) -> Arc<Watched<K>> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let key = (namespace.to_owned(), name.to_owned());
         if let Some(followed) = entries.get(&key).and_then(Weak::upgrade) {
             return followed;

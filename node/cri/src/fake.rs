@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use corten_grpc::cri::runtime_service_server::{RuntimeService, RuntimeServiceServer};
 use corten_grpc::cri::*;
 use corten_grpc::tonic::transport::Server;
 use corten_grpc::tonic::{Request, Response, Status, async_trait};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 
@@ -39,7 +40,7 @@ impl Fake {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a call and applies its change to a container.

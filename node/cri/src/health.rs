@@ -1,10 +1,10 @@
 //! Health check of the CRI runtime.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_agent::ports::PortError;
 use corten_grpc::cri::StatusRequest;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, to_port_error};
@@ -31,7 +31,7 @@ impl Health {
     /// Checks the runtime. Errors use the kubelet's wording.
     pub(crate) async fn check(&self) -> Result<(), PortError> {
         let result = timeout(STATUS_TIMEOUT, self.client.runtime().status(StatusRequest { verbose: false })).await;
-        let mut last_response = self.last_response.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_response = self.last_response.lock();
         let why = match result {
             Ok(Ok(response)) => {
                 *last_response = Instant::now();

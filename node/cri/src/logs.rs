@@ -6,11 +6,12 @@ use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_agent::ports::PortError;
 use corten_grpc::cri::ReopenContainerLogRequest;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Client, call_required};
 use crate::watch::Watcher;
@@ -36,7 +37,7 @@ impl LogRotator {
     }
 
     fn paths(&self) -> MutexGuard<'_, HashMap<String, PathBuf>> {
-        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
+        self.paths.lock()
     }
 
     /// Tracks a container's log for as long as the container is watched.

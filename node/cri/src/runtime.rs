@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_agent::ports::{
@@ -18,6 +18,7 @@ use corten_grpc::cri::{
     ExecSyncRequest, NamespaceMode, PodSandbox, PodSandboxConfig, PodSandboxState, PodSandboxStatusRequest,
     RemoveContainerRequest, RunPodSandboxRequest, StartContainerRequest, UpdateContainerResourcesRequest,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
@@ -90,7 +91,7 @@ impl Runtime {
     }
 
     fn pods(&self) -> MutexGuard<'_, HashMap<String, CachedPod>> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pods.lock()
     }
 
     fn cached_pod(&self, uid: &str) -> Result<CachedPod, PortError> {
@@ -317,7 +318,7 @@ impl ports::Runtime for Runtime {
     }
 
     fn events(&self) -> mpsc::UnboundedReceiver<RuntimeEvent> {
-        let receiver = self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.events.lock().take();
         receiver.unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 

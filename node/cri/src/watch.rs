@@ -5,12 +5,13 @@
 //! status is polled every second. External removal also counts as an exit.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_agent::ports::{Exit, RuntimeEvent};
 use corten_base::Clock;
 use corten_grpc::cri::{PodSandboxState, PodSandboxStatusRequest};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use crate::client::{Client, call_optional};
@@ -48,7 +49,7 @@ impl Watcher {
     }
 
     fn watched(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watched.lock()
     }
 
     /// Returns whether an ID is still being watched.

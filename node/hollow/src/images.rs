@@ -1,14 +1,12 @@
 //! Fake image store. Every image is present unless a test removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_agent::ports::{Image, Images, PortError};
 use corten_base::{Clock, Timestamp};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// Fake image store and registry.
 pub struct FakeImages {
@@ -38,45 +36,45 @@ impl FakeImages {
 
     /// Removes the image from the machine, but not from the registry.
     pub fn evict(&self, reference: &str) {
-        lock(&self.state).absent.insert(reference.to_owned());
+        self.state.lock().absent.insert(reference.to_owned());
     }
 
     /// Removes the image from the machine and the registry.
     pub fn withdraw(&self, reference: &str) {
         self.evict(reference);
-        lock(&self.state).unknown.insert(reference.to_owned());
+        self.state.lock().unknown.insert(reference.to_owned());
     }
 
     /// Removes the image from the machine and allows only `user` to pull it.
     pub fn make_private(&self, reference: &str, user: &str) {
         self.evict(reference);
-        lock(&self.state).private.insert(reference.to_owned(), user.to_owned());
+        self.state.lock().private.insert(reference.to_owned(), user.to_owned());
     }
 
     /// Adds the image to the registry.
     pub fn publish(&self, reference: &str) {
-        lock(&self.state).unknown.remove(reference);
+        self.state.lock().unknown.remove(reference);
     }
 
     /// Adds the image to the machine without a pull.
     pub fn import(&self, reference: &str) {
-        lock(&self.state).absent.remove(reference);
+        self.state.lock().absent.remove(reference);
     }
 
     /// Sets the duration of subsequent pulls.
     pub fn set_delay(&self, delay: Duration) {
-        lock(&self.state).delay = delay;
+        self.state.lock().delay = delay;
     }
 
     /// Sets the duration of subsequent image lookups.
     pub fn set_find_delay(&self, delay: Duration) {
-        lock(&self.state).find_delay = delay;
+        self.state.lock().find_delay = delay;
     }
 
     /// Returns the start times of the image's pulls.
     #[must_use]
     pub fn pulls(&self, reference: &str) -> Vec<Timestamp> {
-        lock(&self.state).pulls.get(reference).cloned().unwrap_or_default()
+        self.state.lock().pulls.get(reference).cloned().unwrap_or_default()
     }
 }
 
@@ -89,21 +87,21 @@ fn image(reference: &str) -> Image {
 #[async_trait]
 impl Images for FakeImages {
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
-        let delay = lock(&self.state).find_delay;
+        let delay = self.state.lock().find_delay;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        Ok((!lock(&self.state).absent.contains(reference)).then(|| image(reference)))
+        Ok((!self.state.lock().absent.contains(reference)).then(|| image(reference)))
     }
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
         let delay = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.pulls.entry(reference.to_owned()).or_default().push(self.clock.now());
             state.delay
         };
         tokio::time::sleep(delay).await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_refused = |user: &String| credential.is_none_or(|(username, _)| username != user);
         if state.unknown.contains(reference) || state.private.get(reference).is_some_and(is_refused) {
             let message = format!("failed to resolve reference \"{reference}\": not found");

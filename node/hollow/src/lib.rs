@@ -18,9 +18,4 @@ pub use machine::{Machine, Options};
 pub use network::FakeNetwork;
 pub use runtime::FakeRuntime;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks state shared by a test and an agent, ignoring poisoning so that a panic in one does not affect the other.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use parking_lot::{Mutex, MutexGuard};

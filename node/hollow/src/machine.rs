@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,10 +13,11 @@ use corten_agent::{Agent, Config, Manifests, Processor, ShutdownGracePeriod, Ver
 use corten_api::api::core::v1::Service;
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informer, Informers};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{FakeImages, FakeNetwork, FakeRuntime, lock};
+use crate::{FakeImages, FakeNetwork, FakeRuntime};
 
 /// Default maximum number of pods per node, as upstream.
 const MAX_PODS: u32 = 110;
@@ -178,13 +179,13 @@ impl Machine {
         let agent = Agent::new(self.config(&cancel));
         let (running, token) = (Arc::clone(&agent), cancel.clone());
         let task = tokio::spawn(async move { Box::pin(running.run(token)).await });
-        *lock(&self.agent) = Some((cancel.drop_guard(), task));
+        *self.agent.lock() = Some((cancel.drop_guard(), task));
         agent
     }
 
     /// Stops the agent; containers keep running.
     pub async fn stop_agent(&self) {
-        let agent = lock(&self.agent).take();
+        let agent = self.agent.lock().take();
         if let Some((cancel, task)) = agent {
             drop(cancel);
             let _ = task.await;
@@ -194,7 +195,7 @@ impl Machine {
     /// Returns whether an agent is running.
     #[must_use]
     pub fn has_agent(&self) -> bool {
-        lock(&self.agent).is_some()
+        self.agent.lock().is_some()
     }
 
     /// Simulates a power loss: stops the agent and removes all containers and links.

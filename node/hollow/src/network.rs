@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_agent::ports::{HostPort, Network, PortError};
+use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::lock;
 
 /// How long to wait for a pod CIDR, as in the real network.
 const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,26 +30,26 @@ struct State {
 impl FakeNetwork {
     /// Makes subsequent attaches fail with the given message; `None` clears the fault.
     pub fn set_attach_error(&self, why: Option<&str>) {
-        lock(&self.state).attach_error = why.map(str::to_owned);
+        self.state.lock().attach_error = why.map(str::to_owned);
     }
 
     /// Returns the UIDs of the attached pods.
     #[must_use]
     pub fn links(&self) -> Vec<String> {
-        lock(&self.state).links.keys().cloned().collect()
+        self.state.lock().links.keys().cloned().collect()
     }
 
     /// Returns the host port mappings, formatted as `TCP 8080 -> 80`.
     #[must_use]
     pub fn host_ports(&self) -> Vec<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let ports = state.host_ports.values().flatten();
         ports.map(|port| format!("{} {} -> {}", port.protocol, port.port, port.target)).collect()
     }
 
     /// Simulates a power loss.
     pub(crate) fn lose_power(&self) {
-        lock(&self.state).links.clear();
+        self.state.lock().links.clear();
         self.range.send_replace(None);
     }
 }
@@ -63,10 +61,10 @@ fn failed(message: &str) -> PortError {
 #[async_trait]
 impl Network for FakeNetwork {
     async fn attach(&self, pod_uid: &str, _netns: &Path) -> Result<Vec<IpAddr>, PortError> {
-        if let Some(why) = lock(&self.state).attach_error.clone() {
+        if let Some(why) = self.state.lock().attach_error.clone() {
             return Err(failed(&why));
         }
-        if let Some(address) = lock(&self.state).links.get(pod_uid) {
+        if let Some(address) = self.state.lock().links.get(pod_uid) {
             return Ok(vec![IpAddr::V4(*address)]);
         }
         let mut range = self.range.subscribe();
@@ -75,7 +73,7 @@ impl Network for FakeNetwork {
             _ => None,
         };
         let base = u32::from(base.ok_or_else(|| failed("the node has no pod range yet"))?);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let free = (2..255).map(|number| Ipv4Addr::from(base + number));
         let address = free.into_iter().find(|address| !state.links.values().any(|assigned| assigned == address));
         let address = address.ok_or_else(|| failed("the node's pod range is used up"))?;
@@ -84,18 +82,18 @@ impl Network for FakeNetwork {
     }
 
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError> {
-        lock(&self.state).host_ports.insert(pod_uid.to_owned(), ports.to_vec());
+        self.state.lock().host_ports.insert(pod_uid.to_owned(), ports.to_vec());
         Ok(())
     }
 
     async fn detach(&self, pod_uid: &str) -> Result<(), PortError> {
-        lock(&self.state).links.remove(pod_uid);
-        lock(&self.state).host_ports.remove(pod_uid);
+        self.state.lock().links.remove(pod_uid);
+        self.state.lock().host_ports.remove(pod_uid);
         Ok(())
     }
 
     async fn retain(&self, pod_uids: &[String]) -> Result<(), PortError> {
-        lock(&self.state).links.retain(|uid, _| pod_uids.contains(uid));
+        self.state.lock().links.retain(|uid, _| pod_uids.contains(uid));
         Ok(())
     }
 

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -20,9 +20,8 @@ use corten_agent::ports::{
     Resources, Runtime, RuntimeEvent, Session, Usage,
 };
 use corten_base::{Clock, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-
-use crate::lock;
 
 /// Maximum number of journal entries.
 const JOURNAL_CAPACITY: usize = 1000;
@@ -90,7 +89,7 @@ impl FakeRuntime {
     /// `remove web`, `resize web/c 512` (CPU shares).
     #[must_use]
     pub fn journal(&self) -> Vec<(Timestamp, String)> {
-        lock(&self.state).journal.iter().cloned().collect()
+        self.state.lock().journal.iter().cloned().collect()
     }
 
     /// Returns the times of all journal entries equal to `line`.
@@ -102,12 +101,12 @@ impl FakeRuntime {
     /// Returns all pods, running or not.
     #[must_use]
     pub fn pods(&self) -> Vec<PodState> {
-        lock(&self.state).pods.values().map(pod_state).collect()
+        self.state.lock().pods.values().map(pod_state).collect()
     }
 
     /// Returns the latest attempt of a container.
     pub fn container(&self, pod: &str, name: &str) -> Result<ContainerState> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let pod = state.pods.values().find(|candidate| candidate.spec.name == pod).context("there is no such pod")?;
         let newest = pod.containers.iter().rfind(|container| container.state.name == name);
         Ok(newest.context("there is no such container")?.state.clone())
@@ -115,7 +114,7 @@ impl FakeRuntime {
 
     /// Returns the resource limits of a pod, or of the latest attempt of one of its containers.
     pub fn limits(&self, pod: &str, container: Option<&str>) -> Result<Resources> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let pod = state.pods.values().find(|candidate| candidate.spec.name == pod).context("there is no such pod")?;
         let Some(name) = container else { return Ok(pod.spec.resources.clone()) };
         let newest = pod.containers.iter().rfind(|candidate| candidate.state.name == name);
@@ -134,23 +133,23 @@ impl FakeRuntime {
 
     /// Sets the exit code of an exec command, given as its arguments joined by spaces, in all containers.
     pub fn set_exec_exit_code(&self, command: &str, code: i32) {
-        lock(&self.state).exec_exit_codes.insert(command.to_owned(), code);
+        self.state.lock().exec_exit_codes.insert(command.to_owned(), code);
     }
 
     /// Returns the commands executed in containers so far, such as `web/c ready`.
     #[must_use]
     pub fn commands(&self) -> Vec<String> {
-        lock(&self.state).commands.clone()
+        self.state.lock().commands.clone()
     }
 
     /// Makes resource updates fail with the given message; `None` clears the fault.
     pub fn set_resize_error(&self, why: Option<&str>) {
-        lock(&self.state).resize_error = why.map(str::to_owned);
+        self.state.lock().resize_error = why.map(str::to_owned);
     }
 
     /// Makes containers with this name fail to start with the given message; `None` clears the fault.
     pub fn set_start_error(&self, container: &str, why: Option<&str>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match why {
             Some(why) => drop(state.start_errors.insert(container.to_owned(), why.to_owned())),
             None => drop(state.start_errors.remove(container)),
@@ -159,22 +158,22 @@ impl FakeRuntime {
 
     /// Makes the next start of a container with this name fail with a missing image.
     pub fn lose_image(&self, container: &str) {
-        lock(&self.state).imageless.insert(container.to_owned());
+        self.state.lock().imageless.insert(container.to_owned());
     }
 
     /// Makes the next start of a container with this name panic.
     pub fn panic_on_next_start(&self, container: &str) {
-        lock(&self.state).panic_on_start.insert(container.to_owned());
+        self.state.lock().panic_on_start.insert(container.to_owned());
     }
 
     /// Makes pod removal fail with the given message; `None` clears the fault.
     pub fn set_remove_error(&self, why: Option<&str>) {
-        lock(&self.state).remove_error = why.map(str::to_owned);
+        self.state.lock().remove_error = why.map(str::to_owned);
     }
 
     /// Simulates a crash of a pod's shim, which takes all its containers with it.
     pub fn crash_shim(&self, pod: &str) -> Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (uid, pod) =
             state.pods.iter_mut().find(|(_, candidate)| candidate.spec.name == pod).context("there is no such pod")?;
         let pod_uid = uid.clone();
@@ -187,23 +186,23 @@ impl FakeRuntime {
 
     /// Sets the memory usage of each container of a pod, in bytes. The machine has 8 GiB.
     pub fn set_memory(&self, pod: &str, bytes: u64) {
-        lock(&self.state).memory.insert(pod.to_owned(), bytes);
+        self.state.lock().memory.insert(pod.to_owned(), bytes);
     }
 
     /// Sets the free disk space, in bytes. The disk has 100 GiB.
     pub fn set_free_disk(&self, bytes: u64) {
-        lock(&self.state).machine.disk.available = bytes;
+        self.state.lock().machine.disk.available = bytes;
     }
 
     /// Simulates a power loss: removes all pods without sending events.
     pub(crate) fn lose_power(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.pods.clear();
         state.events = None;
     }
 
     fn mark_exited(&self, id: &str, code: i32, signal: i32) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let found = state.pods.iter_mut().find_map(|(uid, pod)| {
             let container = pod
                 .containers
@@ -229,7 +228,7 @@ impl FakeRuntime {
 
     fn deliver_signal(&self, pod_uid: &str, id: &str, signal: i32) -> Result<(), PortError> {
         let command = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
             let container = pod.containers.iter().find(|candidate| candidate.state.id == id);
             let container = container.ok_or_else(|| failed("ContainerNotFound", "there is no such container"))?;
@@ -295,7 +294,7 @@ fn pod_state(pod: &Pod) -> PodState {
 #[async_trait]
 impl Runtime for FakeRuntime {
     async fn create_pod(&self, spec: PodSpec) -> Result<PodState, PortError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(pod) = state.pods.get(&spec.uid).filter(|pod| !pod.broken) {
             return Ok(pod_state(pod));
         }
@@ -307,7 +306,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(why) = &state.remove_error {
             return Err(failed("RemovePodError", why));
         }
@@ -320,7 +319,7 @@ impl Runtime for FakeRuntime {
     async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState, PortError> {
         let now = self.clock.now();
         let state = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let bomb = state.panic_on_start.remove(&spec.name);
             assert!(!bomb, "panic injected by the test");
             if let Some(why) = state.start_errors.get(&spec.name) {
@@ -369,7 +368,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn update(&self, pod_uid: &str, id: Option<&str>, limits: Resources) -> Result<(), PortError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(why) = &state.resize_error {
             return Err(failed("ResizeError", why));
         }
@@ -393,7 +392,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn remove_container(&self, pod_uid: &str, id: &str) -> Result<(), PortError> {
-        if let Some(pod) = lock(&self.state).pods.get_mut(pod_uid) {
+        if let Some(pod) = self.state.lock().pods.get_mut(pod_uid) {
             pod.containers.retain(|container| container.state.id != id);
         }
         Ok(())
@@ -405,12 +404,12 @@ impl Runtime for FakeRuntime {
 
     fn events(&self) -> mpsc::UnboundedReceiver<RuntimeEvent> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        lock(&self.state).events = Some(sender);
+        self.state.lock().events = Some(sender);
         receiver
     }
 
     async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session, PortError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
         let container =
             pod.containers.iter().find(|candidate| candidate.state.id == id && candidate.state.exit.is_none());
@@ -436,7 +435,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn usage(&self, pod_uid: &str) -> Result<PodUsage, PortError> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let pod = state.pods.get(pod_uid).ok_or_else(|| failed("PodNotFound", "there is no such pod"))?;
         let memory = state.memory.get(&pod.spec.name).copied().unwrap_or(0);
         let usage = Usage { memory, working_set: memory, ..Usage::default() };
@@ -445,7 +444,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn machine(&self) -> Result<MachineUsage, PortError> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let runs = |pod: &&Pod| pod.containers.iter().any(|container| container.state.exit.is_none());
         let used = state.pods.values().filter(runs).filter_map(|pod| state.memory.get(&pod.spec.name)).sum();
         let mut usage = state.machine.clone();

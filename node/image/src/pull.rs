@@ -1,7 +1,5 @@
 //! Pulls an image: resolves its name, selects a manifest, downloads the missing blobs, unpacks and names it.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -83,12 +81,12 @@ struct Pull<'a> {
 impl Pull<'_> {
     async fn run(&self) -> Result<Image> {
         self.reference.digest().map(digest_hex).transpose()?;
-        let _lock = self.blocking(|store| store.lock_shared(LOCK)).await?;
+        let _lock = self.with_store(|store| store.lock_shared(LOCK)).await?;
         let root = self.resolve().await?;
         // Indexes are not stored, but the manifest that was selected from one is named after it.
         let by_digest = self.reference.with_digest(&root.digest);
         let name = by_digest.clone();
-        let known = self.blocking(move |store| store.selected_manifest(&name)).await?;
+        let known = self.with_store(move |store| store.selected_manifest(&name)).await?;
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
         let Selected { digest, manifest, content } =
             platform::select(&self.reference.to_string(), vec![start], |request| self.load(request, &root)).await?;
@@ -100,7 +98,7 @@ impl Pull<'_> {
             self.download_all(&manifest).await?;
             (self.options.progress)(Progress::Unpacking);
             let (names, digest, content) = (names.clone(), digest.clone(), content.clone());
-            let tagged = self.blocking(move |store| {
+            let tagged = self.with_store(move |store| {
                 if !store.blobs.contains(&digest) {
                     store.blobs.write(&mut content.as_slice())?;
                 }
@@ -134,7 +132,7 @@ impl Pull<'_> {
             (DocumentRequest::Manifest(digest), _) => self.manifest(&digest).await,
             (DocumentRequest::Config(config), _) => {
                 self.download(&config).await?;
-                self.blocking(move |store| store.blobs.read(&config.digest)).await
+                self.with_store(move |store| store.blobs.read(&config.digest)).await
             }
         }
     }
@@ -156,7 +154,7 @@ impl Pull<'_> {
 
     async fn stored_document(&self, digest: &str) -> Result<Option<Vec<u8>>> {
         let digest = digest.to_owned();
-        self.blocking(move |store| Ok(store.blobs.read_or_evict(&digest))).await
+        self.with_store(move |store| Ok(store.blobs.read_or_evict(&digest))).await
     }
 
     async fn download_all(&self, manifest: &Manifest) -> Result<()> {
@@ -172,8 +170,7 @@ impl Pull<'_> {
     }
 
     async fn download(&self, blob: &Descriptor) -> Result<()> {
-        let mutex = self.store.downloads.get(&blob.digest);
-        let _guard = mutex.lock().await;
+        let _guard = self.store.downloads.lock(&blob.digest).await;
         if self.store.blobs.path(&blob.digest)?.exists() {
             return Ok(());
         }
@@ -196,31 +193,16 @@ impl Pull<'_> {
         (self.options.progress)(Progress::Downloading { digest: &blob.digest, received, size: blob.size });
     }
 
-    async fn blocking<T: Send + 'static>(
+    /// Runs blocking work on the image store.
+    async fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(ImageStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let store = self.store.clone();
-        tokio::task::spawn_blocking(move || work(store)).await.map_err(|error| self.error(error.to_string()))?
+        corten_base::blocking(move || work(store)).await.map_err(|error| self.error(error.to_string()))?
     }
 
     fn error(&self, why: String) -> Error {
         Error::Pull { reference: self.reference.to_string(), why }
-    }
-}
-
-/// One mutex per digest, so that concurrent pulls download a shared blob once.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KeyedMutex(Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>>);
-
-impl KeyedMutex {
-    fn get(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, mutex| mutex.strong_count() > 0);
-        all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let mutex = Arc::default();
-            all.insert(key.to_owned(), Arc::downgrade(&mutex));
-            mutex
-        })
     }
 }

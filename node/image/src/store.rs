@@ -7,12 +7,12 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_base::KeyedMutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Blobs;
 use crate::manifest::{self, Config, Manifest};
-use crate::pull::KeyedMutex;
 use crate::temporary::ScratchDir;
 use crate::unsynced::UnsyncedLayers;
 use crate::{Error, ImageRef, Result};
@@ -84,7 +84,8 @@ impl Target {
 pub struct ImageStore {
     root: PathBuf,
     pub(crate) blobs: Blobs,
-    pub(crate) downloads: KeyedMutex,
+    /// One lock per digest, so that concurrent pulls download a shared blob once.
+    pub(crate) downloads: Arc<KeyedMutex>,
     pub(crate) scratch: Arc<ScratchDir>,
     pub(crate) unsynced: UnsyncedLayers,
 }
@@ -103,7 +104,7 @@ impl ImageStore {
         let layers = root.join("layers");
         fs::set_permissions(&layers, fs::Permissions::from_mode(0o700)).map_err(Error::io("chmod", layers))?;
         let unsynced = UnsyncedLayers::open(&root)?;
-        Ok(Self { root, blobs, downloads: KeyedMutex::default(), scratch, unsynced })
+        Ok(Self { root, blobs, downloads: Arc::default(), scratch, unsynced })
     }
 
     /// Finds an image by name or image ID.

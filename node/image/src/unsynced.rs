@@ -49,7 +49,7 @@ impl UnsyncedLayers {
     }
 
     /// Marks a fully unpacked layer as unsynced, before it is renamed into place.
-    pub(crate) fn marker(&self, layer: &Path) -> Result<()> {
+    pub(crate) fn mark(&self, layer: &Path) -> Result<()> {
         let marker = self.dir.join(layer.file_name().unwrap_or_default());
         File::create(&marker).map(drop).map_err(Error::io("create", marker))
     }

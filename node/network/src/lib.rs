@@ -31,7 +31,6 @@ mod services;
 mod sys;
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use address_watch::AddressWatch;
 pub use dns::{DNS_PROGRAM, DnsProcess, dns_main, stop_dns};
@@ -70,13 +69,4 @@ pub struct Config {
 /// Whether a range contains an address.
 fn in_range((network, length): Range, address: Ipv4Addr) -> bool {
     (u32::from(network) ^ u32::from(address)).checked_shr(32 - u32::from(length)).unwrap_or(0) == 0
-}
-
-/// Runs blocking calls outside the async workers.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> std::io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,10 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use corten_client::Informers;
+use parking_lot::MutexGuard;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +15,7 @@ use crate::ipam::IpAllocator;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
-use crate::{Config, Error, Problem, Range, blocking, firewall, host, links, lock, policy_routing, probe, services};
+use crate::{Config, Error, Problem, Range, firewall, host, links, policy_routing, probe, services};
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,9 +31,9 @@ impl Network {
     pub async fn open(config: Config) -> Result<Arc<Self>, Error> {
         let state = Arc::new(State::new(config));
         let shared = Arc::clone(&state);
-        blocking(move || {
+        try_blocking(move || {
             for (pod, address) in links::pods(&Socket::route()?)? {
-                lock(&shared.addresses).reserve(&pod, address);
+                shared.addresses.lock().reserve(&pod, address);
             }
             let _ = host::enable_forwarding(); // `run` reports a failure
             shared.reconcile_host()
@@ -39,7 +41,7 @@ impl Network {
         .await
         .map_err(|error| Error::cannot("set up links and routes", error))?;
         let shared = Arc::clone(&state);
-        blocking(move || services::open(&shared.config)).await.map_err(|error| {
+        try_blocking(move || services::open(&shared.config)).await.map_err(|error| {
             let Problem { message, remedy, .. } = services::problem(&error);
             Error { message: format!("{message}; {remedy}") }
         })?;
@@ -52,7 +54,7 @@ impl Network {
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
-        blocking(move || state.attach(pod, address, &netns))
+        try_blocking(move || state.attach(pod, address, &netns))
             .await
             .map_err(|error| Error::cannot(format_args!("connect pod {pod_uid}"), error))?;
         Ok(vec![IpAddr::V4(address)])
@@ -67,7 +69,7 @@ impl Network {
                 return Err(Error::cannot(what, format_args!("{address} is not an address of this node")));
             }
         }
-        let mut all = lock(&self.state.host_ports);
+        let mut all = self.state.host_ports.lock();
         let before = all.remove(pod_uid);
         if !ports.is_empty() {
             let address = self.addresses().get(pod_uid);
@@ -102,7 +104,7 @@ impl Network {
     pub async fn detach(&self, pod_uid: &str) -> Result<(), Error> {
         self.expose(pod_uid, &[])?;
         let (pod, state) = (pod_uid.to_owned(), Arc::clone(&self.state));
-        blocking(move || {
+        try_blocking(move || {
             state.forget(&pod);
             links::detach(&pod)
         })
@@ -115,12 +117,12 @@ impl Network {
     /// Removes the links of all pods whose UID fails `keep`. A link that is still being created counts as its pod's.
     pub async fn retain(&self, keep: impl Fn(&str) -> bool + Send) -> Result<(), Error> {
         let failed = |error| Error::cannot("remove the links of deleted pods", error);
-        let mut stale = blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
+        let mut stale = try_blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
         // Read the allocations after listing the links, because a pod's IP is allocated before its link is created.
         links::fill_missing_aliases(&mut stale, self.addresses().pods());
         stale.retain(|link| !keep(&link.alias));
         let state = Arc::clone(&self.state);
-        let removed = blocking(move || {
+        let removed = try_blocking(move || {
             stale.iter().for_each(|link| state.forget(&link.alias));
             links::remove(&Socket::route()?, &stale).map(|()| stale)
         })
@@ -141,8 +143,8 @@ impl Network {
         self.addresses().set_range(range);
         self.range.send_replace(Some(range));
         let state = Arc::clone(&self.state);
-        blocking(move || {
-            let mut desired = state.host.write().unwrap_or_else(PoisonError::into_inner);
+        try_blocking(move || {
+            let mut desired = state.host.write();
             desired.pod_range = Some(range);
             host::add_unreachable_route(range)
         })
@@ -160,7 +162,7 @@ impl Network {
     /// Replaces the DNS server, without a gap, by one that runs from a copy of its program. Needs [`Self::run`].
     pub async fn run_dns_from(&self, program: std::path::PathBuf) -> Result<(), Error> {
         let (done, replaced) = tokio::sync::oneshot::channel();
-        *lock(&self.state.dns_replacement) = Some(crate::dns::Replacement { program, done });
+        *self.state.dns_replacement.lock() = Some(crate::dns::Replacement { program, done });
         self.state.names_changed.notify_one();
         replaced.await.map_err(|_| Error::cannot("replace the DNS server", "its successor did not start"))
     }
@@ -177,16 +179,16 @@ impl Network {
     }
 
     fn addresses(&self) -> MutexGuard<'_, IpAllocator> {
-        lock(&self.state.addresses)
+        self.state.addresses.lock()
     }
 }
 
 /// Removes every link, route and rule that this crate created in this network namespace. Idempotent.
 pub async fn purge() -> Result<(), Error> {
-    blocking(|| probe::remove_links().and_then(|()| host::purge()))
+    try_blocking(|| probe::remove_links().and_then(|()| host::purge()))
         .await
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
-    blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
-    blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
-    blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
+    try_blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
+    try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
+    try_blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
 }

@@ -4,13 +4,15 @@ use std::collections::HashMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Node as ApiNode, Service};
 use corten_api::api::discovery::v1::EndpointSlice;
+use corten_base::blocking;
 use corten_client::Informers;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::health::{self, HealthCheckListeners};
@@ -20,7 +22,7 @@ use crate::problems::{Problems, Source};
 use crate::service_cache::ServiceCache;
 use crate::services::host_ports::HostPorts;
 use crate::services::{self, ServiceProxy};
-use crate::{Config, blocking, dns, firewall, host, links, lock, policy_routing, probe};
+use crate::{Config, dns, firewall, host, links, policy_routing, probe};
 
 /// Delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -71,20 +73,20 @@ impl State {
 
     /// Connects a pod and keeps it connected. Blocks.
     pub(crate) fn attach(&self, pod: String, address: Ipv4Addr, netns: &Path) -> io::Result<()> {
-        let _no_repair = self.host.read().unwrap_or_else(PoisonError::into_inner);
+        let _no_repair = self.host.read();
         links::attach(&pod, address, netns, self.config.node_ip)?;
-        lock(&self.attached).extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
+        self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
         Ok(())
     }
 
     /// Stops restoring the link of a pod, before it is removed. Blocks.
     pub(crate) fn forget(&self, pod: &str) {
-        lock(&self.attached).remove(pod);
+        self.attached.lock().remove(pod);
     }
 
     /// Recreates deleted pod links, and returns how many.
     fn reattach(&self) -> io::Result<usize> {
-        let (socket, attached) = (Socket::route()?, lock(&self.attached));
+        let (socket, attached) = (Socket::route()?, self.attached.lock());
         let pods = attached
             .iter()
             .map(|(pod, (address, namespace))| namespace.reattach(&socket, pod, *address, self.config.node_ip));
@@ -98,13 +100,13 @@ impl State {
 
     /// Applies `update` to the desired state and, if it returns true, repairs links and routes.
     fn update_host(&self, update: impl FnOnce(&mut host::Desired) -> bool) -> io::Result<usize> {
-        let mut desired = self.host.write().unwrap_or_else(PoisonError::into_inner);
+        let mut desired = self.host.write();
         if !update(&mut desired) {
             return Ok(0);
         }
         let pass = || {
             io::Result::Ok(
-                host::reconcile(&self.config, &desired, |pod| lock(&self.addresses).get(pod))? + self.reattach()?,
+                host::reconcile(&self.config, &desired, |pod| self.addresses.lock().get(pod))? + self.reattach()?,
             )
         };
         // A pass fails if an address or link disappears between reading and writing.
@@ -120,17 +122,17 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
     let shared = || (Arc::clone(&cache), Arc::clone(state));
     let (for_services, for_slices, for_nodes) = (shared(), shared(), shared());
     services.on_change(move |before, after| {
-        for_services.0.write().unwrap_or_else(PoisonError::into_inner).set_service(before, after);
+        for_services.0.write().set_service(before, after);
         for_services.1.services_changed();
     });
     slices.on_change(move |before, after| {
-        for_slices.0.write().unwrap_or_else(PoisonError::into_inner).set_slice(before, after);
+        for_slices.0.write().set_slice(before, after);
         for_slices.1.services_changed();
     });
     let name = state.config.node_name.clone();
     nodes.on_change(move |_, after| {
         if let Some(this_node) = after.filter(|node| node.metadata.name.as_ref() == Some(&name))
-            && for_nodes.0.write().unwrap_or_else(PoisonError::into_inner).set_node(this_node)
+            && for_nodes.0.write().set_node(this_node)
         {
             for_nodes.1.changed.notify_one();
         }
@@ -157,9 +159,8 @@ async fn reconcile_links_and_routes(state: &Arc<State>) -> io::Result<()> {
     let mut events = host::events()?;
     loop {
         let shared = Arc::clone(state);
-        let pass = move || {
-            Ok(([host::enable_forwarding(), policy_routing::reconcile(&shared.config)], shared.reconcile_host()))
-        };
+        let pass =
+            move || ([host::enable_forwarding(), policy_routing::reconcile(&shared.config)], shared.reconcile_host());
         let (settings, repaired) = blocking(pass).await?;
         if let Ok(count @ 1..) = repaired {
             tracing::info!(count, "restored pod links and routes");
@@ -184,7 +185,7 @@ async fn reconcile_service_rules(
     loop {
         let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
         let result;
-        (result, table) = blocking(move || Ok((sync_rules(&shared, &mut table, &shared_cache), table))).await?;
+        (result, table) = blocking(move || (sync_rules(&shared, &mut table, &shared_cache), table)).await?;
         let listeners = match result {
             Ok(listeners) => listeners,
             Err(error) => {
@@ -194,8 +195,7 @@ async fn reconcile_service_rules(
             }
         };
         // A load balancer sends traffic as soon as its health check passes, so the rules come first.
-        health_checks
-            .sync(health::plan(&cache.read().unwrap_or_else(PoisonError::into_inner), &state.config.node_name));
+        health_checks.sync(health::plan(&cache.read(), &state.config.node_name));
         state.problems.report(Source::Rules, None);
         tokio::select! {
             biased;
@@ -214,9 +214,9 @@ fn sync_rules(
     table: &mut ServiceProxy,
     cache: &RwLock<ServiceCache>,
 ) -> io::Result<services::listeners::Listeners> {
-    let host_ports = lock(&state.host_ports).clone();
+    let host_ports = state.host_ports.lock().clone();
     let dns_port = Some(state.dns_port.load(Ordering::Acquire)).filter(|port| *port != 0);
-    let (tables, listeners) = table.plan(&cache.read().unwrap_or_else(PoisonError::into_inner), &host_ports, dns_port);
+    let (tables, listeners) = table.plan(&cache.read(), &host_ports, dns_port);
     let result = table.program(tables);
     // After the table, which has the rules that make `route_localnet` safe.
     let targets = table.loopback_targets();

@@ -13,8 +13,10 @@ mod usage;
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::devices::{self, AllowedDevice};
 use crate::types::Resources;

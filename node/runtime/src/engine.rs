@@ -3,13 +3,15 @@
 mod monitor;
 mod self_test;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 
+use corten_base::{KeyedMutex, blocking};
 use corten_shim::{Container, Executable, PodConfig, Reply, Request, SeccompProfile};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -39,7 +41,7 @@ pub struct Engine {
     events: mpsc::UnboundedSender<Event>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
     /// Per-pod locks that serialize creation and removal.
-    locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    locks: KeyedMutex,
     /// Serializes the allocation of user namespace ID ranges.
     ids: Mutex<()>,
     logs: LogLimits,
@@ -62,7 +64,7 @@ impl Engine {
             format!("cannot create cgroups under {}", config.cgroup_root.display()),
         ))?;
         let (events, receiver) = mpsc::unbounded_channel();
-        let (receiver, locks) = (Mutex::new(Some(receiver)), Mutex::default());
+        let receiver = Mutex::new(Some(receiver));
         let (ids, logs) = (Mutex::default(), config.logs);
         let engine = Arc::new(Self {
             dirs,
@@ -70,7 +72,7 @@ impl Engine {
             shim,
             events,
             receiver,
-            locks,
+            locks: KeyedMutex::default(),
             ids,
             logs,
             overdue: monitor::Overdue::default(),
@@ -97,24 +99,12 @@ impl Engine {
         let _ = blocking(move || dirs.sweep(&known)).await;
     }
 
-    fn pod_lock(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lock) = locks.get(uid).and_then(Weak::upgrade) {
-            return lock;
-        }
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = Arc::default();
-        locks.insert(uid.to_owned(), Arc::downgrade(&lock));
-        lock
-    }
-
     /// Creates the pod's namespaces, cgroups and shim. Idempotent by UID.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<PodState> {
         if !is_valid_id(&spec.uid) {
             return Err(Error::new("CreatePodSandboxError", format!("invalid pod UID {:?}", spec.uid)));
         }
-        let lock = self.pod_lock(&spec.uid);
-        let _held = lock.lock().await;
+        let _guard = self.locks.lock(&spec.uid).await;
         if self.dirs.is_active(&spec.uid) {
             let state = self.state(&spec.uid).await?;
             if !state.broken {
@@ -144,7 +134,7 @@ impl Engine {
         .await?
         .map_err(failed("cannot create the pod's cgroup"))?;
         let first_id = if spec.own_users {
-            let _guard = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = self.ids.lock();
             Some(self.dirs.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
         } else {
             None
@@ -207,8 +197,7 @@ impl Engine {
         if !is_valid_id(uid) {
             return Ok(());
         }
-        let lock = self.pod_lock(uid);
-        let _held = lock.lock().await;
+        let _guard = self.locks.lock(uid).await;
         self.finish_removal(uid).await
     }
 
@@ -247,8 +236,7 @@ impl Engine {
         if !is_valid_id(&spec.id) {
             return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));
         }
-        let lock = self.pod_lock(&spec.pod_uid);
-        let _held = lock.lock().await;
+        let _guard = self.locks.lock(&spec.pod_uid).await;
         let pod = self.dirs.spec(&spec.pod_uid)?;
         shim::check_features(self.dirs.shim_version(&spec.pod_uid)?, &spec)?;
         let mut capabilities = capabilities::for_container(&spec)?;
@@ -313,7 +301,7 @@ impl Engine {
                 if let Err(error) = self.dirs.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }
-                self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+                self.self_test_failure.lock().take();
                 Ok(state.into())
             }
             Ok(_) => Err(Error::new("CreateContainerError", "unexpected reply from the shim")),
@@ -344,7 +332,7 @@ impl Engine {
     /// Sets the combined limits of all pods. `None` removes a limit.
     pub async fn limit_all(&self, limits: Resources) -> Result<()> {
         let cgroups = self.cgroups.clone();
-        blocking(move || cgroups.limit_all(&limits)).await
+        Ok(blocking(move || cgroups.limit_all(&limits)).await?)
     }
 
     /// Removes a container and its root file system, but not its log. Kills it if it is still running. Idempotent.
@@ -352,8 +340,7 @@ impl Engine {
         if !is_valid_id(pod_uid) || !is_valid_id(id) {
             return Ok(());
         }
-        let lock = self.pod_lock(pod_uid);
-        let _held = lock.lock().await;
+        let _guard = self.locks.lock(pod_uid).await;
         let path = self.dirs.last_spec(pod_uid).map(|pod| self.cgroups.pod(&pod.qos, pod_uid).join(id));
         let failed = |error| Error::io("RemoveContainerError", format!("cannot remove container {id}"))(error);
         let cgroups = self.cgroups.clone();
@@ -365,7 +352,7 @@ impl Engine {
 
     /// Returns the event receiver. There is only one; later calls get a closed channel.
     pub fn events(&self) -> mpsc::UnboundedReceiver<Event> {
-        let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.receiver.lock().take();
         receiver.unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
@@ -442,13 +429,13 @@ impl Engine {
     pub async fn usage(&self, pod_uid: &str) -> Result<PodUsage> {
         let pod = self.dirs.spec(pod_uid)?;
         let (cgroups, path) = (self.cgroups.clone(), self.cgroups.pod(&pod.qos, pod_uid));
-        blocking(move || pod_usage(&cgroups, path, SHIM_GROUP, !pod.host_network)).await
+        Ok(blocking(move || pod_usage(&cgroups, path, SHIM_GROUP, !pod.host_network)).await?)
     }
 
     /// Returns the host's capacity and usage.
     pub async fn machine(&self) -> Result<MachineUsage> {
         let (dir, cgroups) = (self.dirs.container(""), self.cgroups.clone());
-        blocking(move || machine::read_usage(&cgroups, &dir, &dir)).await
+        Ok(blocking(move || machine::read_usage(&cgroups, &dir, &dir)).await?)
     }
 
     /// Returns the path of a container's writable layer.
@@ -461,9 +448,4 @@ impl Engine {
 fn seccomp_profile(path: &Path) -> Result<SeccompProfile> {
     let failed = |error| Error::new("CreateContainerError", format!("cannot load seccomp profile {path:?}: {error}"));
     Ok(SeccompProfile { path: path.to_owned(), text: std::fs::read_to_string(path).map_err(failed)? })
-}
-
-/// Runs `work` on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::new("RuntimeError", error.to_string()))
 }

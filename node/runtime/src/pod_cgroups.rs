@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use corten_base::blocking;
+
 use crate::cgroup::Cgroups;
-use crate::engine::blocking;
 use crate::machine;
 use crate::state_dirs::is_valid_id;
 use crate::types::{Error, MachineUsage, PodUsage, Resources, Result};
@@ -48,7 +49,7 @@ impl PodCgroups {
     /// Sets the combined limits of all pods. `None` removes a limit.
     pub async fn limit_all(&self, limits: Resources) -> Result<()> {
         let cgroups = self.0.clone();
-        blocking(move || cgroups.limit_all(&limits)).await
+        Ok(blocking(move || cgroups.limit_all(&limits)).await?)
     }
 
     /// Kills a pod's remaining processes and removes its cgroup. Idempotent.
@@ -61,13 +62,13 @@ impl PodCgroups {
     /// Returns a pod's resource usage. `sandbox` names the child cgroup of the process that holds its namespaces.
     pub async fn usage(&self, uid: &str, sandbox: &str, has_netns: bool) -> Result<PodUsage> {
         let (cgroups, path, sandbox) = (self.0.clone(), self.find(uid)?, sandbox.to_owned());
-        blocking(move || pod_usage(&cgroups, path, &sandbox, has_netns)).await
+        Ok(blocking(move || pod_usage(&cgroups, path, &sandbox, has_netns)).await?)
     }
 
     /// Returns the host's capacity and usage. `data_dir` holds the volumes and `images` holds the images.
     pub async fn machine(&self, data_dir: PathBuf, images: PathBuf) -> Result<MachineUsage> {
         let cgroups = self.0.clone();
-        blocking(move || machine::read_usage(&cgroups, &data_dir, &images)).await
+        Ok(blocking(move || machine::read_usage(&cgroups, &data_dir, &images)).await?)
     }
 
     /// Finds a pod's cgroup in any QoS class.

@@ -412,3 +412,9 @@ pub struct FileSystem {
     /// Free inodes.
     pub free_inodes: u64,
 }
+
+impl From<tokio::task::JoinError> for Error {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new("RuntimeError", error.to_string())
+    }
+}

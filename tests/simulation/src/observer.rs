@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Result;
 use corten_hollow::Machine;
 use corten_store::{Event, Store};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::invariants::{INVARIANTS, Invariant};
@@ -65,7 +66,7 @@ impl Observer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the machines whose containers are tracked.

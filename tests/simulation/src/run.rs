@@ -1,9 +1,9 @@
 //! Runs one seed.
 
 use std::hash::RandomState;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
@@ -28,7 +28,7 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 /// Runs a seed on a cluster that has just started.
 pub(crate) async fn seed(cluster: &mut Cluster, seed: u64, trace: bool) -> Report {
     std::panic::set_hook(Box::new(|panic| {
-        PANIC.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| panic.to_string());
+        PANIC.lock().get_or_insert_with(|| panic.to_string());
     }));
     randomness::seed(seed);
     cluster.random.reseed(seed);
@@ -113,7 +113,7 @@ async fn wait_for_convergence(cluster: &Cluster) {
 
 /// Returns whether an invariant was violated, or a component panicked or exited.
 fn has_failed(cluster: &Cluster) -> bool {
-    if let Some(panic) = PANIC.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(panic) = PANIC.lock().take() {
         cluster.observer.record_violation("nothing panics", panic);
     }
     if !cluster.is_running() {

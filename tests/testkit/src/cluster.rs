@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -12,6 +12,7 @@ use corten_base::{Clock, Random, Timestamp};
 use corten_client::{Client, Informers};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Resource};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -93,7 +94,7 @@ impl Cluster {
         node.register().await.with_context(|| format!("cannot register {name}"))?;
         let cancel = self.cancel.child_token();
         tokio::spawn(node.run(cancel.clone()));
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(name, cancel);
+        self.nodes.lock().insert(name, cancel);
         Ok(())
     }
 
@@ -109,7 +110,7 @@ impl Cluster {
 
     /// Stops a hollow node permanently, so that it sends no more heartbeats.
     pub fn kill_node(&self, name: &str) {
-        if let Some(cancel) = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(name) {
+        if let Some(cancel) = self.nodes.lock().remove(name) {
             cancel.cancel();
         }
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,6 +15,7 @@ use corten_client::{Client, Informers};
 use corten_controllers::{CertificateOrder, Signer};
 use corten_pki::{Pki, PkiOptions, SigningParams};
 use corten_store::{Options, Store};
+use parking_lot::RwLock;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +40,7 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts an API server with a store in `dir`, or in memory.
     pub async fn start(dir: Option<PathBuf>, clock: Clock, random: Random) -> Result<Self> {
+        corten_base::run_blocking_inline();
         let options =
             Options { dir, history: Duration::from_secs(3600), history_bytes: 16 << 20, clock: clock.clone() };
         let names = PkiOptions {
@@ -68,14 +70,14 @@ impl ControlPlane {
     /// Returns the current API server instance.
     #[must_use]
     pub fn server(&self) -> Arc<Server> {
-        Arc::clone(&self.server.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.server.read())
     }
 
     /// Stops the API server and starts a new one on the same store.
     pub async fn restart_server(&self) -> Result<()> {
         self.server().stop();
         let server = Server::new(config(&self.store, &self.pki, &self.clock, &self.random)).await?;
-        *self.server.write().unwrap_or_else(PoisonError::into_inner) = server;
+        *self.server.write() = server;
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use corten_grpc::device_plugin::{
 use corten_grpc::tonic::transport::Server;
 use corten_grpc::tonic::{Request, Response, Status, async_trait};
 use futures::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -62,7 +63,7 @@ impl DevicePlugin {
     /// Returns the calls received so far: `allocate ID…` and `prepare ID…`.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.calls.lock().clone()
     }
 }
 
@@ -118,7 +119,7 @@ struct PluginService {
 impl PluginService {
     fn record_call(&self, what: &str, devices: &[String]) {
         let line = format!("{what} {}", devices.join(" "));
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        self.calls.lock().push(line);
     }
 
     fn allocate_devices(&self, ids: &[String]) -> Result<ContainerAllocateResponse, Status> {

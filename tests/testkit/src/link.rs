@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Random;
@@ -13,6 +13,7 @@ use http::{Method, Request};
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use kube::client::Body;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tower::ServiceExt;
 
@@ -65,7 +66,7 @@ impl Link {
         let call = tower::service_fn(move |request: Request<Body>| {
             let (inner, service) = (Arc::clone(&inner), Arc::clone(&service));
             async move {
-                let faults = lock(&inner.faults).clone();
+                let faults = inner.faults.lock().clone();
                 if let Some(faults) = &faults {
                     faults.sleep_random_delay().await;
                 }
@@ -76,7 +77,7 @@ impl Link {
                 let writes = request.method() != Method::GET;
                 if writes {
                     let write = format!("{} {}", request.method(), request.uri().path());
-                    lock(&inner.writes).push(write);
+                    inner.writes.lock().push(write);
                 }
                 let watches = request.uri().query().is_some_and(|query| query.contains("watch="));
                 let response = service().oneshot(request).await.map_err(io::Error::other)?;
@@ -112,18 +113,14 @@ impl Link {
 
     /// Sets or clears the injected faults.
     pub fn set_faults(&self, faults: Option<LinkFaults>) {
-        *lock(&self.0.faults) = faults;
+        *self.0.faults.lock() = faults;
     }
 
     /// Returns the method and path of every write since the last call.
     #[must_use]
     pub fn take_writes(&self) -> Vec<String> {
-        std::mem::take(&mut *lock(&self.0.writes))
+        std::mem::take(&mut *self.0.writes.lock())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Injects the link's faults into a watch stream.
@@ -134,7 +131,7 @@ fn with_faults(frames: Frames, inner: Arc<Inner>) -> Frames {
             return Some((Ok(Frame::data(event)), (frames, None, inner)));
         }
         let frame = frames.next().await?;
-        let faults = lock(&inner.faults).clone();
+        let faults = inner.faults.lock().clone();
         let Some(faults) = faults else { return Some((frame, (frames, None, inner))) };
         faults.sleep_random_delay().await;
         if faults.occurs(faults.broken_watches) {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail, ensure};
 use corten_image::{ImageRef, ImageStore, Progress, PullOptions, Removed};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{DataDir, Output};
@@ -102,7 +102,7 @@ fn pull(
         let reporter = (!quiet).then(|| Mutex::new(Reporter::start(&name.to_string())));
         let progress = |progress: Progress<'_>| {
             if let Some(reporter) = &reporter {
-                reporter.lock().unwrap_or_else(PoisonError::into_inner).update(progress);
+                reporter.lock().update(progress);
             }
         };
         let options = PullOptions { registries: registries.clone(), progress: &progress, ..PullOptions::default() };

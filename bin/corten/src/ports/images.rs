@@ -60,11 +60,11 @@ fn images_in_use(pods: &[PodState]) -> impl Iterator<Item = (&str, &str)> {
     containers.flat_map(|container| container.images().map(move |image| (container.id.as_str(), image)))
 }
 
-/// Runs blocking file I/O on the blocking thread pool.
-pub(super) async fn blocking<T: Send + 'static>(
+/// Runs blocking work on the image store and converts its error.
+pub(super) async fn store_call<T: Send + 'static>(
     work: impl FnOnce() -> corten_image::Result<T> + Send + 'static,
 ) -> Result<T, PortError> {
-    match tokio::task::spawn_blocking(work).await {
+    match corten_base::blocking(work).await {
         Ok(result) => result.map_err(port_error),
         Err(error) => Err(PortError { reason: "ImageInspectError", message: error.to_string() }),
     }
@@ -74,7 +74,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 impl ports::Images for Images {
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
         let (store, reference) = (self.store.clone(), reference.to_owned());
-        Ok(blocking(move || store.find(&reference)).await?.map(image))
+        Ok(store_call(move || store.find(&reference)).await?.map(image))
     }
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
@@ -82,14 +82,14 @@ impl ports::Images for Images {
         let pull_failed = |error| PortError { reason: "ErrImagePull", ..error };
         // Loaded for every pull, so that edits and renewed certificates need no restart.
         let file = self.settings.private_registry.clone();
-        let registries = blocking(move || registries::load(file.as_deref())).await.map_err(pull_failed)?;
+        let registries = store_call(move || registries::load(file.as_deref())).await.map_err(pull_failed)?;
         let options = PullOptions { registries, login: credential.cloned(), ..PullOptions::default() };
         self.store.pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {
         let (store, agent_dir) = (self.store.clone(), self.settings.agent_dir());
-        let mut all: Vec<Image> = blocking(move || {
+        let mut all: Vec<Image> = store_call(move || {
             let stored = store.list()?;
             let needs_record = stored.iter().any(|image| image.origin == Origin::Unknown);
             let pulled = if needs_record { corten_agent::pulled_images(&agent_dir) } else { BTreeSet::new() };
@@ -110,7 +110,7 @@ impl ports::Images for Images {
 
     async fn remove(&self, id: &str) -> Result<(), PortError> {
         let (store, id) = (self.store.clone(), id.to_owned());
-        blocking(move || store.remove(&id)).await
+        store_call(move || store.remove(&id)).await
     }
 
     async fn sweep(&self) -> Result<(), PortError> {
@@ -122,6 +122,6 @@ impl ports::Images for Images {
             }
         }
         let store = self.store.clone();
-        blocking(move || store.sweep()).await
+        store_call(move || store.sweep()).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_agent::ports::{
@@ -13,10 +13,11 @@ use corten_base::Timestamp;
 use corten_image::ImageStore;
 use corten_runtime as runtime;
 use corten_runtime::Engine;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::images::blocking;
+use super::images::store_call;
 
 /// Error reasons of the runtime that appear in statuses and events.
 const REASONS: [&str; 13] = [
@@ -49,13 +50,13 @@ impl Runtime {
     }
 
     async fn layers(&self, image: &str) -> Result<Vec<PathBuf>, PortError> {
-        let cached = self.layers.lock().unwrap_or_else(PoisonError::into_inner).get(image).cloned();
+        let cached = self.layers.lock().get(image).cloned();
         if let Some(cached) = cached.filter(|cached| cached.iter().all(|layer| layer.exists())) {
             return Ok(cached);
         }
         let (store, id) = (self.images.clone(), image.to_owned());
-        let found = blocking(move || store.layers(&id)).await?;
-        self.layers.lock().unwrap_or_else(PoisonError::into_inner).insert(image.to_owned(), found.clone());
+        let found = store_call(move || store.layers(&id)).await?;
+        self.layers.lock().insert(image.to_owned(), found.clone());
         Ok(found)
     }
 }
@@ -302,7 +303,7 @@ impl ports::Runtime for Runtime {
 
     async fn start_container(&self, mut spec: ContainerSpec) -> Result<ContainerState, PortError> {
         let store = self.images.clone();
-        let _lease = blocking(move || store.lease()).await?;
+        let _lease = store_call(move || store.lease()).await?;
         let layers = self.layers(&spec.image).await?;
         let mut mounts = Vec::with_capacity(spec.mounts.len());
         for requested in std::mem::take(&mut spec.mounts) {

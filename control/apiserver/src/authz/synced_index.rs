@@ -2,11 +2,10 @@
 //!
 //! There is no background task. Invariant: a read reflects at least everything committed before it began.
 
-use std::sync::{PoisonError, RwLock};
-
 use bytes::Bytes;
 use corten_store::{Entry, Revision, RevisionError, Store, Watch};
 use futures::FutureExt;
+use parking_lot::RwLock;
 
 /// An index over the objects under some key prefixes. Its state must not depend on the order of updates.
 pub(super) trait Index: Default {
@@ -77,16 +76,16 @@ impl<I: Index> SyncedIndex<I> {
     /// Brings the index up to date and passes it to the closure.
     pub(super) fn read<R>(&self, look: impl FnOnce(&I) -> R) -> R {
         let now = self.store.snapshot().revision();
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         if state.revision >= now {
             return look(&state.index);
         }
         drop(state);
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         if state.revision < now {
             state.catch_up(&self.store);
         }
         drop(state);
-        look(&self.state.read().unwrap_or_else(PoisonError::into_inner).index)
+        look(&self.state.read().index)
     }
 }

@@ -5,10 +5,10 @@ pub(crate) mod system_objects;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS, SYSTEM_CLASSES};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::http::route::Target;
@@ -42,12 +42,12 @@ pub(crate) struct PostStartHooks(Mutex<BTreeSet<&'static str>>);
 
 impl PostStartHooks {
     fn mark_done(&self, step: &'static str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(step);
+        self.0.lock().insert(step);
     }
 
     /// Returns an error if the hook has not finished.
     pub(crate) fn check(&self, step: &str) -> Result<(), String> {
-        let done = self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(step);
+        let done = self.0.lock().contains(step);
         if done { Ok(()) } else { Err("not finished".to_owned()) }
     }
 }

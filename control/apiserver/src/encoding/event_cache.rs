@@ -1,10 +1,10 @@
 //! Cache of recent events, shared by all watchers: each event is encoded once per format and parsed once.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use corten_store::Revision;
+use parking_lot::Mutex;
 
 /// Values derived from objects, by object key, revision and variant (`W`). The oldest are evicted, so watchers that lag
 /// further behind recompute them.
@@ -40,7 +40,7 @@ impl<W: PartialEq, V: Clone> RevisionCache<W, V> {
 
     /// Removes all entries.
     pub(crate) fn clear(&self) {
-        *self.inner.lock().unwrap_or_else(PoisonError::into_inner) = Inner::default();
+        *self.inner.lock() = Inner::default();
     }
 
     /// Returns the cached value, computing it on a miss. `size` estimates its memory use.
@@ -57,13 +57,13 @@ impl<W: PartialEq, V: Clone> RevisionCache<W, V> {
                 inner.entries.get(&revision)?.iter().find(|cached| cached.variant == *variant && cached.key == key)?;
             Some(cached.value.clone())
         };
-        if let Some(value) = find(&self.inner.lock().unwrap_or_else(PoisonError::into_inner), &variant) {
+        if let Some(value) = find(&self.inner.lock(), &variant) {
             return Ok(value);
         }
         // Computed outside the lock: two watchers may duplicate the work, but neither blocks.
         let value = make()?;
         let size = size(&value) + 128;
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         if find(&inner, &variant).is_none() {
             inner.add(revision, size, CacheEntry { key: key.clone(), variant, value: value.clone() });
             inner.evict(self.max_bytes);
@@ -120,11 +120,11 @@ mod tests {
         for revision in 3..2000 {
             get(revision, b"a", 1);
         }
-        let inner = recent.inner.lock().expect("not poisoned");
+        let inner = recent.inner.lock();
         let kept = (100 << 10) / (1024 + 128);
         assert_eq!((inner.entries.len(), inner.order.len(), inner.bytes), (kept, kept, kept * (1024 + 128)));
         drop(inner);
         recent.clear();
-        assert!(recent.inner.lock().expect("not poisoned").entries.is_empty());
+        assert!(recent.inner.lock().entries.is_empty());
     }
 }

@@ -8,9 +8,10 @@
 //! Invariant: a free seat goes to a queued request immediately, and a disconnected client never leaks a seat.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// As upstream: a quarter of the request timeout.
@@ -151,7 +152,7 @@ impl Level {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -240,7 +241,7 @@ mod tests {
             let (level, order) = (Arc::clone(&level), Arc::clone(&order));
             async move {
                 let seat = level.acquire(flow).await.expect("a seat");
-                order.lock().expect("no panic").push(flow);
+                order.lock().push(flow);
                 drop(seat);
             }
         };
@@ -251,7 +252,7 @@ mod tests {
         assert_eq!(level.load(), (1, 41, Some(1)));
         drop(first);
         all.await;
-        let position = order.lock().expect("no panic").iter().position(|flow| *flow == 5);
+        let position = order.lock().iter().position(|flow| *flow == 5);
         assert!(position.is_some_and(|position| position < 3), "{position:?}");
         assert_eq!(level.load(), (0, 0, Some(1)));
     }

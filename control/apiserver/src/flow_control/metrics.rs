@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use super::{Flow, Flows, WAIT_BUCKETS};
@@ -42,7 +41,7 @@ pub(crate) fn write(out: &mut String, flows: &Flows) {
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
     write_header(out, name, "histogram", "Time that queued requests waited for a seat");
     for flow in &flows {
-        let waits = flow.stats.waits.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let waits = flow.stats.waits.lock().clone();
         histogram(out, name, &labels(flow), &WAIT_BUCKETS, &waits);
     }
     // Several flows share a level, whose load may change in between.

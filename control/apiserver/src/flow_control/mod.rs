@@ -14,8 +14,8 @@ pub(crate) mod metrics;
 mod rules;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use corten_api::Typed;
 use corten_api::api::flowcontrol::v1::{
@@ -24,6 +24,7 @@ use corten_api::api::flowcontrol::v1::{
 use corten_api::status::Status;
 use corten_store::Snapshot;
 use http::{HeaderName, HeaderValue};
+use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
 use crate::authz::{Attributes, AuthzTarget};
@@ -115,7 +116,7 @@ impl Flow {
         let (began, waiting) = (Instant::now(), GaugeGuard::new(&self.stats, |tally| &tally.waiting));
         let seat = self.seats.acquire(hash).await;
         drop(waiting);
-        let mut waits = self.stats.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waits = self.stats.waits.lock();
         waits.observe(&WAIT_BUCKETS, began.elapsed().as_secs_f64());
         seat.map_err(|reason| {
             self.stats.rejected[reason as usize].fetch_add(1, Ordering::Relaxed);
@@ -156,21 +157,21 @@ fn is_long_running(attributes: &Attributes<'_>) -> bool {
 impl Flows {
     /// Returns the flow schema that matches a request.
     pub(crate) fn classify(&self, user: &Identity, attributes: &Attributes<'_>) -> Option<Arc<Flow>> {
-        let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.read();
         let found = table.0.iter().find(|flow| rules::matches(&flow.spec, user, attributes));
         found.or(table.0.last()).cloned()
     }
 
     /// All flow schemas by precedence.
     pub(crate) fn list(&self) -> Vec<Arc<Flow>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.0.read().0.clone()
     }
 
     /// Reloads the configuration from the store. Executing and queued requests continue under the new limits.
     pub(crate) fn reload(&self, snapshot: &Snapshot) {
-        let before = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner));
+        let before = Arc::clone(&self.0.read());
         let table = Arc::new(Table::build(&load_all(snapshot, SCHEMAS), &load_all(snapshot, LEVELS), &before));
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = table;
+        *self.0.write() = table;
     }
 }
 

@@ -1,9 +1,9 @@
 //! Health of control plane components, for componentstatuses and readiness checks.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_store::Store;
+use parking_lot::Mutex;
 
 /// Timeout of the store health check.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ pub(crate) struct CheckResult {
 impl Components {
     /// Registers a component, replacing one of the same name.
     pub(crate) fn add(&self, name: &'static str, check: Check) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|(existing, _)| *existing != name);
         all.push((name, check));
     }
@@ -32,7 +32,7 @@ impl Components {
     /// Checks all components and the store.
     pub(crate) async fn check(&self, datastore: &Store) -> Vec<CheckResult> {
         let etcd = CheckResult { name: "etcd-0", failure: check_store(datastore).await.err() };
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         let mut checked: Vec<CheckResult> =
             all.iter().map(|(name, check)| CheckResult { name, failure: check().err() }).collect();
         checked.push(etcd);

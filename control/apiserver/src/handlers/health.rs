@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_api::status::Status;
 use corten_store::Store;
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::components::{self, Components};
@@ -126,7 +126,7 @@ pub(crate) async fn serve(health: &Health, request: &Request, parts: &[&str]) ->
 
 async fn check_and_record(health: &Health, endpoint: &'static str, name: &'static str) -> Result<(), String> {
     let result = check(health, name).await;
-    let mut results = health.results.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut results = health.results.lock();
     *results.entry((endpoint, name, result.is_ok())).or_default() += 1;
     result
 }
@@ -158,7 +158,7 @@ pub(crate) async fn sli_metrics(health: &Health) -> String {
     text.push_str(
         "# HELP kubernetes_healthchecks_total [STABLE] Results of health checks\n# TYPE kubernetes_healthchecks_total counter\n",
     );
-    let results = health.results.lock().unwrap_or_else(PoisonError::into_inner);
+    let results = health.results.lock();
     for ((endpoint, name, healthy), count) in results.iter() {
         let status = if *healthy { "success" } else { "error" };
         let labels = format!("name=\"{name}\",status=\"{status}\",type=\"{endpoint}\"");

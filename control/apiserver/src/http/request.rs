@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -97,7 +96,7 @@ pub(crate) struct Request {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     /// The unread body; that of a proxied request is streamed to the backend. The mutex makes it `Sync`.
-    pub(crate) incoming: std::sync::Mutex<Option<Incoming>>,
+    pub(crate) incoming: parking_lot::Mutex<Option<Incoming>>,
     pub(crate) user: Identity,
     /// The client's IP address; `None` for in-process clients.
     pub(crate) peer: Option<IpAddr>,
@@ -108,7 +107,7 @@ pub(crate) struct Request {
 impl Request {
     /// Takes the body, if it has not been read.
     pub(crate) fn take_incoming(&mut self) -> Option<Incoming> {
-        self.incoming.get_mut().unwrap_or_else(PoisonError::into_inner).take()
+        self.incoming.get_mut().take()
     }
 
     /// Whether the request has `dryRun=All`.

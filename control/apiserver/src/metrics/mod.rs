@@ -6,8 +6,8 @@ pub(crate) mod text;
 
 use std::collections::HashMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use http::Method;
 use http::header::CONTENT_TYPE;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::http::request::Request;
@@ -160,7 +161,7 @@ impl Metrics {
 
     /// The counter of the events that watches of this kind send.
     pub(crate) fn watch_events(&self, names: &'static Names) -> Arc<AtomicU64> {
-        let mut all = self.watch_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.watch_events.lock();
         Arc::clone(all.entry((names.group, names.version, names.plural)).or_default())
     }
 
@@ -169,7 +170,7 @@ impl Metrics {
     }
 
     fn change(&self, labels: Labels, change: impl FnOnce(&mut Series)) {
-        change(self.series.lock().unwrap_or_else(PoisonError::into_inner).entry(labels).or_default());
+        change(self.series.lock().entry(labels).or_default());
     }
 }
 

@@ -1,7 +1,6 @@
 //! The Prometheus text format, version 0.0.4.
 
 use std::fmt::Write;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use corten_kinds::KINDS;
@@ -12,7 +11,7 @@ use crate::version::{self, KUBERNETES_VERSION};
 
 /// Renders all metrics.
 pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
-    let series = metrics.series.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let series = metrics.series.lock().clone();
     let mut series: Vec<(Labels, Series)> = series.into_iter().collect();
     series.sort_by_key(|(labels, _)| *labels);
     let mut out = String::with_capacity(64 << 10);
@@ -24,7 +23,7 @@ pub(crate) fn write(metrics: &Metrics, storage: &Storage) -> String {
         let _ = writeln!(out, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {number}");
     }
     write_header(&mut out, "apiserver_watch_events_total", "counter", "Number of watch events sent");
-    let events = metrics.watch_events.lock().unwrap_or_else(PoisonError::into_inner);
+    let events = metrics.watch_events.lock();
     let mut events: Vec<_> = events.iter().map(|(names, count)| (*names, count.load(Ordering::Relaxed))).collect();
     events.sort_unstable();
     for ((group, version, resource), count) in events {

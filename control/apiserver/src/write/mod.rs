@@ -21,12 +21,12 @@ mod deletion;
 pub(crate) mod managed_fields;
 mod metadata;
 mod prepare;
-mod quota_locks;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_api::status::Status;
+use corten_base::KeyedMutex;
 use corten_kinds::{Operation, Subresource, WriteContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -46,7 +46,6 @@ pub(crate) use deletion::DeleteOptions;
 use managed_fields::Tracking;
 pub(crate) use metadata::check_identity;
 use prepare::{Prepared, Stored};
-use quota_locks::QuotaLocks;
 
 /// How many times a write is attempted before its conflict is returned to the client.
 const MAX_ATTEMPTS: u32 = 16;
@@ -111,12 +110,13 @@ enum Outcome {
 pub(crate) struct Pipeline {
     storage: Arc<Storage>,
     admission: Admission,
-    quota_locks: QuotaLocks,
+    /// Serializes, per namespace, the commits that charge a quota.
+    quota_locks: KeyedMutex,
 }
 
 impl Pipeline {
     pub(crate) fn new(storage: Arc<Storage>, admission: Admission) -> Self {
-        Self { storage, admission, quota_locks: QuotaLocks::default() }
+        Self { storage, admission, quota_locks: KeyedMutex::default() }
     }
 
     pub(crate) fn storage(&self) -> &Storage {

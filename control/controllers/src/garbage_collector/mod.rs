@@ -9,7 +9,7 @@
 mod plan;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::ObjectReference;
@@ -21,6 +21,7 @@ use kube::core::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta
 use kube::discovery::Scope;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found};
@@ -208,7 +209,7 @@ async fn watch(cx: Context, graph: SharedGraph, kind: Arc<Kind>) {
             }
             Some(Ok(Event::InitDone)) => {
                 let stale: Vec<String> = {
-                    let graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
+                    let graph = graph.lock();
                     let of_kind = graph.nodes.iter().filter(|(_, node)| Arc::ptr_eq(&node.kind, &kind));
                     of_kind.map(|(uid, _)| uid.clone()).filter(|uid| !listed.contains(uid)).collect()
                 };
@@ -232,7 +233,7 @@ fn on_apply(cx: &Context, graph: &SharedGraph, kind: &Arc<Kind>, meta: &ObjectMe
         finalizers: meta.finalizers.clone().unwrap_or_default(),
         deleting: meta.deletion_timestamp.is_some(),
     };
-    let mut graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut graph = graph.lock();
     let before = graph.get(&uid);
     if before.as_ref().is_some_and(|before| before.is_equivalent(&node)) {
         return;
@@ -253,7 +254,7 @@ fn on_apply(cx: &Context, graph: &SharedGraph, kind: &Arc<Kind>, meta: &ObjectMe
 }
 
 fn on_delete(cx: &Context, graph: &SharedGraph, uid: &str) {
-    let mut graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut graph = graph.lock();
     let owners: Vec<String> = graph
         .nodes
         .get(uid)
@@ -279,7 +280,7 @@ fn api_of(cx: &Context, node: &Node) -> Api<DynamicObject> {
 }
 
 async fn collect(cx: Context, graph: SharedGraph, kinds: Kinds, uid: String) -> Result<Next, Error> {
-    let lookup = |uid: &str| graph.lock().unwrap_or_else(PoisonError::into_inner).get(uid);
+    let lookup = |uid: &str| graph.lock().get(uid);
     let Some(node) = lookup(&uid) else { return Ok(Next::Wait) };
     if node.deleting {
         return process_finalizers(&cx, &graph, &uid, &node).await;
@@ -310,7 +311,7 @@ async fn collect(cx: Context, graph: SharedGraph, kinds: Kinds, uid: String) -> 
         // The pending watch event will enqueue it again.
         return Ok(Next::Wait);
     }
-    let dependents = graph.lock().unwrap_or_else(PoisonError::into_inner).state_of_dependents(&uid);
+    let dependents = graph.lock().state_of_dependents(&uid);
     let (api, resource_version) = (api_of(&cx, &node), live.resource_version);
     match plan(&owners, &live.finalizers.unwrap_or_default(), dependents) {
         Action::SetOwners(owners) => {
@@ -376,12 +377,12 @@ async fn fetch_owner_state(
     // These fields do not affect whether the owner exists.
     let normalized = OwnerReference { controller: None, block_owner_deletion: None, ..owner.clone() };
     let absent = (namespace, normalized);
-    if graph.lock().unwrap_or_else(PoisonError::into_inner).absent_owners.contains(&absent) {
+    if graph.lock().absent_owners.contains(&absent) {
         return Ok(OwnerState::Absent);
     }
     let found = api(cx, kind, &dependent.namespace).get_metadata_opt(&owner.name).await?;
     if found.is_none_or(|found| found.metadata.uid.as_ref() != Some(&owner.uid)) {
-        graph.lock().unwrap_or_else(PoisonError::into_inner).cache_absent_owner(absent);
+        graph.lock().cache_absent_owner(absent);
         return Ok(OwnerState::Absent);
     }
     Ok(if kind.watched { OwnerState::Unobserved } else { OwnerState::Present })
@@ -392,7 +393,7 @@ async fn process_finalizers(cx: &Context, graph: &SharedGraph, uid: &str, node: 
     let has = |name: &str| node.finalizers.iter().any(|finalizer| finalizer == name);
     if has(ORPHAN) {
         let dependents: Vec<(String, Arc<Node>)> = {
-            let graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
+            let graph = graph.lock();
             graph.dependents_of(uid).map(|(uid, node)| (uid.clone(), Arc::clone(node))).collect()
         };
         let released = dependents.into_iter().map(|(dependent, node)| orphan_dependent(cx, uid, dependent, node));
@@ -405,7 +406,7 @@ async fn process_finalizers(cx: &Context, graph: &SharedGraph, uid: &str, node: 
     if has(FOREGROUND) {
         // The dependents were enqueued when the owner started waiting, or when they were first observed.
         let is_blocked = {
-            let graph = graph.lock().unwrap_or_else(PoisonError::into_inner);
+            let graph = graph.lock();
             graph.dependents_of(uid).any(|(_, dependent)| dependent.blocks(uid))
         };
         if !is_blocked {

@@ -15,7 +15,7 @@ mod targets;
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
@@ -25,6 +25,7 @@ use corten_api::selector::Labels;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_not_found};
@@ -75,8 +76,8 @@ struct Scaler {
 impl Scaler {
     async fn sync(&self, cx: &Context, key: &Key) -> Result<Next, Error> {
         let Some(autoscaler) = self.autoscalers.by_key(key) else {
-            self.histories.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
-            self.selectors.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+            self.histories.lock().remove(key);
+            self.selectors.lock().remove(key);
             return Ok(Next::Wait);
         };
         let now = cx.config.clock.now();
@@ -111,7 +112,7 @@ impl Scaler {
             Vec::new()
         };
         let mut plan = {
-            let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut histories = self.histories.lock();
             plan::plan(&autoscaler, scale.spec_replicas, &readings, histories.entry(key.clone()).or_default(), now)
         };
         self.record_warnings(cx, &autoscaler, &plan.status, &plan.warnings);
@@ -164,7 +165,7 @@ impl Scaler {
     /// Returns the other autoscalers that select some of these pods. Each would scale on the load of the other's
     /// target.
     fn conflicting_autoscalers(&self, key: &Key, selector: Labels, pods: &[Arc<Pod>]) -> Vec<String> {
-        let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut selectors = self.selectors.lock();
         selectors.insert(key.clone(), selector);
         let shares = |(other, other_selector): &(&Key, &Labels)| {
             let selects = |pod: &Arc<Pod>| other_selector.matches_optional(pod.metadata.labels.as_ref());
@@ -188,7 +189,7 @@ impl Scaler {
         let now = cx.config.clock.now();
         match scale.set(&cx.client, replicas).await {
             Ok(()) => {
-                let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut histories = self.histories.lock();
                 histories.entry(key.clone()).or_default().record_scale_event(scale.spec_replicas, replicas, now);
                 drop(histories);
                 let message = format!("New size: {replicas}; reason: {reason}");

@@ -17,7 +17,7 @@ mod template;
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::batch::v1::Job;
@@ -27,6 +27,7 @@ use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
 use futures::future::join_all;
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
@@ -102,12 +103,12 @@ struct JobState {
 
 impl Caches {
     fn state_of(&self, key: &Key, uid: &str) -> Option<JobState> {
-        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = self.states.lock();
         states.get(key).filter(|state| state.uid == uid).cloned()
     }
 
     fn set_state(&self, key: &Key, state: Option<JobState>) {
-        let mut all = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.states.lock();
         match state {
             Some(state) => drop(all.insert(key.clone(), state)),
             None => drop(all.remove(key)),

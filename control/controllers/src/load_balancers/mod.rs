@@ -8,7 +8,7 @@
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
@@ -17,6 +17,7 @@ use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{
@@ -85,7 +86,7 @@ impl Caches {
                 return;
             }
             if let Some(pod) = new.or(old) {
-                let mut index = index.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut index = index.lock();
                 index.insert(Key::from_object(pod), after);
                 index.retain(|_, ports| !ports.is_empty());
             }
@@ -109,7 +110,7 @@ impl Caches {
         View {
             backends: backends.collect(),
             nodes: self.nodes.list(),
-            pod_ports: self.pod_ports.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            pod_ports: self.pod_ports.lock().clone(),
             api_ports: api.iter().flat_map(|slice| slice.ports.iter().flatten()).filter_map(|port| port.port).collect(),
             services,
         }

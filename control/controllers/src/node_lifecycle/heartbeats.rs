@@ -4,7 +4,7 @@
 //! are not trusted: clock skew and clock changes must not make a healthy node look unreachable, or the reverse.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::coordination::v1::Lease;
@@ -12,6 +12,7 @@ use corten_api::api::core::v1::Node;
 use corten_api::meta::{MicroTime, Time};
 use corten_client::Informer;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Time of the last heartbeat, by node name. Clones share state.
@@ -52,8 +53,8 @@ impl Heartbeats {
         self.lock().insert(node.to_owned(), Instant::now());
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<String, Instant>> {
+        self.0.lock()
     }
 }
 

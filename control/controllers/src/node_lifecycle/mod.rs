@@ -8,7 +8,7 @@ mod heartbeats;
 mod plan;
 mod zones;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::coordination::v1::Lease;
@@ -17,6 +17,7 @@ use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ pub(crate) async fn run(cx: Context) {
     let zones = Arc::new(Mutex::new(Zones::default()));
     let (queue, zone_state) = (cx.queue.clone(), Arc::clone(&zones));
     nodes.on_change(move |old, new| {
-        let affected = lock(&zone_state).update(old, new);
+        let affected = zone_state.lock().update(old, new);
         // Whether a node's pods may be evicted also depends on the other nodes.
         affected.into_iter().for_each(|name| queue.add(Key::new("", name)));
         new.into_iter().for_each(|node| queue.add(Key::from_object(node)));
@@ -51,15 +52,11 @@ struct Caches {
     heartbeats: Heartbeats,
 }
 
-fn lock(zones: &Mutex<Zones>) -> std::sync::MutexGuard<'_, Zones> {
-    zones.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     let now = cx.config.clock.now();
     let Some(node) = caches.nodes.by_key(&key) else { return Ok(Next::Wait) };
     let plan = {
-        let mut zones = lock(&caches.zones);
+        let mut zones = caches.zones.lock();
         plan(&node, caches.heartbeats.age(&key.name), now, || zones.try_evict(&node, Instant::now()))
     };
     let mut writes = Writes::default();

@@ -13,13 +13,14 @@ mod plan;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
 use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use crate::context::{Context, Error};
@@ -158,7 +159,7 @@ impl Binder {
         });
         let (pod_queue, claims, users) = (queue.clone(), self.claims.clone(), Arc::clone(&self.users));
         pods.on_change(move |old, new| {
-            let affected = users.lock().unwrap_or_else(PoisonError::into_inner).update(old, new);
+            let affected = users.lock().update(old, new);
             let unbound = |key: &Key| claims.by_key(key).is_some_and(|claim| is_unbound(&claim));
             affected.into_iter().filter(unbound).for_each(|claim| pod_queue.add(claim));
         });
@@ -191,7 +192,7 @@ impl Binder {
         let selected = annotation(&claim.metadata, SELECTED_NODE);
         let node = selected.and_then(|node| self.nodes.get("", node));
         let labels = node.and_then(|node| node.metadata.labels.clone()).unwrap_or_default();
-        let (waiting, used_on) = self.users.lock().unwrap_or_else(PoisonError::into_inner).lookup(key);
+        let (waiting, used_on) = self.users.lock().lookup(key);
         let steps = plan::claim(&ClaimView {
             claim: &claim,
             volumes: &volumes,
@@ -252,7 +253,7 @@ impl Binder {
     }
 
     fn last_events(&self) -> MutexGuard<'_, HashMap<Key, String>> {
-        self.last_events.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_events.lock()
     }
 
     /// Records the planned events, skipping a repeat of the previous one.

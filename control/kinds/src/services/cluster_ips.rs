@@ -108,7 +108,8 @@ fn free_address(range: Cidr, claims: &dyn Claims) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -117,7 +118,7 @@ mod tests {
 
     impl Claims for FakeClaims {
         fn is_free(&self, claim: &str) -> bool {
-            self.0.lock().expect("no panic").insert(claim.to_owned())
+            self.0.lock().insert(claim.to_owned())
         }
 
         fn random(&self, bound: usize) -> usize {

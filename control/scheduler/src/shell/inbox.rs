@@ -1,9 +1,9 @@
 //! Deduplicating queue of changed objects.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
 
 use corten_client::Key;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// An object that decisions depend on.
@@ -34,7 +34,7 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub(super) fn add(&self, id: Id) {
-        let mut changed = self.changed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = self.changed.lock();
         if changed.1.insert(id.clone()) {
             changed.0.push(id);
             drop(changed);
@@ -43,7 +43,7 @@ impl Inbox {
     }
 
     pub(super) fn drain(&self) -> Vec<Id> {
-        let mut changed = self.changed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = self.changed.lock();
         changed.1.clear();
         std::mem::take(&mut changed.0)
     }

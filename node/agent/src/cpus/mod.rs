@@ -8,11 +8,11 @@ mod set;
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use corten_api::api::core::v1::Pod;
 use corten_api::quantity::Quantity;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::checkpoint::Checkpoint;
@@ -57,7 +57,7 @@ impl CpuManager {
     }
 
     fn pool(&self) -> Option<MutexGuard<'_, Pool>> {
-        self.pool.as_ref().map(|pool| pool.lock().unwrap_or_else(PoisonError::into_inner))
+        self.pool.as_ref().map(|pool| pool.lock())
     }
 
     /// Assigns a pod's exclusive CPUs. Idempotent. `is_finished` reports whether another pod no longer needs its CPUs.

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corten_api::api::core::v1::Pod;
@@ -32,6 +32,7 @@ use corten_grpc::device_plugin::{Empty, RegisterRequest};
 use corten_grpc::tonic::transport::{Channel, Server};
 use corten_grpc::tonic::{Request, Response, Status, async_trait};
 use kube::ResourceExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -98,7 +99,7 @@ impl DeviceManager {
     }
 
     fn state(&self) -> MutexGuard<'_, DeviceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Subscribes to the device counts for the node status.
@@ -158,13 +159,13 @@ impl DeviceManager {
         let plugin = Plugin::new(channel);
         let watch_devices = plugin::watch_devices(Weak::clone(&self.weak_self), resource.to_owned(), plugin.clone());
         let task = AbortOnDropHandle::new(tokio::spawn(watch_devices));
-        let mut plugins = self.plugins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut plugins = self.plugins.lock();
         plugins.insert(resource.to_owned(), (plugin, task));
         Ok(())
     }
 
     fn plugin(&self, resource: &str) -> Option<Plugin> {
-        let plugins = self.plugins.lock().unwrap_or_else(PoisonError::into_inner);
+        let plugins = self.plugins.lock();
         plugins.get(resource).map(|(plugin, _)| plugin.clone())
     }
 

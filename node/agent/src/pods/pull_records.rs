@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use super::credentials::{Credential, repository};
@@ -63,15 +64,15 @@ impl PullRecords {
     }
 
     fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 
     fn pulls(&self) -> MutexGuard<'_, Vec<String>> {
-        self.pulls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pulls.lock()
     }
 
     fn missing(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missing.lock()
     }
 
     /// Whether a pod with these credentials may use a cached image without contacting the registry.
@@ -180,7 +181,7 @@ impl PullRecords {
         if has_changed {
             let this = Arc::clone(self);
             let write = move || {
-                let checkpoint = this.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+                let checkpoint = this.checkpoint.lock();
                 let records = this.records().clone();
                 checkpoint.save(&records);
             };
@@ -280,7 +281,7 @@ mod tests {
     #[async_trait]
     impl Images for FakeImages {
         async fn find(&self, reference: &str) -> Result<Option<Image>, PortError> {
-            let is_here = self.0.lock().expect("no panic").contains(&reference);
+            let is_here = self.0.lock().contains(&reference);
             Ok(is_here.then(|| Image { id: reference.to_owned(), ..Image::default() }))
         }
 
@@ -290,7 +291,7 @@ mod tests {
 
         /// Omits the last image.
         async fn list(&self) -> Result<Vec<Image>, PortError> {
-            let all = self.0.lock().expect("no panic");
+            let all = self.0.lock();
             let listed = all.iter().rev().skip(1);
             Ok(listed.map(|&id| Image { id: id.to_owned(), ..Image::default() }).collect())
         }
@@ -310,7 +311,7 @@ mod tests {
             permits.end("web:1", Some(id), Some(&jane)).await;
         }
         permits.prune(&images).await;
-        images.0.lock().expect("no panic").pop();
+        images.0.lock().pop();
         permits.prune(&images).await;
         let open = || ["kept", "removed"].map(|id| PullRecords::new(dir.path()).allows("web:1", id, &[]));
         assert_eq!(open(), [false, false], "one absence may be transient");

@@ -1,10 +1,11 @@
 //! Image puller. Concurrent pulls of the same image with the same credentials are deduplicated.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::Mutex;
 
 use super::credentials::Credential;
 use super::pull_records::PullRecords;
@@ -34,7 +35,7 @@ impl ImagePuller {
 
     fn join(&self, reference: &str, credentials: &[Credential]) -> Shared<Pull> {
         let key: Key = (reference.to_owned(), credentials.iter().map(|credential| credential.login.clone()).collect());
-        let mut all = self.in_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.in_progress.lock();
         // A finished pull stays alive until its waiters have read the result, but new callers must not join it.
         all.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
         if let Some(pull) = all.get(&key).and_then(WeakShared::upgrade) {
@@ -94,7 +95,7 @@ mod tests {
 
         async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
             let user = credential.map(|(user, _)| format!("{user}@")).unwrap_or_default();
-            self.0.lock().expect("no panic").push(format!("{user}{reference}"));
+            self.0.lock().push(format!("{user}{reference}"));
             tokio::time::sleep(Duration::from_secs(1)).await;
             Err(PortError { reason: "ErrImagePull", message: "not found".to_owned() })
         }
@@ -127,19 +128,15 @@ mod tests {
         for result in [one, other, authenticated] {
             assert_eq!(result.expect_err("every waiter gets the error").message, "not found");
         }
-        assert_eq!(*registry.0.lock().expect("no panic"), ["web:1", "jane@web:1", "web:2"]);
+        assert_eq!(*registry.0.lock(), ["web:1", "jane@web:1", "web:2"]);
         let _ = pulls.pull("web:1", &[]).await;
-        assert_eq!(registry.0.lock().expect("no panic").len(), 4, "what has failed is tried again");
+        assert_eq!(registry.0.lock().len(), 4, "what has failed is tried again");
         let both = [Credential::for_test("joe", "old"), credentials[0].clone()];
         let _ = pulls.pull("web:3", &both).await;
-        assert_eq!(registry.0.lock().expect("no panic")[4..], ["joe@web:3", "jane@web:3"], "one after the other");
+        assert_eq!(registry.0.lock()[4..], ["joe@web:3", "jane@web:3"], "one after the other");
         let gone = tokio::time::timeout(Duration::from_millis(500), pulls.pull("web:4", &both)).await;
         assert!(gone.is_err());
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(
-            registry.0.lock().expect("no panic")[6..],
-            ["joe@web:4", "jane@web:4"],
-            "it continues without waiters"
-        );
+        assert_eq!(registry.0.lock()[6..], ["joe@web:4", "jane@web:4"], "it continues without waiters");
     }
 }

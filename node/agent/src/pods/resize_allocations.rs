@@ -4,10 +4,11 @@
 //! to the statuses.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corten_api::api::core::v1::Pod;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 
 use super::is_terminal;
 use super::resize::{check_fit, with_status_resources};
@@ -20,7 +21,7 @@ pub(crate) struct ResizeAllocations(Mutex<HashMap<String, Arc<Pod>>>);
 impl ResizeAllocations {
     /// Returns these pods with their allocated resources.
     pub(crate) fn apply_to(&self, pods: impl Iterator<Item = Arc<Pod>>) -> Vec<Arc<Pod>> {
-        let allocated = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let allocated = self.0.lock();
         with_allocations(&allocated, pods)
     }
 
@@ -32,7 +33,7 @@ impl ResizeAllocations {
         node: &Allocatable,
     ) -> Result<(), (&'static str, String)> {
         let uid = desired.uid().unwrap_or_default();
-        let mut allocated = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allocated = self.0.lock();
         let others = pods.into_iter().filter(|pod| pod.uid().as_ref() != Some(&uid) && !is_terminal(pod));
         check_fit(desired, &with_allocations(&allocated, others), node)?;
         allocated.insert(uid, Arc::clone(desired));
@@ -41,7 +42,7 @@ impl ResizeAllocations {
 
     /// Removes a pod's allocation.
     pub(crate) fn forget(&self, uid: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.0.lock().remove(uid);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Exec probes.
 
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::result::ProbeResult;
@@ -60,7 +61,7 @@ pub(super) async fn run(
 }
 
 fn text(output: &Mutex<Vec<u8>>) -> String {
-    String::from_utf8_lossy(&output.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+    String::from_utf8_lossy(&output.lock()).into_owned()
 }
 
 /// Reads a stream to EOF. Output beyond the limit is discarded so that the command does not block.
@@ -71,7 +72,7 @@ async fn read(stream: OwnedFd, output: &Mutex<Vec<u8>>) {
         if count == 0 {
             return;
         }
-        let mut output = output.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = output.lock();
         let remaining = OUTPUT_MAX.saturating_sub(output.len());
         output.extend_from_slice(&buffer[..count.min(remaining)]);
     }

@@ -3,9 +3,9 @@
 //! Names and labels: pkg/kubelet/prober/prober_manager.go of Kubernetes v1.36.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use corten_api::api::core::v1::Pod;
+use parking_lot::Mutex;
 
 use super::ProbeKind;
 use super::result::ProbeResult;
@@ -30,13 +30,13 @@ impl ProbeMetrics {
             ProbeResult::Unhealthy(_) => 1,
             ProbeResult::Unknown(_) => 2,
         };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(series).or_default()[result] += 1;
+        self.0.lock().entry(series).or_default()[result] += 1;
     }
 
     /// Renders the counters in Prometheus text format, after dropping those of removed pods.
     pub(crate) fn exposition(&self, pod_exists: impl Fn(&str) -> bool) -> String {
         const NAME: &str = "prober_probe_total";
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         counts.retain(|(uid, ..), _| pod_exists(uid));
         let mut out = Exposition::default();
         out.family(NAME, "counter", "Results of a container's probes");

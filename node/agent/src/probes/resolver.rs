@@ -6,10 +6,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
@@ -42,7 +43,7 @@ impl Default for Resolver {
 
 impl Resolver {
     fn resolve(&self, host: &str, query: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static) -> Lookup {
-        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_flight = self.in_flight.lock();
         in_flight.retain(|_, lookup| lookup.peek().is_none());
         let begin = || {
             let (permits, host) = (Arc::clone(&self.permits), host.to_owned());
@@ -82,7 +83,7 @@ mod tests {
             let (queries, blocker) = (Arc::clone(&queries), Arc::clone(&blocker));
             names.resolve(&number.to_string(), move |_| {
                 queries.fetch_add(1, Ordering::Relaxed);
-                let _ = blocker.lock().expect("no panic").recv();
+                let _ = blocker.lock().recv();
                 Ok(Vec::new())
             })
         };

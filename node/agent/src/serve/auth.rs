@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_api::api::authentication::v1::{TokenReview, TokenReviewSpec};
@@ -16,6 +15,7 @@ use corten_client::{Api, Client};
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use kube::api::PostParams;
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -193,12 +193,12 @@ impl<K, V> Default for TtlCache<K, V> {
 
 impl<K: Eq + Hash, V: Clone> TtlCache<K, V> {
     fn get(&self, key: &K, now: Timestamp) -> Option<V> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         entries.get(key).filter(|(_, until)| *until > now).map(|(value, _)| value.clone())
     }
 
     fn insert(&self, key: K, value: V, now: Timestamp, ttl: Duration) {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if entries.len() >= MAX_CACHE_ENTRIES {
             entries.retain(|_, (_, until)| *until > now);
         }

@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use corten_base::Timestamp;
+use parking_lot::Mutex;
 
 /// Age at which cache entries are evicted.
 const CACHE_EXPIRY: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
@@ -37,13 +37,13 @@ impl DiskUsageCache {
     /// Returns a directory's disk usage, using a cached value up to `max_age` old.
     pub(super) async fn get(&self, dir: PathBuf, now: Timestamp, max_age: Duration) -> DiskUsage {
         let fresh = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default() <= max_age;
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&dir).copied();
+        let cached = self.0.lock().get(&dir).copied();
         if let Some((_, space)) = cached.filter(|(at, _)| fresh(*at)) {
             return space;
         }
         let path = dir.clone();
         let space = tokio::task::spawn_blocking(move || measure_dir(&path)).await.unwrap_or_default();
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         // Entries that are no longer requested belong to removed pods.
         cache.retain(|_, (at, _)| now.duration_since(*at) < CACHE_EXPIRY);
         cache.insert(dir, (now, space));

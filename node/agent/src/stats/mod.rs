@@ -13,13 +13,14 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::Volume;
 use corten_base::{Clock, Timestamp};
 use futures::future::join_all;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::lookup::{Lookup, PodView};
@@ -247,7 +248,7 @@ impl Stats {
         all
     }
 
-    fn rates(&self) -> std::sync::MutexGuard<'_, Rates> {
-        self.rates.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rates(&self) -> parking_lot::MutexGuard<'_, Rates> {
+        self.rates.lock()
     }
 }

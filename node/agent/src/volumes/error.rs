@@ -47,6 +47,12 @@ pub(crate) enum VolumeError {
     },
 }
 
+impl From<tokio::task::JoinError> for VolumeError {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::Pod(format!("volume task failed: {error}"))
+    }
+}
+
 impl VolumeError {
     /// Event reason for these errors.
     pub(crate) const REASON: &'static str = "FailedMount";

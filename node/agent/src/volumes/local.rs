@@ -11,19 +11,20 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use corten_api::api::core::v1::PersistentVolume;
-use corten_base::chain;
+use corten_base::{chain, try_blocking};
 use corten_client::{Api, Client, Key, Next, Queue, run_controller};
 use futures::StreamExt;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher::{self, Event};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::{VolumeError, blocking, ownership, tree};
+use super::{VolumeError, ownership, tree};
 
 /// Finalizer that protects a volume while it is bound to a claim.
 const PV_PROTECTION: &str = "kubernetes.io/pv-protection";
@@ -43,7 +44,7 @@ pub(crate) fn root_dir(data_dir: &Path) -> PathBuf {
 /// Ensures that a local volume's path exists, creating it if `provisioned`, and applies the pod's `fsGroup`.
 pub(super) fn prepare(path: &Path, provisioned: bool, group: Option<u32>, on_mismatch: bool) -> Result<(), String> {
     let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
-    let guard = CREATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let guard = CREATE_LOCK.lock();
     if provisioned && !path.exists() {
         if let Some(parent) = path.parent() {
             // The parent restricts host access, because the volume itself is world-writable.
@@ -113,14 +114,14 @@ impl LocalPathCleaner {
         }
     }
 
-    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, PersistentVolume>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, PersistentVolume>> {
+        self.pending.lock()
     }
 
     async fn clean(&self, name: &str) -> Result<Next, String> {
         let Some(volume) = self.pending().get(name).cloned() else { return Ok(Next::Wait) };
         if let Some(path) = dir_to_delete(&volume, &self.dir) {
-            let removed = blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
+            let removed = try_blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
             removed.map_err(|error| chain(&error))?;
         }
         let remaining: Vec<&String> = volume.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).collect();

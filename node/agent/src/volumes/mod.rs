@@ -45,7 +45,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Service, Volume};
-use corten_base::{Clock, Random};
+use corten_base::{Clock, Random, try_blocking};
 use corten_client::{Recorder, reference};
 use futures::FutureExt;
 use futures::future::join_all;
@@ -180,7 +180,7 @@ impl Volumes {
             ips: ips.to_vec(),
             node: Arc::clone(&self.node),
         };
-        for warning in blocking(move || job.run()).await? {
+        for warning in try_blocking(move || job.run()).await? {
             self.recorder.warning(&self.clock, reference(&**pod), "DNSConfigForming", warning);
         }
         let updater = (!updater.volumes.is_empty()).then(|| AbortOnDropHandle::new(tokio::spawn(updater.run())));
@@ -276,7 +276,7 @@ impl Volumes {
     async fn remove(&self, uid: &str, dir: PathBuf) -> Result<(), VolumeError> {
         let path = dir.clone();
         let work = async move {
-            let removed = blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
+            let removed = try_blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
             removed.map_err(|error| corten_base::chain(&error))
         };
         let step = Step::new("the kernel to unmount the pod's volumes");
@@ -286,7 +286,7 @@ impl Volumes {
     /// Returns the UIDs of all pods that have a directory, including deleted pods.
     pub(crate) async fn pod_uids_on_disk(&self) -> Result<Vec<String>, VolumeError> {
         let dir = self.pods_dir.clone();
-        blocking(move || match fs::read_dir(&dir) {
+        try_blocking(move || match fs::read_dir(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(VolumeError::io("read", dir)(error)),
             Ok(entries) => Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()),
@@ -390,16 +390,6 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
 /// Returns whether a plugin directory under a pod's `volumes` holds volumes that are not on the node's disk.
 pub(crate) fn is_remote(plugin: &std::ffi::OsStr) -> bool {
     [csi::PLUGIN, nfs::PLUGIN].iter().any(|name| plugin == *name)
-}
-
-/// Runs blocking disk I/O off the async runtime.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
-) -> Result<T, VolumeError> {
-    match corten_base::blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(VolumeError::Pod(format!("volume task failed: {error}"))),
-    }
 }
 
 /// Disk setup that must finish before the pod's first container starts.

@@ -5,9 +5,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use tokio::process::Command;
 
-use super::{blocking, create_private_dir, tree};
+use super::{create_private_dir, tree};
 
 /// Plugin directory of NFS volumes within a pod's `volumes`.
 pub(super) const PLUGIN: &str = "kubernetes.io~nfs";
@@ -49,7 +50,7 @@ impl Source {
         let args = self.arguments()?;
         let mount_point = dir.to_owned();
         // Do not access an existing mount: its server may be unreachable.
-        let mounted = blocking(move || {
+        let mounted = try_blocking(move || {
             if tree::is_mount(&mount_point) { Ok(true) } else { create_private_dir(&mount_point).map(|()| false) }
         })
         .await;

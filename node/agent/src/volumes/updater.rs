@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Volume};
-use corten_base::{Backoff, Clock, Random, chain};
+use corten_base::{Backoff, Clock, Random, chain, try_blocking};
 use kube::Client;
 use tokio::sync::watch;
 
 use super::payload::{Owner, Payload};
 use super::tokens::Tokens;
-use super::{VolumeError, blocking, render, writer};
+use super::{VolumeError, render, writer};
 use crate::node_info::NodeInfo;
 use crate::sources::{Changes, PodSources};
 
@@ -105,7 +105,7 @@ impl Updater {
                 }
             }
         }
-        let written = blocking(move || {
+        let written = try_blocking(move || -> Result<(), VolumeError> {
             for (dir, payload) in &jobs {
                 writer::write(dir, payload, &stamp, group).map_err(VolumeError::io("write", dir))?;
             }

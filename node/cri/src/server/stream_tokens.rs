@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Random;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Token lifetime and maximum number of unused tokens, as upstream.
@@ -28,7 +29,7 @@ impl<T> StreamTokens<T> {
     }
 
     fn pending(&self) -> MutexGuard<'_, HashMap<String, (Instant, T)>> {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         pending.retain(|_, (at, _)| at.elapsed() < TTL);
         pending
     }

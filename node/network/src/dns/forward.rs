@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, timeout};
 
 use super::PORT;
 use super::server::{read_frame, write_frame};
-use crate::lock;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time before the next server is queried in parallel. Two dead servers fit into a client's five-second timeout.
@@ -48,7 +48,7 @@ impl Forwarder {
         let _ =
             std::fs::File::open(&self.resolv_conf).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text));
         let Upstreams { servers, tcp_only } = Upstreams::parse(&String::from_utf8_lossy(&text), self.cluster_dns);
-        lock(&self.slow_since).retain(|_, since| since.elapsed() < SLOW_PERIOD);
+        self.slow_since.lock().retain(|_, since| since.elapsed() < SLOW_PERIOD);
         let (query, mut attempts, mut failure) = (Arc::<[u8]>::from(query), JoinSet::new(), None);
         let mut servers = servers.into_iter();
         loop {
@@ -58,9 +58,9 @@ impl Forwarder {
                     (server, timeout(TIMEOUT, exchange(server, &query, over_tcp || tcp_only)).await)
                 });
                 let head_start =
-                    if lock(&self.slow_since).contains_key(&server) { SLOW_HEAD_START } else { HEAD_START };
+                    if self.slow_since.lock().contains_key(&server) { SLOW_HEAD_START } else { HEAD_START };
                 let Ok(finished) = timeout(head_start, attempts.join_next()).await else {
-                    lock(&self.slow_since).entry(server).or_insert_with(Instant::now);
+                    self.slow_since.lock().entry(server).or_insert_with(Instant::now);
                     continue;
                 };
                 finished
@@ -69,7 +69,7 @@ impl Forwarder {
             };
             let Some(finished) = finished else { return failure };
             if let Ok((server, Ok(Ok(response)))) = finished {
-                lock(&self.slow_since).remove(&server);
+                self.slow_since.lock().remove(&server);
                 if !is_failure(&response) {
                     return Some(response);
                 }

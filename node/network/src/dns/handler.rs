@@ -1,17 +1,16 @@
 //! Turns a query into a response.
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
+use parking_lot::Mutex;
 
 use super::encode::fit;
 use super::forward::Forwarder;
 use super::records::{Answer, Data, Type, Zone};
-use crate::lock;
 use crate::service_cache::{Entry, ServiceCache};
 
 /// TTL of all records, in seconds.
@@ -31,7 +30,7 @@ impl Handler {
     }
 
     pub(super) fn update(&self, entry: Entry) {
-        lock(&self.cache).set_entry(entry);
+        self.cache.lock().set_entry(entry);
     }
 
     /// `None` if the bytes are not a query.
@@ -84,7 +83,7 @@ impl Handler {
     }
 
     fn look_up(&self, name: &str, kind: Type) -> Answer {
-        self.zone.answer(&lock(&self.cache), name, kind)
+        self.zone.answer(&self.cache.lock(), name, kind)
     }
 
     /// Adds the records of a CNAME's target, since stub resolvers do not follow CNAMEs themselves.

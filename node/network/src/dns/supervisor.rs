@@ -5,11 +5,13 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use corten_client::Key;
+use parking_lot::RwLock;
 use rustix::process::{WaitOptions, waitpid};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -19,10 +21,10 @@ use tokio::time::{Instant, timeout};
 use super::DNS_PROGRAM;
 use super::protocol::{Control, PORTS, READY, Setup, Sockets, Update, lock_file};
 use super::records::Zone;
+use crate::Problem;
 use crate::problems::Source;
 use crate::reconcile::State;
 use crate::service_cache::ServiceCache;
-use crate::{Problem, blocking, lock};
 
 const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// A server that takes longer to start or to read an update is replaced.
@@ -132,7 +134,7 @@ impl<'a> Supervisor<'a> {
         };
         let setup =
             Setup { zone, resolv_conf: config.resolv_conf.clone(), control_socket: config.dns.control_socket.clone() };
-        let cache = || self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.cache.write();
         cache().mark_all_changed();
         sockets.send(feed.get_ref()).await?;
         write(feed.get_mut(), &setup).await?;
@@ -151,21 +153,21 @@ impl<'a> Supervisor<'a> {
     /// Sends updates until the server fails or is to be replaced.
     async fn send_updates(&self, feed: &mut Feed) -> io::Result<Replacement> {
         loop {
-            if let Some(replacement) = lock(&self.state.dns_replacement).take() {
+            if let Some(replacement) = self.state.dns_replacement.lock().take() {
                 return Ok(replacement);
             }
             tokio::select! {
                 () = self.state.names_changed.notified() => {}
                 _ = feed.read_u8() => return Err(io::Error::other("it exited")),
             }
-            let changed = self.cache.write().unwrap_or_else(PoisonError::into_inner).take_changed();
+            let changed = self.cache.write().take_changed();
             self.send(feed.get_mut(), changed).await?;
         }
     }
 
     async fn send(&self, feed: &mut UnixStream, services: impl IntoIterator<Item = Key>) -> io::Result<()> {
         for key in services {
-            let entry = self.cache.read().unwrap_or_else(PoisonError::into_inner).entry(key);
+            let entry = self.cache.read().entry(key);
             write(feed, &Update::Some(entry)).await?;
         }
         Ok(())
@@ -198,7 +200,7 @@ async fn spawn(program: &Path, process: &DnsProcess) -> io::Result<(UnixStream, 
         .stderr(Stdio::null())
         .spawn()?;
     let (pid, move_to_cgroup) = (child.id().ok_or(io::ErrorKind::NotFound)?, Arc::clone(&process.move_to_cgroup));
-    if let Err(error) = blocking(move || move_to_cgroup(pid)).await {
+    if let Err(error) = try_blocking(move || move_to_cgroup(pid)).await {
         tracing::warn!(%error, "cannot move the DNS server to its own cgroup; a service manager may stop it with corten");
     }
     Ok((feed, child))

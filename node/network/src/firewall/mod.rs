@@ -15,6 +15,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use tokio::sync::watch;
 
 use self::accept::Accept;
@@ -22,7 +23,7 @@ use self::model::{Chains, Condition};
 use crate::netlink::{Events, Socket};
 use crate::nftables::{DELETE_RULE, IP};
 use crate::problems::{Problems, Source};
-use crate::{Config, Problem, Range, blocking};
+use crate::{Config, Problem, Range};
 
 /// iptables-legacy has no change notifications.
 const LEGACY_POLL: Duration = Duration::from_secs(1);
@@ -43,7 +44,7 @@ pub(crate) struct Signals {
 pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, problems: &Problems) -> io::Result<()> {
     let (pods, manage) = (config.cluster_range, config.manage_firewall);
     let (socket, mut events) = (Arc::new(Socket::netfilter()?), Events::nftables(services_port)?);
-    if !manage && let Err(error) = blocking(purge).await {
+    if !manage && let Err(error) = try_blocking(purge).await {
         tracing::warn!(%error, "cannot remove the firewall rules of an earlier run");
     }
     let (mut retry, mut services_blocked) = (MIN_RETRY, signals.services_blocked.subscribe());
@@ -51,12 +52,13 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
         if manage && *services_blocked.borrow_and_update() {
             let socket = Arc::clone(&socket);
             // The probe reports the consequence.
-            if let Err(error) = blocking(move || allow_services(&socket)).await {
+            if let Err(error) = try_blocking(move || allow_services(&socket)).await {
                 tracing::warn!(%error, "cannot add the firewall rule for DNS and the API server");
             }
         }
-        let (socket, legacy_before) = (Arc::clone(&socket), blocking(legacy::read).await.ok().flatten());
-        let result = blocking(move || if manage { repair(&socket, pods) } else { inspect(&socket, pods, false) }).await;
+        let (socket, legacy_before) = (Arc::clone(&socket), try_blocking(legacy::read).await.ok().flatten());
+        let result =
+            try_blocking(move || if manage { repair(&socket, pods) } else { inspect(&socket, pods, false) }).await;
         let failed = result.as_ref().map_or(true, |found| manage && !found.is_empty());
         // A first failure is usually a race with a firewall that is still loading.
         if !failed || retry > MIN_RETRY {
@@ -81,7 +83,7 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
 async fn legacy_changed(before: Option<Table>) {
     loop {
         tokio::time::sleep(LEGACY_POLL).await;
-        if legacy::is_in_use() && blocking(legacy::read).await.ok().flatten() != before {
+        if legacy::is_in_use() && try_blocking(legacy::read).await.ok().flatten() != before {
             return;
         }
     }

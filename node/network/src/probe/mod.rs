@@ -6,7 +6,7 @@ mod pods;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::pods::Failure;
@@ -16,7 +16,9 @@ use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::State;
 use crate::service_cache::ServiceCache;
-use crate::{Problem, blocking, firewall};
+use crate::{Problem, firewall};
+use corten_base::{blocking, try_blocking};
+use parking_lot::RwLock;
 
 /// Limits the rate on hosts whose firewall changes all the time.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,8 +51,8 @@ pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io:
 /// A first failure may be a repair in progress, or a deny rule that the firewall loop can get past.
 async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<Option<Problem>> {
     let probe = || {
-        let (state, api) = (Arc::clone(state), api_service(&cache.read().unwrap_or_else(PoisonError::into_inner)));
-        blocking(move || Ok(pods::probe(&state.config, api).err()))
+        let (state, api) = (Arc::clone(state), api_service(&cache.read()));
+        blocking(move || pods::probe(&state.config, api).err())
     };
     match probe().await? {
         None => return Ok(None),
@@ -58,7 +60,7 @@ async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<O
         Some(_) => {}
     }
     let Some(failure) = probe().await? else { return Ok(None) };
-    Ok(Some(describe(failure, &blocking(firewall::foreign_tables).await.unwrap_or_default())))
+    Ok(Some(describe(failure, &try_blocking(firewall::foreign_tables).await.unwrap_or_default())))
 }
 
 /// The address of the `kubernetes` Service, if it has an endpoint.

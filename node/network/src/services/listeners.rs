@@ -5,6 +5,8 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use corten_base::blocking;
+
 use super::tables::Frontend;
 use crate::netlink::{Socket, attribute};
 use crate::service_cache::Protocol;
@@ -37,7 +39,7 @@ impl Listeners {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let ports = self.ports.clone();
-            if crate::blocking(move || Ok(listening_on(&ports))).await.is_ok_and(|found| found != self.found) {
+            if blocking(move || listening_on(&ports)).await.is_ok_and(|found| found != self.found) {
                 return;
             }
         }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{Request, Response};
 use http_body_util::StreamBody;
 use kube::client::Body;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
@@ -48,7 +49,7 @@ impl FakeApi {
 
     /// Creates or changes an object.
     pub(crate) fn apply(&self, mut object: Value) {
-        let mut state = self.0.lock().expect("state");
+        let mut state = self.0.lock();
         state.version += 1;
         object["metadata"]["resourceVersion"] = json!(state.version.to_string());
         let (kind, key) = (text(&object["kind"]), key_of(&object));
@@ -61,7 +62,7 @@ impl FakeApi {
 
     /// Deletes an object.
     pub(crate) fn delete(&self, object: &Value) {
-        let mut state = self.0.lock().expect("state");
+        let mut state = self.0.lock();
         state.version += 1;
         let (kind, key) = (text(&object["kind"]), key_of(object));
         if let Some(mut object) = state.objects.remove(&(kind.clone(), key)) {
@@ -71,7 +72,7 @@ impl FakeApi {
     }
 
     fn handle(&self, request: &Request<Body>) -> Response<http_body_util::combinators::BoxBody<Bytes, Infallible>> {
-        let state = self.0.lock().expect("state");
+        let state = self.0.lock();
         let (kind, version) = match request.uri().path().rsplit('/').next() {
             Some("services") => ("Service", "v1"),
             Some("nodes") => ("Node", "v1"),
@@ -122,7 +123,7 @@ impl<S: futures::Stream> futures::Stream for SyncStream<S> {
         self: std::pin::Pin<&mut Self>,
         context: &mut std::task::Context<'_>,
     ) -> std::task::Poll<Option<S::Item>> {
-        self.0.lock().expect("the stream").as_mut().poll_next(context)
+        self.0.lock().as_mut().poll_next(context)
     }
 }
 

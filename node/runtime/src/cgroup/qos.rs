@@ -10,7 +10,6 @@ use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use super::{Cgroups, Hierarchy, MAX_SHARES, MIN_SHARES, set, shares_of_weight};
 use crate::types::Resources;
@@ -54,7 +53,7 @@ impl Cgroups {
 
     /// Creates the pods cgroup and one per QoS class, weighted by the pods that already exist.
     pub(crate) fn create_root(&self) -> io::Result<()> {
-        let mut all = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.requests.lock();
         for class in CLASSES {
             let path = self.pods().join(class);
             self.create_in_hierarchies(&path, &Resources::default())?;
@@ -83,7 +82,7 @@ impl Cgroups {
             return;
         }
         // Hold the lock while writing, so that a stale sum never overwrites a newer one.
-        let mut all = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.requests.lock();
         let pods = all.entry(class.to_owned()).or_default();
         let before = pods.get(pod).copied().unwrap_or_default();
         let after = match limits {

@@ -13,7 +13,8 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::{Cgroups, Hierarchy, Settings};
 
@@ -155,7 +156,7 @@ impl Cgroups {
     /// Has systemd create the root if it is a missing scope: at the first start, or after the scope was stopped.
     pub(super) fn ensure_scope(&self) {
         let Some(unit) = Unit::from_path(&self.root) else { return };
-        let _guard = SCOPE_CREATION.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = SCOPE_CREATION.lock();
         let is_missing =
             |hierarchy: &Hierarchy| matches!(hierarchy, Hierarchy::V2(mount) if !mount.join(&self.root).exists());
         if self.hierarchies.iter().any(is_missing)

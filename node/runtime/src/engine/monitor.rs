@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use corten_base::blocking;
 use corten_shim::{Pod, Reply, Request, State};
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{Engine, SHIM_GROUP, blocking};
+use super::{Engine, SHIM_GROUP};
 use crate::process::Init;
 use crate::shim::{Connection, GONE, SHORT_TIMEOUT, UNRESPONSIVE, call, call_with_short_timeout, connection_error};
 use crate::state_dirs::{self, Record, StateDirs, is_valid_id};
@@ -23,7 +25,7 @@ pub(super) struct Overdue(Arc<Mutex<BTreeSet<String>>>);
 
 impl Overdue {
     fn uids(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

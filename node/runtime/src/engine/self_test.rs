@@ -4,7 +4,6 @@
 //! the cgroups, namespaces, mounts and capabilities.
 
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::Engine;
@@ -18,7 +17,7 @@ impl Engine {
     pub async fn self_test(&self) {
         if self.dirs.pods().iter().all(|uid| uid == NAME) {
             let result = self.start_test_container().await;
-            *self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
+            *self.self_test_failure.lock() = result.err();
         }
         if let Err(error) = self.remove_pod(NAME).await {
             tracing::warn!(%error, "cannot remove the test pod");
@@ -27,7 +26,7 @@ impl Engine {
 
     /// Why [`Self::self_test`] failed; `None` if it passed, or if a container has started since.
     pub fn self_test_failure(&self) -> Option<Error> {
-        self.self_test_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.self_test_failure.lock().clone()
     }
 
     async fn start_test_container(&self) -> Result<()> {

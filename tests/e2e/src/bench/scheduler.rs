@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -15,6 +15,7 @@ use corten_testkit::Cluster;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -144,7 +145,7 @@ impl ScheduledPods {
         informers.get::<Pod>().on_change(move |_, new| {
             let node = new.and_then(|pod| pod.spec.as_ref()?.node_name.as_ref());
             if let Some(name) = node.and(new).and_then(|pod| pod.metadata.name.clone()) {
-                let mut times = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut times = seen.lock();
                 times.entry(name).or_insert_with(Instant::now);
                 let scheduled = times.len();
                 drop(times);
@@ -204,7 +205,7 @@ async fn latency(nodes: usize, pods: usize) -> Result<Vec<f64>> {
         since.insert(name, at);
     }
     scheduled.wait(pods).await?;
-    let times = scheduled.times.lock().unwrap_or_else(PoisonError::into_inner);
+    let times = scheduled.times.lock();
     // The binding can be observed before the create response arrives.
     let wait = |(name, at): (&String, &Instant)| Some(times.get(name)?.saturating_duration_since(*at));
     Ok(since.iter().filter_map(wait).map(|time| time.as_secs_f64() * 1000.0).collect())

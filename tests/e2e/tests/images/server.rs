@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
 use corten_testkit::Sandbox;
+use parking_lot::Mutex;
 
 use crate::content::Content;
 
@@ -69,7 +70,7 @@ impl Server {
 
     /// Returns the requests so far and forgets them.
     pub(crate) fn take(&self) -> Vec<Request> {
-        std::mem::take(&mut self.log.lock().expect("not poisoned"))
+        std::mem::take(&mut self.log.lock())
     }
 
     pub(crate) fn take_lines(&self) -> Vec<String> {
@@ -86,7 +87,7 @@ fn serve(mut stream: &TcpStream, log: &Mutex<Vec<Request>>, handler: &dyn Fn(&Re
     let mut request = Request { line, headers, body: String::new(), time: Instant::now(), repeats: 0 };
     reader.take(request.header("content-length").parse().unwrap_or(0)).read_to_string(&mut request.body)?;
     {
-        let mut log = log.lock().expect("not poisoned");
+        let mut log = log.lock();
         request.repeats = log.iter().filter(|earlier| earlier.line == request.line).count();
         log.push(request.clone());
     }

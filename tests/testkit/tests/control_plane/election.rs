@@ -1,6 +1,6 @@
 //! Leader election when leaders stop, crash, are partitioned or have skewed clocks.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -8,6 +8,7 @@ use corten_api::api::coordination::v1::Lease;
 use corten_base::{Clock, Timestamp};
 use corten_client::Candidate;
 use corten_testkit::{Cluster, Link};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -22,19 +23,19 @@ struct LeaderGuard(LeaderTracker);
 
 impl Drop for LeaderGuard {
     fn drop(&mut self) {
-        *self.0.0.lock().expect("no panic") = None;
+        *self.0.0.lock() = None;
     }
 }
 
 impl LeaderTracker {
     fn enter(&self, name: &str) -> LeaderGuard {
-        let before = self.0.lock().expect("no panic").replace(name.to_owned());
+        let before = self.0.lock().replace(name.to_owned());
         assert_eq!(before, None, "{name} leads, too");
         LeaderGuard(self.clone())
     }
 
     fn leader(&self) -> Option<String> {
-        self.0.lock().expect("no panic").clone()
+        self.0.lock().clone()
     }
 
     /// Waits until `name` leads and returns how long that took.

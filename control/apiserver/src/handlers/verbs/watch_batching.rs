@@ -3,9 +3,9 @@
 //! Each chunk has a fixed cost, and all watchers of the same objects wake together. So the delay between a watch's
 //! chunks grows with the number of active watches. After an idle period, the first event is sent immediately.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A watch counts as active for at least this long after a send.
@@ -42,7 +42,7 @@ impl Default for WatchBatching {
 impl WatchBatching {
     /// Records a send on a watch.
     pub(crate) fn record_send(&self, watch: &mut Activity) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         *counts = self.roll_over(*counts);
         if watch.0.replace(counts.period) != Some(counts.period) {
             counts.active += 1;
@@ -51,7 +51,7 @@ impl WatchBatching {
 
     /// Returns the minimum delay between two chunks of a watch.
     pub(crate) fn delay(&self) -> Duration {
-        let counts = self.roll_over(*self.counts.lock().unwrap_or_else(PoisonError::into_inner));
+        let counts = self.roll_over(*self.counts.lock());
         DELAY_PER_WATCH.saturating_mul(counts.active.max(counts.previously_active)).min(MAX_DELAY)
     }
 

@@ -81,7 +81,7 @@ impl Csi {
         }
         let driver = self.drivers.get(&volume.record.driver).await?;
         let builder = self.request_builder(pod, volume, driver.capabilities().await?).await?;
-        let guard = self.locks.lock(volume.record.id()).await;
+        let guard = Arc::new(self.locks.lock(&volume.record.id()).await);
         let paths = VolumePaths::new(&self.data_dir, &pod.uid().unwrap_or_default(), &volume.record);
         self.publish(pod, (&driver, &guard), &policy, &builder, &paths.target).await.map(|()| true)
     }
@@ -120,7 +120,7 @@ impl Csi {
         }
         let builder = self.request_builder(pod, csi_volume, capabilities).await?;
         let secrets = self.secrets(csi_volume.expand_secret.as_ref()).await?;
-        let guard = self.locks.lock(csi_volume.record.id()).await;
+        let guard = Arc::new(self.locks.lock(&csi_volume.record.id()).await);
         driver.expand(&guard, builder.expand(bytes(Some(&size)), secrets)).await?;
         drop(guard);
         let claims: Api<PersistentVolumeClaim> =

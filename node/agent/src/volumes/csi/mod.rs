@@ -27,14 +27,15 @@ mod tear_down;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_api::api::storage::v1::CSIDriver;
-use corten_base::{Backoff, Clock, chain};
+use corten_base::{Backoff, Clock, KeyedMutex, chain};
 use corten_client::{Api, Recorder};
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
@@ -64,7 +65,8 @@ pub(crate) struct Csi {
     drivers: Drivers,
     info: NodeInfoManager,
     attachments: Attachments,
-    locks: VolumeLocks,
+    /// Allows one call per volume at a time, as drivers expect.
+    locks: KeyedMutex,
     /// Service account tokens requested by drivers, by pod UID.
     tokens: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Tokens>>>>,
 }
@@ -79,7 +81,7 @@ impl Csi {
             recorder,
             clock,
             drivers: Drivers::default(),
-            locks: VolumeLocks::default(),
+            locks: KeyedMutex::default(),
             tokens: Mutex::default(),
         })
     }
@@ -167,20 +169,3 @@ impl Handler for Csi {
 
 /// Lock on one volume, shared by all steps of an operation.
 type VolumeGuard = Arc<OwnedMutexGuard<()>>;
-
-/// Keyed mutex that allows one call per volume at a time, as drivers expect.
-#[derive(Default)]
-struct VolumeLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
-
-impl VolumeLocks {
-    async fn lock(&self, volume: String) -> VolumeGuard {
-        let mutex = {
-            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            locks.retain(|_, mutex| mutex.strong_count() > 0);
-            let mutex = locks.get(&volume).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(volume, Arc::downgrade(&mutex));
-            mutex
-        };
-        Arc::new(mutex.lock_owned().await)
-    }
-}

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use corten_api::api::core::v1::{Pod, ServiceAccountTokenProjection};
 use corten_api::attachment;
-use corten_base::chain;
+use corten_base::{chain, try_blocking};
 use kube::ResourceExt;
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, statx};
 use serde_json::{Map, Value, json};
@@ -21,7 +21,7 @@ use super::request::{CsiVolume, RequestBuilder, SecretName};
 use super::{Csi, VolumeGuard};
 use crate::volumes::operations::Step;
 use crate::volumes::payload::Owner;
-use crate::volumes::{VolumeError, blocking, on_root_mismatch, ownership, tree};
+use crate::volumes::{VolumeError, on_root_mismatch, ownership, tree};
 
 /// Key under which service account tokens are passed to a driver.
 const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
@@ -54,7 +54,7 @@ impl Csi {
         step.set("the volume to be attached to this node");
         let publish_context = self.attachments.acquire(&record, &paths.dir).await?;
         step.set("other work on this volume");
-        let guard = self.locks.lock(record.id()).await;
+        let guard = Arc::new(self.locks.lock(&record.id()).await);
         record.progress = Progress::Started;
         record.write(&paths.dir).map_err(unreadable)?;
         let group = Owner::from_pod(pod).group;
@@ -95,7 +95,7 @@ impl Csi {
             policy.fs_group_to_apply(builder.volume, builder.group).filter(|_| !builder.capabilities.volume_mount_group)
         {
             let (target, on_mismatch) = (target.to_owned(), on_root_mismatch(pod));
-            let applied = blocking(move || {
+            let applied = try_blocking(move || {
                 ownership::apply_fs_group(&target, group, on_mismatch)
                     .map_err(VolumeError::io("apply fsGroup to", target))
             });
@@ -107,7 +107,7 @@ impl Csi {
     /// Returns the tokens that a driver requests, as JSON keyed by audience.
     async fn tokens(&self, pod: &Pod, policy: &DriverPolicy) -> Result<String, String> {
         let uid = pod.uid().unwrap_or_default();
-        let cache = Arc::clone(self.tokens.lock().unwrap_or_else(PoisonError::into_inner).entry(uid).or_default());
+        let cache = Arc::clone(self.tokens.lock().entry(uid).or_default());
         let (mut cache, mut all) = (cache.lock_owned().await, Map::new());
         for request in policy.tokens() {
             let source = ServiceAccountTokenProjection {

@@ -3,15 +3,16 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
+use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::try_blocking;
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::Csi;
 use super::paths::{VolumePaths, driver_path};
 use super::record::{self, Progress, Record};
-use crate::volumes::{VolumeError, blocking, tree};
+use crate::volumes::{VolumeError, tree};
 
 /// How long to wait for an earlier call on the volume before reporting an error.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +21,7 @@ impl Csi {
     /// Tears down all CSI volumes of a pod whose setup operations have been stopped. Idempotent. A volume that fails is
     /// left for the next attempt.
     pub(in crate::volumes) async fn unmount(&self, uid: &str) -> Result<(), String> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.tokens.lock().remove(uid);
         let mut failed = None;
         let records = record::list_for_pod(&self.data_dir, uid);
         for (dir, volume) in records.map_err(|error| format!("cannot read the pod's volumes: {error}"))? {
@@ -39,7 +40,7 @@ impl Csi {
     async fn tear_down(&self, uid: &str, dir: &Path, volume: &Record) -> Result<(), String> {
         // Hold the lock until the record is removed: if two pods stop together, the second must not count the first as
         // a user.
-        let guard = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(volume.id())).await;
+        let guard = tokio::time::timeout(LOCK_TIMEOUT, self.locks.lock(&volume.id())).await.map(Arc::new);
         let guard = guard.map_err(|_| format!("driver {} still has an operation in progress on it", volume.driver))?;
         if volume.progress > Progress::NotStarted {
             let driver = self.drivers.get(&volume.driver).await?;
@@ -82,7 +83,7 @@ fn discard_unreadable(dir: &Path, error: &io::Error) -> Result<(), String> {
 /// Removes a mount point left by a driver, unmounting anything still on it. Files that are not behind a mount may be
 /// user data: they are kept and cause an error.
 async fn remove(path: PathBuf) -> Result<(), String> {
-    let removed = blocking(move || remove_empty(&path).map_err(VolumeError::io("remove", path))).await;
+    let removed = try_blocking(move || remove_empty(&path).map_err(VolumeError::io("remove", path))).await;
     removed.map_err(|error| corten_base::chain(&error))
 }
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use corten_grpc::cri::{ContainerConfig, PodSandboxConfig};
 use corten_grpc::tonic::Status;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 const FILE: &str = "record";
@@ -83,7 +83,7 @@ impl Records {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Sandbox>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     /// Returns the directory of a sandbox's files.
