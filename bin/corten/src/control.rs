@@ -2,7 +2,6 @@
 //! and without certificates.
 
 use std::io;
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -15,32 +14,6 @@ use tokio_util::sync::CancellationToken;
 /// Returns the path of the control socket in the run directory.
 pub(crate) fn socket(run_dir: &Path) -> PathBuf {
     run_dir.join("api.sock")
-}
-
-/// Binds a socket that only its owner can use, replacing a stale one.
-pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
-    use std::os::unix::fs::PermissionsExt;
-    remove_stale_socket(path)?;
-    let listener = UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("cannot set the permissions of {}", path.display()))?;
-    Ok(listener)
-}
-
-/// Removes a stale socket. Fails if the path is a live socket or another type of file.
-pub(crate) fn remove_stale_socket(path: &Path) -> anyhow::Result<()> {
-    match std::fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).with_context(|| format!("cannot stat {}", path.display())),
-        Ok(found) if !found.file_type().is_socket() => bail!("{} already exists and is not a socket", path.display()),
-        Ok(_) => {}
-    }
-    match std::os::unix::net::UnixStream::connect(path) {
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))
-        }
-        _ => bail!("another program listens on {}", path.display()),
-    }
 }
 
 /// Serves until `cancel` fires.
@@ -81,28 +54,4 @@ fn client(run_dir: &Path) -> kube::Client {
         }
     });
     kube::Client::new(service, "default")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_stale_sockets_are_removed() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| dir.path().join(name);
-        let live = std::os::unix::net::UnixListener::bind(path("live")).expect("a socket");
-        drop(std::os::unix::net::UnixListener::bind(path("left")).expect("a socket"));
-        std::fs::write(path("file"), "text").expect("written");
-        std::fs::create_dir(path("directory")).expect("created");
-        std::os::unix::fs::symlink(path("left"), path("link")).expect("linked");
-        for name in ["live", "file", "directory", "link"] {
-            assert!(remove_stale_socket(&path(name)).is_err() && path(name).exists(), "{name}");
-        }
-        for name in ["left", "nothing"] {
-            remove_stale_socket(&path(name)).expect(name);
-            assert!(!path(name).exists(), "{name}");
-        }
-        drop(live);
-    }
 }

@@ -1,9 +1,9 @@
 //! Corten: a complete Kubernetes distribution in one binary.
 //!
-//! This crate contains the command line and the wiring; each component lives in its own crate.
+//! This crate contains the command line, the settings and the host checks. corten-roles starts the components.
 //!
-//! Architecture invariant: no Kubernetes logic here. `commands` has one file per command, `cluster` starts and connects
-//! the components, and `ports` adapts the runtime, the image store and the network to the node agent's traits.
+//! Architecture invariant: no Kubernetes logic here. `commands` has one file per command, and `cluster` configures the
+//! roles from the settings.
 
 /// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
 macro_rules! say {
@@ -18,7 +18,6 @@ mod commands;
 mod control;
 mod daemon;
 mod descriptors;
-mod dialer;
 mod files;
 mod host;
 mod instance;
@@ -28,13 +27,11 @@ mod logging;
 mod mounts;
 mod network_namespace;
 mod options;
-mod ports;
 mod preflight;
 mod ranges;
 mod registries;
 mod remove;
 mod report;
-mod resolver;
 mod settings;
 mod systemd;
 

@@ -106,7 +106,7 @@ pub(crate) fn create_data_dir(settings: &Settings) -> anyhow::Result<()> {
         if !socket.parent().is_some_and(|parent| parent.is_dir() || will_be_created(parent)) {
             return Err(anyhow::anyhow!("its directory does not exist")).with_context(option);
         }
-        control::remove_stale_socket(socket).with_context(option)?;
+        corten_roles::sockets::remove_stale_socket(socket).with_context(option)?;
     }
     check_free_space(settings)?;
     create_dir("--data-dir", dir, settings)

@@ -118,7 +118,7 @@ pub(crate) fn count_orphans(settings: &Settings) -> anyhow::Result<usize> {
 pub(crate) fn clean_up_after_change(before: &Settings, now: &Settings) -> anyhow::Result<()> {
     if let Some(socket) = before.cri_socket.as_ref().filter(|socket| now.cri_socket.as_ref() != Some(socket)) {
         // The path may have been reused by another program.
-        let _ = control::remove_stale_socket(socket);
+        let _ = corten_roles::sockets::remove_stale_socket(socket);
     }
     let runtime = |settings: &Settings| settings.foreign_runtime.as_ref().map(|external| external.socket.clone());
     if runtime(before) != runtime(now) {
@@ -174,7 +174,7 @@ impl StoppedCluster {
         let settings = &self.settings;
         mounts::unmount_below(&[settings.engine().data_dir, settings.agent_dir(), settings.run_dir.clone()])?;
         mounts::undo_make_shared(&settings.agent_dir())?;
-        crate::resolver::stop_dns(settings)?;
+        stop_dns(settings)?;
         if self.namespace.is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(corten_network::purge()).context("cannot remove the links and rules")?;
@@ -197,7 +197,7 @@ impl StoppedCluster {
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
         let mut foreign = Vec::new();
         if let Some(socket) = &self.settings.cri_socket
-            && control::remove_stale_socket(socket).is_err()
+            && corten_roles::sockets::remove_stale_socket(socket).is_err()
         {
             foreign.push(socket.display().to_string());
         }
@@ -215,6 +215,13 @@ impl StoppedCluster {
         }
         Ok(foreign)
     }
+}
+
+/// Stops the DNS server process, if it is running.
+fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
+    let socket = corten_roles::dns_process(&settings.run_dir, &settings.cgroup_root).control_socket;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(corten_network::stop_dns(&socket)).context("cannot stop the DNS server")
 }
 
 #[cfg(test)]

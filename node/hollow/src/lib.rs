@@ -18,4 +18,3 @@ pub use machine::{Machine, Options};
 pub use network::FakeNetwork;
 pub use runtime::FakeRuntime;
 
-use parking_lot::{Mutex, MutexGuard};

@@ -13,7 +13,7 @@ use http::{Method, Request};
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use kube::client::Body;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tower::ServiceExt;
 

@@ -120,12 +120,12 @@ async fn serve(
     };
     let stop_pods = async {
         match result {
-            Ok(Exit::Requested(Request::ShutDown)) => cluster.shut_down().await,
-            Ok(Exit::Requested(Request::StopPods)) => cluster.stop_pods().await,
+            Ok(Exit::Requested(Request::ShutDown)) => cluster.node.shut_down().await,
+            Ok(Exit::Requested(Request::StopPods)) => cluster.node.stop_pods().await,
             _ => tracing::info!("stopping; containers keep running"),
         }
         if let Ok(Exit::Requested(Request::Stop | Request::ShutDown)) = result {
-            cluster.release_binary().await;
+            cluster.node.release_binary().await;
         }
     };
     tokio::select! {

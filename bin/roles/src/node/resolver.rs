@@ -6,25 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use corten_base::blocking;
 use corten_network::{DNS_PROGRAM, DnsProcess, Network};
 use corten_runtime::Executable;
 
-use crate::settings::Settings;
-
 /// The host's resolver configuration.
-pub(crate) const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
+pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The upstream name servers of systemd-resolved.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Configures the DNS server to run from the current executable, even if an upgrade has replaced the file.
-pub(crate) fn dns_process(settings: &Settings) -> DnsProcess {
-    let root = settings.cgroup_root.clone();
+#[must_use]
+pub fn dns_process(run_dir: &Path, cgroup_root: &Path) -> DnsProcess {
+    let root = cgroup_root.to_owned();
     DnsProcess {
         program: PathBuf::from(THIS_PROGRAM),
-        control_socket: settings.run_dir.join("dns.sock"),
+        control_socket: run_dir.join("dns.sock"),
         move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&root, pid)),
     }
 }
@@ -32,17 +31,9 @@ pub(crate) fn dns_process(settings: &Settings) -> DnsProcess {
 /// Moves the DNS server to an in-memory copy of this binary. Otherwise `cp` onto the binary of a stopped corten would fail
 /// with "Text file busy". The next start frees the copy.
 pub(crate) async fn release_binary(network: &Network) -> anyhow::Result<()> {
-    let copy = tokio::task::spawn_blocking(|| Executable::new(DNS_PROGRAM, fs::File::open(THIS_PROGRAM)?)).await??;
+    let copy = blocking(|| Executable::new(DNS_PROGRAM, fs::File::open(THIS_PROGRAM)?)).await??;
     let program = PathBuf::from(copy.command().get_program());
     Ok(tokio::time::timeout(HANDOVER_TIMEOUT, network.run_dns_from(program)).await??)
-}
-
-/// Stops the DNS server process, if it is running.
-pub(crate) fn stop_dns(settings: &Settings) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime
-        .block_on(corten_network::stop_dns(&dns_process(settings).control_socket))
-        .context("cannot stop the DNS server")
 }
 
 /// Returns the resolv.conf for pods created through the CRI socket without a DNS configuration.

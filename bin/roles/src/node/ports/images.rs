@@ -1,21 +1,22 @@
 //! Adapts `corten-image` to the `Images` port.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_agent::ports::{self, Image, PodState, PortError};
 use corten_image::{Error, ImageRef, ImageStore, Origin, PullOptions};
 
-use crate::registries;
-use crate::settings::Settings;
+use crate::node::config::LoadRegistries;
 
 /// Implements the `Images` port.
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
     /// Runtime of the CRI socket's pods, whose images the agent's garbage collection must not remove.
     pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) agent_dir: PathBuf,
+    pub(crate) load_registries: Arc<LoadRegistries>,
 }
 
 fn port_error(error: Error) -> PortError {
@@ -81,14 +82,14 @@ impl ports::Images for Images {
         let reference: ImageRef = reference.parse().map_err(port_error)?;
         let pull_failed = |error| PortError { reason: "ErrImagePull", ..error };
         // Loaded for every pull, so that edits and renewed certificates need no restart.
-        let file = self.settings.private_registry.clone();
-        let registries = store_call(move || registries::load(file.as_deref())).await.map_err(pull_failed)?;
+        let load = Arc::clone(&self.load_registries);
+        let registries = store_call(move || load()).await.map_err(pull_failed)?;
         let options = PullOptions { registries, login: credential.cloned(), ..PullOptions::default() };
         self.store.pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {
-        let (store, agent_dir) = (self.store.clone(), self.settings.agent_dir());
+        let (store, agent_dir) = (self.store.clone(), self.agent_dir.clone());
         let mut all: Vec<Image> = store_call(move || {
             let stored = store.list()?;
             let needs_record = stored.iter().any(|image| image.origin == Origin::Unknown);

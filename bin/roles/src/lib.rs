@@ -1,0 +1,13 @@
+//! The roles of a machine, [`ControlPlane`] and [`Node`]: each starts and connects its components.
+//!
+//! Architecture invariant: no Kubernetes logic here, and neither role refers to the other. A node reaches the control
+//! plane only through its [`NodeConnection`].
+
+mod control_plane;
+mod dialer;
+mod node;
+pub mod sockets;
+
+pub use control_plane::{ControlPlane, ControlPlaneConfig};
+pub use node::resolver::{HOST_RESOLV_CONF, dns_process};
+pub use node::{BuiltinRuntime, Node, NodeConfig, NodeConnection, OpeningNode, RuntimeConfig};

@@ -1,0 +1,80 @@
+//! The inputs of the node role.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corten_agent::settings::NodeSettings;
+use corten_agent::{Manifests, ShutdownGracePeriod};
+use corten_base::{Clock, Random};
+use corten_client::Informers;
+use corten_image::Registries;
+use corten_pki::NodePki;
+use corten_runtime::EngineConfig;
+
+/// Loads the registry configuration.
+pub(super) type LoadRegistries = dyn Fn() -> corten_image::Result<Registries> + Send + Sync;
+
+/// Configuration of a node.
+pub struct NodeConfig {
+    /// The pod network. Also has the node's name and address, and the cluster's DNS settings.
+    pub network: corten_network::Config,
+    /// The container runtime.
+    pub runtime: RuntimeConfig,
+    /// Socket of the built-in CRI server, if enabled.
+    pub cri_socket: Option<PathBuf>,
+    /// Port of the kubelet API.
+    pub port: u16,
+    /// The agent's directory for persistent state.
+    pub agent_dir: PathBuf,
+    /// The agent's directory for runtime state.
+    pub agent_run_dir: PathBuf,
+    /// Directory of container logs, if they are not kept in `agent_dir`.
+    pub pod_logs_dir: Option<PathBuf>,
+    /// Resource and eviction settings.
+    pub settings: NodeSettings,
+    /// Unsafe sysctls that pods may set.
+    pub unsafe_sysctls: Vec<String>,
+    /// Grace periods for graceful node shutdown.
+    pub shutdown: Vec<ShutdownGracePeriod>,
+    /// Source of time.
+    pub clock: Clock,
+    /// Source of randomness.
+    pub random: Random,
+}
+
+/// The container runtime of a node.
+pub enum RuntimeConfig {
+    /// Corten's own runtime and image store.
+    Builtin(BuiltinRuntime),
+    /// An external CRI runtime, such as containerd.
+    External {
+        /// The connection to the runtime.
+        cri: corten_cri::Config,
+        /// Parent of the pods' cgroups.
+        cgroup_root: PathBuf,
+    },
+}
+
+/// Configuration of the built-in runtime.
+pub struct BuiltinRuntime {
+    /// The engine for the agent's pods.
+    pub engine: EngineConfig,
+    /// The engine for pods created through the CRI socket.
+    pub cri_engine: EngineConfig,
+    /// Directory of the image store.
+    pub images_dir: PathBuf,
+    /// Called before every pull, so that edits apply without a restart.
+    pub load_registries: Arc<LoadRegistries>,
+}
+
+/// Everything that a node uses of the control plane.
+pub struct NodeConnection {
+    /// A client with the node's identity.
+    pub client: kube::Client,
+    /// Informers for Services, EndpointSlices and Nodes.
+    pub informers: Informers,
+    /// The node's certificates.
+    pub pki: NodePki,
+    /// Static pods, which the API server decodes and validates.
+    pub manifests: Option<Manifests>,
+}

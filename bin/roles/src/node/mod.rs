@@ -1,0 +1,205 @@
+//! The node role: container runtime, image store, pod network, agent and CRI server.
+
+mod config;
+mod ports;
+pub(crate) mod resolver;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use corten_agent::Agent;
+use corten_base::{Tasks, chain};
+use corten_cri::{CriSandboxDeps, CriSandboxes, StreamTokens};
+use corten_network::Network;
+use corten_runtime::Engine;
+use futures::future::BoxFuture;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+use crate::sockets;
+pub use config::{BuiltinRuntime, NodeConfig, NodeConnection, RuntimeConfig};
+use ports::Containers;
+
+/// A node whose container runtime and network are being opened in the background. That needs no control plane.
+pub struct OpeningNode {
+    config: Arc<NodeConfig>,
+    containers: JoinHandle<anyhow::Result<Containers>>,
+    network: JoinHandle<anyhow::Result<Arc<Network>>>,
+}
+
+/// A running node.
+pub struct Node {
+    agent: Arc<Agent>,
+    network: Arc<Network>,
+    engine: Option<Arc<Engine>>,
+    /// Sandboxes created through the CRI socket, if that is supported.
+    cri_sandboxes: Option<Arc<CriSandboxes>>,
+}
+
+impl OpeningNode {
+    /// Starts the components as `tasks`, and serves the kubelet API on `listener`. The node becomes Ready later.
+    pub fn start(
+        self,
+        connection: NodeConnection,
+        listener: TcpListener,
+        tasks: &Tasks,
+    ) -> BoxFuture<'_, anyhow::Result<Node>> {
+        Box::pin(async move {
+            let NodeConnection { client, informers, pki, manifests } = connection;
+            let config = &*self.config;
+            let containers = join(self.containers).await.context("cannot start the container runtime")?;
+            let network = join(self.network).await.context("cannot set up the node's network")?;
+            let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
+            if let RuntimeConfig::External { cri, .. } = &config.runtime {
+                let socket = sockets::bind(&cri.cni_socket)?;
+                tasks.spawn("cni", corten_cri::cni::serve(socket, agent_network.clone(), tasks.cancelled()));
+            }
+            let agent = Agent::new(corten_agent::Config {
+                node_name: config.network.node_name.clone(),
+                data_dir: config.agent_dir.clone(),
+                run_dir: config.agent_run_dir.clone(),
+                pod_logs_dir: config.pod_logs_dir.clone(),
+                client,
+                services: informers.get(),
+                machine: corten_agent::Machine::detect(&config.agent_dir),
+                clock: config.clock.clone(),
+                random: config.random.clone(),
+                runtime: Arc::clone(&containers.runtime),
+                images: Arc::clone(&containers.images),
+                network: agent_network,
+                node_ip: config.network.node_ip,
+                cluster_dns: vec![IpAddr::V4(config.network.dns_address)],
+                cluster_domain: config.network.cluster_domain.clone(),
+                resolv_conf: config.network.resolv_conf.clone(),
+                versions: containers.versions.clone(),
+                node: config.settings.clone(),
+                port: config.port,
+                unsafe_sysctls: config.unsafe_sysctls.clone(),
+                labels: BTreeMap::new(),
+                manifests,
+                plugins: true,
+                shutdown: config.shutdown.clone(),
+            });
+            let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None };
+
+            let (network, cancel) = (Arc::clone(&node.network), tasks.cancelled());
+            tasks.spawn("network", async move {
+                if let Err(error) = network.run(&informers, cancel).await {
+                    tracing::error!(error = chain(&error), "the node's network failed");
+                }
+            });
+            let (agent, tls, cancel) = (Arc::clone(&node.agent), pki.kubelet_tls()?, tasks.cancelled());
+            tasks.spawn("node-server", async move { agent.serve(listener, tls, cancel).await });
+            if let Some(socket) = &config.cri_socket {
+                node.serve_cri(socket, config, containers, tasks).await?;
+            }
+            let (agent, cancel) = (Arc::clone(&node.agent), tasks.cancelled());
+            tasks.spawn("agent", async move { agent.run(cancel).await });
+            Ok(node)
+        })
+    }
+}
+
+impl Node {
+    /// Begins to open the container runtime and the network, and adopts the pods that are running.
+    #[must_use]
+    pub fn open(config: NodeConfig) -> OpeningNode {
+        let (network, config) = (config.network.clone(), Arc::new(config));
+        let containers = tokio::spawn(ports::containers(Arc::clone(&config)));
+        let network = tokio::spawn(async move { Ok(Network::open(network).await?) });
+        OpeningNode { config, containers, network }
+    }
+
+    /// Returns the pod network.
+    #[must_use]
+    pub fn network(&self) -> &Arc<Network> {
+        &self.network
+    }
+
+    /// Returns the built-in runtime's engine; `None` with an external runtime.
+    #[must_use]
+    pub fn engine(&self) -> Option<&Arc<Engine>> {
+        self.engine.as_ref()
+    }
+
+    /// Waits until the API server has accepted the node as Ready.
+    pub async fn ready(&self) {
+        self.agent.ready().await;
+    }
+
+    /// Graceful node shutdown: terminates all pods in priority order.
+    pub async fn shut_down(&self) {
+        tracing::info!("the node is shutting down; terminating all pods");
+        tokio::join!(self.agent.shut_down(), self.stop_cri_pods());
+    }
+
+    /// Stops all containers gracefully. They restart with the node.
+    pub async fn stop_pods(&self) {
+        tracing::info!("stopping all containers");
+        tokio::join!(self.agent.suspend(), self.stop_cri_pods());
+    }
+
+    /// Ensures that no process which outlives this one keeps the binary busy.
+    pub async fn release_binary(&self) {
+        if let Err(error) = resolver::release_binary(&self.network).await {
+            tracing::warn!(error = format!("{error:#}"), "the DNS server still runs from the corten binary");
+        }
+    }
+
+    /// Stops the pods created through the CRI socket. They have no priority, and the agent does not manage them.
+    async fn stop_cri_pods(&self) {
+        if let Some(cri_sandboxes) = &self.cri_sandboxes {
+            cri_sandboxes.shut_down().await;
+        }
+    }
+
+    async fn serve_cri(
+        &mut self,
+        socket: &Path,
+        config: &NodeConfig,
+        containers: Containers,
+        tasks: &Tasks,
+    ) -> anyhow::Result<()> {
+        let Containers { cri_runtime, images, versions, image_dir, .. } = containers;
+        let streams = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot serve streams")?;
+        let stream_tokens = StreamTokens::new(streams.local_addr()?, config.random.clone());
+        if let (Some(runtime), RuntimeConfig::Builtin(builtin)) = (cri_runtime, &config.runtime) {
+            let sandboxes = CriSandboxes::open(CriSandboxDeps {
+                dir: builtin.cri_engine.data_dir.join("sandboxes"),
+                runtime,
+                network: Arc::new(ports::Network::for_cri(Arc::clone(&self.network))),
+                images: Arc::clone(&images),
+                resolv_conf: resolver::pod_resolv_conf(),
+                clock: config.clock.clone(),
+                random: config.random.clone(),
+            });
+            self.cri_sandboxes = Some(sandboxes.await.context("cannot load the pods created through --cri-socket")?);
+        }
+        let server = corten_cri::Server {
+            lookup: self.agent.lookup(),
+            sandboxes: self.cri_sandboxes.clone(),
+            images,
+            version: versions.runtime,
+            stream_tokens: stream_tokens.clone(),
+            clock: config.clock.clone(),
+            image_dir,
+        };
+        let (listener, cancel) = (sockets::bind(socket)?, tasks.cancelled());
+        tasks.spawn("cri", async move {
+            if let Err(error) = server.serve(listener, cancel).await {
+                tracing::error!(error = chain(&error), "the CRI server failed");
+            }
+        });
+        let (agent, cancel) = (Arc::clone(&self.agent), tasks.cancelled());
+        let redeem = Arc::new(move |path: &str| stream_tokens.redeem(path));
+        tasks.spawn("cri-streams", async move { agent.serve_redeemed(streams, redeem, cancel).await });
+        Ok(())
+    }
+}
+
+async fn join<T>(task: JoinHandle<anyhow::Result<T>>) -> anyhow::Result<T> {
+    task.await.context("the task panicked")?
+}

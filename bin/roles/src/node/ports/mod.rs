@@ -1,0 +1,85 @@
+//! Adapters from the node agent's port traits to the crates that implement them. Type conversion only.
+
+mod images;
+mod machine;
+mod network;
+mod runtime;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corten_agent::{Versions, ports};
+use corten_image::ImageStore;
+use corten_runtime::{Engine, Resources};
+
+use super::{BuiltinRuntime, NodeConfig, RuntimeConfig};
+use images::Images;
+use machine::Machine;
+use runtime::Runtime;
+
+pub(crate) use network::Network;
+
+/// The node's container runtime and image service.
+pub(crate) struct Containers {
+    pub(crate) runtime: Arc<dyn ports::Runtime>,
+    /// The built-in runtime engine; `None` with an external runtime.
+    pub(crate) engine: Option<Arc<Engine>>,
+    /// Runtime for pods created through the CRI socket, if that is supported.
+    pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
+    pub(crate) images: Arc<dyn ports::Images>,
+    pub(crate) versions: Versions,
+    /// A directory on the image file system.
+    pub(crate) image_dir: PathBuf,
+}
+
+/// Opens the configured runtime.
+pub(crate) async fn containers(config: Arc<NodeConfig>) -> anyhow::Result<Containers> {
+    let limits = runtime::resources(config.settings.limits(&corten_agent::Machine::detect(&config.agent_dir)));
+    match &config.runtime {
+        RuntimeConfig::Builtin(builtin) => open_builtin(&config, builtin, limits).await,
+        RuntimeConfig::External { cri, cgroup_root } => open_external(cri.clone(), cgroup_root, limits).await,
+    }
+}
+
+async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Resources) -> anyhow::Result<Containers> {
+    let store = ImageStore::open(builtin.images_dir.clone())?;
+    let engine = Engine::open(builtin.engine.clone()).await?;
+    engine.limit_all(limits).await?;
+    engine.self_test().await;
+    engine.adopt().await?;
+    let cri_runtime = match &config.cri_socket {
+        Some(_) => Some(open_cri_runtime(builtin, &store).await?),
+        None => None,
+    };
+    let (agent_dir, load_registries) = (config.agent_dir.clone(), Arc::clone(&builtin.load_registries));
+    Ok(Containers {
+        runtime: Arc::new(Runtime::new(Arc::clone(&engine), store.clone())),
+        engine: Some(engine),
+        cri_runtime: cri_runtime.clone(),
+        images: Arc::new(Images { store, cri_runtime, agent_dir, load_registries }),
+        versions: Versions::default(),
+        image_dir: builtin.images_dir.clone(),
+    })
+}
+
+/// Opens the runtime for pods created through the CRI socket.
+async fn open_cri_runtime(builtin: &BuiltinRuntime, store: &ImageStore) -> anyhow::Result<Arc<dyn ports::Runtime>> {
+    let engine = Engine::open(builtin.cri_engine.clone()).await?;
+    engine.adopt().await?;
+    Ok(Arc::new(Runtime::new(engine, store.clone())))
+}
+
+async fn open_external(
+    config: corten_cri::Config,
+    cgroup_root: &Path,
+    limits: Resources,
+) -> anyhow::Result<Containers> {
+    let cgroups = corten_runtime::PodCgroups::open(cgroup_root)?;
+    cgroups.limit_all(limits).await?;
+    let socket = config.runtime.clone();
+    let corten_cri::Connection { runtime, images, version, image_dir } =
+        corten_cri::open(config, Arc::new(Machine(cgroups))).await?;
+    tracing::info!(version, socket = %socket.display(), "using an external container runtime");
+    let versions = Versions { runtime: version, ..Versions::default() };
+    Ok(Containers { runtime, engine: None, cri_runtime: None, images, versions, image_dir })
+}
