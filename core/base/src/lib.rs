@@ -10,8 +10,8 @@ mod connection_limiter;
 mod error;
 mod keyed_mutex;
 mod log_stall;
+pub mod metrics;
 mod mountinfo;
-mod process_metrics;
 mod random;
 mod tasks;
 
@@ -25,6 +25,5 @@ pub use jiff::Timestamp;
 pub use keyed_mutex::KeyedMutex;
 pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use mountinfo::unescape_mount;
-pub use process_metrics::process_metrics;
 pub use random::Random;
 pub use tasks::Tasks;

@@ -1,49 +1,44 @@
 //! API Priority and Fairness metrics. Names: k8s.io/apiserver/pkg/util/flowcontrol/metrics.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use corten_base::metrics::Exposition;
+use corten_base::metrics::MetricType::{Counter, Gauge, Histogram};
+
 use super::{Flow, Flows, WAIT_BUCKETS};
-use crate::metrics::text::{histogram, write_header};
 
 /// In the order of `RejectReason`.
 const REASONS: [&str; 3] = ["concurrency-limit", "queue-full", "time-out"];
 
-pub(crate) fn write(out: &mut String, flows: &Flows) {
+pub(crate) fn collect(out: &mut Exposition, flows: &Flows) {
     let flows = flows.list();
-    let labels = |flow: &Flow| format!("flow_schema=\"{}\",priority_level=\"{}\"", flow.schema, flow.level);
-    let mut each = |name: &str, kind: &str, help: &str, number: fn(&Flow) -> i128| {
-        write_header(out, name, kind, help);
-        for flow in &flows {
-            let _ = writeln!(out, "{name}{{{}}} {}", labels(flow), number(flow));
-        }
-    };
-    each("apiserver_flowcontrol_dispatched_requests_total", "counter", "Number of dispatched requests", |flow| {
-        flow.stats.dispatched.load(Ordering::Relaxed).into()
-    });
-    each("apiserver_flowcontrol_current_executing_requests", "gauge", "Number of executing requests", |flow| {
-        flow.stats.running.load(Ordering::Relaxed).into()
-    });
-    each("apiserver_flowcontrol_current_inqueue_requests", "gauge", "Number of queued requests", |flow| {
-        flow.stats.waiting.load(Ordering::Relaxed).into()
-    });
-    let name = "apiserver_flowcontrol_rejected_requests_total";
-    write_header(out, name, "counter", "Number of requests rejected with 429");
+    out.family("apiserver_flowcontrol_dispatched_requests_total", Counter, "Number of dispatched requests");
     for flow in &flows {
-        for (reason, count) in REASONS.iter().zip(&flow.stats.rejected) {
-            let count = count.load(Ordering::Relaxed);
-            if count > 0 {
-                let _ = writeln!(out, "{name}{{{},reason=\"{reason}\"}} {count}", labels(flow));
-            }
+        out.count(&labels(flow), flow.stats.dispatched.load(Ordering::Relaxed));
+    }
+    out.family("apiserver_flowcontrol_current_executing_requests", Gauge, "Number of executing requests");
+    for flow in &flows {
+        out.count(&labels(flow), flow.stats.running.load(Ordering::Relaxed));
+    }
+    out.family("apiserver_flowcontrol_current_inqueue_requests", Gauge, "Number of queued requests");
+    for flow in &flows {
+        out.count(&labels(flow), flow.stats.waiting.load(Ordering::Relaxed));
+    }
+    out.family("apiserver_flowcontrol_rejected_requests_total", Counter, "Number of requests rejected with 429");
+    for flow in &flows {
+        let [schema, level] = labels(flow);
+        let counts = flow.stats.rejected.iter().map(|count| count.load(Ordering::Relaxed));
+        for (reason, count) in REASONS.into_iter().zip(counts).filter(|(_, count)| *count > 0) {
+            out.count(&[schema, level, ("reason", reason)], count);
         }
     }
-    let name = "apiserver_flowcontrol_request_wait_duration_seconds";
-    write_header(out, name, "histogram", "Time that queued requests waited for a seat");
+    let help = "Time that queued requests waited for a seat";
+    out.family("apiserver_flowcontrol_request_wait_duration_seconds", Histogram, help);
     for flow in &flows {
-        let waits = flow.stats.waits.lock().clone();
-        histogram(out, name, &labels(flow), &WAIT_BUCKETS, &waits);
+        out.histogram(&labels(flow), &WAIT_BUCKETS, &flow.stats.waits.lock());
     }
+
     // Several flows share a level, whose load may change in between.
     let mut limited = BTreeMap::new();
     for flow in &flows {
@@ -51,14 +46,16 @@ pub(crate) fn write(out: &mut String, flows: &Flows) {
             limited.entry(flow.level.as_str()).or_insert((seats, running));
         }
     }
-    for (name, help) in [
-        ("apiserver_flowcontrol_nominal_limit_seats", "Nominal number of seats of a priority level"),
-        ("apiserver_flowcontrol_current_executing_seats", "Number of occupied seats of a priority level"),
-    ] {
-        write_header(out, name, "gauge", help);
-        for (level, (seats, running)) in &limited {
-            let number = if name.contains("nominal") { seats } else { running };
-            let _ = writeln!(out, "{name}{{priority_level=\"{level}\"}} {number}");
-        }
+    out.family("apiserver_flowcontrol_nominal_limit_seats", Gauge, "Nominal number of seats of a priority level");
+    for (level, (seats, _)) in &limited {
+        out.count(&[("priority_level", level)], *seats);
     }
+    out.family("apiserver_flowcontrol_current_executing_seats", Gauge, "Number of occupied seats of a priority level");
+    for (level, (_, running)) in &limited {
+        out.count(&[("priority_level", level)], *running);
+    }
+}
+
+fn labels(flow: &Flow) -> [(&str, &str); 2] {
+    [("flow_schema", &flow.schema), ("priority_level", &flow.level)]
 }

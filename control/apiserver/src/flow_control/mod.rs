@@ -22,6 +22,7 @@ use corten_api::api::flowcontrol::v1::{
     FlowSchema, FlowSchemaSpec, PriorityLevelConfiguration, PriorityLevelConfigurationSpec,
 };
 use corten_api::status::Status;
+use corten_base::metrics::Histogram;
 use corten_store::Snapshot;
 use http::{HeaderName, HeaderValue};
 use parking_lot::{Mutex, RwLock};
@@ -30,7 +31,6 @@ use tokio::time::Instant;
 use crate::authz::{Attributes, AuthzTarget};
 use crate::http::response::Response;
 use crate::identity::Identity;
-use crate::metrics::Histogram;
 use crate::storage;
 
 use level::{Level, Limits, Seat};

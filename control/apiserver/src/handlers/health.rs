@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use corten_api::status::Status;
+use corten_base::metrics::{Exposition, MetricType};
 use corten_store::Store;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -145,26 +146,21 @@ pub(crate) fn paths() -> Vec<String> {
 }
 
 /// Serves `/metrics/slis`: runs every check and reports the result counts.
-pub(crate) async fn sli_metrics(health: &Health) -> String {
-    let mut text = String::from(
-        "# HELP kubernetes_healthcheck [STABLE] Result of a health check\n# TYPE kubernetes_healthcheck gauge\n",
-    );
+pub(crate) async fn sli_metrics(health: &Health) -> Exposition {
+    let mut out = Exposition::default();
+    out.family("kubernetes_healthcheck", MetricType::Gauge, "[STABLE] Result of a health check");
     for (name, endpoints) in CHECKS {
         for endpoint in *endpoints {
-            let healthy = u8::from(check_and_record(health, endpoint, name).await.is_ok());
-            let _ = writeln!(text, "kubernetes_healthcheck{{name=\"{name}\",type=\"{endpoint}\"}} {healthy}");
+            let healthy = check_and_record(health, endpoint, name).await.is_ok();
+            out.count(&[("name", name), ("type", endpoint)], healthy);
         }
     }
-    text.push_str(
-        "# HELP kubernetes_healthchecks_total [STABLE] Results of health checks\n# TYPE kubernetes_healthchecks_total counter\n",
-    );
-    let results = health.results.lock();
-    for ((endpoint, name, healthy), count) in results.iter() {
+    out.family("kubernetes_healthchecks_total", MetricType::Counter, "[STABLE] Results of health checks");
+    for ((endpoint, name, healthy), count) in health.results.lock().iter() {
         let status = if *healthy { "success" } else { "error" };
-        let labels = format!("name=\"{name}\",status=\"{status}\",type=\"{endpoint}\"");
-        let _ = writeln!(text, "kubernetes_healthchecks_total{{{labels}}} {count}");
+        out.count(&[("name", name), ("status", status), ("type", endpoint)], *count);
     }
-    text
+    out
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use corten_api::names::Scope;
 use corten_api::status::Status;
+use corten_base::metrics::Exposition;
 use corten_kinds::Subresource;
 use http::{HeaderValue, Method, StatusCode};
 
@@ -34,8 +35,7 @@ use health::Health;
 pub(crate) use verbs::watch::Watches;
 use verbs::{create, delete, options, patch, read, update, watch};
 
-/// The Prometheus text format.
-const METRICS_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const METRICS_CONTENT_TYPE: HeaderValue = HeaderValue::from_static(corten_base::metrics::CONTENT_TYPE);
 
 /// The dependencies of all handlers. Only routers see this; each handler receives the parts that it uses.
 pub(crate) struct Handlers {
@@ -110,15 +110,17 @@ impl Handlers {
         if request.method != Method::GET && request.method != Method::HEAD {
             return Err(Status::method_not_allowed());
         }
-        let metrics = |text: String| response::new(StatusCode::OK, METRICS_CONTENT_TYPE, response::full(text));
+        let metrics =
+            |out: Exposition| response::new(StatusCode::OK, METRICS_CONTENT_TYPE, response::full(out.finish()));
         let parts: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
         match parts.as_slice() {
             [] => Ok(discovery::paths(health::paths())),
             ["healthz" | "livez" | "readyz", ..] => health::serve(&self.health, request, &parts).await,
             ["metrics"] => {
-                let mut text = crate::metrics::text::write(&self.metrics, self.pipeline.storage());
-                crate::flow_control::metrics::write(&mut text, &self.flows);
-                Ok(metrics(text))
+                let mut out = Exposition::default();
+                crate::metrics::collect::collect(&mut out, &self.metrics, self.pipeline.storage());
+                crate::flow_control::metrics::collect(&mut out, &self.flows);
+                Ok(metrics(out))
             }
             ["metrics", "slis"] => Ok(metrics(health::sli_metrics(&self.health).await)),
             ["version"] => Ok(response::plain(&version::version())),

@@ -2,7 +2,7 @@
 //!
 //! Names and labels: k8s.io/apiserver/pkg/endpoints/metrics. A request costs one lock and a few additions.
 
-pub(crate) mod text;
+pub(crate) mod collect;
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use corten_api::names::Names;
+use corten_base::metrics::Histogram;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use http_body::{Body as _, Frame, SizeHint};
@@ -113,29 +114,6 @@ struct Series {
     bytes: Histogram<{ SIZE_BUCKETS.len() }>,
     /// Number of open long-running requests.
     running: i64,
-}
-
-#[derive(Clone)]
-pub(crate) struct Histogram<const N: usize> {
-    buckets: [u64; N],
-    count: u64,
-    sum: f64,
-}
-
-impl<const N: usize> Default for Histogram<N> {
-    fn default() -> Self {
-        Self { buckets: [0; N], count: 0, sum: 0.0 }
-    }
-}
-
-impl<const N: usize> Histogram<N> {
-    pub(crate) fn observe(&mut self, bounds: &[f64; N], value: f64) {
-        if let Some(bucket) = bounds.iter().position(|bound| value <= *bound).and_then(|at| self.buckets.get_mut(at)) {
-            *bucket += 1;
-        }
-        self.count += 1;
-        self.sum += value;
-    }
 }
 
 /// All request metrics.

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use corten_api::api::core::v1::Pod;
+use corten_base::metrics::{Exposition, MetricType};
 use parking_lot::Mutex;
 
 use super::ProbeKind;
 use super::result::ProbeResult;
-use crate::stats::Exposition;
 
 /// Series key: pod UID, container, probe type, namespace and pod name.
 type Series = (String, String, &'static str, String, String);
@@ -35,11 +35,10 @@ impl ProbeMetrics {
 
     /// Renders the counters in Prometheus text format, after dropping those of removed pods.
     pub(crate) fn exposition(&self, pod_exists: impl Fn(&str) -> bool) -> String {
-        const NAME: &str = "prober_probe_total";
         let mut counts = self.0.lock();
         counts.retain(|(uid, ..), _| pod_exists(uid));
         let mut out = Exposition::default();
-        out.family(NAME, "counter", "Results of a container's probes");
+        out.family("prober_probe_total", MetricType::Counter, "Results of a container's probes");
         for ((uid, container, kind, namespace, pod), results) in &*counts {
             for (result, count) in ["successful", "failed", "unknown"].into_iter().zip(results) {
                 let labels = [
@@ -51,7 +50,7 @@ impl ProbeMetrics {
                     ("result", result),
                 ];
                 if *count > 0 {
-                    out.sample(NAME, &labels, f64::from(u32::try_from(*count).unwrap_or(u32::MAX)), None);
+                    out.count(&labels, *count);
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use corten_api::Typed;
+use corten_base::metrics::{self, Exposition, MetricType};
 use futures::future::join_all;
 use http::{HeaderValue, StatusCode, header};
 use kube::ResourceExt;
@@ -12,10 +13,10 @@ use serde_json::{Value, json};
 use crate::lookup::{Lookup, PodView};
 use crate::ports::PortError;
 use crate::serve::{HttpResponse, Node, Query, text};
-use crate::stats::{self, Exposition, PodDiskUsage};
+use crate::stats::{self, PodDiskUsage};
 
 /// Content type of the Prometheus text format.
-const METRICS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const METRICS: HeaderValue = HeaderValue::from_static(metrics::CONTENT_TYPE);
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Handles a request; `None` if the path is unknown.
@@ -128,9 +129,9 @@ fn agent_metrics(node: &Node) -> String {
     let containers = || pods.iter().flat_map(|view| &view.containers);
     let mut out = Exposition::default();
     let mut count = |name: &str, help: &str, samples: &[(&[(&str, &str)], usize)]| {
-        out.family(name, "gauge", help);
+        out.family(name, MetricType::Gauge, help);
         for (labels, value) in samples {
-            out.sample(name, labels, f64::from(u32::try_from(*value).unwrap_or(u32::MAX)), None);
+            out.count(labels, *value);
         }
     };
     let running = pods.iter().filter(|view| view.containers.iter().any(|container| container.running)).count();
@@ -145,6 +146,6 @@ fn agent_metrics(node: &Node) -> String {
     count("kubelet_node_name", "Name of the node", &[(&[("node", &node.config.node_name)], 1)]);
     let version = node.config.versions.kubelet.as_str();
     count("kubernetes_build_info", "Kubernetes version of the node", &[(&[("git_version", version)], 1)]);
-    out.raw(corten_base::process_metrics);
+    metrics::process_metrics(&mut out);
     out.finish()
 }

@@ -5,52 +5,14 @@
 //! metrics/prometheus.go.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use corten_base::Timestamp;
+use corten_base::metrics::MetricType::{self, Counter, Gauge};
+use corten_base::metrics::{Exposition, Labels};
 
 use super::{ContainerStats, MachineStats, PodDiskUsage, PodStats};
 use crate::ports::{FileSystem, Interface, Resources, Usage};
 use crate::resources;
-
-/// Builder of a Prometheus text response.
-#[derive(Default)]
-pub(crate) struct Exposition(String);
-
-type Labels<'a> = &'a [(&'a str, &'a str)];
-
-impl Exposition {
-    /// Writes the HELP and TYPE lines of a metric family.
-    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
-
-    /// Writes a sample, with an optional timestamp.
-    pub(crate) fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64, at: Option<Timestamp>) {
-        self.0.push_str(name);
-        for (index, (label, value)) in labels.iter().enumerate() {
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.0, "{}{label}=\"{value}\"", if index == 0 { '{' } else { ',' });
-        }
-        if !labels.is_empty() {
-            self.0.push('}');
-        }
-        let _ = write!(self.0, " {value}");
-        if let Some(at) = at {
-            let _ = write!(self.0, " {}", at.as_millisecond());
-        }
-        self.0.push('\n');
-    }
-
-    /// Appends text that is already in the exposition format.
-    pub(crate) fn raw(&mut self, write: impl FnOnce(&mut String)) {
-        write(&mut self.0);
-    }
-
-    pub(crate) fn finish(self) -> String {
-        self.0
-    }
-}
 
 #[expect(clippy::cast_precision_loss, reason = "samples are floats by definition")]
 fn float(number: u64) -> f64 {
@@ -64,10 +26,10 @@ fn seconds(nanos: u64) -> f64 {
 /// Extracts a metric's value from a usage sample.
 type Value = fn(&Usage) -> f64;
 
-const RESOURCE: [(&str, &str, &str, Value); 3] = [
-    ("cpu_usage_seconds_total", "counter", "CPU time used, in core-seconds", |usage| seconds(usage.cpu_nanos)),
-    ("memory_working_set_bytes", "gauge", "Working set, in bytes", |usage| float(usage.working_set)),
-    ("swap_usage_bytes", "gauge", "Swap space used, in bytes", |usage| float(usage.swap)),
+const RESOURCE: [(&str, MetricType, &str, Value); 3] = [
+    ("cpu_usage_seconds_total", Counter, "CPU time used, in core-seconds", |usage| seconds(usage.cpu_nanos)),
+    ("memory_working_set_bytes", Gauge, "Working set, in bytes", |usage| float(usage.working_set)),
+    ("swap_usage_bytes", Gauge, "Swap space used, in bytes", |usage| float(usage.swap)),
 ];
 
 /// Renders `/metrics/resource`.
@@ -76,22 +38,22 @@ pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats]) -> String {
     for (name, kind, help, value) in RESOURCE {
         let (node, container, pod) = (format!("node_{name}"), format!("container_{name}"), format!("pod_{name}"));
         out.family(&node, kind, &format!("{help}, by the node"));
-        out.sample(&node, &[], value(&machine.usage.total), Some(machine.at));
+        out.sample(&[], value(&machine.usage.total), Some(machine.at));
         out.family(&container, kind, &format!("{help}, by the container"));
         each_container(pods, |stats, container_stats, labels| {
-            out.sample(&container, labels, value(&container_stats.usage), Some(stats.at));
+            out.sample(labels, value(&container_stats.usage), Some(stats.at));
         });
         out.family(&pod, kind, &format!("{help}, by the pod"));
         for stats in pods {
             let (namespace, name) = names(stats);
-            out.sample(&pod, &[("namespace", namespace), ("pod", name)], value(&stats.usage.total), Some(stats.at));
+            out.sample(&[("namespace", namespace), ("pod", name)], value(&stats.usage.total), Some(stats.at));
         }
     }
     let name = "container_start_time_seconds";
-    out.family(name, "gauge", "Start time of the container, in seconds since the Unix epoch");
-    each_container(pods, |_, container, labels| out.sample(name, labels, unix_seconds(container.started_at), None));
-    out.family("resource_scrape_error", "gauge", "1 if there was an error while collecting metrics, 0 otherwise");
-    out.sample("resource_scrape_error", &[], 0.0, None);
+    out.family(name, Gauge, "Start time of the container, in seconds since the Unix epoch");
+    each_container(pods, |_, container, labels| out.sample(labels, unix_seconds(container.started_at), None));
+    out.family("resource_scrape_error", Gauge, "1 if there was an error while collecting metrics, 0 otherwise");
+    out.sample(&[], 0.0, None);
     out.finish()
 }
 
@@ -131,43 +93,47 @@ pub(crate) fn claims(claims: &BTreeMap<(String, String), FileSystem>) -> String 
     let mut out = Exposition::default();
     for (name, help, value) in VOLUME_METRICS {
         let name = format!("kubelet_volume_stats_{name}");
-        out.family(&name, "gauge", help);
+        out.family(&name, Gauge, help);
         for ((namespace, claim), disk) in claims {
             let labels = [("namespace", namespace.as_str()), ("persistentvolumeclaim", claim.as_str())];
-            out.sample(&name, &labels, float(value(disk)), None);
+            out.sample(&labels, float(value(disk)), None);
         }
     }
     out.finish()
 }
 
 /// Name without `container_`, type, help, extra labels, value.
-type Family = (&'static str, &'static str, &'static str, Labels<'static>, Value);
+type Family = (&'static str, MetricType, &'static str, Labels<'static>, Value);
 
 const CADVISOR: [Family; 16] = [
-    ("cpu_usage_seconds_total", "counter", "CPU time", &[("cpu", "total")], |usage| seconds(usage.cpu_nanos)),
-    ("cpu_user_seconds_total", "counter", "User CPU time", &[], |usage| seconds(usage.user_nanos)),
-    ("cpu_system_seconds_total", "counter", "System CPU time", &[], |usage| seconds(usage.system_nanos)),
-    ("cpu_cfs_periods_total", "counter", "Elapsed CFS periods", &[], |usage| float(usage.periods)),
-    ("cpu_cfs_throttled_periods_total", "counter", "Throttled periods", &[], |usage| float(usage.throttled_periods)),
-    ("cpu_cfs_throttled_seconds_total", "counter", "Throttled time", &[], |usage| seconds(usage.throttled_nanos)),
-    ("memory_usage_bytes", "gauge", "Memory usage including cache", &[], |usage| float(usage.memory)),
-    ("memory_working_set_bytes", "gauge", "Working set", &[], |usage| float(usage.working_set)),
-    ("memory_rss", "gauge", "Anonymous memory (RSS)", &[], |usage| float(usage.rss)),
-    ("memory_cache", "gauge", "Page cache", &[], |usage| float(usage.cache)),
-    ("memory_mapped_file", "gauge", "Memory of mapped files", &[], |usage| float(usage.mapped)),
-    ("memory_swap", "gauge", "Swap space", &[], |usage| float(usage.swap)),
-    ("processes", "gauge", "Processes and threads", &[], |usage| float(usage.processes)),
-    ("oom_events_total", "counter", "OOM kills", &[], |usage| float(usage.oom_kills)),
+    ("cpu_usage_seconds_total", Counter, "CPU time", &[("cpu", "total")], |usage| seconds(usage.cpu_nanos)),
+    ("cpu_user_seconds_total", Counter, "User CPU time", &[], |usage| seconds(usage.user_nanos)),
+    ("cpu_system_seconds_total", Counter, "System CPU time", &[], |usage| seconds(usage.system_nanos)),
+    ("cpu_cfs_periods_total", Counter, "Elapsed CFS periods", &[], |usage| float(usage.periods)),
+    ("cpu_cfs_throttled_periods_total", Counter, "Throttled periods", &[], |usage| float(usage.throttled_periods)),
+    ("cpu_cfs_throttled_seconds_total", Counter, "Throttled time", &[], |usage| seconds(usage.throttled_nanos)),
+    ("memory_usage_bytes", Gauge, "Memory usage including cache", &[], |usage| float(usage.memory)),
+    ("memory_working_set_bytes", Gauge, "Working set", &[], |usage| float(usage.working_set)),
+    ("memory_rss", Gauge, "Anonymous memory (RSS)", &[], |usage| float(usage.rss)),
+    ("memory_cache", Gauge, "Page cache", &[], |usage| float(usage.cache)),
+    ("memory_mapped_file", Gauge, "Memory of mapped files", &[], |usage| float(usage.mapped)),
+    ("memory_swap", Gauge, "Swap space", &[], |usage| float(usage.swap)),
+    ("processes", Gauge, "Processes and threads", &[], |usage| float(usage.processes)),
+    ("oom_events_total", Counter, "OOM kills", &[], |usage| float(usage.oom_kills)),
     (
         "memory_failures_total",
-        "counter",
+        Counter,
         "Page faults",
         &[("failure_type", "pgfault"), ("scope", "hierarchy")],
         |usage| float(usage.faults),
     ),
-    ("memory_failures_total", "", "", &[("failure_type", "pgmajfault"), ("scope", "hierarchy")], |usage| {
-        float(usage.major_faults)
-    }),
+    (
+        "memory_failures_total",
+        Counter,
+        "Page faults",
+        &[("failure_type", "pgmajfault"), ("scope", "hierarchy")],
+        |usage| float(usage.major_faults),
+    ),
 ];
 
 /// Name without `container_network_`, help, value.
@@ -262,56 +228,54 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
     }
     let mut out = Exposition::default();
     write_rows(&mut out, &rows, machine);
-    out.family("machine_cpu_cores", "gauge", "Number of logical CPUs");
-    out.sample("machine_cpu_cores", &[], float(node.processors), None);
-    out.family("machine_memory_bytes", "gauge", "Installed memory, in bytes");
-    out.sample("machine_memory_bytes", &[], float(node.memory), None);
+    out.family("machine_cpu_cores", Gauge, "Number of logical CPUs");
+    out.sample(&[], float(node.processors), None);
+    out.family("machine_memory_bytes", Gauge, "Installed memory, in bytes");
+    out.sample(&[], float(node.memory), None);
     out.finish()
 }
 
 fn write_rows(out: &mut Exposition, rows: &[Row<'_>], machine: &MachineStats) {
-    let line = |out: &mut Exposition, name: &str, row: &Row<'_>, extra_labels: Labels<'_>, value: f64| {
+    let line = |out: &mut Exposition, row: &Row<'_>, extra_labels: Labels<'_>, value: f64| {
         let all: Vec<(&str, &str)> = extra_labels
             .iter()
             .copied()
             .chain(row.labels.iter().map(|(label, value)| (*label, value.as_str())))
             .collect();
-        out.sample(name, &all, value, Some(machine.at));
+        out.sample(&all, value, Some(machine.at));
     };
     for (name, kind, help, extra_labels, value) in CADVISOR {
         let name = format!("container_{name}");
-        if !kind.is_empty() {
-            out.family(&name, kind, help);
-        }
-        rows.iter().for_each(|row| line(out, &name, row, extra_labels, value(row.usage)));
+        out.family(&name, kind, help);
+        rows.iter().for_each(|row| line(out, row, extra_labels, value(row.usage)));
     }
     for (name, help, value) in LIMITS {
         let name = format!("container_spec_{name}");
-        out.family(&name, "gauge", help);
+        out.family(&name, Gauge, help);
         for (row, limit) in rows.iter().filter_map(|row| Some((row, value(row.limits.as_ref()?)?))) {
-            line(out, &name, row, &[], float(limit.unsigned_abs()));
+            line(out, row, &[], float(limit.unsigned_abs()));
         }
     }
-    out.family("container_start_time_seconds", "gauge", "Start time, in seconds since the Unix epoch");
+    out.family("container_start_time_seconds", Gauge, "Start time, in seconds since the Unix epoch");
     for (row, at) in rows.iter().filter_map(|row| Some((row, row.started_at?))) {
-        line(out, "container_start_time_seconds", row, &[], unix_seconds(at));
+        line(out, row, &[], unix_seconds(at));
     }
-    out.family("container_last_seen", "gauge", "Time of the last sample, in seconds since the Unix epoch");
-    rows.iter().for_each(|row| line(out, "container_last_seen", row, &[], unix_seconds(machine.at)));
-    out.family("container_fs_usage_bytes", "gauge", "Bytes written outside volumes");
+    out.family("container_last_seen", Gauge, "Time of the last sample, in seconds since the Unix epoch");
+    rows.iter().for_each(|row| line(out, row, &[], unix_seconds(machine.at)));
+    out.family("container_fs_usage_bytes", Gauge, "Bytes written outside volumes");
     for (row, bytes) in rows.iter().filter_map(|row| Some((row, row.disk_bytes?))) {
-        line(out, "container_fs_usage_bytes", row, &[], float(bytes));
+        line(out, row, &[], float(bytes));
     }
-    out.family("container_fs_limit_bytes", "gauge", "Size of the file system");
+    out.family("container_fs_limit_bytes", Gauge, "Size of the file system");
     let size = float(machine.usage.disk.size);
     for row in rows.iter().filter(|row| row.disk_bytes.is_some()) {
-        line(out, "container_fs_limit_bytes", row, &[], size);
+        line(out, row, &[], size);
     }
     for (name, help, value) in NETWORK {
         let name = format!("container_network_{name}");
-        out.family(&name, "counter", help);
+        out.family(&name, Counter, help);
         for (row, interface) in rows.iter().flat_map(|row| row.network.iter().map(move |interface| (row, interface))) {
-            line(out, &name, row, &[("interface", &interface.name)], float(value(interface)));
+            line(out, row, &[("interface", &interface.name)], float(value(interface)));
         }
     }
 }

@@ -31,7 +31,7 @@ use disk::DiskUsageCache;
 use rates::{MIN_WINDOW, Rates};
 
 pub(crate) use disk::DiskUsage;
-pub(crate) use exposition::{Exposition, cadvisor, claims, resource};
+pub(crate) use exposition::{cadvisor, claims, resource};
 pub(crate) use rates::Rate;
 pub(crate) use summary::summary;
 pub(crate) use usage::{node_metrics, pod_metrics};

@@ -158,10 +158,3 @@ fn volume_stats_series_match_upstream() {
         assert!(text.lines().any(|actual| actual == line), "{line} is missing in\n{text}");
     }
 }
-
-#[test]
-fn labels_are_escaped() {
-    let mut out = Exposition::default();
-    out.sample("a", &[("b", "x\"y\\z\n")], 1.5, None);
-    assert_eq!(out.finish(), "a{b=\"x\\\"y\\\\z\\n\"} 1.5\n");
-}
