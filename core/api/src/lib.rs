@@ -20,10 +20,9 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod sysctl;
-mod typed;
 
+pub use corten_typed::Typed;
 pub use k8s_openapi;
 pub use k8s_openapi::api;
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 pub use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-pub use typed::Typed;

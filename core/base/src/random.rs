@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The letters of generated names: no vowels (no words by accident), nothing easily confused.
 /// Same set as k8s.io/apimachinery/pkg/util/rand.
@@ -18,7 +18,7 @@ impl Random {
     /// Seeded by the operating system.
     #[must_use]
     pub fn system() -> Self {
-        Self(Arc::new(Mutex::new(StdRng::from_os_rng())))
+        Self(Arc::new(Mutex::new(rand::make_rng())))
     }
 
     /// Creates a deterministic generator from `seed`.
