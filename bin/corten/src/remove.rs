@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use crate::files::remove;
 use crate::instance::{ClusterProcess, Lock};
 use crate::settings::Settings;
-use crate::{control, instance, kubeconfig, mounts, network_namespace};
+use crate::{instance, kubeconfig, mounts, network_namespace};
 
 /// Entries that corten creates in the data and run directories. Nothing else is ever removed.
 const DATA_DIR_ENTRIES: [&str; 9] =

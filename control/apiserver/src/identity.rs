@@ -55,7 +55,7 @@ impl Identity {
         Self::new("system:kube-scheduler", &[])
     }
 
-    /// The service proxy and cluster DNS of a node.
+    /// kube-proxy, which the default policy allows to read Services, EndpointSlices and Nodes.
     #[must_use]
     pub fn proxy() -> Self {
         Self::new("system:kube-proxy", &[])

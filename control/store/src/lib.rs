@@ -1,4 +1,4 @@
-//! An in-process, replicated, revisioned key-value store with etcd's guarantees.
+//! An in-process, revisioned key-value store with etcd's guarantees.
 //!
 //! Values are opaque bytes. Every transaction that writes creates one new revision; every revision is an immutable
 //! snapshot. README.md lists the guarantees and the test for each.

@@ -49,6 +49,7 @@ impl StatusUpdate {
             let is_current =
                 old.is_some_and(|old| old.reason.as_deref() == Some(reason) && old.message.as_ref() == Some(message));
             if !is_current {
+                // A new reason or message is not a transition, so the time is kept.
                 let since = old.and_then(|old| old.last_transition_time.clone()).unwrap_or(Time(now));
                 let condition = json!({
                     "type": "PodScheduled", "status": "False", "reason": reason, "message": message,

@@ -279,6 +279,8 @@ impl<'a> Decoder<'a> {
             Kind::String => Value::String(String::new()),
             Kind::Bool => Value::Bool(false),
             Kind::Int32 | Kind::Int64 | Kind::Double | Kind::IntOrString => Value::Number(0.into()),
+            // Go writes an unset Quantity as "0", such as `divisor`. Both forms must be stored alike, or a Go client
+            // that writes back what it read starts a rollout.
             Kind::Quantity => Value::String("0".to_owned()),
             Kind::Duration => Value::String("0s".to_owned()),
             Kind::Message(message) | Kind::Inline(message) => {
