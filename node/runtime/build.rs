@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 fn main() -> ExitCode {
-    for path in ["../shim/src", "../shim/Cargo.toml"] {
+    for path in ["../shim/src", "../shim/Cargo.toml", "../spec/src", "../spec/Cargo.toml"] {
         println!("cargo::rerun-if-changed={path}");
     }
     match build() {

@@ -46,7 +46,7 @@ pub(crate) fn pod_spec(pod: &Pod, node: &NodeInfo) -> Result<PodSpec, PortError>
         privileged: spec.is_some_and(|spec| containers(spec).any(|(_, container)| is_privileged(&container))),
         handler: String::new(),
         resources: resources::new_pod(pod, node),
-        qos: resources::qos(pod),
+        qos: resources::qos(pod).to_owned(),
         grace: spec.map_or(Duration::ZERO, crate::pods::grace_of),
     })
 }
@@ -328,7 +328,7 @@ mod tests {
         .assert_eq(&shown);
         let spec = pod_spec(&pod, &node).expect("a spec");
         assert_eq!(
-            (spec.hostname.as_str(), spec.qos, spec.resources.cpu_quota),
+            (spec.hostname.as_str(), spec.qos.as_str(), spec.resources.cpu_quota),
             ("front", "Guaranteed", Some(100_000))
         );
     }

@@ -123,7 +123,7 @@ pub(crate) mod tests {
             privileged: false,
             handler: String::new(),
             resources: Resources { cpu_quota: Some(50_000), ..Resources::default() },
-            qos: "Burstable",
+            qos: "Burstable".to_owned(),
             grace: Duration::ZERO,
         }
     }

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use corten_spec::AppArmor;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use crate::types::{AppArmor, Error, Result};
+use crate::types::{Error, Result};
 
 const NAME: &str = "corten-default";
 const PARSER: &str = "/sbin/apparmor_parser";

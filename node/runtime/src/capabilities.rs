@@ -1,6 +1,8 @@
 //! Computes a container's capabilities.
 
-use crate::types::{ContainerSpec, Error, Result};
+use corten_spec::ContainerSpec;
+
+use crate::types::{Error, Result};
 
 /// Names of all capabilities, by number.
 const CAPABILITIES: [&str; 41] = [

@@ -11,7 +11,9 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
-use crate::types::{Device, Error, Result};
+use corten_spec::Device;
+
+use crate::types::{Error, Result};
 
 /// Default rules as type, numbers and access; `*` is any number. `m` allows creating a node but not using it.
 pub(crate) const ALLOWED: [&str; 10] = [

@@ -10,7 +10,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use corten_base::{KeyedMutex, blocking};
-use corten_shim::{Container, Executable, PodConfig, Reply, Request, SeccompProfile};
+use corten_shim::{Container, Executable, LogLimits, PodConfig, Reply, Request, ResolvedImage, SeccompProfile};
+use corten_spec::{
+    ContainerSpec, ContainerState, Event, ExecSpec, Exit, ImageFiles, MachineUsage, Mount, PodSpec, PodState, PodUsage,
+    Resources, Seccomp,
+};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -25,10 +29,7 @@ use crate::machine;
 use crate::pod_cgroups::pod_usage;
 use crate::shim::{self, Connection, call, call_with_short_timeout};
 use crate::state_dirs::{Record, StateDirs, is_valid_id};
-use crate::types::{
-    ContainerSpec, ContainerState, EngineConfig, Error, Event, ExecSpec, Exit, LogLimits, MachineUsage, PodSpec,
-    PodState, PodUsage, Resources, Result, Seccomp, Session,
-};
+use crate::types::{EngineConfig, Error, ImageLayers, Result, Session};
 
 /// Name of the shim's cgroup, a sibling of its containers' cgroups.
 const SHIM_GROUP: &str = "shim";
@@ -133,7 +134,7 @@ impl Engine {
         })
         .await?
         .map_err(failed("cannot create the pod's cgroup"))?;
-        let first_id = if spec.own_users {
+        let first_id = if spec.user_namespace {
             let _guard = self.ids.lock();
             Some(self.dirs.claim_ids(&spec.uid).map_err(failed("cannot allocate IDs for the pod's user namespace"))?)
         } else {
@@ -230,8 +231,8 @@ impl Engine {
         .map_err(Error::io("RemovePodError", "cannot remove the pod"))
     }
 
-    /// Creates and starts a container.
-    pub async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState> {
+    /// Creates and starts a container. `images` must contain its image and those of its image volumes.
+    pub async fn start_container(&self, spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
         let failed = |what: &'static str| Error::io("CreateContainerError", what);
         if !is_valid_id(&spec.id) {
             return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));
@@ -244,6 +245,8 @@ impl Engine {
             Seccomp::File(path) => Some(seccomp_profile(path)?),
             Seccomp::Default | Seccomp::Unconfined => None,
         };
+        let layers = layers_of(images, &spec.image)?;
+        let mounts = resolve_mounts(images, spec.mounts)?;
         let app_armor = app_armor::resolve(spec.app_armor, spec.privileged).await?;
         let (devices, allowed) = devices::resolve(&spec.devices)?;
         let record = Record { stop_signal: spec.stop_signal, state: None };
@@ -272,11 +275,11 @@ impl Engine {
             name: spec.name,
             attempt: spec.attempt,
             image: spec.image,
-            layers: spec.layers,
+            layers,
             args: spec.args,
             env: spec.env,
             cwd: spec.cwd,
-            mounts: spec.mounts,
+            mounts,
             image_volumes: spec.image_volumes,
             devices,
             user: spec.user,
@@ -302,7 +305,7 @@ impl Engine {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }
                 self.self_test_failure.lock().take();
-                Ok(state.into())
+                Ok(state)
             }
             Ok(_) => Err(Error::new("CreateContainerError", "unexpected reply from the shim")),
             Err(error) => {
@@ -359,7 +362,7 @@ impl Engine {
     /// Runs a command in a container. It is killed when the exit code receiver is dropped, so that timed-out commands
     /// do not linger. It keeps running if this process dies.
     pub async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session> {
-        let ExecSpec { args, tty, stdin } = spec;
+        let ExecSpec { args, tty, stdin, live: _ } = spec;
         self.session(pod_uid, &Request::Exec { id: id.to_owned(), args, tty, stdin }, Some(Request::Kill)).await
     }
 
@@ -443,6 +446,16 @@ impl Engine {
     pub fn writable_layer(&self, id: &str) -> PathBuf {
         self.dirs.container(id).join("upper")
     }
+}
+
+fn layers_of(images: &ImageLayers, id: &str) -> Result<Vec<PathBuf>> {
+    let missing = || Error::new("CreateContainerError", format!("the layers of image {id:?} are unknown"));
+    images.get(id).cloned().ok_or_else(missing)
+}
+
+fn resolve_mounts(images: &ImageLayers, mounts: Vec<Mount>) -> Result<Vec<corten_shim::Mount>> {
+    let resolve = |ImageFiles { id, path }| layers_of(images, &id).map(|layers| ResolvedImage { id, layers, path });
+    mounts.into_iter().map(|mount| mount.try_map_image(resolve)).collect()
 }
 
 fn seccomp_profile(path: &Path) -> Result<SeccompProfile> {

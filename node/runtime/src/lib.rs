@@ -31,13 +31,13 @@ mod used_images;
 pub use app_armor::default_app_armor_profile;
 pub use cgroup::{can_limit_memory, cgroup_root};
 pub use connect::connect;
-pub use corten_shim::{Executable, MASKED_PATHS, READ_ONLY_PATHS};
+pub use corten_shim::{Executable, LogLimits, MASKED_PATHS, READ_ONLY_PATHS};
+pub use corten_spec::{
+    AppArmor, ContainerSpec, ContainerState, Device, Event, ExecSpec, Exit, FileSystem, Identity, ImageFiles,
+    Interface, MachineUsage, Mount, PodSpec, PodState, PodUsage, Propagation, Resources, Seccomp, Usage, User,
+};
 pub use engine::Engine;
 pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup};
 pub use purge::{purge, running_pods};
-pub use types::{
-    AppArmor, ContainerSpec, ContainerState, Device, EngineConfig, Error, Event, ExecSpec, Exit, FileSystem, Identity,
-    ImageFiles, Interface, LogLimits, MachineUsage, Mount, PodSpec, PodState, PodUsage, Propagation, Resources, Result,
-    Seccomp, Session, Usage, User,
-};
+pub use types::{EngineConfig, Error, ImageLayers, Result, Session};
 pub use used_images::used_images;

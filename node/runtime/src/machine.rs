@@ -7,8 +7,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use corten_spec::{FileSystem, Interface, MachineUsage, Usage};
+
 use crate::cgroup::Cgroups;
-use crate::types::{FileSystem, Interface, MachineUsage, Usage};
 
 /// Unit of CPU time in /proc/stat, in nanoseconds.
 const TICK: u64 = 10_000_000;
@@ -23,7 +24,7 @@ pub(crate) fn read_usage(cgroups: &Cgroups, data_dir: &Path, images: &Path) -> M
         let Usage { memory, working_set, rss, cache, .. } = root;
         usage.total = Usage { memory, working_set, rss, cache, ..usage.total };
     }
-    usage.left_for_pods = cgroups.memory_left();
+    usage.available_to_pods = cgroups.memory_left();
     usage.processors = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     // The thread limit, which depends on memory, may be lower than the PID limit.
     usage.processes = parse_min(&read("/proc/sys/kernel/pid_max"), &read("/proc/sys/kernel/threads-max"));

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use corten_base::blocking;
+use corten_spec::{MachineUsage, PodUsage, Resources};
 
 use crate::cgroup::Cgroups;
 use crate::machine;
 use crate::state_dirs::is_valid_id;
-use crate::types::{Error, MachineUsage, PodUsage, Resources, Result};
+use crate::types::{Error, Result};
 
 /// Moves a process that must outlive the daemon to the auxiliary cgroup under `root`. `purge` kills it.
 pub fn move_to_auxiliary_cgroup(root: &Path, pid: u32) -> std::io::Result<()> {

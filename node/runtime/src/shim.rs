@@ -6,14 +6,15 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use corten_shim::{Executable, Propagation, Reply, Request, SOCKET, SocketPath};
+use corten_shim::{Executable, Reply, Request, SOCKET, SocketPath};
+use corten_spec::{AppArmor, ContainerSpec, Mount, Propagation, Seccomp};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 use crate::process;
-use crate::types::{AppArmor, ContainerSpec, Error, Result, Seccomp};
+use crate::types::{Error, Result};
 
 /// Version of the shim that this engine starts. Increment it for every container feature that an older shim would
 /// silently ignore, and list the feature in `check_features`.
@@ -34,7 +35,7 @@ pub(crate) fn check_features(version: u32, spec: &ContainerSpec) -> Result<()> {
             "the pod's shim predates image volumes; recreate the pod to get them"
         );
     }
-    let any = |predicate: fn(&corten_shim::Mount) -> bool| spec.mounts.iter().any(predicate);
+    let any = |predicate: fn(&Mount) -> bool| spec.mounts.iter().any(predicate);
     let features = [
         (1, "a custom seccomp profile", matches!(spec.seccomp, Seccomp::File(_))),
         (1, "supplementalGroupsPolicy Strict", spec.user.strict),

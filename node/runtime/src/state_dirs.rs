@@ -10,12 +10,13 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use corten_shim::{IDS_PER_POD, State};
+use corten_shim::IDS_PER_POD;
+use corten_spec::{ContainerState, PodSpec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::shim::VERSION;
-use crate::types::{EngineConfig, Error, PodSpec, Result};
+use crate::types::{EngineConfig, Error, Result};
 
 /// The spec of an active pod.
 const POD_FILE: &str = "pod.json";
@@ -46,7 +47,7 @@ struct ShimVersion {
 pub(crate) struct Record {
     pub(crate) stop_signal: i32,
     /// The last state known to the engine; `None` until the shim has confirmed the start.
-    pub(crate) state: Option<State>,
+    pub(crate) state: Option<ContainerState>,
 }
 
 /// Parent directories of pod and container state.
@@ -187,7 +188,7 @@ pub(crate) fn record_in(dir: &Path, id: &str) -> Option<Record> {
 }
 
 /// The containers whose exit the shim of the pod in `dir` has recorded.
-pub(crate) fn exits_in(dir: &Path) -> Vec<State> {
+pub(crate) fn exits_in(dir: &Path) -> Vec<ContainerState> {
     let files = names(dir).into_iter().filter(|name| name.starts_with("exit-"));
     files.filter_map(|name| serde_json::from_slice(&fs::read(dir.join(name)).ok()?).ok()).collect()
 }
@@ -212,8 +213,9 @@ fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use corten_shim::LogLimits;
+
     use super::*;
-    use crate::types::LogLimits;
 
     #[test]
     fn ids_must_be_plain_file_names() {

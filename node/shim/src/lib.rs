@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use corten_spec::{ContainerState, Exit, Identity, Propagation, User};
 pub use executable::Executable;
 pub use socket_path::SocketPath;
 
@@ -80,7 +81,7 @@ pub struct Container {
     pub name: String,
     /// Restart count.
     pub attempt: u32,
-    /// Image ID, reported back in [`State`].
+    /// Image ID, reported back in [`ContainerState`].
     pub image: String,
     /// Layers of the image, topmost first.
     pub layers: Vec<PathBuf>,
@@ -227,75 +228,19 @@ pub struct SeccompProfile {
     pub text: String,
 }
 
-/// A bind mount, or a fresh tmpfs if `source` is empty and there is no image.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Mount {
-    /// Path on the host. Empty for an image volume, so that a path in the image is never mistaken for a host path.
-    pub source: PathBuf,
-    /// Path in the container.
-    pub target: PathBuf,
-    /// Read-only.
-    pub read_only: bool,
-    /// Apply `read_only` to submounts too.
-    #[serde(default)]
-    pub recursive: bool,
-    /// Mount propagation mode.
-    #[serde(default)]
-    pub propagation: Propagation,
-    /// Image volume to mount instead of `source`.
-    #[serde(default)]
-    pub image: Option<ImageFiles>,
-}
+/// A mount whose image, if it has one, is resolved to layers.
+pub type Mount = corten_spec::Mount<ResolvedImage>;
 
 /// Source of a read-only image volume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ImageFiles {
-    /// Image ID, reported back in [`State`].
+pub struct ResolvedImage {
+    /// Image ID, reported back in [`ContainerState`].
     #[serde(default)]
     pub id: String,
     /// Layers, topmost first. May be empty.
     pub layers: Vec<PathBuf>,
     /// Subpath in the image; empty for the whole image.
     pub path: PathBuf,
-}
-
-/// Mount propagation mode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Propagation {
-    /// No propagation.
-    #[default]
-    None,
-    /// Mounts propagate from the host to the container.
-    HostToContainer,
-    /// Mounts propagate in both directions.
-    Bidirectional,
-}
-
-/// User and groups that a container is configured to run as.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct User {
-    /// The image's `user[:group]`, resolved against the container's /etc/passwd and /etc/group.
-    pub name: String,
-    /// Overrides the user in `name`.
-    pub uid: Option<u32>,
-    /// Overrides the group in `name`.
-    pub gid: Option<u32>,
-    /// Supplementary groups.
-    pub groups: Vec<u32>,
-    /// Do not add supplementary groups from the container's /etc/group.
-    #[serde(default)]
-    pub strict: bool,
-}
-
-/// Resolved UID and GIDs of a container process.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
-    /// UID.
-    pub uid: u32,
-    /// Primary GID.
-    pub gid: u32,
-    /// All GIDs.
-    pub groups: Vec<u32>,
 }
 
 /// A request to the shim.
@@ -359,7 +304,7 @@ pub enum Reply {
     /// The request succeeded.
     Done,
     /// The container started.
-    Started(State),
+    Started(ContainerState),
     /// The command is running. The descriptors flagged in `streams` accompany this message.
     Streams {
         /// Whether a descriptor was sent for stdin, stdout and stderr, in that order.
@@ -391,43 +336,27 @@ pub struct Pod {
     /// PID of the shim.
     pub pid: i32,
     /// Container states.
-    pub containers: Vec<State>,
+    pub containers: Vec<ContainerState>,
 }
 
-/// Container state reported by the shim.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
-    /// Container ID.
-    pub id: String,
-    /// Name in the pod.
-    pub name: String,
-    /// Restart count.
-    pub attempt: u32,
-    /// Image id.
-    pub image: String,
-    /// IDs of the images mounted as volumes.
-    #[serde(default)]
-    pub mounted: Vec<String>,
-    /// Host PID, while the container is running.
-    pub pid: Option<i32>,
-    /// Identity that the init process started with.
-    #[serde(default)]
-    pub user: Option<Identity>,
-    /// Unix time, nanoseconds.
-    pub started_at: i64,
-    /// Exit status, once the container has exited.
-    pub exit: Option<Exit>,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Exit status of a process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exit {
-    /// Exit code; 128 + signal if it was killed.
-    pub code: i32,
-    /// Signal, or 0.
-    pub signal: i32,
-    /// Killed by the OOM killer.
-    pub oom_killed: bool,
-    /// Unix time, nanoseconds.
-    pub at: i64,
+    fn rewritten(json: &str) -> String {
+        serde_json::to_string(&serde_json::from_str::<Mount>(json).expect("parsed")).expect("serialized")
+    }
+
+    #[test]
+    fn mount_json_is_stable() {
+        let json = concat!(
+            r#"{"source":"","target":"/v","read_only":true,"recursive":true,"propagation":"HostToContainer","#,
+            r#""image":{"id":"sha256:1","layers":["/top","/bottom"],"path":"data"}}"#,
+        );
+        assert_eq!(rewritten(json), json);
+        assert_eq!(
+            rewritten(r#"{"source":"/s","target":"/v","read_only":false}"#),
+            r#"{"source":"/s","target":"/v","read_only":false,"recursive":false,"propagation":"None","image":null}"#,
+        );
+    }
 }

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use corten_shim::{Container, Exit, Pod, PodConfig, Reply, Request, SOCKET, SocketPath, State};
+use corten_shim::{Container, ContainerState, Exit, Pod, PodConfig, Reply, Request, SOCKET, SocketPath};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::container::{self, Started};
@@ -23,7 +23,7 @@ const CHUNK: usize = 64 << 10;
 /// A running or exited container.
 struct ContainerEntry {
     spec: Container,
-    state: State,
+    state: ContainerState,
     log: Log,
     stdin: Option<OwnedFd>,
     terminal: Option<OwnedFd>,
@@ -298,7 +298,7 @@ impl Server {
                 Reply::Failed { reason, message }
             }
             Ok(Started { pid, user, streams: Streams { stdin, stdout, stderr, terminal } }) => {
-                let state = State {
+                let state = ContainerState {
                     id: spec.id.clone(),
                     name: spec.name.clone(),
                     attempt: spec.attempt,
@@ -527,7 +527,7 @@ fn exit_file(dir: &Path, id: &str) -> std::path::PathBuf {
 }
 
 /// Writes a container's exit file, so that a daemon can read the status after this shim is gone.
-fn write_exit_file(dir: &Path, state: &State) {
+fn write_exit_file(dir: &Path, state: &ContainerState) {
     let (path, temporary) = (exit_file(dir, &state.id), dir.join("exit.tmp"));
     let written =
         serde_json::to_vec(state).map_err(std::io::Error::from).and_then(|bytes| std::fs::write(&temporary, bytes));

@@ -5,7 +5,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Cgroups, Hierarchy, subtree};
+use super::directories::subtree;
+use super::{Cgroups, Hierarchy};
 
 impl Cgroups {
     /// Writes values to a cgroup's files, in whichever hierarchy has them. Fails if the kernel rejects one.

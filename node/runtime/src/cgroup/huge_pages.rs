@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Hierarchy, set};
+use super::Hierarchy;
+use super::settings::set;
 
 impl Hierarchy {
     /// Sets a cgroup's huge page limits. Does nothing if `limits` is empty.
@@ -43,9 +44,10 @@ fn enable_hugetlb(mount: &Path, path: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use corten_spec::Resources;
+
     use super::*;
     use crate::cgroup::tests::fake;
-    use crate::types::Resources;
 
     #[test]
     fn limits_are_set_where_the_kernel_has_them() {

@@ -11,8 +11,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Cgroups, Hierarchy, MAX_SHARES, MIN_SHARES, set, shares_of_weight};
-use crate::types::Resources;
+use corten_spec::Resources;
+
+use super::settings::{MAX_SHARES, MIN_SHARES, set, shares_of_weight};
+use super::{Cgroups, Hierarchy};
 
 /// Name of the parent cgroup of all pods, under the root.
 pub(crate) const PODS: &str = "pods";
@@ -201,9 +203,11 @@ impl Cgroups {
 
 #[cfg(test)]
 mod tests {
+    use corten_shim::LogLimits;
+
     use super::*;
     use crate::cgroup::tests::fake;
-    use crate::types::{EngineConfig, LogLimits};
+    use crate::types::EngineConfig;
 
     fn shares(shares: u64) -> Resources {
         Resources { cpu_shares: Some(shares), ..Resources::default() }

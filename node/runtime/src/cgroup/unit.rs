@@ -16,7 +16,8 @@ use std::process::Command;
 
 use parking_lot::Mutex;
 
-use super::{Cgroups, Hierarchy, Settings};
+use super::settings::Settings;
+use super::{Cgroups, Hierarchy};
 
 /// Mount point of cgroup v2 in unified mode. On a hybrid host it contains the hierarchies, and systemd does not remove
 /// v1 limits.

@@ -5,8 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use corten_spec::Usage;
+
 use super::{Cgroups, Hierarchy};
-use crate::types::Usage;
 
 /// Unit of v1's `cpuacct.stat`, in nanoseconds.
 const TICK: u64 = 10_000_000;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_base::blocking;
-use corten_shim::{Pod, Reply, Request, State};
+use corten_shim::{Pod, Reply, Request};
+use corten_spec::{ContainerState, Event, Exit, PodSpec, PodState};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedSender;
@@ -17,7 +18,7 @@ use super::{Engine, SHIM_GROUP};
 use crate::process::Init;
 use crate::shim::{Connection, GONE, SHORT_TIMEOUT, UNRESPONSIVE, call, call_with_short_timeout, connection_error};
 use crate::state_dirs::{self, Record, StateDirs, is_valid_id};
-use crate::types::{ContainerState, Error, Event, Exit, PodSpec, PodState, Result};
+use crate::types::{Error, Result};
 
 /// UIDs of the pods whose shim has an overdue response, so that only the first caller waits for it.
 #[derive(Clone, Default)]
@@ -114,7 +115,6 @@ impl Engine {
             _ => (None, state_dirs::exits_in(&self.dirs.pod(&uid))),
         };
         let netns = shim.filter(|_| !host_network).map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
-        let containers = containers.into_iter().map(ContainerState::from).collect();
         Ok(PodState { uid, namespace, name, netns, containers, broken: shim.is_none() })
     }
 
@@ -191,11 +191,13 @@ async fn subscribe_late(dir: &Path, uid: &str, events: &UnboundedSender<Event>) 
 }
 
 /// A pod's containers according to its directory. Each counts as running until its exit is recorded.
-fn recorded(dir: &Path) -> Vec<State> {
+fn recorded(dir: &Path) -> Vec<ContainerState> {
     let exits = state_dirs::exits_in(dir);
     let state = |id: String| {
         let exited = exits.iter().find(|state| state.id == id).cloned();
-        exited.or_else(|| state_dirs::record_in(dir, &id)?.state).unwrap_or(State { id, ..State::default() })
+        exited
+            .or_else(|| state_dirs::record_in(dir, &id)?.state)
+            .unwrap_or(ContainerState { id, ..ContainerState::default() })
     };
     state_dirs::claimed_in(dir).into_iter().map(state).collect()
 }
@@ -203,7 +205,8 @@ fn recorded(dir: &Path) -> Vec<State> {
 /// Records an exit that the shim has not reported, so that the list of pods agrees with the events.
 fn record_exit(dirs: &StateDirs, uid: &str, id: &str, exit: Exit) {
     let Some(state) = recorded(&dirs.pod(uid)).into_iter().find(|state| state.id == id) else { return };
-    let record = Record { stop_signal: libc::SIGKILL, state: Some(State { pid: None, exit: Some(exit), ..state }) };
+    let record =
+        Record { stop_signal: libc::SIGKILL, state: Some(ContainerState { pid: None, exit: Some(exit), ..state }) };
     if let Err(error) = dirs.claim(uid, id, &record) {
         tracing::warn!(container = id, %error, "cannot record the exit of a container");
     }

@@ -4,10 +4,11 @@
 //! the cgroups, namespaces, mounts and capabilities.
 
 use std::path::Path;
-use std::time::Duration;
+
+use corten_spec::{AppArmor, ContainerSpec, PodSpec, Seccomp};
 
 use super::Engine;
-use crate::types::{AppArmor, ContainerSpec, Error, PodSpec, Resources, Result, Seccomp, User};
+use crate::types::{Error, ImageLayers, Result};
 
 /// Name and UID of the pod, and ID of its container.
 const NAME: &str = "corten-self-test";
@@ -32,9 +33,11 @@ impl Engine {
     async fn start_test_container(&self) -> Result<()> {
         self.create_pod(pod()).await?;
         let directory = self.dirs.pod(NAME);
-        std::fs::create_dir_all(directory.join("layer"))
-            .map_err(Error::io("CreateContainerError", "cannot create the test image"))?;
-        match self.start_container(container(&directory)).await {
+        let layer = directory.join("layer");
+        std::fs::create_dir_all(&layer).map_err(Error::io("CreateContainerError", "cannot create the test image"))?;
+        let spec = container(&directory);
+        let images = ImageLayers::from([(spec.image.clone(), vec![layer])]);
+        match self.start_container(spec, &images).await {
             Err(error) if !error.message.contains("executable file not found") => Err(error),
             _ => Ok(()),
         }
@@ -47,15 +50,7 @@ fn pod() -> PodSpec {
         namespace: "kube-system".to_owned(),
         name: NAME.to_owned(),
         hostname: NAME.to_owned(),
-        host_network: false,
-        host_pid: false,
-        host_ipc: false,
-        share_pid: false,
-        sysctls: Vec::new(),
-        own_users: false,
-        resources: Resources::default(),
-        qos: "BestEffort".to_owned(),
-        grace: Duration::ZERO,
+        ..PodSpec::default()
     }
 }
 
@@ -64,32 +59,12 @@ fn container(directory: &Path) -> ContainerSpec {
         id: NAME.to_owned(),
         pod_uid: NAME.to_owned(),
         name: NAME.to_owned(),
-        attempt: 0,
-        image: String::new(),
-        layers: vec![directory.join("layer")],
         args: vec![NAME.to_owned()],
-        env: Vec::new(),
-        cwd: "/".into(),
-        mounts: Vec::new(),
-        image_volumes: Vec::new(),
-        devices: Vec::new(),
-        user: User::default(),
-        cap_add: Vec::new(),
-        cap_drop: Vec::new(),
-        privileged: false,
-        read_only_root: false,
-        no_new_privileges: false,
         seccomp: Seccomp::Unconfined,
         // Loading the default profile would delay every start after a boot.
         app_armor: AppArmor::Unconfined,
-        unmasked: false,
-        resources: Resources::default(),
         log_path: directory.join("self-test.log"),
-        tty: false,
-        stdin: false,
-        stdin_once: false,
         stop_signal: libc::SIGKILL,
-        oom_score_adj: 0,
-        target: None,
+        ..ContainerSpec::default()
     }
 }

@@ -28,10 +28,10 @@ use std::time::Duration;
 
 use corten_shim::bundle::{Hook, Kind, Process, START_SOCKET};
 pub use corten_shim::bundle::{State, Status};
+use corten_spec::{Resources, Usage};
 
 use crate::cgroup::Cgroups;
 use crate::state_dirs::is_valid_id;
-use crate::types::{Resources, Usage};
 use cgroup_paths::CgroupPaths;
 use config::Config;
 pub use features::features;

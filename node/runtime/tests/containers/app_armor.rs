@@ -50,7 +50,8 @@ async fn a_container_and_its_exec_processes_run_under_its_app_armor_profile() {
         spec
     };
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    let error = engine.start_container(confined("early", &["testbox", "id"])).await.expect_err("refused");
+    let error =
+        engine.start_container(confined("early", &["testbox", "id"]), &fixture.images).await.expect_err("refused");
     if std::fs::read_to_string("/sys/module/apparmor/parameters/enabled").map_or(true, |text| text.trim() != "Y") {
         assert!(error.message.contains("this machine has no AppArmor"), "{error}");
         return;
@@ -59,19 +60,19 @@ async fn a_container_and_its_exec_processes_run_under_its_app_armor_profile() {
     engine.remove_pod("u").await.expect("removed");
 
     let _profile = Profile::load(name.clone());
-    for own_users in [false, true] {
-        engine.create_pod(PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
+    for user_namespace in [false, true] {
+        engine.create_pod(PodSpec { user_namespace, ..Fixture::pod("u") }).await.expect("a pod");
         for (user, no_new_privileges) in [("", true), ("", false), ("app", true), ("app", false)] {
-            let id = format!("c-{own_users}-{user}-{no_new_privileges}");
+            let id = format!("c-{user_namespace}-{user}-{no_new_privileges}");
             let mut spec = confined(&id, &["testbox", "cat", "/proc/self/attr/current", "/etc/passwd"]);
             (spec.user.name, spec.no_new_privileges) = (user.to_owned(), no_new_privileges);
             let (code, output) = run(&fixture, &engine, &mut events, spec).await;
             assert!(output.starts_with(&format!("{name} (enforce)")), "{id}: {output}");
             assert!(code != 0 && output.contains("Permission denied"), "{id}: {output}");
         }
-        engine.start_container(confined("stay", &["testbox", "sleep"])).await.expect("starts");
+        engine.start_container(confined("stay", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
         let args = ["testbox", "cat", "/proc/self/attr/current"].map(str::to_owned).into();
-        let session = engine.exec("u", "stay", ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+        let session = engine.exec("u", "stay", ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
         assert_eq!(read(session.stdout.expect("stdout")).await.trim(), format!("{name} (enforce)"));
         engine.remove_pod("u").await.expect("removed");
     }
@@ -94,10 +95,10 @@ async fn the_default_profile_confines_unprivileged_containers_where_the_host_sup
     ] {
         let mut spec = fixture.container(id, &["testbox", "sleep"]);
         (spec.app_armor, spec.privileged, spec.unmasked) = (app_armor, privileged, true);
-        let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
+        let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs");
         // A setting of the pod's own network namespace, which only the profile protects when /proc is unmasked.
         let args = ["testbox", "write", "/proc/sys/net/ipv4/ip_default_ttl", "63"].map(str::to_owned).into();
-        let session = engine.exec("u", id, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+        let session = engine.exec("u", id, ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
         assert_eq!(session.exit.await, Ok(i32::from(is_confined)), "{id}");
         let label = std::fs::read_to_string(format!("/proc/{pid}/attr/current")).unwrap_or_default();
         assert_eq!(label.trim() == "corten-default (enforce)", is_confined, "{id}: {label}");

@@ -13,13 +13,20 @@ async fn a_container_runs_logs_and_exits() {
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     engine.create_pod(Fixture::pod("u")).await.expect("creation is idempotent");
-    let state = engine.start_container(fixture.container("one", &["testbox", "env"])).await.expect("starts");
+    let state =
+        engine.start_container(fixture.container("one", &["testbox", "env"]), &fixture.images).await.expect("starts");
     assert!(state.pid.is_some());
     assert_eq!(wait_for_exit(&mut events, "one").await.code, 0);
     assert!(fixture.output("one").contains("COLOR=rust"), "{}", fixture.output("one"));
-    engine.start_container(fixture.container("two", &["/testbox", "exit", "3"])).await.expect("starts");
+    engine
+        .start_container(fixture.container("two", &["/testbox", "exit", "3"]), &fixture.images)
+        .await
+        .expect("starts");
     assert_eq!(wait_for_exit(&mut events, "two").await.code, 3);
-    let error = engine.start_container(fixture.container("three", &["nothing"])).await.expect_err("no such program");
+    let error = engine
+        .start_container(fixture.container("three", &["nothing"]), &fixture.images)
+        .await
+        .expect_err("no such program");
     assert_eq!(
         (error.reason.as_str(), error.message.as_str()),
         ("StartError", "exec: \"nothing\": executable file not found in $PATH")
@@ -51,7 +58,10 @@ async fn a_pod_shares_host_namespaces_on_request() {
     for shared in [false, true] {
         let pod = PodSpec { host_network: shared, host_pid: shared, host_ipc: shared, ..Fixture::pod("u") };
         engine.create_pod(pod).await.expect("a pod");
-        let state = engine.start_container(fixture.container("c", &["testbox", "sleep"])).await.expect("starts");
+        let state = engine
+            .start_container(fixture.container("c", &["testbox", "sleep"]), &fixture.images)
+            .await
+            .expect("starts");
         let pid = state.pid.expect("it runs").to_string();
         for kind in ["net", "pid", "ipc"] {
             assert_eq!(namespace_of(&pid, kind) == namespace_of("self", kind), shared, "{kind}");
@@ -68,20 +78,26 @@ async fn a_container_is_confined() {
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mut spec = fixture.container("id", &["testbox", "id"]);
     spec.user = User { name: "app".to_owned(), ..User::default() };
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     wait_for_exit(&mut events, "id").await;
     let output = fixture.output("id");
     assert!(output.contains("1000"), "{output}");
     let mut spec = fixture.container("ro", &["testbox", "write", "/file", "x"]);
     spec.read_only_root = true;
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     assert_ne!(wait_for_exit(&mut events, "ro").await.code, 0, "the root is read-only");
     engine
-        .start_container(fixture.container("proc", &["testbox", "write", "/proc/sys/kernel/panic", "0"]))
+        .start_container(
+            fixture.container("proc", &["testbox", "write", "/proc/sys/kernel/panic", "0"]),
+            &fixture.images,
+        )
         .await
         .expect("starts");
     assert_ne!(wait_for_exit(&mut events, "proc").await.code, 0, "kernel settings are read-only");
-    engine.start_container(fixture.container("ls", &["testbox", "ls", "/proc"])).await.expect("starts");
+    engine
+        .start_container(fixture.container("ls", &["testbox", "ls", "/proc"]), &fixture.images)
+        .await
+        .expect("starts");
     wait_for_exit(&mut events, "ls").await;
     let processes = fixture.output("ls").split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
     assert_eq!(processes, 1, "it sees only its own process");
@@ -91,7 +107,7 @@ async fn a_container_is_confined() {
     let mut spec = fixture.container("mount", &["testbox", "cat", "/deep/down/greeting"]);
     spec.mounts =
         vec![Mount { source: volume, target: PathBuf::from("/deep/down"), read_only: true, ..Mount::default() }];
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     wait_for_exit(&mut events, "mount").await;
     assert_eq!(fixture.output("mount"), "hello");
 }
@@ -102,7 +118,10 @@ async fn too_much_memory_is_an_oom_kill() {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("hungry", &["testbox", "memory", "200"])).await.expect("starts");
+    engine
+        .start_container(fixture.container("hungry", &["testbox", "memory", "200"]), &fixture.images)
+        .await
+        .expect("starts");
     let exit = wait_for_exit(&mut events, "hungry").await;
     assert_eq!((exit.code, exit.oom_killed), (137, true));
 }
@@ -114,9 +133,12 @@ async fn commands_run_inside_and_streams_are_attached() {
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mut spec = fixture.container("main", &["testbox", "cat-stdin"]);
     spec.stdin = true;
-    engine.start_container(spec).await.expect("starts");
-    let run =
-        |args: &[&str], tty| ExecSpec { args: args.iter().map(|&arg| arg.to_owned()).collect(), tty, stdin: false };
+    engine.start_container(spec, &fixture.images).await.expect("starts");
+    let run = |args: &[&str], tty| ExecSpec {
+        args: args.iter().map(|&arg| arg.to_owned()).collect(),
+        tty,
+        ..ExecSpec::default()
+    };
     let session = engine.exec("u", "main", run(&["testbox", "echo", "hi"], false)).await.expect("runs");
     assert_eq!(read(session.stdout.expect("stdout")).await, "hi\n");
     assert_eq!(session.exit.await, Ok(0));
@@ -141,7 +163,11 @@ async fn containers_outlive_the_engine_and_leave_nothing_behind() {
     let Some(fixture) = Fixture::new() else { return };
     let first = fixture.engine().await;
     first.create_pod(Fixture::pod("u")).await.expect("a pod");
-    let pid = first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts").pid;
+    let pid = first
+        .start_container(fixture.container("long", &["testbox", "sleep"]), &fixture.images)
+        .await
+        .expect("starts")
+        .pid;
     drop(first);
     let second = fixture.engine().await;
     second.adopt().await.expect("adopts");
@@ -150,7 +176,7 @@ async fn containers_outlive_the_engine_and_leave_nothing_behind() {
     assert_eq!((pods.len(), pods[0].containers[0].pid), (1, pid), "the same process");
     second.signal("u", "long", 9).await.expect("signalled");
     assert_eq!(wait_for_exit(&mut events, "long").await.code, 137);
-    second.start_container(fixture.container("other", &["testbox", "sleep"])).await.expect("starts");
+    second.start_container(fixture.container("other", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     purge(&fixture.config).await.expect("purged");
     let root = fixture.config.cgroup_root.display().to_string();
     for entry in std::fs::read_dir("/proc").expect("processes").flatten() {

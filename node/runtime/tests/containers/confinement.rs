@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corten_runtime::{ExecSpec, Mount, User};
 
-use crate::fixture::{Fixture, run};
+use crate::fixture::{Fixture, IMAGE, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_host_state_leaks_into_a_container() {
@@ -87,7 +87,11 @@ async fn device_nodes_are_private_and_only_default_devices_open() {
     assert!(output.contains("Operation not permitted") || output.contains("Permission denied"), "{output}");
     let spec = fixture.container("null", &["testbox", "write", "/dev/null", "x"]);
     assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0);
-    let pid = engine.start_container(fixture.container("stay", &["testbox", "sleep"])).await.expect("starts").pid;
+    let pid = engine
+        .start_container(fixture.container("stay", &["testbox", "sleep"]), &fixture.images)
+        .await
+        .expect("starts")
+        .pid;
     let container_null = PathBuf::from(format!("/proc/{}/root/dev/null", pid.expect("it runs")));
     std::fs::set_permissions(&container_null, std::fs::Permissions::from_mode(0o600)).expect("set");
     let host_null = std::fs::metadata("/dev/null").expect("there");
@@ -104,11 +108,15 @@ async fn exec_rejects_a_replaced_dev_null() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    let pid = engine.start_container(fixture.container("c", &["testbox", "sleep"])).await.expect("starts").pid;
+    let pid = engine
+        .start_container(fixture.container("c", &["testbox", "sleep"]), &fixture.images)
+        .await
+        .expect("starts")
+        .pid;
     let null = PathBuf::from(format!("/proc/{}/root/dev/null", pid.expect("it runs")));
     let run = || {
         let args = ["testbox", "id"].map(str::to_owned).into();
-        engine.exec("u", "c", ExecSpec { args, tty: false, stdin: false })
+        engine.exec("u", "c", ExecSpec { args, ..ExecSpec::default() })
     };
     assert_eq!(run().await.expect("runs").exit.await, Ok(0));
     // The last target is the host's /dev/null, reached through the shim's stdin.
@@ -158,7 +166,7 @@ async fn image_symlinks_cannot_escape_the_root() {
     assert_ne!(run(&fixture, &engine, &mut events, spec).await.0, 0, "it is read-only");
     let mut spec = fixture.container("magic", &["testbox", "exit", "0"]);
     spec.mounts = vec![mount(&volume, "/magic/in")];
-    let error = engine.start_container(spec).await.expect_err("refused");
+    let error = engine.start_container(spec, &fixture.images).await.expect_err("refused");
     assert!(error.message.contains("cannot create the mount point /magic/in"), "{error}");
 }
 
@@ -171,8 +179,10 @@ async fn an_image_cannot_have_its_own_proc_or_dev() {
         let link = fixture.layer.join(name);
         let outside = fixture.dir.path().join(format!("made-{name}"));
         symlink(format!("../../../../../../../..{}", outside.display()), &link).expect("linked");
-        let error =
-            engine.start_container(fixture.container(name, &["testbox", "exit", "0"])).await.expect_err("refused");
+        let error = engine
+            .start_container(fixture.container(name, &["testbox", "exit", "0"]), &fixture.images)
+            .await
+            .expect_err("refused");
         assert!(error.message.contains(&format!("/{name} of the image must be an ordinary directory")), "{error}");
         assert!(!outside.exists(), "created on the host: {}", outside.display());
         std::fs::remove_file(&link).expect("removed");
@@ -182,16 +192,15 @@ async fn an_image_cannot_have_its_own_proc_or_dev() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_of_many_layers_mounts() {
     let Some(mut fixture) = Fixture::new() else { return };
-    fixture.layer = fixture.dir.path().join("layer");
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    let mut spec = fixture.container("many", &["testbox", "exit", "0"]);
+    let spec = fixture.container("many", &["testbox", "exit", "0"]);
     for number in 0..100 {
         // Names of realistic length that contain the separators of mount options.
         let layer = fixture.dir.path().join(format!("{number:0>64},:"));
         std::fs::create_dir_all(&layer).expect("created");
-        spec.layers.insert(0, layer);
+        fixture.images.get_mut(IMAGE).expect("the image").insert(0, layer);
     }
     assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0);
 }

@@ -26,7 +26,7 @@ async fn start_failures_have_a_reason_and_message() {
         (lost, "CreateContainerError", unknown),
         (fixture.container("odd", &["/odd"]), "StartError", "exec \"/odd\": exec format error"),
     ] {
-        let error = engine.start_container(spec).await.expect_err("it cannot run");
+        let error = engine.start_container(spec, &fixture.images).await.expect_err("it cannot run");
         assert_eq!((error.reason.as_str(), error.message.as_str()), (reason, message));
     }
 }
@@ -37,7 +37,7 @@ async fn a_fork_bomb_is_contained_by_its_pids_limit() {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("other", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("other", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let mut spec = fixture.container("bomb", &["testbox", "spawn", "100"]);
     spec.resources.pids_limit = Some(20);
     let (code, output) = run(&fixture, &engine, &mut events, spec).await;
@@ -87,16 +87,16 @@ async fn killing_a_shim_or_pause_process_loses_only_its_pod() {
 
     // The kernel protects a PID namespace's init from signals sent inside the namespace.
     for (pod, id) in [("u", "main"), ("shared", "neighbour")] {
-        engine.start_container(container(pod, id, &["testbox", "sleep"])).await.expect("starts");
+        engine.start_container(container(pod, id, &["testbox", "sleep"]), &fixture.images).await.expect("starts");
         let args = ["testbox", "kill", "1"].map(str::to_owned).to_vec();
-        let session = engine.exec(pod, id, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+        let session = engine.exec(pod, id, ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
         let code = tokio::time::timeout(Duration::from_secs(5), session.exit).await.expect("it ends");
         assert_eq!(code, Ok(0), "{pod}");
     }
     // A container in the host's PID namespace can kill host processes.
     for (id, victim, lost) in [("foreign", &*pause, "shared"), ("child", "parent", "open")] {
         // The shim may die before it reports the start.
-        let _ = engine.start_container(container("open", id, &["testbox", "kill", victim])).await;
+        let _ = engine.start_container(container("open", id, &["testbox", "kill", victim]), &fixture.images).await;
         let pod_lost =
             async { while events.recv().await.expect("events") != (Event::PodLost { pod_uid: lost.to_owned() }) {} };
         tokio::time::timeout(Duration::from_secs(10), pod_lost).await.expect("the loss is reported");
@@ -120,7 +120,7 @@ async fn break_cgroups(fixture: &Fixture) {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let mount = hierarchy();
     mount_bind(&*mount, &*mount).expect("mounted");
     mount_remount(&*mount, MountFlags::BIND | MountFlags::RDONLY, "").expect("read-only");

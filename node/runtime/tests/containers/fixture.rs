@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_runtime::{
-    AppArmor, ContainerSpec, Engine, EngineConfig, Event, LogLimits, PodSpec, Resources, Seccomp, User, purge,
+    AppArmor, ContainerSpec, Engine, EngineConfig, Event, ImageLayers, LogLimits, PodSpec, Resources, purge,
 };
 use tokio::sync::mpsc::UnboundedReceiver;
+
+/// ID of the image that has `Fixture::layer` as its only layer.
+pub(crate) const IMAGE: &str = "sha256:0";
 
 pub(crate) struct Fixture {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) config: EngineConfig,
     pub(crate) layer: PathBuf,
+    pub(crate) images: ImageLayers,
 }
 
 impl Fixture {
@@ -40,7 +44,8 @@ impl Fixture {
             logs: LogLimits::default(),
             is_inner: false,
         };
-        Some(Self { dir, config, layer })
+        let images = ImageLayers::from([(IMAGE.to_owned(), vec![layer.clone()])]);
+        Some(Self { dir, config, layer, images })
     }
 
     pub(crate) async fn engine(&self) -> Arc<Engine> {
@@ -53,15 +58,8 @@ impl Fixture {
             namespace: "a".to_owned(),
             name: "p".to_owned(),
             hostname: "host-of-p".to_owned(),
-            host_network: false,
-            host_pid: false,
-            host_ipc: false,
-            share_pid: false,
-            sysctls: Vec::new(),
-            own_users: false,
-            resources: Resources::default(),
             qos: "Burstable".to_owned(),
-            grace: Duration::ZERO,
+            ..PodSpec::default()
         }
     }
 
@@ -70,32 +68,14 @@ impl Fixture {
             id: id.to_owned(),
             pod_uid: "u".to_owned(),
             name: "c".to_owned(),
-            attempt: 0,
-            image: "sha256:0".to_owned(),
-            layers: vec![self.layer.clone()],
+            image: IMAGE.to_owned(),
             args: args.iter().map(|&arg| arg.to_owned()).collect(),
             env: vec!["PATH=/".to_owned(), "COLOR=rust".to_owned()],
-            cwd: PathBuf::from("/"),
-            mounts: Vec::new(),
-            image_volumes: Vec::new(),
-            devices: Vec::new(),
-            user: User::default(),
-            cap_add: Vec::new(),
-            cap_drop: Vec::new(),
-            privileged: false,
-            read_only_root: false,
             no_new_privileges: true,
-            seccomp: Seccomp::Default,
             app_armor: AppArmor::Unconfined,
-            unmasked: false,
             resources: Resources { memory_limit: Some(64 << 20), ..Resources::default() },
             log_path: self.log(id),
-            tty: false,
-            stdin: false,
-            stdin_once: false,
-            stop_signal: libc::SIGTERM,
-            oom_score_adj: 0,
-            target: None,
+            ..ContainerSpec::default()
         }
     }
 
@@ -154,7 +134,7 @@ pub(crate) async fn run(
     spec: ContainerSpec,
 ) -> (i32, String) {
     let id = spec.id.clone();
-    engine.start_container(spec).await.unwrap_or_else(|error| panic!("{id} failed to start: {error}"));
+    engine.start_container(spec, &fixture.images).await.unwrap_or_else(|error| panic!("{id} failed to start: {error}"));
     let exit = wait_for_exit(events, &id).await;
     (exit.code, fixture.output(&id))
 }

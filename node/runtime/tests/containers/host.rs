@@ -82,7 +82,7 @@ async fn containers_inherit_nothing_from_the_engines_parent() {
     rustix::thread::sched_setaffinity(None, &one_cpu).expect("pinned");
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let spec = corten_runtime::ContainerSpec { oom_score_adj: 900, ..fixture.container("c", &["testbox", "sleep"]) };
-    let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
+    let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs");
     let read = |file: &str| {
         let text = fs::read_to_string(format!("/proc/{pid}/{file}")).expect(file);
         text.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -14,7 +14,8 @@ async fn start(fixture: &Fixture, engine: &Engine, volumes: &[&str], mounts: Vec
     let image_volumes = volumes.iter().map(|path| (*path).to_owned()).collect();
     let spec =
         ContainerSpec { image_volumes, mounts, read_only_root: true, ..fixture.container("c", &["testbox", "sleep"]) };
-    format!("/proc/{}/root", engine.start_container(spec).await.expect("starts").pid.expect("runs")).into()
+    format!("/proc/{}/root", engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs"))
+        .into()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,8 +32,8 @@ async fn a_volume_is_a_writable_copy_that_ends_with_its_container() {
     chown(&data, Some(999), Some(998)).expect("changed");
     fs::set_permissions(&data, fs::Permissions::from_mode(0o2770)).expect("changed");
     let engine = fixture.engine().await;
-    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
-        engine.create_pod(PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
+    for (user_namespace, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
+        engine.create_pod(PodSpec { user_namespace, ..Fixture::pod("u") }).await.expect("a pod");
         let root = start(&fixture, &engine, &["/data/", "../new/./dir", "/"], Vec::new()).await;
         let volume = root.join("srv/data");
         for name in ["", "seed", "link", "fifo"] {

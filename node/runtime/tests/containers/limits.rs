@@ -31,7 +31,7 @@ async fn all_limits_reach_the_cgroup_files() {
         cpuset: Some("0".to_owned()),
         ..protected
     };
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     let container = "pods/burstable/podu/c";
     for (v2_file, v1_file, values) in [
         ("cpu.weight", "cpu.shares", ["59", "512"]),

@@ -67,13 +67,13 @@ async fn host_mounts_propagate_according_to_the_mode() {
     for (name, propagation, _) in kinds {
         let mut spec = fixture.container(name, &["testbox", "sleep"]);
         spec.mounts = vec![Mount { propagation, ..volume(shared.path()) }];
-        engine.start_container(spec).await.expect("starts");
+        engine.start_container(spec, &fixture.images).await.expect("starts");
     }
     let later = Tmpfs::mount_at(shared.path().join("later"));
     std::fs::write(later.path().join("greeting"), "hello").expect("written");
     let cat = async |name: &str, path: &str| {
         let args = ["testbox", "cat", path].map(str::to_owned).into();
-        let session = engine.exec("u", name, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+        let session = engine.exec("u", name, ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
         read(session.stdout.expect("stdout")).await
     };
     for (name, _, tag) in kinds {
@@ -101,7 +101,7 @@ async fn propagation_from_a_private_mount_is_rejected() {
     {
         let mut spec = fixture.container("c", &["testbox", "sleep"]);
         spec.mounts = vec![Mount { propagation, ..volume(alone.path()) }];
-        let error = engine.start_container(spec).await.expect_err("refused");
+        let error = engine.start_container(spec, &fixture.images).await.expect_err("refused");
         let path = alone.path();
         assert_eq!(error.message, format!("path {path:?} is mounted on {path:?} but it is not {what}"));
     }
@@ -109,7 +109,7 @@ async fn propagation_from_a_private_mount_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn image_volumes_are_read_only_and_noexec() {
-    let Some(fixture) = Fixture::new() else { return };
+    let Some(mut fixture) = Fixture::new() else { return };
     let layers = ["top", "bottom"].map(|name| fixture.dir.path().join(name));
     for layer in &layers {
         std::fs::create_dir_all(layer.join("data")).expect("created");
@@ -118,20 +118,20 @@ async fn image_volumes_are_read_only_and_noexec() {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    let image = |layers: &[PathBuf], part: &str| Mount {
-        image: Some(ImageFiles { id: "tools".to_owned(), layers: layers.to_vec(), path: PathBuf::from(part) }),
-        read_only: true,
-        ..volume(Path::new(""))
+    let mount_image = |fixture: &mut Fixture, layers: &[PathBuf], part: &str| {
+        fixture.images.insert("tools".to_owned(), layers.to_vec());
+        let image = Some(ImageFiles { id: "tools".to_owned(), path: PathBuf::from(part) });
+        vec![Mount { image, read_only: true, ..volume(Path::new("")) }]
     };
-    for (name, args, mount, expected) in [
-        ("whole", ["ls", "/v/data"], image(&layers, ""), (0, "bottom\ntop")),
-        ("part", ["ls", "/v"], image(&layers, "data"), (0, "bottom\ntop")),
-        ("one", ["ls", "/v"], image(&layers[..1], "data"), (0, "top")),
-        ("file", ["cat", "/v"], image(&layers[..1], "data/top"), (0, "x")),
-        ("empty", ["ls", "/v"], image(&[], ""), (0, "")),
+    for (name, args, layers, part, expected) in [
+        ("whole", ["ls", "/v/data"], &layers[..], "", (0, "bottom\ntop")),
+        ("part", ["ls", "/v"], &layers[..], "data", (0, "bottom\ntop")),
+        ("one", ["ls", "/v"], &layers[..1], "data", (0, "top")),
+        ("file", ["cat", "/v"], &layers[..1], "data/top", (0, "x")),
+        ("empty", ["ls", "/v"], &[], "", (0, "")),
     ] {
         let mut spec = fixture.container(name, &["testbox", args[0], args[1]]);
-        spec.mounts = vec![mount];
+        spec.mounts = mount_image(&mut fixture, layers, part);
         let (code, output) = run(&fixture, &engine, &mut events, spec).await;
         assert_eq!((code, output.as_str()), expected, "{name}");
     }
@@ -142,18 +142,19 @@ async fn image_volumes_are_read_only_and_noexec() {
     );
     for (name, path, layers) in [("write", "/v/data/new", &layers[..]), ("fill", "/v/new", &[])] {
         let mut spec = fixture.container(name, &["testbox", "write", path, "x"]);
-        spec.mounts = vec![image(layers, "")];
+        spec.mounts = mount_image(&mut fixture, layers, "");
         assert_ne!(run(&fixture, &engine, &mut events, spec).await.0, 0, "{name}: it is read-only");
     }
     let mut spec = fixture.container("run", &["/v/testbox", "id"]);
-    spec.mounts = vec![image(std::slice::from_ref(&fixture.layer), "")];
-    let error = engine.start_container(spec).await.expect_err("no programs");
+    let programs = [fixture.layer.clone()];
+    spec.mounts = mount_image(&mut fixture, &programs, "");
+    let error = engine.start_container(spec, &fixture.images).await.expect_err("no programs");
     assert!(error.message.contains("permission denied"), "{error}");
     // A subpath never resolves on the host, even for an image without layers.
     for (layers, part) in [(&layers[..], "none"), (&layers[..1], "etc"), (&[], "etc"), (&[], "proc/self/root")] {
         let mut spec = fixture.container("missing", &["testbox", "id"]);
-        spec.mounts = vec![image(layers, part)];
-        let error = engine.start_container(spec).await.expect_err("nothing there");
+        spec.mounts = mount_image(&mut fixture, layers, part);
+        let error = engine.start_container(spec, &fixture.images).await.expect_err("nothing there");
         let expected = format!("ImageVolumeMountFailed: cannot find {part} in the image: ");
         assert!(error.reason == "CreateContainerError" && error.message.starts_with(&expected), "{error}");
     }

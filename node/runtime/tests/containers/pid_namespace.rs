@@ -17,7 +17,7 @@ async fn a_pod_may_share_one_pid_namespace() {
     let mut pod = Fixture::pod("u");
     pod.share_pid = true;
     engine.create_pod(pod).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let (code, output) =
         run(&fixture, &engine, &mut events, fixture.container("ls", &["testbox", "ls", "/proc"])).await;
     assert_eq!((code, processes(&output)), (0, 3), "the pause process, the other container and itself: {output}");
@@ -34,7 +34,7 @@ async fn a_pod_may_share_one_pid_namespace() {
     engine.signal("u", "main", 9).await.expect("signalled");
     assert_eq!(wait_for_exit(&mut events, "main").await.code, 137);
     engine
-        .start_container(fixture.container("next", &["testbox", "sleep"]))
+        .start_container(fixture.container("next", &["testbox", "sleep"]), &fixture.images)
         .await
         .expect("the namespace is still there");
     engine.remove_pod("u").await.expect("removed");
@@ -46,18 +46,18 @@ async fn a_container_may_join_the_pid_namespace_of_another() {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let mut spec = fixture.container("debug", &["testbox", "ls", "/proc"]);
     spec.target = Some("main".to_owned());
     let (code, output) = run(&fixture, &engine, &mut events, spec).await;
     assert_eq!((code, processes(&output)), (0, 2), "{output}");
     let mut spec = fixture.container("late", &["testbox", "sleep"]);
     spec.target = Some("nobody".to_owned());
-    assert!(engine.start_container(spec).await.is_err());
+    assert!(engine.start_container(spec, &fixture.images).await.is_err());
     // Containers that joined the target's namespace exit with it.
     let mut spec = fixture.container("long", &["testbox", "sleep"]);
     spec.target = Some("main".to_owned());
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     engine.signal("u", "main", 9).await.expect("signalled");
     assert_eq!(wait_for_exit(&mut events, "long").await.code, 137);
 }
@@ -68,7 +68,10 @@ async fn limits_change_while_a_container_runs() {
     let engine = fixture.engine().await;
     let mut events = engine.events();
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "memory", "40"])).await.expect("starts");
+    engine
+        .start_container(fixture.container("main", &["testbox", "memory", "40"]), &fixture.images)
+        .await
+        .expect("starts");
     let limit = |mib: i64| Resources { memory_limit: Some(mib << 20), cpu_shares: Some(512), ..Resources::default() };
     engine.update("u", Some("main"), limit(128)).await.expect("more");
     engine.update("u", None, limit(256)).await.expect("the pod, too");

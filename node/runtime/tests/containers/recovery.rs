@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_runtime::{AppArmor, ContainerSpec, Engine, ImageFiles, Mount, Propagation, Seccomp};
+use corten_runtime::{AppArmor, ContainerSpec, Engine, ExecSpec, ImageFiles, Mount, Propagation, Seccomp};
 
 use crate::fixture::{Fixture, run, wait_for_exit};
 
@@ -24,7 +24,7 @@ async fn an_interrupted_removal_is_finished() {
     let root = fixture.config.cgroup_root.display().to_string();
     let first = fixture.engine().await;
     first.create_pod(Fixture::pod("u")).await.expect("a pod");
-    first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts");
+    first.start_container(fixture.container("long", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let dir = fixture.config.run_dir.join("pods/u");
     std::fs::rename(dir.join("pod.json"), dir.join("removing.json")).expect("marked for removal");
     drop(first);
@@ -42,7 +42,7 @@ async fn a_broken_pod_is_recreated() {
     let state = first.create_pod(Fixture::pod("u")).await.expect("a pod");
     let netns = state.netns.expect("a network namespace");
     let shim: i32 = netns.components().nth(2).and_then(|part| part.as_os_str().to_str()?.parse().ok()).expect("a pid");
-    first.start_container(fixture.container("long", &["testbox", "sleep"])).await.expect("starts");
+    first.start_container(fixture.container("long", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let mut events = first.events();
     rustix::process::kill_process(rustix::process::Pid::from_raw(shim).expect("a pid"), rustix::process::Signal::KILL)
         .expect("killed");
@@ -60,7 +60,10 @@ async fn a_broken_pod_is_recreated() {
     let again = second.create_pod(Fixture::pod("u")).await.expect("a pod");
     assert!(!again.broken && again.containers.is_empty());
     let mut events = second.events();
-    second.start_container(fixture.container("long", &["testbox", "exit", "4"])).await.expect("the same id is free");
+    second
+        .start_container(fixture.container("long", &["testbox", "exit", "4"]), &fixture.images)
+        .await
+        .expect("the same id is free");
     assert_eq!(wait_for_exit(&mut events, "long").await.code, 4);
 }
 
@@ -75,6 +78,7 @@ async fn concurrent_operations_leave_nothing_behind() {
         let mut spec = fixture.container(&format!("c{number}"), &["testbox", "sleep"]);
         let uid = format!("u{}", number % 2);
         spec.pod_uid.clone_from(&uid);
+        let images = fixture.images.clone();
         tasks.push(tokio::spawn(async move {
             match number % 4 {
                 0 | 1 => drop(engine.create_pod(Fixture::pod(&uid)).await),
@@ -82,7 +86,7 @@ async fn concurrent_operations_leave_nothing_behind() {
                 _ => {}
             }
             let id = spec.id.clone();
-            let _ = engine.start_container(spec).await;
+            let _ = engine.start_container(spec, &images).await;
             let _ = engine.kill(&uid, &id).await;
             let _ = engine.remove_container(&uid, &id).await;
         }));
@@ -106,9 +110,9 @@ async fn without_a_pid_namespace_children_end_with_their_container() {
     let mut pod = Fixture::pod("u");
     pod.host_pid = true;
     engine.create_pod(pod).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let command = ["testbox", "sleep"].map(str::to_owned).to_vec();
-    let spec = corten_runtime::ExecSpec { args: command, tty: false, stdin: false };
+    let spec = ExecSpec { args: command, ..ExecSpec::default() };
     let session = engine.exec("u", "main", spec).await.expect("runs");
     engine.signal("u", "main", 9).await.expect("signalled");
     assert_eq!(wait_for_exit(&mut events, "main").await.code, 137);
@@ -121,7 +125,8 @@ type EnableFeature = fn(&mut ContainerSpec);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn features_that_an_older_shim_lacks_are_rejected() {
-    let Some(fixture) = Fixture::new() else { return };
+    let Some(mut fixture) = Fixture::new() else { return };
+    fixture.images.insert(ImageFiles::default().id, Vec::new());
     let engine = fixture.engine().await;
     let mut events = engine.events();
     let features: [(&str, EnableFeature); 6] = [
@@ -150,7 +155,7 @@ async fn features_that_an_older_shim_lacks_are_rejected() {
     for (what, enable) in features {
         let mut spec = container("refused");
         enable(&mut spec);
-        let error = engine.start_container(spec).await.expect_err("refused");
+        let error = engine.start_container(spec, &fixture.images).await.expect_err("refused");
         let expected = format!("container \"c\" needs {what}, but its pod was created by an older corten");
         assert!(error.message.starts_with(&expected), "{error}");
     }
@@ -169,7 +174,7 @@ async fn a_purge_honors_grace_periods() {
         engine.create_pod(corten_runtime::PodSpec { grace, ..Fixture::pod(uid) }).await.expect("a pod");
         let mut spec = fixture.container(id, &["testbox", program]);
         spec.pod_uid = uid.to_owned();
-        engine.start_container(spec).await.expect("starts");
+        engine.start_container(spec, &fixture.images).await.expect("starts");
     }
     let listening = async {
         while !fixture.output("well-behaved").contains("serves") {

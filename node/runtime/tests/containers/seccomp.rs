@@ -37,10 +37,10 @@ async fn the_profile_applies_to_the_container_and_its_exec_processes() {
     assert!(code != 0 && output.contains("os error 17"), "{output}");
     let mut spec = fixture.container("stay", &["testbox", "sleep"]);
     spec.seccomp = profile(&fixture, text);
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     let command = |path: &str| {
         let args = ["testbox", "write", path, "x"].map(str::to_owned).into();
-        ExecSpec { args, tty: false, stdin: false }
+        ExecSpec { args, ..ExecSpec::default() }
     };
     let exit = engine.exec("u", "stay", command("/file")).await.expect("runs").exit.await;
     assert_ne!(exit, Ok(0), "the profile applies to exec too");
@@ -59,7 +59,7 @@ async fn an_unusable_profile_is_reported() {
     ] {
         let mut spec = fixture.container("c", &["testbox", "id"]);
         spec.seccomp = text.map_or_else(|| Seccomp::File(file.clone()), |text| profile(&fixture, text));
-        let error = engine.start_container(spec).await.expect_err("refused");
+        let error = engine.start_container(spec, &fixture.images).await.expect_err("refused");
         assert_eq!(error.reason, "CreateContainerError");
         assert!(error.message.starts_with(&format!("cannot load seccomp profile {file:?}: {expected}")), "{error}");
     }

@@ -7,7 +7,7 @@ use corten_runtime::{ExecSpec, Session};
 use crate::fixture::{Fixture, read, run, wait_for_exit};
 
 fn command(args: &[&str], tty: bool, stdin: bool) -> ExecSpec {
-    ExecSpec { args: args.iter().map(|&arg| arg.to_owned()).collect(), tty, stdin }
+    ExecSpec { args: args.iter().map(|&arg| arg.to_owned()).collect(), tty, stdin, live: true }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,7 +30,7 @@ async fn stdin_once_closes_stdin_after_the_first_attach() {
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mut spec = fixture.container("cat", &["testbox", "cat-stdin"]);
     (spec.stdin, spec.stdin_once) = (true, true);
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     let Session { stdin, stdout, exit, .. } = engine.attach("u", "cat").await.expect("attaches");
     let stdin = stdin.expect("stdin");
     rustix::io::write(&stdin, b"all there is\n").expect("written");
@@ -48,7 +48,7 @@ async fn a_slow_attached_reader_gets_all_output() {
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
     let mut spec = fixture.container("cat", &["testbox", "cat-stdin"]);
     (spec.stdin, spec.stdin_once) = (true, true);
-    engine.start_container(spec).await.expect("starts");
+    engine.start_container(spec, &fixture.images).await.expect("starts");
     let Session { stdin, stdout, exit, .. } = engine.attach("u", "cat").await.expect("attaches");
     let line = format!("{:0>1023}\n", 7);
     let all = line.repeat(600);
@@ -69,7 +69,7 @@ async fn an_abandoned_exec_process_is_killed() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let count = async || {
         let session = engine.exec("u", "main", command(&["testbox", "ls", "/proc"], false, false)).await.expect("runs");
         let text = read(session.stdout.expect("stdout")).await;
@@ -92,7 +92,7 @@ async fn a_terminal_has_a_size() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
     engine.create_pod(Fixture::pod("u")).await.expect("a pod");
-    engine.start_container(fixture.container("main", &["testbox", "sleep"])).await.expect("starts");
+    engine.start_container(fixture.container("main", &["testbox", "sleep"]), &fixture.images).await.expect("starts");
     let session = engine.exec("u", "main", command(&["testbox", "shell"], true, true)).await.expect("runs");
     let (stdin, stdout) = (session.stdin.expect("stdin"), session.stdout.expect("stdout"));
     session.resize.send((97, 31)).await.expect("sent");
@@ -115,13 +115,14 @@ async fn terminals_come_from_the_containers_devpts() {
     use std::os::unix::fs::MetadataExt;
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
-    for (own_users, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
-        engine.create_pod(corten_runtime::PodSpec { own_users, ..Fixture::pod("u") }).await.expect("a pod");
+    for (user_namespace, first_id) in [(false, 0), (true, corten_shim::IDS_PER_POD)] {
+        engine.create_pod(corten_runtime::PodSpec { user_namespace, ..Fixture::pod("u") }).await.expect("a pod");
         let mut spec = fixture.container("c", &["testbox", "sleep"]);
         (spec.tty, spec.read_only_root, spec.user.uid) = (true, true, Some(1000));
-        let pid = engine.start_container(spec).await.expect("starts").pid.expect("runs");
+        let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs");
         let args = ["testbox", "sleep"].map(str::to_owned).into();
-        let _session = engine.exec("u", "c", ExecSpec { args, tty: true, stdin: true }).await.expect("runs");
+        let _session =
+            engine.exec("u", "c", ExecSpec { args, tty: true, stdin: true, live: true }).await.expect("runs");
         let stat = |path: &str| std::fs::metadata(format!("/proc/{pid}/{path}")).expect(path);
         let inode = |path: &str| (stat(path).dev(), stat(path).ino());
         assert_eq!([inode("fd/0"), inode("root/dev/console")], [inode("root/dev/pts/0"); 2]);

@@ -19,13 +19,14 @@ async fn pod_sysctls_apply_without_changing_the_host() {
         ("kernel/msgmax", "12345"),
         ("kernel/shm_rmid_forced", "1"),
     ];
-    for ((name, value), own_users) in settings.into_iter().flat_map(|setting| [(setting, false), (setting, true)]) {
+    for ((name, value), user_namespace) in settings.into_iter().flat_map(|setting| [(setting, false), (setting, true)])
+    {
         let path = format!("/proc/sys/{name}");
         let before = std::fs::read_to_string(&path).expect("readable");
-        engine.create_pod(PodSpec { own_users, ..pod(name, value) }).await.expect("a pod");
+        engine.create_pod(PodSpec { user_namespace, ..pod(name, value) }).await.expect("a pod");
         let (_, output) =
             run(&fixture, &engine, &mut events, fixture.container("cat", &["testbox", "cat", &path])).await;
-        assert_eq!(output.trim(), value, "{name} with a user namespace: {own_users}");
+        assert_eq!(output.trim(), value, "{name} with a user namespace: {user_namespace}");
         assert_eq!(std::fs::read_to_string(&path).expect("readable"), before, "{name}");
         engine.remove_pod("u").await.expect("removed");
         std::fs::remove_file(fixture.log("cat")).expect("removed");
@@ -36,8 +37,8 @@ async fn pod_sysctls_apply_without_changing_the_host() {
 async fn a_rejected_sysctl_value_is_reported() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
-    for own_users in [false, true] {
-        let pod = PodSpec { own_users, ..pod("net/ipv4/tcp_syncookies", "many") };
+    for user_namespace in [false, true] {
+        let pod = PodSpec { user_namespace, ..pod("net/ipv4/tcp_syncookies", "many") };
         let error = engine.create_pod(pod).await.expect_err("no number");
         assert!(error.message.contains("cannot set /proc/sys/net/ipv4/tcp_syncookies to \"many\""), "{error}");
     }

@@ -24,7 +24,7 @@ async fn start(fixture: &Fixture, engine: &Engine) -> [Pid; 2] {
     let spec = PodSpec { host_pid: true, grace: Duration::from_secs(600), ..Fixture::pod("u") };
     let netns = engine.create_pod(spec).await.expect("a pod").netns.expect("a namespace");
     let spec = ContainerSpec { stop_signal: libc::SIGUSR1, ..fixture.container("c", &["testbox", "sleep"]) };
-    let container = engine.start_container(spec).await.expect("starts").pid;
+    let container = engine.start_container(spec, &fixture.images).await.expect("starts").pid;
     let shim = netns.iter().nth(2).and_then(|pid| pid.to_str()?.parse().ok());
     [shim, container].map(|pid| pid.and_then(Pid::from_raw).expect("a pid"))
 }
@@ -94,7 +94,7 @@ async fn a_command_that_timed_out_does_not_run_when_the_shim_recovers() {
     let (freezer, thawed) = freeze(shim).await;
     let write = |path: &str| {
         let args = ["testbox", "write", path, "x"].map(str::to_owned).into();
-        engine.exec("u", "c", ExecSpec { args, tty: false, stdin: false })
+        engine.exec("u", "c", ExecSpec { args, ..ExecSpec::default() })
     };
     assert!(tokio::time::timeout(Duration::from_millis(200), write("/late")).await.is_err());
     fs::write(freezer, thawed).expect("thawed");

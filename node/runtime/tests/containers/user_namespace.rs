@@ -8,7 +8,7 @@ use corten_runtime::{ExecSpec, Mount, PodSpec, User};
 use crate::fixture::{Fixture, read, run};
 
 fn pod() -> PodSpec {
-    PodSpec { own_users: true, ..Fixture::pod("u") }
+    PodSpec { user_namespace: true, ..Fixture::pod("u") }
 }
 
 fn volume(source: &Path) -> Mount {
@@ -40,10 +40,10 @@ async fn root_is_unprivileged_on_the_host_and_files_keep_their_owners() {
     assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0, "a file of the image");
     let mut spec = fixture.container("stay", &["testbox", "sleep"]);
     spec.mounts = vec![volume(&data)];
-    let pid = engine.start_container(spec).await.expect("starts").pid.expect("it runs");
+    let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("it runs");
     assert_eq!(std::fs::metadata(format!("/proc/{pid}")).expect("there").uid(), 65536, "on the host");
     let args = ["testbox", "cat", "/v/secret"].map(str::to_owned).into();
-    let session = engine.exec("u", "stay", ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+    let session = engine.exec("u", "stay", ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
     assert_eq!(read(session.stdout.expect("stdout")).await, "hello");
     let mut spec = fixture.container("out", &["testbox", "write", "/dev/stdout", "said"]);
     spec.user = User { name: "app".to_owned(), ..User::default() };
@@ -58,7 +58,7 @@ async fn devices_keep_their_host_owners() {
     for (name, privileged) in [("usual", false), ("all", true)] {
         let mut spec = fixture.container(name, &["testbox", "sleep"]);
         spec.privileged = privileged;
-        let pid = engine.start_container(spec).await.expect("starts").pid.expect("it runs");
+        let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("it runs");
         let entries = std::fs::read_dir(format!("/proc/{pid}/root/dev")).expect("read").flatten();
         let devices: Vec<_> = entries.filter(|entry| entry.metadata().is_ok_and(|meta| meta.rdev() != 0)).collect();
         assert!(devices.len() > 5, "{name}: {devices:?}");
@@ -67,7 +67,7 @@ async fn devices_keep_their_host_owners() {
             assert!(owner < 65536, "{name}: the pod's root owns {device:?}");
         }
         let args = ["testbox", "write", "/dev/null", "x"].map(str::to_owned).into();
-        let session = engine.exec("u", name, ExecSpec { args, tty: false, stdin: false }).await.expect("runs");
+        let session = engine.exec("u", name, ExecSpec { args, ..ExecSpec::default() }).await.expect("runs");
         assert_eq!(session.exit.await, Ok(0), "{name}: /dev/null is world-writable");
     }
 }
@@ -101,7 +101,7 @@ async fn a_file_system_without_idmapped_mounts_is_reported() {
     engine.create_pod(pod()).await.expect("a pod");
     let mut spec = fixture.container("c", &["testbox", "id"]);
     spec.mounts = vec![volume(Path::new("/sys/kernel"))];
-    let error = engine.start_container(spec).await.expect_err("refused");
+    let error = engine.start_container(spec, &fixture.images).await.expect_err("refused");
     let expected = "a pod with hostUsers: false cannot use /sys/kernel: its file system cannot do id-mapped mounts";
     assert_eq!((error.reason.as_str(), error.message.as_str()), ("CreateContainerError", expected));
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::{ImageFiles, Mount, Propagation};
+use corten_shim::{Mount, Propagation, ResolvedImage};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsconfig_set_string, fsmount,
@@ -81,7 +81,7 @@ fn apply_read_only(mount: &OwnedFd, spec: &Mount) -> Result<()> {
 }
 
 /// Returns a read-only mount of an image or of a subpath in it.
-fn image(files: &ImageFiles, dir: &Path, users: Option<&UserNamespace>) -> Result<OwnedFd> {
+fn image(files: &ResolvedImage, dir: &Path, users: Option<&UserNamespace>) -> Result<OwnedFd> {
     let all = layers::open(&files.layers, dir, users)?;
     match &all[..] {
         [] => {

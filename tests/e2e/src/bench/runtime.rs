@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use corten_runtime::{
-    AppArmor, ContainerSpec, Engine, EngineConfig, Event, LogLimits, Mount, PodSpec, Resources, Seccomp, User,
+    AppArmor, ContainerSpec, Engine, EngineConfig, Event, ImageLayers, LogLimits, Mount, PodSpec, Resources,
 };
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -33,6 +33,7 @@ const OTHER_RUNTIMES: [(&str, Figure, Figure); 2] = [
 ];
 
 const ITERATIONS: usize = 30;
+const IMAGE: &str = "sha256:0";
 const ARGS: [&str; 3] = ["/testbox", "exit", "0"];
 /// Files that the kubelet mounts into every container.
 const FILES: [&str; 4] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/termination-log"];
@@ -68,6 +69,7 @@ async fn measure(dir: &Path, config: &EngineConfig, runs: usize) -> Result<Strin
     let layer = dir.join("layer");
     fs::create_dir_all(&layer)?;
     fs::copy(path_from_env("CORTEN_TESTBOX")?.join("testbox"), layer.join("testbox"))?;
+    let images = ImageLayers::from([(IMAGE.to_owned(), vec![layer.clone()])]);
     let files = FILES.map(|target| (dir.join(target.replace('/', "-")), target));
     for (path, _) in &files {
         fs::write(path, "")?;
@@ -106,8 +108,8 @@ async fn measure(dir: &Path, config: &EngineConfig, runs: usize) -> Result<Strin
     for run in 1..=runs {
         let mut times = Vec::new();
         for number in 0..ITERATIONS {
-            let spec = container(format!("life-{run}-{number}"), &layer, &files, dir);
-            times.push(time_lifecycle(&engine, &mut events, spec).await?);
+            let spec = container(format!("life-{run}-{number}"), &files, dir);
+            times.push(time_lifecycle(&engine, &mut events, spec, &images).await?);
         }
         let ours = percentile(&times, 50);
         figures.add(LIFECYCLE, ours);
@@ -123,10 +125,15 @@ async fn measure(dir: &Path, config: &EngineConfig, runs: usize) -> Result<Strin
 }
 
 /// Runs one container lifecycle and returns its duration in milliseconds.
-async fn time_lifecycle(engine: &Engine, events: &mut UnboundedReceiver<Event>, spec: ContainerSpec) -> Result<f64> {
+async fn time_lifecycle(
+    engine: &Engine,
+    events: &mut UnboundedReceiver<Event>,
+    spec: ContainerSpec,
+    images: &ImageLayers,
+) -> Result<f64> {
     let id = spec.id.clone();
     let started = Instant::now();
-    engine.start_container(spec).await?;
+    engine.start_container(spec, images).await?;
     let end = async {
         while let Some(event) = events.recv().await {
             match event {
@@ -149,19 +156,12 @@ fn pod(uid: &str) -> PodSpec {
         namespace: "bench".to_owned(),
         name: "pod".to_owned(),
         hostname: "pod".to_owned(),
-        host_network: false,
-        host_pid: false,
-        host_ipc: false,
-        share_pid: false,
-        sysctls: Vec::new(),
-        own_users: false,
-        resources: Resources::default(),
         qos: "Burstable".to_owned(),
-        grace: Duration::ZERO,
+        ..PodSpec::default()
     }
 }
 
-fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], dir: &Path) -> ContainerSpec {
+fn container(id: String, files: &[(PathBuf, &str)], dir: &Path) -> ContainerSpec {
     let mount = |(source, target): &(PathBuf, &str)| Mount {
         source: source.clone(),
         target: PathBuf::from(target),
@@ -171,24 +171,12 @@ fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], dir: &Path) ->
         id,
         pod_uid: "pod".to_owned(),
         name: "true".to_owned(),
-        attempt: 0,
-        image: "sha256:0".to_owned(),
-        layers: vec![layer.to_owned()],
+        image: IMAGE.to_owned(),
         args: ARGS.map(str::to_owned).into(),
         env: vec!["PATH=/".to_owned()],
-        cwd: PathBuf::from("/"),
         mounts: files.iter().map(mount).collect(),
-        devices: Vec::new(),
-        image_volumes: Vec::new(),
-        user: User::default(),
-        cap_add: Vec::new(),
-        cap_drop: Vec::new(),
-        privileged: false,
-        read_only_root: false,
         no_new_privileges: true,
-        seccomp: Seccomp::Default,
         app_armor: AppArmor::Unconfined,
-        unmasked: false,
         resources: Resources {
             cpu_shares: Some(512),
             cpu_quota: Some(50_000),
@@ -196,11 +184,7 @@ fn container(id: String, layer: &Path, files: &[(PathBuf, &str)], dir: &Path) ->
             ..Resources::default()
         },
         log_path: dir.join("log"),
-        tty: false,
-        stdin: false,
-        stdin_once: false,
-        stop_signal: 15,
         oom_score_adj: 1000,
-        target: None,
+        ..ContainerSpec::default()
     }
 }

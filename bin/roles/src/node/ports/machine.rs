@@ -7,7 +7,7 @@ use corten_agent::ports::{MachineUsage, PodSpec, PodUsage, PortError, Resources}
 use corten_runtime::{PodCgroups, connect};
 use tokio::net::TcpStream;
 
-use super::runtime::{machine_usage, pod_usage, port_error, resources};
+use super::runtime::port_error;
 
 /// Implements `corten_cri::Machine`.
 pub(super) struct Machine(pub(super) PodCgroups);
@@ -15,11 +15,11 @@ pub(super) struct Machine(pub(super) PodCgroups);
 #[async_trait]
 impl corten_cri::Machine for Machine {
     async fn create_cgroup(&self, pod: &PodSpec) -> Result<PathBuf, PortError> {
-        self.0.create(pod.qos, &pod.uid, resources(pod.resources.clone())).await.map_err(port_error)
+        self.0.create(&pod.qos, &pod.uid, pod.resources.clone()).await.map_err(port_error)
     }
 
     async fn update_cgroup(&self, pod_uid: &str, limits: Resources) -> Result<(), PortError> {
-        self.0.update(pod_uid, resources(limits)).await.map_err(port_error)
+        self.0.update(pod_uid, limits).await.map_err(port_error)
     }
 
     async fn remove_cgroup(&self, pod_uid: &str) -> Result<(), PortError> {
@@ -27,11 +27,11 @@ impl corten_cri::Machine for Machine {
     }
 
     async fn usage(&self, pod_uid: &str, keeper: &str, own_network: bool) -> Result<PodUsage, PortError> {
-        self.0.usage(pod_uid, keeper, own_network).await.map(pod_usage).map_err(port_error)
+        self.0.usage(pod_uid, keeper, own_network).await.map_err(port_error)
     }
 
     async fn machine_usage(&self, dir: &Path, images: &Path) -> Result<MachineUsage, PortError> {
-        self.0.machine(dir.to_owned(), images.to_owned()).await.map(machine_usage).map_err(port_error)
+        self.0.machine(dir.to_owned(), images.to_owned()).await.map_err(port_error)
     }
 
     async fn connect(&self, netns: Option<PathBuf>, port: u16) -> Result<TcpStream, PortError> {

@@ -34,7 +34,7 @@ pub(crate) struct Containers {
 
 /// Opens the configured runtime.
 pub(crate) async fn containers(config: Arc<NodeConfig>) -> anyhow::Result<Containers> {
-    let limits = runtime::resources(config.settings.limits(&corten_agent::Machine::detect(&config.agent_dir)));
+    let limits = config.settings.limits(&corten_agent::Machine::detect(&config.agent_dir));
     match &config.runtime {
         RuntimeConfig::Builtin(builtin) => open_builtin(&config, builtin, limits).await,
         RuntimeConfig::External { cri, cgroup_root } => open_external(cri.clone(), cgroup_root, limits).await,

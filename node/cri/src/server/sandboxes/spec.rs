@@ -67,7 +67,7 @@ pub(super) fn pod(sandbox: &Sandbox, node: &str) -> Result<PodSpec, Status> {
         privileged: linux.security_context.is_some_and(|context| context.privileged),
         handler: sandbox.handler.clone(),
         resources: limits(&linux.resources.unwrap_or_default()),
-        qos: qos_class(&linux.cgroup_parent),
+        qos: qos_class(&linux.cgroup_parent).to_owned(),
         grace: GRACE,
     })
 }
