@@ -10,7 +10,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::{find, is_on_path, run, target};
+use crate::requirements::{E2E, NETWORK, Tests};
+use crate::run::{find, is_on_path, run, step, target};
 
 /// Python packages that the tests import.
 const PYTHON_PACKAGES: &[&str] = &["kubernetes==37.0.2", "schemathesis==4.32.5"];
@@ -24,10 +25,10 @@ pub(crate) struct Client {
     pub(crate) variable: &'static str,
     /// Description for messages.
     pub(crate) description: &'static str,
-    /// The tests that need it: a test binary of corten-e2e (or `package::binary`) and a regular expression of test
-    /// names.
-    pub(crate) tests: &'static [(&'static str, &'static str)],
-    fetch: fn() -> Result<PathBuf>,
+    /// The tests that need it.
+    pub(crate) tests: &'static [Tests],
+    /// Returns the client's path, downloading it if necessary.
+    pub(crate) fetch: fn() -> Result<PathBuf>,
 }
 
 /// All clients.
@@ -36,59 +37,60 @@ pub(crate) const CLIENTS: &[Client] = &[
         // It supports only SPDY.
         variable: "CORTEN_KUBECTL_OLD",
         description: "kubectl 1.20, the oldest that Debian has",
-        tests: &[("old_kubectl", "^"), ("kubectl", "^sessions_with_oldest_kubectl$")],
+        tests: &[
+            (E2E, "kubectl::sessions_with_oldest_kubectl"),
+            (E2E, "old_kubectl::"),
+            (E2E, "resource_usage::usage_drives_top_autoscaling_and_eviction"),
+        ],
         fetch: || debian("kubernetes-client", "bookworm", "usr/bin/kubectl"),
     },
     Client {
         variable: "CORTEN_KUBECTL_STABLE",
         description: "kubectl 1.32 of Debian 13",
-        tests: &[("kubectl", "^sessions_with_stable_kubectl$")],
+        tests: &[(E2E, "kubectl::sessions_with_stable_kubectl")],
         fetch: stable_kubectl,
     },
     Client {
         variable: "CORTEN_KUBECTL_NEW",
         description: "the newest kubectl that Debian has",
-        tests: &[("kubectl", "^sessions_with_newest_kubectl$")],
+        tests: &[(E2E, "kubectl::sessions_with_newest_kubectl")],
         fetch: || debian("kubectl", "sid", "usr/bin/kubectl"),
     },
     Client {
         variable: "CORTEN_CONTAINERD",
         description: "containerd",
-        tests: &[("container_runtime", "^containerd_"), ("images", "::containerd_")],
+        tests: &[
+            (E2E, "container_runtime::containerd_"),
+            (E2E, "images::layers::containerd_"),
+            (E2E, "images::pulls::containerd_"),
+        ],
         fetch: containerd,
     },
     Client {
         variable: "CORTEN_REGISTRY",
         description: "docker-registry",
-        tests: &[("images", "^distribution::")],
+        tests: &[(E2E, "images::distribution::")],
         fetch: || debian("docker-registry", "bookworm", "usr/bin/docker-registry"),
     },
     Client {
         variable: "CORTEN_PYTHON",
         description: "Kubernetes' Python client and schemathesis",
-        tests: &[("python", "^"), ("schemathesis", "^")],
+        tests: &[(E2E, "python::"), (E2E, "schemathesis::")],
         fetch: python,
     },
     Client {
         variable: "CORTEN_NODE",
         description: "Kubernetes' JavaScript client",
-        tests: &[("javascript", "^")],
+        tests: &[(E2E, "javascript::")],
         fetch: javascript,
     },
     Client {
         variable: "CORTEN_FIREWALLS",
         description: "iptables, ufw and firewalld of Debian 13",
-        tests: &[("corten-network::firewalls", "^")],
+        tests: &[(NETWORK, "firewalls::")],
         fetch: firewalls,
     },
 ];
-
-impl Client {
-    /// Returns the client's path, fetching it if necessary. Prints the error and returns `None` on failure.
-    pub(crate) fn find(&self) -> Option<PathBuf> {
-        (self.fetch)().inspect_err(|error| eprintln!("cannot get {}: {error:#}", self.description)).ok()
-    }
-}
 
 /// The kubectl that tests use: the one on the PATH, else Debian's.
 pub(crate) fn kubectl() -> Result<PathBuf> {
@@ -121,6 +123,7 @@ fn python() -> Result<PathBuf> {
     if fs::read_to_string(&stamp).is_ok_and(|installed| installed == packages) {
         return Ok(program);
     }
+    step("download the Python clients");
     run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
     run(Command::new(&program).args(["-m", "pip", "install", "-q"]).args(PYTHON_PACKAGES))?;
     fs::write(&stamp, packages)?;
@@ -155,6 +158,7 @@ fn javascript() -> Result<PathBuf> {
     if fs::read_to_string(&stamp).is_ok_and(|installed| installed == NODE_PACKAGE) {
         return Ok(dir);
     }
+    step("download the JavaScript client");
     if !is_on_path("node") || !is_on_path("npm") {
         let install = ["install", "-q", "-y", "--no-install-recommends", "nodejs", "npm"];
         run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install))?;
@@ -173,6 +177,7 @@ pub(crate) fn debian(package: &str, suite: &str, program: &str) -> Result<PathBu
     if path.exists() {
         return Ok(path);
     }
+    step(format!("download {package} from Debian {suite}"));
     let apt = target().join("clients/apt").join(suite);
     let options = configure(&apt, suite)?;
     let apt_get = || {
@@ -208,6 +213,7 @@ fn firewalls() -> Result<PathBuf> {
     if fs::read_to_string(&stamp).is_ok_and(|unpacked| unpacked == PACKAGES.join(" ")) {
         return Ok(root);
     }
+    step("download the firewalls");
     let options = configure(&apt, "trixie")?;
     let options: Vec<&str> = options.iter().flat_map(|option| ["-o", option]).collect();
     run(Command::new("apt-get").args(&options).arg("update"))?;

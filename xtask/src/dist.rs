@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
-use crate::run::{Cargo, output, root, run, target};
+use crate::run::{Cargo, output, root, run, step, target};
 use crate::setup;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -22,6 +22,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 /// Builds the release binary and returns its path.
 pub(crate) fn binary() -> Result<PathBuf> {
     setup::compiler()?;
+    step("build the release binary");
     Cargo::new("build").args(["--release", "--locked", "--package", "corten"]).run()?;
     Ok(target().join("release/corten"))
 }
@@ -30,6 +31,7 @@ pub(crate) fn binary() -> Result<PathBuf> {
 pub(crate) fn build() -> Result<PathBuf> {
     setup::programs(&[("dpkg-shlibdeps", "dpkg-dev")])?;
     let (binary, directory) = (binary()?, target().join("dist"));
+    step("build the packages");
     let _ = fs::remove_dir_all(&directory);
     let staging = directory.join("staging");
     let (tarball, deb) = (tarball(&binary, &staging, &directory)?, deb(&binary, &staging, &directory)?);

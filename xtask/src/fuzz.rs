@@ -2,11 +2,10 @@
 //! `unsafe`.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::{Cargo, is_on_path, root, run as run_command};
+use crate::run::{Cargo, root, step};
 use crate::setup;
 
 /// Default duration per target.
@@ -30,13 +29,11 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
     }
     setup::machine()?;
     // libFuzzer is C++.
-    if !is_on_path("g++") {
-        run_command(Command::new("apt-get").args(["install", "-q", "-y", "--no-install-recommends", "g++"]))?;
-    }
+    setup::programs(&[("g++", "g++")])?;
     setup::cargo_tool("cargo-fuzz")?;
     let mut failed = Vec::new();
     for target in all.iter().filter(|name| names.is_empty() || names.contains(&name.as_str())) {
-        println!("fuzzing {target} for {seconds} s");
+        step(format!("fuzz {target} for {seconds} s"));
         if let Err(error) = fuzz(target, seconds) {
             eprintln!("{target}: {error:#}");
             failed.push(target.as_str());

@@ -3,6 +3,7 @@
 mod clients;
 mod dist;
 mod fuzz;
+mod metadata;
 mod requirements;
 mod run;
 mod setup;
@@ -17,13 +18,16 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::run::{Cargo, target};
+use crate::run::{Cargo, step, target};
+use crate::test::OnUnmet;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build a release, install it and kubectl in /usr/local/bin, and start a cluster on this machine
   dist            build a tarball and a Debian package in target/dist
   demo            install missing tools, build a release, run the demo scenario, print its timeline, tear down
-  test [FILTER]   install missing tools, run every check and test: format, lints, layers, unit, integration, end to end
+  test [--no-skip] [FILTER]
+                  install missing tools, run every check and test: format, lints, layers, unit, integration, end to end;
+                  with --no-skip, fail if root, a client or the reference data is unavailable
   vm [install | node | FILTER]
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   upgrade [FILTER]
@@ -36,7 +40,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   sim [--seeds N] [--first S] | sim --seed S --trace
                   simulate the control plane, or replay a seed: docs/simulation.md
   testbox         build the test application's images: target/testbox/*.tar
-  tidy            check crate dependencies against the layering table
+  tidy            check the layering of the crates and of the API server's modules
   deny            check licences, sources and duplicates of all dependencies";
 
 fn main() -> Result<()> {
@@ -46,7 +50,8 @@ fn main() -> Result<()> {
         ["up", options @ ..] => up::start(options),
         ["dist"] => dist::build().map(drop),
         ["demo"] => end_to_end("demo", &[]),
-        ["test", filters @ ..] => test::run(filters),
+        ["test", "--no-skip", filters @ ..] => test::run(filters, OnUnmet::Fail),
+        ["test", filters @ ..] => test::run(filters, OnUnmet::Skip),
         ["vm", filters @ ..] => vm::test(filters),
         ["upgrade", filters @ ..] => upgrade::test(filters),
         ["bench", words @ ..] if !words.is_empty() => end_to_end("bench", words),
@@ -64,6 +69,7 @@ fn main() -> Result<()> {
 fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     setup::machine()?;
     testbox::build()?;
+    step("build the release binaries");
     Cargo::new("build").args(["--release", "--workspace", "--bin", "corten", "--bin", program]).run()?;
     let release = target().join("release");
     let mut command = Command::new(release.join(program));
@@ -71,5 +77,6 @@ fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     if let ("bench", Some(&"runtime")) = (program, words.first()) {
         command.envs(clients::runtimes()?);
     }
+    step(program);
     run::run(command.env("CORTEN_BIN", release.join("corten")))
 }

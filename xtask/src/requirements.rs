@@ -1,72 +1,64 @@
 //! Tests with requirements that a machine may not meet. They are filtered out, so that nextest reports them as skipped;
 //! a test that returned early would count as passed.
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::clients::Client;
+use crate::run::root;
 
-/// Set when the machine meets all requirements: a test that would skip itself fails instead.
+/// Set when the machine can create namespaces: a test that would skip itself fails instead.
 pub(crate) const MUST_RUN: &str = "CORTEN_MUST_RUN";
+/// The directory with upstream's OpenAPI document, golden objects and default RBAC policy.
+pub(crate) const REFERENCE_DATA: &str = "CORTEN_REFERENCE_DATA";
 
-/// Test binaries whose tests all create namespaces.
-const ROOT_BINARIES: &[(&str, &str)] = &[
-    ("corten-e2e", "commands"),
-    ("corten-e2e", "container_runtime"),
-    ("corten-e2e", "csi"),
-    ("corten-e2e", "floods"),
-    ("corten-e2e", "hollow"),
-    ("corten-e2e", "host"),
-    ("corten-e2e", "images"),
-    ("corten-e2e", "interrupt"),
-    ("corten-e2e", "javascript"),
-    ("corten-e2e", "kube_rs"),
-    ("corten-e2e", "kubectl"),
-    ("corten-e2e", "node"),
-    ("corten-e2e", "old_kubectl"),
-    ("corten-e2e", "pod_logs"),
-    ("corten-e2e", "pods"),
-    ("corten-e2e", "python"),
-    ("corten-e2e", "resources"),
-    ("corten-e2e", "scheduling"),
-    ("corten-e2e", "schemathesis"),
-    ("corten-e2e", "server"),
-    ("corten-e2e", "services"),
-    ("corten-e2e", "storm"),
-    ("corten-e2e", "story"),
-    ("corten-e2e", "upgrade"),
-    ("corten-e2e", "usage"),
-    ("corten-e2e", "volumes"),
-    ("corten-e2e", "workloads"),
-    ("corten-network", "firewalls"),
-    ("corten-network", "links"),
-    ("corten-network", "listing"),
-    ("corten-network", "local"),
-    ("corten-network", "names"),
-    ("corten-network", "repair"),
-    ("corten-network", "services"),
-    ("corten-runtime", "containers"),
-];
+/// Integration tests: a binary as `package::binary`, and a prefix of test names.
+pub(crate) type Tests = (&'static str, &'static str);
+/// One test: its package, and the name of its function.
+type Test = (&'static str, &'static str);
+
+pub(crate) const E2E: &str = "corten-e2e::e2e";
+pub(crate) const NETWORK: &str = "corten-network::network";
+
+/// Test binaries whose tests create namespaces.
+const ROOT_BINARIES: &[&str] = &[E2E, NETWORK, "corten-runtime::containers"];
 /// Unit tests that need root, for example to mount.
-const ROOT_UNIT_TESTS: &[(&str, &str)] = &[
-    ("corten-agent", "unresponsive_storage_server_times_out"),
+const ROOT_UNIT_TESTS: &[Test] = &[
+    ("corten", "existing_mounts_can_be_unmounted_after_sharing"),
+    ("corten-agent", "bind_mount_replaces_the_previous_one"),
     ("corten-agent", "fs_group_is_applied_recursively_without_following_symlinks"),
     ("corten-agent", "memory_and_sub_paths_are_mounted_and_unmounted"),
-    ("corten-agent", "nothing_is_deleted_through_a_mount_or_a_link"),
     ("corten-agent", "missing_mount_helper_is_reported"),
-    ("corten-agent", "bind_mount_replaces_the_previous_one"),
+    ("corten-agent", "nothing_is_deleted_through_a_mount_or_a_link"),
+    ("corten-agent", "unresponsive_storage_server_times_out"),
     ("corten-image", "a_repeated_layer_gets_a_directory_for_each_position"),
     ("corten-image", "an_untagged_image_stays_available_by_digest_until_removed"),
-    ("corten-image", "overlayfs_xattrs_are_dropped"),
     ("corten-image", "both_archive_formats_give_the_same_image"),
-    ("corten-image", "files_directories_and_links_are_unpacked"),
     ("corten-image", "concurrent_imports_succeed"),
-    ("corten-image", "unsynced_layers_are_unpacked_again_after_a_reboot"),
+    ("corten-image", "files_directories_and_links_are_unpacked"),
     ("corten-image", "no_entry_reaches_outside"),
-    ("corten-image", "sweep_removes_unreferenced_parts_and_damaged_images"),
+    ("corten-image", "overlayfs_xattrs_are_dropped"),
     ("corten-image", "removal_deletes_only_unshared_blobs_and_layers"),
+    ("corten-image", "sweep_removes_unreferenced_parts_and_damaged_images"),
+    ("corten-image", "unsynced_layers_are_unpacked_again_after_a_reboot"),
     ("corten-image", "whiteouts_hide_only_lower_layers"),
     ("corten-image", "whiteouts_take_overlayfs_form"),
     ("corten-runtime", "the_kernel_enforces_the_program"),
+];
+/// Tests that read the reference data. They are marked `#[ignore]`, so that a plain `cargo test` skips them.
+const REFERENCE_TESTS: &[Test] = &[
+    ("corten-api", "golden_objects_round_trip"),
+    ("corten-api", "mutated_objects_do_not_panic"),
+    ("corten-apiserver", "default_policy_covers_upstream_policy"),
+    ("corten-apiserver", "everything_in_the_reference_is_served_and_equal_or_listed"),
+    ("corten-kinds", "defaulting_preserves_set_fields"),
+];
+/// The other tests marked `#[ignore]`, which `cargo xtask test` never runs: benchmarks and child processes of tests.
+const MANUAL_TESTS: &[Test] = &[
+    ("corten-apiserver", "list_latency"),
+    ("corten-apiserver", "watch_throughput"),
+    ("corten-scheduler", "decisions_per_second"),
+    ("corten-store", "write_until_killed"),
 ];
 
 /// Whether this process can create namespaces.
@@ -82,121 +74,184 @@ pub(crate) fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|meta| meta.uid() == 0)
 }
 
-/// Returns a nextest filter that excludes the tests this machine cannot run, and prints the reasons.
-pub(crate) fn filter_expression(namespaces: bool, missing: &[&Client]) -> String {
-    let mut excluded: Vec<String> = Vec::new();
-    if !namespaces {
-        eprintln!("skipped: tests that create namespaces or mounts, which need root");
-        excluded.extend(ROOT_BINARIES.iter().map(|(package, program)| all_tests_in(package, program)));
-        excluded.extend(
-            ROOT_UNIT_TESTS.iter().map(|(package, test)| format!("(package({package}) and test(/(^|::){test}$/))")),
-        );
+/// Returns the directory in [`REFERENCE_DATA`] or, if that is not set, the nearest `shared/data` above the repository.
+pub(crate) fn reference_data() -> Option<PathBuf> {
+    match std::env::var_os(REFERENCE_DATA) {
+        // Tests run in the directories of their packages.
+        Some(directory) => std::path::absolute(directory).ok(),
+        None => root().ancestors().skip(1).map(|parent| parent.join("shared/data")).find(|data| data.is_dir()),
     }
-    for client in missing {
-        eprintln!("skipped: tests with {}, which cannot be fetched", client.description);
-        let tests = |(program, test): &(&str, &str)| {
-            let (package, program) = program.split_once("::").unwrap_or(("corten-e2e", program));
-            tests_matching(package, program, test)
-        };
-        excluded.extend(client.tests.iter().map(tests));
-    }
-    if excluded.is_empty() { "all()".to_owned() } else { format!("not ({})", excluded.join(" or ")) }
 }
 
-/// Matches all tests of a binary. Without a `test()` predicate, nextest would not list the binary's tests and would not
-/// count them as skipped.
-fn all_tests_in(package: &str, program: &str) -> String {
-    tests_matching(package, program, "^")
+/// A requirement that this machine does not meet.
+pub(crate) struct Unmet {
+    /// Which tests cannot run, and why.
+    pub(crate) reason: String,
+    /// Nextest filters that match these tests.
+    filters: Vec<String>,
 }
 
-/// Matches the tests of a binary whose names match a regular expression.
-fn tests_matching(package: &str, program: &str, tests: &str) -> String {
-    format!("(package({package}) and binary({program}) and test(/{tests}/))")
+impl Unmet {
+    pub(crate) fn root() -> Self {
+        let binaries = ROOT_BINARIES.iter().map(|&binary| prefix_filter(&(binary, "")));
+        Self {
+            reason: "tests that create namespaces or mounts, which need root".to_owned(),
+            filters: binaries.chain(ROOT_UNIT_TESTS.iter().map(name_filter)).collect(),
+        }
+    }
+
+    pub(crate) fn reference_data() -> Self {
+        Self {
+            reason: format!(
+                "tests with upstream's reference data, which is not in ../shared/data or ${REFERENCE_DATA}"
+            ),
+            filters: REFERENCE_TESTS.iter().map(name_filter).collect(),
+        }
+    }
+
+    pub(crate) fn client(client: &Client, error: &anyhow::Error) -> Self {
+        Self {
+            reason: format!("tests with {}, whose download failed: {error:#}", client.description),
+            filters: client.tests.iter().map(prefix_filter).collect(),
+        }
+    }
+}
+
+/// Returns a filter for `nextest run --run-ignored all` that excludes manual tests and those that cannot run.
+pub(crate) fn filter_expression(unmet: &[Unmet]) -> String {
+    let mut excluded: Vec<String> = MANUAL_TESTS.iter().map(name_filter).collect();
+    excluded.extend(unmet.iter().flat_map(|unmet| unmet.filters.iter().cloned()));
+    format!("not ({})", excluded.join(" or "))
+}
+
+/// Has a `test()` predicate even for an empty prefix. Otherwise nextest would not list the binary's tests, and would
+/// not count them as skipped.
+fn prefix_filter((binary, prefix): &Tests) -> String {
+    format!("(binary_id({binary}) and test(/^{prefix}/))")
+}
+
+fn name_filter((package, name): &Test) -> String {
+    format!("(package({package}) and test(/(^|::){name}$/))")
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::Path;
 
     use super::*;
     use crate::clients::CLIENTS;
-    use crate::run::root;
+    use crate::metadata::{Package, packages, rust_files};
 
-    fn sources(dir: &Path, found: &mut Vec<String>) {
-        for entry in fs::read_dir(dir).expect("a directory").flatten() {
-            let path = entry.path();
-            if path.is_dir() {
-                sources(&path, found);
-            } else if path.extension().is_some_and(|kind| kind == "rs") {
-                found.push(fs::read_to_string(&path).expect("text"));
-            }
-        }
-    }
-
-    /// Returns the tests in a source file that may skip themselves, directly or through `root()`.
-    fn skipping(source: &str) -> Vec<String> {
+    /// Returns the package and name of each function that `find` reports in a source file, sorted.
+    fn scan(directories: &[&str], find: fn(&str) -> Vec<&str>) -> Vec<(String, String)> {
         let mut found = Vec::new();
-        for part in
-            source.split("\n    fn ").flat_map(|part| part.split("\nfn ")).flat_map(|part| part.split("async fn "))
-        {
-            let name = part.split('(').next().unwrap_or_default();
-            if (part.contains("\"skipped: needs root") || part.contains("if !root()")) && name != "root" {
-                found.push(name.to_owned());
+        // This file contains the strings that the scans look for.
+        for package in packages().unwrap().iter().filter(|package| package.name != "xtask") {
+            let directories = directories.iter().map(|name| package.directory.join(name)).filter(|path| path.is_dir());
+            for file in directories.flat_map(|directory| rust_files(&directory).unwrap()) {
+                let source = fs::read_to_string(file).unwrap();
+                found.extend(find(&source).into_iter().map(|name| (package.name.clone(), name.to_owned())));
             }
         }
+        found.sort();
         found
     }
 
-    #[test]
-    fn every_unit_test_that_may_skip_is_known() {
-        let crates = [
-            ("corten-agent", "node/agent"),
-            ("corten-image", "node/image"),
-            ("corten-network", "node/network"),
-            ("corten-runtime", "node/runtime"),
-            ("corten-shim", "node/shim"),
-        ];
-        let mut found: Vec<(&str, String)> = Vec::new();
-        for (package, dir) in crates {
-            let mut all = Vec::new();
-            sources(&root().join(dir).join("src"), &mut all);
-            found.extend(all.iter().flat_map(|source| skipping(source)).map(|name| (package, name)));
+    fn owned(tests: &[Test]) -> Vec<(String, String)> {
+        tests.iter().map(|&(package, name)| (package.to_owned(), name.to_owned())).collect()
+    }
+
+    /// Returns the function's name from the text after `fn `.
+    fn function_name(text: &str) -> &str {
+        text.split('(').next().unwrap_or_default()
+    }
+
+    /// Returns the tests that may skip themselves, directly or through `root()`.
+    fn skipping(source: &str) -> Vec<&str> {
+        let functions =
+            source.split("\n    fn ").flat_map(|part| part.split("\nfn ")).flat_map(|part| part.split("async fn "));
+        functions
+            .filter(|text| text.contains("\"skipped: needs root") || text.contains("if !root()"))
+            .map(function_name)
+            .filter(|&name| name != "root")
+            .collect()
+    }
+
+    /// Returns the functions that follow an attribute.
+    fn marked<'a>(source: &'a str, attribute: &str) -> Vec<&'a str> {
+        source.split(attribute).skip(1).filter_map(|text| Some(function_name(text.split_once("fn ")?.1))).collect()
+    }
+
+    /// Returns the full names of the tests of a binary in `tests/NAME/main.rs`.
+    fn test_names(packages: &[Package], binary: &str) -> Vec<String> {
+        let (package, name) = binary.split_once("::").unwrap();
+        let directory = packages.iter().find(|other| other.name == package).unwrap().directory.join("tests").join(name);
+        let mut names = Vec::new();
+        for file in rust_files(&directory).unwrap() {
+            let path = file.strip_prefix(&directory).unwrap().with_extension("");
+            let module = path.to_string_lossy().trim_end_matches("/mod").replace('/', "::");
+            let source = fs::read_to_string(file).unwrap();
+            let tests = marked(&source, "#[test]").into_iter().chain(marked(&source, "#[tokio::test"));
+            names.extend(tests.map(|test| format!("{module}::{test}")));
         }
-        found.sort();
-        let known: Vec<(&str, String)> =
-            ROOT_UNIT_TESTS.iter().map(|&(package, name)| (package, name.to_owned())).collect();
-        assert_eq!(found, known);
+        names
     }
 
     #[test]
-    fn every_test_program_that_may_skip_is_known() {
-        let mut found: Vec<(&str, String)> = Vec::new();
-        for (package, dir) in
-            [("corten-e2e", "tests/e2e"), ("corten-network", "node/network"), ("corten-runtime", "node/runtime")]
-        {
-            for entry in fs::read_dir(root().join(dir).join("tests")).expect("a directory").flatten() {
-                let name = entry.file_name().into_string().expect("a name");
-                if name.ends_with(".rs") || entry.path().join("main.rs").exists() {
-                    found.push((package, name.trim_end_matches(".rs").to_owned()));
-                }
+    fn every_unit_test_that_needs_root_is_listed() {
+        assert_eq!(scan(&["src"], skipping), owned(ROOT_UNIT_TESTS));
+    }
+
+    #[test]
+    fn every_binary_that_needs_root_is_listed() {
+        let mut found = Vec::new();
+        for package in packages().unwrap() {
+            if ROOT_BINARIES.iter().any(|binary| binary.starts_with(&format!("{}::", package.name))) {
+                found.extend(package.test_binaries.iter().map(|binary| format!("{}::{binary}", package.name)));
             }
         }
         found.sort();
-        let known: Vec<(&str, String)> =
-            ROOT_BINARIES.iter().map(|&(package, name)| (package, name.to_owned())).collect();
-        assert_eq!(found, known);
+        assert_eq!(found, ROOT_BINARIES);
     }
 
     #[test]
-    fn filter_excludes_only_unsupported_tests() {
-        assert_eq!(filter_expression(true, &[]), "all()");
-        let old = CLIENTS.first().expect("a client");
-        let without = filter_expression(true, &[old]);
-        assert!(without.contains("(package(corten-e2e) and binary(old_kubectl) and test(/^/))"), "{without}");
-        assert!(without.contains("binary(kubectl) and test(/^sessions_with_oldest_kubectl$/)"), "{without}");
-        let without = filter_expression(false, &[]);
-        assert!(without.contains("(package(corten-runtime) and binary(containers) and test(/^/))"), "{without}");
-        assert!(without.contains("test(/(^|::)no_entry_reaches_outside$/)"), "{without}");
+    fn every_ignored_test_is_listed() {
+        let reference = scan(&["src", "tests"], |source| marked(source, "#[ignore = \"needs reference data\"]"));
+        assert_eq!(reference, owned(REFERENCE_TESTS));
+        let mut others = scan(&["src", "tests"], |source| marked(source, "#[ignore"));
+        others.retain(|test| !reference.contains(test));
+        assert_eq!(others, owned(MANUAL_TESTS));
+    }
+
+    #[test]
+    fn every_prefix_of_a_client_matches_a_test() {
+        let packages = packages().unwrap();
+        for (binary, prefix) in CLIENTS.iter().flat_map(|client| client.tests) {
+            assert!(test_names(&packages, binary).iter().any(|name| name.starts_with(prefix)), "{binary} {prefix}");
+        }
+    }
+
+    #[test]
+    fn every_module_in_the_nextest_profiles_has_tests() {
+        let names = test_names(&packages().unwrap(), E2E);
+        let profiles = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
+        for pattern in profiles.split("test(/^").skip(1) {
+            for module in pattern.split_once("::/").unwrap().0.trim_matches(['(', ')']).split('|') {
+                assert!(names.iter().any(|name| name.starts_with(&format!("{module}::"))), "{module}");
+            }
+        }
+    }
+
+    #[test]
+    fn filter_excludes_only_manual_and_unsupported_tests() {
+        let filter = filter_expression(&[]);
+        assert_eq!(filter.split(" or ").count(), MANUAL_TESTS.len(), "{filter}");
+        let filter = filter_expression(&[Unmet::client(&CLIENTS[0], &anyhow::anyhow!("offline"))]);
+        assert!(filter.contains("(binary_id(corten-e2e::e2e) and test(/^old_kubectl::/))"), "{filter}");
+        assert!(!filter.contains("golden_objects_round_trip"), "{filter}");
+        let filter = filter_expression(&[Unmet::root(), Unmet::reference_data()]);
+        assert!(filter.contains("(binary_id(corten-runtime::containers) and test(/^/))"), "{filter}");
+        assert!(filter.contains("(package(corten-image) and test(/(^|::)no_entry_reaches_outside$/))"), "{filter}");
+        assert!(filter.contains("(package(corten-api) and test(/(^|::)golden_objects_round_trip$/))"), "{filter}");
     }
 }

@@ -1,6 +1,7 @@
 //! Helpers for running external commands.
 
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -18,10 +19,14 @@ pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Runs a command in the repository root, and fails if it does.
+/// Announces a step of a task.
+pub(crate) fn step(name: impl Display) {
+    eprintln!("==> {name}");
+}
+
+/// Runs a command in the repository root. If it fails, the error has the full command line.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let text = format!("{command:?}").replace('"', "");
-    eprintln!("$ {text}");
     let status = command.current_dir(root()).status().with_context(|| format!("cannot run {text}"))?;
     if !status.success() {
         bail!("{text} failed: {status}");

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Result;
 
-use crate::run::{Cargo, is_on_path, run};
+use crate::run::{Cargo, is_on_path, run, step};
 
 /// Programs that builds and tests run, and the Debian packages that provide them.
 const PROGRAMS: [(&str, &str); 9] = [
@@ -46,6 +46,7 @@ fn install(missing: Vec<&str>) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
+    step(format!("install {}", missing.join(", ")));
     run(Command::new("apt-get").args(["update", "-q"]))?;
     let install = ["install", "-q", "-y", "--no-install-recommends"];
     run(Command::new("apt-get").env("DEBIAN_FRONTEND", "noninteractive").args(install).args(missing))
@@ -63,5 +64,6 @@ pub(crate) fn cargo_tool(program: &str) -> Result<()> {
     if is_on_path(program) {
         return Ok(());
     }
+    step(format!("install {program}"));
     Cargo::new("install").args(["--locked", program]).run()
 }

@@ -1,47 +1,68 @@
 //! Runs all checks and tests, the fastest first.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use crate::clients::Client;
-use crate::run::{Cargo, target};
-use crate::{clients, requirements, setup, testbox, tidy};
+use crate::requirements::{self, Unmet};
+use crate::run::{Cargo, step, target};
+use crate::{clients, setup, testbox, tidy};
+
+/// What to do if this machine does not meet the requirements of some tests.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum OnUnmet {
+    Skip,
+    Fail,
+}
 
 /// `cargo xtask test`: runs everything or, with filters, only the tests whose names contain one.
-pub(crate) fn run(filters: &[&str]) -> Result<()> {
+pub(crate) fn run(filters: &[&str], on_unmet: OnUnmet) -> Result<()> {
     setup::machine()?;
     setup::cargo_tool("cargo-nextest")?;
     if filters.is_empty() {
+        step("fmt");
         Cargo::new("fmt").args(["--all", "--check"]).run()?;
         tidy::check()?;
+        step("clippy");
         Cargo::new("clippy").args(["--workspace", "--all-targets", "--", "-D", "warnings"]).run()?;
     }
     testbox::build()?;
-    let kubectl = clients::kubectl()?;
-    let namespaces = requirements::can_create_namespaces();
-    // Without namespaces no test needs a client.
-    let required = if namespaces { clients::CLIENTS } else { &[] };
-    let (available, missing): (Vec<_>, Vec<_>) =
-        required.iter().map(|client| (client, client.find())).partition(|(_, path)| path.is_some());
-    let missing: Vec<&Client> = missing.into_iter().map(|(client, _)| client).collect();
     let mut tests = Cargo::new("nextest")
-        .args(["run", "--workspace", "-E", &requirements::filter_expression(namespaces, &missing)])
-        .args(filters)
         // The binary is built with the tests, because a test of bin/corten runs it. A separate build would select
         // different dependency features and rebuild most dependencies.
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
-        .env("CORTEN_KUBECTL", kubectl);
-    for (client, path) in available {
-        tests = tests.env(client.variable, path.unwrap_or_default());
+        .env("CORTEN_KUBECTL", clients::kubectl()?);
+    let mut unmet = Vec::new();
+    match requirements::reference_data() {
+        Some(directory) => tests = tests.env(requirements::REFERENCE_DATA, directory),
+        None => unmet.push(Unmet::reference_data()),
     }
-    if namespaces {
+    if requirements::can_create_namespaces() {
         tests = tests.env(requirements::MUST_RUN, "1");
+        // Every test that needs a client also needs root.
+        for client in clients::CLIENTS {
+            match (client.fetch)() {
+                Ok(path) => tests = tests.env(client.variable, path),
+                Err(error) => unmet.push(Unmet::client(client, &error)),
+            }
+        }
+    } else {
+        unmet.push(Unmet::root());
     }
-    tests.run()
+    let reasons: Vec<&str> = unmet.iter().map(|unmet| unmet.reason.as_str()).collect();
+    ensure!(
+        reasons.is_empty() || on_unmet == OnUnmet::Skip,
+        "--no-skip is set, but these tests cannot run:\n  {}",
+        reasons.join("\n  ")
+    );
+    reasons.iter().for_each(|reason| eprintln!("skipped: {reason}"));
+    step("tests");
+    let filter = requirements::filter_expression(&unmet);
+    tests.args(["run", "--workspace", "--run-ignored", "all", "-E", &filter]).args(filters).run()
 }
 
 /// `cargo xtask deny`: licences, sources and duplicates. No advisories: their database would have to be fetched.
 pub(crate) fn deny() -> Result<()> {
     setup::cargo_tool("cargo-deny")?;
+    step("deny");
     Cargo::new("deny").args(["check", "bans", "licenses", "sources"]).run()
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::run::{Cargo, target};
+use crate::run::{Cargo, step, target};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 
@@ -22,6 +22,7 @@ const IMAGES: [(&str, &str, &[&str]); 3] = [
 /// Writes the binary and the images to `target/testbox`, as docker archives such as `testbox-v1.tar`
 /// (localhost/testbox:v1).
 pub(crate) fn build() -> Result<()> {
+    step("build the test images");
     let build = target().join("testbox-build");
     Cargo::new("build")
         .args(["--release", "-p", "testbox", "--target", TARGET, "--target-dir"])

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::run::{is_on_path, run};
+use crate::run::{is_on_path, run, step};
 use crate::{clients, dist, requirements, setup};
 
 const BIN: &str = "/usr/local/bin";
@@ -14,7 +14,10 @@ const BIN: &str = "/usr/local/bin";
 pub(crate) fn start(options: &[&str]) -> Result<()> {
     ensure!(requirements::is_root(), "a cluster needs root: run this command as root");
     setup::programs(&[("update-ca-certificates", "ca-certificates")])?;
-    let install = |program: &Path| run(Command::new("install").args(["-D", "-t", BIN]).arg(program));
+    let install = |program: &Path| {
+        step(format!("install {} in {BIN}", program.file_name().unwrap_or_default().display()));
+        run(Command::new("install").args(["-D", "-t", BIN]).arg(program))
+    };
     if !is_on_path("kubectl") {
         // The cluster is useful without it, so this is not worth a failure.
         if let Err(error) = clients::kubectl().and_then(|kubectl| install(&kubectl)) {
@@ -22,5 +25,6 @@ pub(crate) fn start(options: &[&str]) -> Result<()> {
         }
     }
     install(&dist::binary()?)?;
+    step("start the cluster");
     run(Command::new(Path::new(BIN).join("corten")).args(["up", "--detach"]).args(options))
 }

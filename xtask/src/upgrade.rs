@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::{Cargo, run, target};
+use crate::run::{Cargo, run, step, target};
 use crate::{clients, requirements, setup, testbox};
 
 /// The commit of release 0.1.0.
@@ -17,13 +17,15 @@ pub(crate) fn test(filters: &[&str]) -> Result<()> {
     setup::machine()?;
     setup::cargo_tool("cargo-nextest")?;
     testbox::build()?;
+    let (released, kubectl) = (released_binary()?, clients::kubectl()?);
+    step("upgrade tests");
     Cargo::new("nextest")
         .args(["run", "--workspace", "--profile", "upgrade"])
         .args(filters)
-        .env("CORTEN_RELEASED", released_binary()?)
+        .env("CORTEN_RELEASED", released)
         .env("CORTEN_BIN", target().join("debug/corten"))
         .env("CORTEN_TESTBOX", target().join("testbox"))
-        .env("CORTEN_KUBECTL", clients::kubectl()?)
+        .env("CORTEN_KUBECTL", kubectl)
         .env(requirements::MUST_RUN, "1")
         .run()
 }
@@ -35,6 +37,7 @@ fn released_binary() -> Result<PathBuf> {
     if binary.exists() {
         return Ok(binary);
     }
+    step("build release 0.1.0");
     let archive = source.join("source.tar");
     fs::create_dir_all(&source)?;
     run(Command::new("git").args(["archive", RELEASE, "--output"]).arg(&archive))

@@ -51,6 +51,16 @@ export async function assertFails(code, reason, call) {
 /** Returns request options that select a patch type. */
 export const as = (strategy) => k8s.setHeaderOptions("Content-Type", strategy);
 
+/** Returns request options that send `body` as it is. The typed client would drop its unknown fields. */
+export function withRawBody(body) {
+    const json = k8s.setHeaderMiddleware("Content-Type", "application/json");
+    const pre = (request) => {
+        request.setBody(JSON.stringify(body));
+        return json.pre(request);
+    };
+    return { middleware: [{ ...json, pre }], middlewareMergeStrategy: "append" };
+}
+
 export const configMap = (name, data) => ({ apiVersion: "v1", kind: "ConfigMap", metadata: { name }, data });
 
 export const pod = (name, args = ["serve"]) => ({

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, suite, test } from "node:test";
 
-import { apps, as, assertFails, config, configMap, core, k8s, namespaced } from "./common.mjs";
+import { apps, as, assertFails, config, configMap, core, k8s, namespaced, withRawBody } from "./common.mjs";
 
 const { JsonPatch, MergePatch, ServerSideApply, StrategicMergePatch } = k8s.PatchStrategy;
 
@@ -48,17 +48,16 @@ suite("objects", () => {
         const status = await assertFails(422, "Invalid", () =>
             core.createNamespacedConfigMap({ namespace, body: configMap("Wrong_name", {}) }));
         assert.equal(status.details.causes[0].field, "metadata.name");
-        await assertFails(400, "BadRequest", () =>
-            core.createNamespacedConfigMap({
-                namespace, body: { ...configMap("strict", {}), wrong: 1 }, fieldValidation: "Strict", pretty: "true",
-            }).then((created) => {
-                // The typed client drops unknown fields.
-                assert.equal(created.wrong, undefined);
-                return k8s.KubernetesObjectApi.makeApiClient(config).create(
-                    { ...configMap("strict2", {}), metadata: { name: "strict2", namespace }, wrong: 1 },
-                    undefined, undefined, undefined,
-                ).then(() => core.listNamespacedConfigMap({ namespace, labelSelector: "a in" }));
-            }));
+        await assertFails(400, "BadRequest", () => core.listNamespacedConfigMap({ namespace, labelSelector: "a in" }));
+    });
+
+    test("strict field validation rejects an unknown field", async () => {
+        const body = configMap("strict", {});
+        const create = (fieldValidation) =>
+            core.createNamespacedConfigMap({ namespace, body, fieldValidation }, withRawBody({ ...body, wrong: 1 }));
+        const status = await assertFails(400, "BadRequest", () => create("Strict"));
+        assert.match(status.message, /strict decoding error: unknown field "wrong"/);
+        await create("Ignore");
     });
 
     test("a stale update is a conflict", async () => {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::guest::{Guest, HOST_ADDRESS, WEB_URL};
 use super::mirror;
-use crate::run::{self, output, root, wait_for};
+use crate::run::{self, output, root, step, wait_for};
 use crate::{clients, dist};
 
 /// The argument with which xtask runs itself in a network namespace that has no route out.
@@ -23,6 +23,7 @@ pub(super) fn run() -> Result<()> {
     mirror::prepare()?;
     clients::stable_kubectl()?;
     let package = dist::build()?;
+    step("installation test in the virtual machine");
     run::run(Command::new("unshare").arg("--net").arg(std::env::current_exe()?).args(["vm", ISOLATED]).arg(package))
 }
 
@@ -30,8 +31,8 @@ pub(super) fn run_isolated(package: &Path) -> Result<()> {
     run::run(Command::new("ip").args(["link", "set", "lo", "up"]))?;
     let _mirror = mirror::serve()?;
     let guest = Guest::boot()?;
-    let steps = [follow_readme, reload_firewall, upgrade, reboot, remove];
-    prepare(&guest, package).and_then(|()| steps.iter().try_for_each(|step| step(&guest))).inspect_err(|_| {
+    let stages = [follow_readme, reload_firewall, upgrade, reboot, remove];
+    prepare(&guest, package).and_then(|()| stages.iter().try_for_each(|stage| stage(&guest))).inspect_err(|_| {
         let _ =
             guest.run(&format!("set +e; journalctl -n 80 -u 'corten*'; corten status; {KUBECTL} describe pods; true"));
     })?;

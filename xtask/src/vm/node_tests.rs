@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use super::system;
-use crate::run::{Cargo, find, root, run, target};
+use crate::run::{Cargo, find, root, run, step, target};
 use crate::{clients, dist, requirements, setup, testbox};
 
 const KERNEL_OPTIONS: &str =
@@ -26,6 +26,7 @@ pub(super) fn test(filters: &[&str]) -> Result<()> {
         let dir = dir.display();
         qemu.arg("-virtfs").arg(format!("local,path={dir},mount_tag={tag},security_model=none,readonly={readonly}"));
     }
+    step("node tests in the virtual machine");
     run(&mut qemu)?;
     ensure!(exchange.join("passed").exists(), "the tests failed in the virtual machine: see above");
     Ok(())
@@ -36,6 +37,7 @@ fn prepare_exchange(exchange: &Path, filters: &[&str]) -> Result<()> {
     testbox::build()?;
     // Emulation is ten times slower, and so is a debug build.
     dist::binary()?;
+    step("build the tests");
     let list =
         Cargo::new("nextest").args(["list", "--workspace", "--list-type=binaries-only", "--message-format=json"]);
     list.stdout(File::create(exchange.join("binaries.json"))?).run()?;

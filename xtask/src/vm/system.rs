@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::clients;
-use crate::run::{run, target};
+use crate::run::{run, step, target};
 
 pub(super) const SUITE: &str = "bookworm";
 const PACKAGES: &str = "linux-image-amd64,systemd-sysv,dbus,udev,apparmor,nfs-kernel-server,iproute2,nftables,procps,\
@@ -52,6 +52,7 @@ pub(super) fn prepare() -> Result<()> {
 
 /// Installs Debian into a directory or a tar file, in a mount namespace so that an interruption leaves no mounts.
 pub(super) fn bootstrap(options: &[&str], destination: &Path) -> Result<()> {
+    step(format!("bootstrap Debian {SUITE}"));
     run(Command::new("unshare")
         .args(["--mount", "mmdebstrap"])
         .args(options)

@@ -1,19 +1,13 @@
 //! Golden objects of Kubernetes v1.36, with every field set: defaulting must not drop or overwrite any field.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
 use crate::KINDS;
 
-const ARCHIVE: &str = "shared/data/kubernetes-1.36-golden-objects.tar.xz";
-
-/// Finds the reference archive in `shared` next to the repository, or further up for a worktree.
-fn archive() -> Option<PathBuf> {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().map(|dir| dir.join(ARCHIVE)).find(|file| file.is_file())
-}
+const ARCHIVE: &str = "kubernetes-1.36-golden-objects.tar.xz";
 
 /// The golden object of a kind, if there is one.
 fn object(archive: &Path, name: &str) -> Option<Value> {
@@ -53,11 +47,11 @@ fn differences(path: &str, left: &Value, right: &Value, found: &mut Vec<String>)
 }
 
 #[test]
+#[ignore = "needs reference data"]
 fn defaulting_preserves_set_fields() {
-    let Some(archive) = archive() else {
-        println!("skipped: the reference data was not found");
-        return;
-    };
+    let data = std::env::var_os("CORTEN_REFERENCE_DATA").expect("`cargo xtask test` sets CORTEN_REFERENCE_DATA");
+    let archive = Path::new(&data).join(ARCHIVE);
+    assert!(archive.is_file(), "{} is missing", archive.display());
     let mut lines = Vec::new();
     let mut seen = 0;
     for kind in KINDS.iter().filter(|kind| !kind.is_virtual() && !kind.is_view()) {

@@ -1,7 +1,7 @@
-//! Round trips of upstream's golden objects, if available, and malformed input.
+//! Round trips of upstream's golden objects, and malformed input.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -13,21 +13,17 @@ use super::*;
 
 static PROTOBUF: LazyLock<Protobuf> = LazyLock::new(|| Protobuf::build(&Schema::build()));
 
-/// Upstream's example objects as JSON and protobuf, by `group.version.kind`. Empty if the reference data is
-/// unavailable.
-static GOLDEN: LazyLock<BTreeMap<String, (Value, Vec<u8>)>> = LazyLock::new(|| golden().unwrap_or_default());
+/// Upstream's example objects as JSON and protobuf, by `group.version.kind`.
+static GOLDEN: LazyLock<BTreeMap<String, (Value, Vec<u8>)>> = LazyLock::new(golden);
 
-fn golden() -> Option<BTreeMap<String, (Value, Vec<u8>)>> {
-    const FILE: &str = "shared/data/kubernetes-1.36-golden-objects.tar.xz";
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    let archive = here.ancestors().map(|at| at.join(FILE)).find(|path| path.is_file())?;
-    let dir = tempfile::tempdir().ok()?;
-    let unpacked = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(dir.path()).status().ok()?;
-    if !unpacked.success() {
-        return None;
-    }
+fn golden() -> BTreeMap<String, (Value, Vec<u8>)> {
+    let data = std::env::var_os("CORTEN_REFERENCE_DATA").expect("`cargo xtask test` sets CORTEN_REFERENCE_DATA");
+    let archive = Path::new(&data).join("kubernetes-1.36-golden-objects.tar.xz");
+    let dir = tempfile::tempdir().expect("a directory");
+    let unpacked = Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(dir.path()).status().expect("tar runs");
+    assert!(unpacked.success(), "cannot unpack {}", archive.display());
     let mut found = BTreeMap::new();
-    for file in std::fs::read_dir(dir.path().join("HEAD")).ok()?.flatten() {
+    for file in std::fs::read_dir(dir.path().join("HEAD")).expect("the archive has a directory HEAD").flatten() {
         let path = file.path();
         if path.extension().is_some_and(|extension| extension == "pb") {
             let json = std::fs::read(path.with_extension("json")).expect("JSON of the same object");
@@ -36,7 +32,8 @@ fn golden() -> Option<BTreeMap<String, (Value, Vec<u8>)>> {
             found.insert(name, (json, std::fs::read(&path).expect("protobuf")));
         }
     }
-    Some(found)
+    assert!(!found.is_empty(), "{} has no objects", archive.display());
+    found
 }
 
 /// apiVersion and kind of a golden object.
@@ -45,11 +42,8 @@ fn names(object: &Value) -> (&str, &str) {
 }
 
 #[test]
+#[ignore = "needs reference data"]
 fn golden_objects_round_trip() {
-    if GOLDEN.is_empty() {
-        eprintln!("skipped: the golden objects are not available");
-        return;
-    }
     let (mut done, mut skipped) = (0, Vec::new());
     for (name, (json, bytes)) in GOLDEN.iter() {
         // A watch event has neither version nor kind.
@@ -315,19 +309,18 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "needs reference data"]
     fn mutated_objects_do_not_panic(pick: prop::sample::Index, changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)) {
         let objects: Vec<&Vec<u8>> = GOLDEN.values().map(|(_, bytes)| bytes).collect();
-        if !objects.is_empty() {
-            let mut bytes = objects[pick.index(objects.len())].clone();
-            for (at, byte) in changes {
-                let at = at.index(bytes.len());
-                bytes[at] = byte;
-            }
-            if let Ok(decoded) = PROTOBUF.decode(&bytes, None) {
-                // Anything that decodes can be encoded again.
-                let text = decoded.value.to_string();
-                PROTOBUF.encode(&decoded.api_version, &decoded.kind, text.as_bytes()).expect("encodes");
-            }
+        let mut bytes = objects[pick.index(objects.len())].clone();
+        for (at, byte) in changes {
+            let at = at.index(bytes.len());
+            bytes[at] = byte;
+        }
+        if let Ok(decoded) = PROTOBUF.decode(&bytes, None) {
+            // Anything that decodes can be encoded again.
+            let text = decoded.value.to_string();
+            PROTOBUF.encode(&decoded.api_version, &decoded.kind, text.as_bytes()).expect("encodes");
         }
     }
 }

@@ -204,13 +204,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs reference data"]
     fn default_policy_covers_upstream_policy() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-        let beside = |root: &std::path::Path| root.join("shared/data/rbac");
-        let Some(dir) = root.ancestors().skip(2).map(beside).find(|dir| dir.is_dir()) else {
-            eprintln!("skipped: there is no reference data (../shared/data/rbac)");
-            return;
-        };
+        let data = std::env::var_os("CORTEN_REFERENCE_DATA").expect("`cargo xtask test` sets CORTEN_REFERENCE_DATA");
+        let dir = std::path::Path::new(&data).join("rbac");
         let ours = presets();
         let mut lacking = Vec::new();
         for file in ["cluster-roles", "namespace-roles", "cluster-role-bindings", "namespace-role-bindings"] {

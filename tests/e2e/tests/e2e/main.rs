@@ -1,0 +1,30 @@
+//! End-to-end tests with real containers and real clients. The profiles in `.config/nextest.toml` select them by module.
+
+mod acceptance;
+mod commands;
+mod common;
+mod connection_flood;
+mod container_runtime;
+mod csi;
+mod hollow_nodes;
+mod host;
+mod images;
+mod interrupt;
+mod javascript;
+mod kube_rs;
+mod kubectl;
+mod node;
+mod old_kubectl;
+mod pod_logs;
+mod pods;
+mod python;
+mod resource_usage;
+mod resources;
+mod scheduling;
+mod schemathesis;
+mod server;
+mod services;
+mod storm;
+mod upgrade;
+mod volumes;
+mod workloads;

@@ -1,0 +1,55 @@
+//! Checks the dependencies between crates against the layering table of ARCHITECTURE.md.
+
+use std::collections::BTreeMap;
+
+use crate::metadata::Package;
+
+/// The workspace crates that each crate may depend on, in addition to `corten-base`.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("corten-base", &[]),
+    ("corten-typed", &[]),
+    ("corten-api", &["corten-typed"]),
+    ("corten-grpc", &[]),
+    ("corten-pki", &[]),
+    ("corten-spec", &[]),
+    ("corten-shim", &["corten-spec"]),
+    ("corten-image", &[]),
+    ("corten-runtime", &["corten-shim", "corten-spec"]),
+    ("corten-client", &["corten-api"]),
+    ("corten-store", &[]),
+    ("corten-kinds", &["corten-api"]),
+    ("corten-apiserver", &["corten-api", "corten-kinds", "corten-pki", "corten-store"]),
+    ("corten-controllers", &["corten-api", "corten-client"]),
+    ("corten-scheduler", &["corten-api", "corten-client"]),
+    ("corten-network", &["corten-api", "corten-client"]),
+    ("corten-agent", &["corten-api", "corten-client", "corten-grpc", "corten-spec"]),
+    ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
+    ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
+    ("testbox", &[]),
+    ("xtask", &[]),
+];
+/// Crates that wire up or test the others, and may depend on any of them.
+const UNRESTRICTED: &[&str] = &["corten", "corten-roles", "corten-testkit", "corten-e2e", "corten-simulation"];
+
+/// Returns the dependencies that the table does not allow. Dev and build dependencies are not checked.
+pub(super) fn violations(packages: &[Package]) -> Vec<String> {
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut violations = Vec::new();
+    for package in packages {
+        let name = package.name.as_str();
+        if UNRESTRICTED.contains(&name) {
+            continue;
+        }
+        let Some(may_use) = allowed.get(name) else {
+            violations.push(format!("{name} is not in the layering table of xtask/src/tidy/crates.rs"));
+            continue;
+        };
+        for used in package.dependencies.iter().map(String::as_str) {
+            let is_internal = allowed.contains_key(used) || UNRESTRICTED.contains(&used);
+            if is_internal && used != "corten-base" && !may_use.contains(&used) {
+                violations.push(format!("{name} may not use {used}"));
+            }
+        }
+    }
+    violations
+}

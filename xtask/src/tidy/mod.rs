@@ -1,0 +1,43 @@
+//! `cargo xtask tidy`: checks the layering of the crates and of the API server's modules.
+
+mod crates;
+mod modules;
+mod tokens;
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::metadata::{packages, rust_files};
+use crate::run::step;
+
+/// The crate whose top-level modules are layered.
+const LAYERED_CRATE: &str = "corten-apiserver";
+
+/// Fails if a crate or module depends on one that it may not use.
+pub(crate) fn check() -> Result<()> {
+    step("tidy");
+    let packages = packages()?;
+    let layered = packages.iter().find(|package| package.name == LAYERED_CRATE);
+    let layered = layered.with_context(|| format!("{LAYERED_CRATE} is not in the workspace"))?;
+    let mut violations = crates::violations(&packages);
+    violations.extend(module_violations(&layered.directory.join("src"))?);
+    ensure!(violations.is_empty(), "the layering is broken:\n  {}", violations.join("\n  "));
+    Ok(())
+}
+
+fn module_violations(src: &Path) -> Result<Vec<String>> {
+    let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
+    let lib = src.join("lib.rs");
+    let layers = modules::Layers::parse(&read(&lib)?);
+    let mut violations = Vec::new();
+    for file in rust_files(src)?.into_iter().filter(|file| *file != lib) {
+        let source = read(&file)?;
+        let forbidden = layers.forbidden_references(file.strip_prefix(src)?, &source);
+        violations.extend(forbidden.iter().map(|name| {
+            format!("{} may not use crate::{name}, which is not a module in an earlier group of lib.rs", file.display())
+        }));
+    }
+    Ok(violations)
+}
