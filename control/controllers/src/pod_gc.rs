@@ -58,7 +58,7 @@ pub(crate) async fn run(cx: Context) {
         match node_of(pod).map(|name| (name, node_cache.get("", name))) {
             Some((name, None)) => queue.add(Key::new("", name)),
             Some((name, Some(node))) if is_terminating(pod) && is_out_of_service(&node) => {
-                queue.add(Key::new("", name))
+                queue.add(Key::new("", name));
             }
             None if is_terminating(pod) => unscheduled_queue.add(Key::from_object(pod)),
             _ => {}

@@ -24,7 +24,7 @@ pub(crate) async fn run(cx: Context) {
     let (queue, count) = (cx.queue.clone(), AtomicUsize::new(0));
     pods.on_change(move |old, new| match (old.is_some_and(is_terminal), new.is_some_and(is_terminal)) {
         (false, true) if count.fetch_add(1, Ordering::Relaxed) >= TERMINATED_POD_THRESHOLD => {
-            queue.add_after(Key::default(), GC_DELAY)
+            queue.add_after(Key::default(), GC_DELAY);
         }
         (true, false) => drop(count.fetch_sub(1, Ordering::Relaxed)),
         _ => {}

@@ -121,7 +121,7 @@ fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool),
     match endpoint.addresses.len() {
         0 => errs.required(format!("{path}.addresses"), "must contain at least 1 address"),
         count if count > MAX_ADDRESSES => {
-            errs.push(format!("{path}.addresses"), Problem::TooMany(count, MAX_ADDRESSES))
+            errs.push(format!("{path}.addresses"), Problem::TooMany(count, MAX_ADDRESSES));
         }
         _ => {}
     }

@@ -140,7 +140,7 @@ fn validate_reporting_fields(event: &Event, reporter: &str, errs: &mut FieldErro
         match text.as_deref().unwrap_or_default() {
             "" => errs.required(field, ""),
             text if text.len() > MAX_FIELD_LENGTH => {
-                errs.invalid(field, "", format!("can have at most {MAX_FIELD_LENGTH} characters"))
+                errs.invalid(field, "", format!("can have at most {MAX_FIELD_LENGTH} characters"));
             }
             _ => {}
         }

@@ -17,4 +17,3 @@ pub use images::FakeImages;
 pub use machine::{Machine, Options};
 pub use network::FakeNetwork;
 pub use runtime::FakeRuntime;
-

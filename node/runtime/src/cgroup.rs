@@ -167,7 +167,7 @@ impl Cgroups {
                 Hierarchy::V2(mount) => {
                     let owned = mount.join(&self.owned);
                     create_cgroup_dirs(mount, path, |parent, _| {
-                        enable_controllers(parent, parent.starts_with(&owned))
+                        enable_controllers(parent, parent.starts_with(&owned));
                     })?;
                 }
             }

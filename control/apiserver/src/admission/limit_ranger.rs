@@ -133,7 +133,7 @@ impl Requirements {
                 (None, _) => problems.push(format!("{prefix}.  No request is specified")),
                 (Some(request), _) if *request < min => problems.push(format!("{prefix}, but request is {request}")),
                 (_, Some(actual_limit)) if *actual_limit < min => {
-                    problems.push(format!("{prefix}, but limit is {actual_limit}"))
+                    problems.push(format!("{prefix}, but limit is {actual_limit}"));
                 }
                 _ => {}
             }
@@ -145,7 +145,7 @@ impl Requirements {
                 (None, None, _) => problems.push(format!("{prefix}.  No request is specified")),
                 (Some(_), _, None) => problems.push(format!("{prefix}.  No limit is specified")),
                 (_, _, Some(actual_limit)) if *actual_limit > max => {
-                    problems.push(format!("{prefix}, but limit is {actual_limit}"))
+                    problems.push(format!("{prefix}, but limit is {actual_limit}"));
                 }
                 (_, Some(request), _) if *request > max => problems.push(format!("{prefix}, but request is {request}")),
                 _ => {}

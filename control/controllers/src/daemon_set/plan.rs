@@ -146,7 +146,7 @@ fn plan_node<'a>(
                 match backoff {
                     // Back off, because the node may reject the pod repeatedly.
                     Some(&remaining) => {
-                        plan.requeue_after = Some(plan.requeue_after.map_or(remaining, |before| before.min(remaining)))
+                        plan.requeue_after = Some(plan.requeue_after.map_or(remaining, |before| before.min(remaining)));
                     }
                     None => {
                         plan.terminal.push((Arc::clone(pod), node.node_name.clone()));

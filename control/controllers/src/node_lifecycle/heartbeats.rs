@@ -37,7 +37,7 @@ impl Heartbeats {
                 handle.lock().remove(&node.name_any());
             }),
             Some(node) if old.is_none_or(|old| last_heartbeat_time(old) != last_heartbeat_time(node)) => {
-                handle.record(&node.name_any())
+                handle.record(&node.name_any());
             }
             Some(_) => {}
         });

@@ -107,7 +107,7 @@ pub(super) fn plan(
             // Keep an existing taint; the rate limit applies only to new ones.
             EvictionPermit::Later(_) if evicting => desired.push((key, "NoExecute")),
             EvictionPermit::Later(wait) => {
-                plan.requeue_after = Some(plan.requeue_after.map_or(wait, |earliest| earliest.min(wait)))
+                plan.requeue_after = Some(plan.requeue_after.map_or(wait, |earliest| earliest.min(wait)));
             }
             EvictionPermit::Never => {}
         }

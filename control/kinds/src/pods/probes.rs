@@ -83,7 +83,7 @@ pub(super) fn validate_lifecycle(
             errs.not_supported(path, signal, &["SIGKILL", "SIGTERM"]);
         }
         Some("linux") if !is_signal(signal) => {
-            errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM")
+            errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM");
         }
         Some(_) => {}
     }

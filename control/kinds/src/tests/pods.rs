@@ -200,7 +200,7 @@ fn resize_and_ephemeral_containers_change_only_their_fields() {
         - spec.containers[0].image: "web:1"
         + spec.containers[0].image: "web:2""#]]
     .assert_eq(&message(subresource(Subresource::Resize, &|pod| {
-        pod["spec"]["containers"][0]["image"] = json!("web:2")
+        pod["spec"]["containers"][0]["image"] = json!("web:2");
     })));
     let debug = json!([{"name": "debug", "image": "sh:1"}]);
     let debugged = subresource(Subresource::EphemeralContainers, &|pod| {

@@ -145,7 +145,7 @@ impl Parameter {
                     map.insert("uniqueItems".to_owned(), true.into());
                 }
                 SpecVersion::V3 => {
-                    drop(map.insert("schema".to_owned(), json!({"type": self.kind, "uniqueItems": true})))
+                    drop(map.insert("schema".to_owned(), json!({"type": self.kind, "uniqueItems": true})));
                 }
             }
         }

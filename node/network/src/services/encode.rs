@@ -405,7 +405,7 @@ impl Transaction {
             if flags & INTERVAL_SET_FLAGS != 0 {
                 // Concatenated intervals need the length of each field.
                 a.nest(9, |a| {
-                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, field_length(*part)))))
+                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, field_length(*part)))));
                 });
             }
             a.number_be(10, identifier);

@@ -20,7 +20,7 @@ impl Cgroups {
             let files = Files(hierarchy.mount_point().join(path));
             match hierarchy {
                 Hierarchy::V1(_, controllers) => {
-                    controllers.iter().for_each(|controller| files.read_v1(controller, &mut usage))
+                    controllers.iter().for_each(|controller| files.read_v1(controller, &mut usage));
                 }
                 Hierarchy::V2(_) => files.read_v2(&mut usage),
             }

@@ -71,7 +71,7 @@ pub fn run(session: &Session, client: &str, shell: impl Fn(&str) -> Program) -> 
             (None, true) => {}
             (Some(_), false) => outcome.pending += 1,
             (Some(why), true) => {
-                outcome.failures.push(format!("{location}: no longer pending ({why}): {}", step.command))
+                outcome.failures.push(format!("{location}: no longer pending ({why}): {}", step.command));
             }
             (None, false) => {
                 outcome

@@ -67,7 +67,7 @@ pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Targe
         let mut options = requested.clone();
         match &basis {
             EvictionBasis::Budgeted(budget) => {
-                decrement_budget(pipeline, user, target, budget, name, options.dry_run).await?
+                decrement_budget(pipeline, user, target, budget, name, options.dry_run).await?;
             }
             EvictionBasis::Pending | EvictionBasis::Unhealthy(_) if requested.version.is_none() => {
                 options.version = pod["metadata"]["resourceVersion"].as_str().map(str::to_owned);

@@ -35,7 +35,7 @@ pub(crate) fn add_openapi_v2(document: &Value, properties: &mut ApiProperties) {
             for direction in ["consumes", "produces"] {
                 let media_types = operation[direction].as_array().into_iter().flatten();
                 media_types.for_each(|media_type| {
-                    drop(properties.insert(format!("{key} {direction} {}", text(media_type)), String::new()))
+                    drop(properties.insert(format!("{key} {direction} {}", text(media_type)), String::new()));
                 });
             }
         }
