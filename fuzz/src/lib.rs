@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use corten_api::codec::{self, Findings};
+use corten_api::codec::{self, StrictErrors};
 use corten_api::protobuf::Protobuf;
 use corten_api::schema::{Schema, TypeRef};
 use serde_json::Value;
@@ -40,6 +40,6 @@ pub fn values<const N: usize>(input: &[u8]) -> Option<[Value; N]> {
 
 /// Conforms a value to its type's schema. Returns `None` if it does not match.
 pub fn conform(root: TypeRef, mut value: Value) -> Option<Value> {
-    codec::conform(&SCHEMA, root, &mut value, &mut Findings::default()).ok()?;
+    codec::conform(&SCHEMA, root, &mut value, &mut StrictErrors::default()).ok()?;
     Some(value)
 }

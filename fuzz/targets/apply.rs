@@ -1,7 +1,7 @@
 //! Server-side apply is idempotent: reapplying a configuration changes neither the object nor its managed fields.
 #![no_main]
 
-use corten_api::apply::{Author, Managers, OneVersion, Operation, Reset, Typed, apply};
+use corten_api::apply::{Author, Managers, OneVersion, Operation, ResetFields, Typed, apply};
 use corten_fuzz::{SCHEMA, conform, kind, values};
 use libfuzzer_sys::fuzz_target;
 
@@ -19,8 +19,8 @@ fuzz_target!(|input: &[u8]| {
         time: "2026-01-01T00:00:00Z".to_owned(),
     };
     let managers = Managers::parse(&managed).unwrap_or_default();
-    let Ok(once) = apply(typed, Reset::Status, managers, &author, Some(&live), &config, true) else { return };
-    let again = apply(typed, Reset::Status, once.managers.clone(), &author, Some(&once.object), &config, true);
+    let Ok(once) = apply(typed, ResetFields::Status, managers, &author, Some(&live), &config, true) else { return };
+    let again = apply(typed, ResetFields::Status, once.managers.clone(), &author, Some(&once.object), &config, true);
     let again = again.expect("reapplying succeeds");
     assert_eq!(again.object, once.object);
     assert_eq!(again.managers.encode(), once.managers.encode());

@@ -11,5 +11,5 @@ fuzz_target!(|input: &[u8]| {
     let Some(written) = managers.encode() else { return };
     let again = Managers::parse(&written).expect("the encoded value parses");
     assert_eq!(again.encode(), Some(written.clone()));
-    assert_eq!(Managers::stored(Some(written.clone())).encode(), Some(written));
+    assert_eq!(Managers::from_stored(Some(written.clone())).encode(), Some(written));
 });

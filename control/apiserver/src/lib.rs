@@ -1,13 +1,13 @@
 //! The API server: the Kubernetes HTTP API on the store.
 //!
-//! A request passes through `server` (TLS, HTTP) → `authn` → `flow_control` → `authz` → `handlers`. Handlers decode and encode
-//! with `encoding`, read from `storage`, and write through the pipeline in `write`, which calls `admission`.
+//! A request passes through `server` (TLS, HTTP) → `authn` → `flow_control` → `authz` → `handlers`. Handlers decode and
+//! encode with `encoding`, read from `storage`, and write through the pipeline in `write`, which calls `admission`.
 //!
 //! Architecture invariant: the modules below are listed in dependency order, and each imports only those above it.
 //! `cargo xtask tidy` checks this.
 //!
-//! Architecture invariant: only `handlers::subresources`, `handlers::virtual_kinds`, `admission`, `authz` and `bootstrap` have
-//! rules for particular kinds. All other kind-specific behaviour is in corten-kinds.
+//! Architecture invariant: only `handlers::subresources`, `handlers::virtual_kinds`, `admission`, `authz` and
+//! `bootstrap` have rules for particular kinds. All other kind-specific behaviour is in corten-kinds.
 
 // Shared types.
 mod identity;

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::persistent_volumes::accessors::{
-    PROVISIONED_BY, PROVISIONER as WANTED, SELECTED_NODE, annotation, class_of_claim, phase_of_volume, volume_of,
+    PROVISIONED_BY, PROVISIONER as PROVISIONER_ANNOTATION, SELECTED_NODE, annotation, class_of_claim, phase_of_volume,
+    volume_of,
 };
 
 /// Provisioner name in StorageClasses.
@@ -80,7 +81,7 @@ struct Caches {
 
 /// Whether a claim requests this provisioner and is still unbound.
 fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
-    annotation(&claim.metadata, WANTED) == Some(PROVISIONER)
+    annotation(&claim.metadata, PROVISIONER_ANNOTATION) == Some(PROVISIONER)
         && volume_of(claim).is_empty()
         && claim.metadata.deletion_timestamp.is_none()
 }

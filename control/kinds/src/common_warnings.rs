@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
 use corten_api::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeClaimSpec};
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::meta::ObjectMeta;
 use corten_api::quantity::Quantity;
 
@@ -62,7 +62,11 @@ pub(crate) fn node_term(term: &NodeSelectorTerm, path: &str) -> Vec<String> {
 }
 
 /// Returns a warning for a fractional byte quantity.
-pub(crate) fn fractional_bytes(quantities: Option<&BTreeMap<String, Text>>, name: &str, path: &str) -> Option<String> {
+pub(crate) fn fractional_bytes(
+    quantities: Option<&BTreeMap<String, ApiQuantity>>,
+    name: &str,
+    path: &str,
+) -> Option<String> {
     let text = quantities?.get(name)?;
     let is_fraction = Quantity::from_api(text).is_ok_and(|amount| amount.millis() % 1000 != 0);
     is_fraction.then(|| format!("{path}[{name}]: fractional byte value {:?} is invalid, must be an integer", text.0))
@@ -72,7 +76,7 @@ pub(crate) fn fractional_bytes(quantities: Option<&BTreeMap<String, Text>>, name
 pub(crate) fn claim(spec: &PersistentVolumeClaimSpec, path: &str) -> Vec<String> {
     let resources = spec.resources.clone().unwrap_or_default();
     let fields = [("requests", resources.requests), ("limits", resources.limits)];
-    let warning = |(field, amounts): (&str, Option<BTreeMap<String, Text>>)| {
+    let warning = |(field, amounts): (&str, Option<BTreeMap<String, ApiQuantity>>)| {
         fractional_bytes(amounts.as_ref(), "storage", &format!("{path}.resources.{field}"))
     };
     fields.into_iter().filter_map(warning).collect()

@@ -421,8 +421,8 @@ pub trait AnyKind: Sync {
         Ok(object.clone())
     }
     /// Defaults, prepares and validates a write; returns the object to store.
-    /// `new` already conforms to the schema; its system metadata (uid, creation time, resourceVersion) is set by the caller.
-    /// Bumps `metadata.generation` where the kind has one and its spec changed.
+    /// `new` already conforms to the schema; its system metadata (uid, creation time, resourceVersion) is set by the
+    /// caller. Bumps `metadata.generation` where the kind has one and its spec changed.
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status>;
     /// Returns the deletion mode of the object, given the client's `gracePeriodSeconds`.
     fn deletion(&self, object: &Value, grace: Option<i64>) -> Deletion;

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
 use crate::text;
 
 /// Quantities by resource name.
-pub(crate) type ResourceList = BTreeMap<String, Text>;
+pub(crate) type ResourceList = BTreeMap<String, ApiQuantity>;
 
 const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// Standard quota resource names.
@@ -51,12 +51,12 @@ const INTEGER_RESOURCES: [&str; 9] = [
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Parses a quantity; returns zero if it is invalid.
-pub(crate) fn parse_or_zero(quantity: &Text) -> Quantity {
+pub(crate) fn parse_or_zero(quantity: &ApiQuantity) -> Quantity {
     Quantity::from_api(quantity).unwrap_or(Quantity::ZERO)
 }
 
 /// Formats a quantity in canonical form, or unchanged if it is invalid.
-pub(crate) fn canonical(quantity: &Text) -> String {
+pub(crate) fn canonical(quantity: &ApiQuantity) -> String {
     Quantity::from_api(quantity).map_or_else(|_| quantity.0.clone(), |amount| amount.to_string())
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn is_extended(name: &str) -> bool {
 }
 
 /// Validates a quantity: not negative, and an integer for integer resources.
-pub(crate) fn validate_quantity(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_quantity(name: &str, amount: &ApiQuantity, path: &str, errs: &mut FieldErrors) {
     match Quantity::from_api(amount) {
         Err(error) => errs.invalid(path, &amount.0, error.to_string()),
         Ok(value) => {
@@ -87,7 +87,7 @@ pub(crate) fn validate_quantity(name: &str, amount: &Text, path: &str, errs: &mu
 }
 
 /// Validates that a quantity is greater than zero.
-pub(crate) fn validate_positive(quantity: &Text, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_positive(quantity: &ApiQuantity, path: &str, errs: &mut FieldErrors) {
     if let Ok(value) = Quantity::from_api(quantity)
         && (value.is_negative() || value.is_zero())
     {

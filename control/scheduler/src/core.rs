@@ -1,6 +1,6 @@
 //! The scheduler's I/O-free core: consumes cluster events and produces decisions.
 
-use std::collections::HashMap as ByText;
+use std::collections::HashMap as StdHashMap;
 use std::sync::Arc;
 
 use corten_base::Timestamp;
@@ -26,9 +26,9 @@ pub(crate) struct Core {
     /// Index of the node at which the next search starts.
     start: usize,
     /// Pods that are being bound.
-    binding: ByText<Key, Entry>,
+    binding: StdHashMap<Key, Entry>,
     /// Pods with a preemption in progress.
-    preempting: ByText<Key, Preemption>,
+    preempting: StdHashMap<Key, Preemption>,
 }
 
 /// A preemption in progress.
@@ -94,8 +94,8 @@ impl Core {
             profiles,
             decisions,
             start: 0,
-            binding: ByText::new(),
-            preempting: ByText::new(),
+            binding: StdHashMap::new(),
+            preempting: StdHashMap::new(),
         }
     }
 

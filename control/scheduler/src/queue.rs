@@ -7,7 +7,7 @@
 //! - Gated pods are in none of these.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap as ByText};
+use std::collections::{BTreeSet, HashMap as StdHashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ enum QueueState {
 /// The scheduling queue.
 #[derive(Default)]
 pub(crate) struct Queue {
-    ids: ByText<Key, u64>,
+    ids: StdHashMap<Key, u64>,
     entries: HashMap<u64, Entry>,
     last_id: u64,
     active: BTreeSet<(Reverse<i32>, Timestamp, u64)>,

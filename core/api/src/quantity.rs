@@ -9,7 +9,7 @@ use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::str::FromStr;
 
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 const NANOS: i128 = 1_000_000_000;
 
@@ -114,7 +114,7 @@ impl Quantity {
     }
 
     /// Parses the quantity string of a typed object.
-    pub fn from_api(text: &Text) -> Result<Self, ParseQuantityError> {
+    pub fn from_api(text: &ApiQuantity) -> Result<Self, ParseQuantityError> {
         text.0.parse()
     }
 }
@@ -401,15 +401,15 @@ impl Sum for Quantity {
     }
 }
 
-impl TryFrom<&Text> for Quantity {
+impl TryFrom<&ApiQuantity> for Quantity {
     type Error = ParseQuantityError;
 
-    fn try_from(text: &Text) -> Result<Self, Self::Error> {
+    fn try_from(text: &ApiQuantity) -> Result<Self, Self::Error> {
         Self::from_api(text)
     }
 }
 
-impl From<Quantity> for Text {
+impl From<Quantity> for ApiQuantity {
     fn from(quantity: Quantity) -> Self {
         Self(quantity.to_string())
     }

@@ -1,8 +1,8 @@
 //! Cluster PKI: keys and certificates are generated on first start, loaded on later starts, and renewed before they
 //! expire.
 //!
-//! Directory layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client` and
-//! `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens.
+//! Directory layout (`<data-dir>/pki`, mode 0700, files 0600): `ca`, `apiserver`, `admin`, `apiserver-kubelet-client`
+//! and `kubelet`, each a `.crt` and a `.key`, and `sa.key`, which signs service-account tokens.
 //!
 //! Invariant: a key is written before its certificate, each by atomic rename, so a crash leaves either a complete pair
 //! or a key without a certificate, which the next start replaces. An existing but unreadable file is never replaced

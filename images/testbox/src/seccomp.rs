@@ -1,7 +1,7 @@
 //! Lists the system calls that the container's seccomp filter refuses, without executing any.
 //!
-//! A second filter hands every marked call to a tracer. There is none, so the call fails with ENOSYS, unless the container's
-//! filter returns an error, which takes precedence.
+//! A second filter hands every marked call to a tracer. There is none, so the call fails with ENOSYS, unless the
+//! container's filter returns an error, which takes precedence.
 
 use crate::Result;
 

@@ -5,9 +5,9 @@
 //! <pod-logs-dir>/../containers/<pod>_<namespace>_<container>-<id>.log    link to that file
 //! <data-dir>/logs/pods/<namespace>_<pod>_<uid>                           the pod's entry: a link to its directory
 //! ```
-//! Readers and runtimes always go through the entry, so a pod's directory can move while it runs. The entries also record what
-//! this cluster owns: nothing else in a shared directory is touched. An entry is a plain directory if the pod's logs predate
-//! the layout or could not be moved.
+//! Readers and runtimes always go through the entry, so a pod's directory can move while it runs. The entries also
+//! record what this cluster owns: nothing else in a shared directory is touched. An entry is a plain directory if the
+//! pod's logs predate the layout or could not be moved.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -24,8 +24,8 @@ const MAX_LINK_STEM: usize = 251;
 pub(crate) struct PodLogs(pub(crate) PathBuf);
 
 impl PodLogs {
-    /// Creates the pod's directory in `root`, or moves it there. Logs cross mounts only while nothing writes them. After a
-    /// failure they are still usable where they were.
+    /// Creates the pod's directory in `root`, or moves it there. Logs cross mounts only while nothing writes them.
+    /// After a failure they are still usable where they were.
     pub(crate) fn move_to(&self, root: &Path, has_writers: bool) -> io::Result<()> {
         self.recover()?;
         let (current, target) = (self.directory(), root.join(self.name()));

@@ -160,7 +160,8 @@ pub struct HostPort {
 /// Connects pods to the network.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {
-    /// Gives a pod's network namespace an address and a link. Idempotent by UID: after a restart it returns what is there.
+    /// Gives a pod's network namespace an address and a link. Idempotent by UID: after a restart it returns what is
+    /// there.
     async fn attach(&self, pod_uid: &str, netns: &std::path::Path) -> Result<Vec<IpAddr>, PortError>;
     /// Sets the host ports of an attached pod, replacing earlier ones. Detaching the pod closes them.
     async fn expose(&self, pod_uid: &str, ports: &[HostPort]) -> Result<(), PortError>;

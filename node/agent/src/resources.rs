@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use corten_api::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
 use crate::node_info::NodeInfo;
@@ -186,7 +186,7 @@ fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.init_containers.iter().flatten().chain(&spec.containers)
 }
 
-type Amounts = BTreeMap<String, Text>;
+type Amounts = BTreeMap<String, ApiQuantity>;
 
 fn requests_and_limits(resources: Option<&ResourceRequirements>) -> (Option<&Amounts>, Option<&Amounts>) {
     resources.map_or((None, None), |resources| (resources.requests.as_ref(), resources.limits.as_ref()))

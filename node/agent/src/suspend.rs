@@ -12,7 +12,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::lookup::Lookup;
 use crate::pods::grace_of;
 
-/// Highest priority of each stage. Critical pods stop last, because others may need them (storage drivers, for example).
+/// Highest priority of each stage. Critical pods stop last, because others may need them (storage drivers, for
+/// example).
 const STAGES: [i32; 2] = [1_999_999_999, i32::MAX];
 /// Time beyond the longest grace period for killed containers to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);

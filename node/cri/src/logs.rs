@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corten_agent::ports::PortError;
 use corten_grpc::cri::ReopenContainerLogRequest;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::client::{Client, call_required};
 use crate::watch::Watcher;
@@ -36,14 +36,10 @@ impl LogRotator {
         Self { client, max_size: size, max_files: files, paths: Arc::default() }
     }
 
-    fn paths(&self) -> MutexGuard<'_, HashMap<String, PathBuf>> {
-        self.paths.lock()
-    }
-
     /// Tracks a container's log for as long as the container is watched.
     pub(crate) fn add(&self, id: &str, log: &str) {
         if !log.is_empty() {
-            self.paths().insert(id.to_owned(), log.into());
+            self.paths.lock().insert(id.to_owned(), log.into());
         }
     }
 
@@ -51,13 +47,13 @@ impl LogRotator {
     pub(crate) async fn run(self, watcher: Watcher) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            self.paths().retain(|id, _| watcher.is_watching(id));
+            self.paths.lock().retain(|id, _| watcher.is_watching(id));
             self.rotate_full_logs().await;
         }
     }
 
     pub(crate) async fn rotate_full_logs(&self) {
-        let all = self.paths().clone();
+        let all = self.paths.lock().clone();
         for (id, log) in all {
             let rotated = match fs::metadata(&log) {
                 Ok(metadata) if metadata.len() >= self.max_size => self.rotate(&id, &log).await,

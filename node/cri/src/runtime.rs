@@ -18,7 +18,7 @@ use corten_grpc::cri::{
     ExecSyncRequest, NamespaceMode, PodSandbox, PodSandboxConfig, PodSandboxState, PodSandboxStatusRequest,
     RemoveContainerRequest, RunPodSandboxRequest, StartContainerRequest, UpdateContainerResourcesRequest,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
@@ -90,12 +90,8 @@ impl Runtime {
         }
     }
 
-    fn pods(&self) -> MutexGuard<'_, HashMap<String, CachedPod>> {
-        self.pods.lock()
-    }
-
     fn cached_pod(&self, uid: &str) -> Result<CachedPod, PortError> {
-        let cached = self.pods().get(uid).cloned();
+        let cached = self.pods.lock().get(uid).cloned();
         cached.ok_or_else(|| PortError { reason: "PodNotFound", message: format!("there is no pod {uid}") })
     }
 
@@ -212,12 +208,12 @@ impl ports::Runtime for Runtime {
         };
         let state = self.pod(&pod_sandbox, &listed).await?.ok_or_else(gone)?;
         let cached = CachedPod { sandbox: pod_sandbox.id, config, netns: state.netns.clone() };
-        self.pods().insert(spec.uid, cached);
+        self.pods.lock().insert(spec.uid, cached);
         Ok(state)
     }
 
     async fn remove_pod(&self, uid: &str) -> Result<(), PortError> {
-        self.pods().remove(uid);
+        self.pods.lock().remove(uid);
         for pod_sandbox in sandboxes(&self.client, &self.owner, Some(uid)).await? {
             self.remove_sandbox(&pod_sandbox.id).await?;
         }

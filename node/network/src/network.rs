@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use corten_base::try_blocking;
 use corten_client::Informers;
-use parking_lot::MutexGuard;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::ipam::IpAllocator;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
@@ -72,7 +70,7 @@ impl Network {
         let mut all = self.state.host_ports.lock();
         let before = all.remove(pod_uid);
         if !ports.is_empty() {
-            let address = self.addresses().get(pod_uid);
+            let address = self.state.addresses.lock().get(pod_uid);
             let address =
                 address.ok_or_else(|| Error::cannot(format_args!("open ports to pod {pod_uid}"), "it has no link"))?;
             all.insert(pod_uid.to_owned(), (address, ports.to_vec()));
@@ -90,12 +88,14 @@ impl Network {
 
     async fn address_for(&self, pod: &str) -> Result<Ipv4Addr, Error> {
         let failed = |why: &str| Error::cannot(format_args!("allocate an IP for pod {pod}"), why);
-        if let Some(address) = self.addresses().get(pod) {
+        if let Some(address) = self.state.addresses.lock().get(pod) {
             return Ok(address);
         }
         let mut range = self.range.subscribe();
         match tokio::time::timeout(RANGE_TIMEOUT, range.wait_for(Option::is_some)).await {
-            Ok(_) => self.addresses().allocate(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted")),
+            Ok(_) => {
+                self.state.addresses.lock().allocate(pod).ok_or_else(|| failed("the node's pod CIDR is exhausted"))
+            }
             Err(_) => Err(failed("the node has no pod CIDR yet")),
         }
     }
@@ -110,7 +110,7 @@ impl Network {
         })
         .await
         .map_err(|error| Error::cannot(format_args!("disconnect pod {pod_uid}"), error))?;
-        self.addresses().release(pod_uid);
+        self.state.addresses.lock().release(pod_uid);
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl Network {
         let failed = |error| Error::cannot("remove the links of deleted pods", error);
         let mut stale = try_blocking(|| links::pod_links(&Socket::route()?)).await.map_err(failed)?;
         // Read the allocations after listing the links, because a pod's IP is allocated before its link is created.
-        links::fill_missing_aliases(&mut stale, self.addresses().pods());
+        links::fill_missing_aliases(&mut stale, self.state.addresses.lock().pods());
         stale.retain(|link| !keep(&link.alias));
         let state = Arc::clone(&self.state);
         let removed = try_blocking(move || {
@@ -130,7 +130,7 @@ impl Network {
         .map_err(failed)?;
         for link in removed {
             self.expose(&link.alias, &[])?;
-            self.addresses().release(&link.alias);
+            self.state.addresses.lock().release(&link.alias);
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl Network {
         if *self.range.borrow() == Some(range) {
             return Ok(());
         }
-        self.addresses().set_range(range);
+        self.state.addresses.lock().set_range(range);
         self.range.send_replace(Some(range));
         let state = Arc::clone(&self.state);
         try_blocking(move || {
@@ -176,10 +176,6 @@ impl Network {
     /// Returns once [`Self::run`] has attempted everything for the first time, so that [`Self::problems`] is complete.
     pub async fn reconciled(&self) {
         self.state.problems.complete().await;
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, IpAllocator> {
-        self.state.addresses.lock()
     }
 }
 

@@ -7,7 +7,8 @@
 //! <data-dir>/containers/<id>/           overlay upper and work directories of a container
 //! ```
 //! The shim sets up a container's namespaces, mounts and capabilities. This crate creates the cgroups, and starts the
-//! shims and sends them requests. `Engine` has the semantics of CRI's runtime service. `oci` is a runc-compatible runtime.
+//! shims and sends them requests. `Engine` has the semantics of CRI's runtime service. `oci` is a runc-compatible
+//! runtime.
 
 mod app_armor;
 #[cfg(test)]

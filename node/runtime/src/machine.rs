@@ -1,7 +1,8 @@
 //! Resource usage of the whole machine.
 //!
-//! Memory follows the kubelet: the root cgroup's usage (anonymous memory and page cache, without kernel memory), and that
-//! minus inactive file pages as the working set. Without a memory controller, /proc/meminfo gives the same counters.
+//! Memory follows the kubelet: the root cgroup's usage (anonymous memory and page cache, without kernel memory), and
+//! that minus inactive file pages as the working set. Without a memory controller, /proc/meminfo gives the same
+//! counters.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -25,7 +25,8 @@ impl Init {
     #[expect(unsafe_code, reason = "rustix has no checked constructor for real-time signals")]
     pub(crate) fn signal(&self, signal: i32) {
         if signal > 0 {
-            // SAFETY: the number is not zero, and the signal goes to another program, so it cannot disturb our C library.
+            // SAFETY: the number is not zero, and the signal goes to another program, so it cannot disturb our C
+            // library.
             let _ = pidfd_send_signal(self.0.get_ref(), unsafe { Signal::from_raw_unchecked(signal) });
         }
     }

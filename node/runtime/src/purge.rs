@@ -17,8 +17,8 @@ use crate::types::{EngineConfig, Error, Result};
 /// Limit on the grace period. A purge is the last resort, after the agent has had its chance to stop the pods.
 const MAX_GRACE: Duration = Duration::from_secs(10);
 
-/// Sends every container its stop signal, kills those that outlast the grace period, and removes every cgroup and file of the
-/// runtime. Idempotent.
+/// Sends every container its stop signal, kills those that outlast the grace period, and removes every cgroup and file
+/// of the runtime. Idempotent.
 pub async fn purge(config: &EngineConfig) -> Result<()> {
     let failed = |what: &'static str| Error::io("RuntimeError", what);
     join_all(pods_in(config).iter().map(|dir| stop(config, dir))).await;

@@ -1,5 +1,5 @@
-//! An immutable in-memory copy of a program. It runs whatever the host's mount options are, and a container that reaches it
-//! through `/proc/<pid>/exe` cannot overwrite it (CVE-2019-5736).
+//! An immutable in-memory copy of a program. It runs whatever the host's mount options are, and a container that
+//! reaches it through `/proc/<pid>/exe` cannot overwrite it (CVE-2019-5736).
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -20,7 +20,8 @@ const MODE: Mode = Mode::from_raw_mode(0o555);
 pub struct Executable(OwnedFd);
 
 impl Executable {
-    /// Copies `content` into a sealed memfd or, where the host forbids executable memfds, into a private read-only tmpfs.
+    /// Copies `content` into a sealed memfd or, where the host forbids executable memfds, into a private read-only
+    /// tmpfs.
     pub fn new(name: &str, content: impl Read) -> io::Result<Self> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         // vm.memfd_noexec=1 requires MFD_EXEC, 2 refuses it, and kernels before 6.3 do not know it.

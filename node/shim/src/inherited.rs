@@ -1,7 +1,8 @@
 //! Resets the process attributes that survive fork and exec, so that pods do not depend on how corten was started.
 //!
-//! The environment and working directory are set by the engine; the OOM score, user and capabilities for each container.
-//! Every step is best effort, because raising a priority or a hard limit needs a capability that the host may withhold.
+//! The environment and working directory are set by the engine; the OOM score, user and capabilities for each
+//! container. Every step is best effort, because raising a priority or a hard limit needs a capability that the host
+//! may withhold.
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -61,8 +62,8 @@ fn reset_limits() {
     }
 }
 
-/// The soft and hard limit to set. A pod cannot ask for limits, so administrators raise some on the runtime's service, such as
-/// `LimitMEMLOCK` for databases. Those are kept.
+/// The soft and hard limit to set. A pod cannot ask for limits, so administrators raise some on the runtime's service,
+/// such as `LimitMEMLOCK` for databases. Those are kept.
 fn effective(resource: Resource, (soft, hard): (u64, u64), inherited: Rlimit) -> (u64, u64) {
     match resource {
         Resource::Core | Resource::Memlock | Resource::Msgqueue | Resource::Nice | Resource::Rtprio => {

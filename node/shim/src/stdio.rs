@@ -25,7 +25,8 @@ pub(crate) enum Pending {
 
 /// The process's side.
 pub(crate) enum ChildStreams {
-    /// Without `stdin` it reads the container's /dev/null: a descriptor of the host's would let it change that file's mode.
+    /// Without `stdin` it reads the container's /dev/null: a descriptor of the host's would let it change that file's
+    /// mode.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
     /// Sends the terminal's master.
     Terminal(UnixStream),

@@ -1,7 +1,7 @@
 //! Tests in a virtual Debian server: its own kernel and initramfs, systemd, cgroup v2, AppArmor and ufw.
 //!
-//! Build machines seldom have all of these, and tests must not change them. The machine is emulated, so that it also runs
-//! inside other virtual machines. Writes to its disk are discarded.
+//! Build machines seldom have all of these, and tests must not change them. The machine is emulated, so that it also
+//! runs inside other virtual machines. Writes to its disk are discarded.
 
 mod guest;
 mod install_test;

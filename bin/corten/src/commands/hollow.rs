@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 use corten_hollow::{Fleet, FleetConfig};
 use hyper_rustls::HttpsConnector;
@@ -50,7 +50,7 @@ pub(super) struct Arguments {
 }
 
 fn parse_bytes(text: &str) -> Result<i64, String> {
-    let quantity = Quantity::from_api(&Text(text.to_owned())).map_err(|error| error.to_string())?;
+    let quantity = Quantity::from_api(&ApiQuantity(text.to_owned())).map_err(|error| error.to_string())?;
     Some(quantity.units()).filter(|bytes| *bytes > 0).ok_or_else(|| "it must be greater than zero".to_owned())
 }
 

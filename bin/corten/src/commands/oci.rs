@@ -51,7 +51,10 @@ enum Command {
     /// Create a container without starting it
     Create(Create),
     /// Start a created container
-    Start { id: String },
+    Start {
+        /// Container ID
+        id: String,
+    },
     /// Create and start a container, and wait for it to exit
     Run {
         #[command(flatten)]
@@ -61,13 +64,18 @@ enum Command {
         detach: bool,
     },
     /// Show the state of a container
-    State { id: String },
+    State {
+        /// Container ID
+        id: String,
+    },
     /// Send a signal to a container
     Kill {
         /// Send the signal to all processes in the container
         #[arg(short, long)]
         all: bool,
+        /// Container ID
         id: String,
+        /// Signal name or number
         #[arg(default_value = "SIGTERM")]
         signal: String,
     },
@@ -76,14 +84,17 @@ enum Command {
         /// Kill the container first if it is running
         #[arg(short, long)]
         force: bool,
+        /// Container ID
         id: String,
     },
     /// Run a command in a container
     Exec(Box<Exec>),
     /// List the processes of a container
     Ps {
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         format: show::Format,
+        /// Container ID
         id: String,
         /// Options to pass to ps
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -91,6 +102,7 @@ enum Command {
     },
     /// List containers
     List {
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         format: show::Format,
         /// Show only container IDs
@@ -98,14 +110,21 @@ enum Command {
         quiet: bool,
     },
     /// Suspend all processes in a container
-    Pause { id: String },
+    Pause {
+        /// Container ID
+        id: String,
+    },
     /// Resume a paused container
-    Resume { id: String },
+    Resume {
+        /// Container ID
+        id: String,
+    },
     /// Update the resource limits of a container
     Update {
         /// `linux.resources` as JSON; `-` for standard input
         #[arg(short, long, value_name = "FILE")]
         resources: PathBuf,
+        /// Container ID
         id: String,
     },
     /// Show the features that this runtime supports
@@ -115,6 +134,7 @@ enum Command {
         /// Print the statistics once and exit (required: streaming is not supported)
         #[arg(long)]
         stats: bool,
+        /// Container ID
         id: String,
     },
 }
@@ -129,6 +149,7 @@ struct Create {
     /// Do not use pivot_root; needed when the host's root file system is a ramdisk
     #[arg(long)]
     no_pivot: bool,
+    /// Container ID
     id: String,
 }
 
@@ -171,6 +192,7 @@ struct Exec {
     /// User and group to run as
     #[arg(short, long, value_name = "UID[:GID]")]
     user: Option<String>,
+    /// Container ID
     id: String,
     /// Program and arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

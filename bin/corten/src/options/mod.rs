@@ -1,6 +1,7 @@
 //! The options of `corten up`, and their conversion to [`Settings`].
 //!
-//! [`Options`] is the only declaration: the command line, the configuration file and the saved flags are all parsed by it.
+//! [`Options`] is the only declaration: the command line, the configuration file and the saved flags are all parsed by
+//! it.
 
 pub(crate) mod file;
 mod layers;

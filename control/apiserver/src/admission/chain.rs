@@ -35,7 +35,8 @@ impl Admission {
         self.hooks.write().push(hook);
     }
 
-    /// Runs all phases for a request that does not go through the write pipeline: a connection, or a POST to a subresource.
+    /// Runs all phases for a request that does not go through the write pipeline: a connection, or a POST to a
+    /// subresource.
     pub(crate) async fn admit(
         &self,
         request: &AdmissionRequest<'_>,
@@ -89,7 +90,8 @@ impl Admission {
 
     /// Computes the quota charges of an admitted write at `snapshot`. `object` is `None` if the write removes it.
     ///
-    /// Also sets the status of a ResourceQuota, and rejects a creation whose namespace began terminating after admission.
+    /// Also sets the status of a ResourceQuota, and rejects a creation whose namespace began terminating after
+    /// admission.
     pub(crate) fn charge_quota(
         &self,
         request: &AdmissionRequest<'_>,

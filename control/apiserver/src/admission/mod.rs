@@ -1,8 +1,9 @@
 //! Admission control: mutation and validation of requests beyond the rules of their kind.
 //!
 //! [`Admission`] has three phases, which the write pipeline calls once per attempt and without holding a lock:
-//! `mutate` (built-in [`PLUGINS`], then hooks), `authorize` ([`guards`]: checks that depend on the user and the object),
-//! and `validate` (built-in plugins, then hooks). ResourceQuota is charged in the commit itself; see [`quota`].
+//! `mutate` (built-in [`PLUGINS`], then hooks), `authorize` ([`guards`]: checks that depend on the user and the
+//! object), and `validate` (built-in plugins, then hooks). ResourceQuota is charged in the commit itself; see
+//! [`quota`].
 
 mod certificate_signers;
 mod chain;

@@ -1,6 +1,7 @@
 //! OpenID discovery, which lets relying parties verify this cluster's service account tokens.
 //!
-//! Spec: <https://kubernetes.io/docs/tasks/configure-pod-container/configure-service-account/#service-account-issuer-discovery>
+//! Spec:
+//! <https://kubernetes.io/docs/tasks/configure-pod-container/configure-service-account/#service-account-issuer-discovery>
 
 use std::net::SocketAddr;
 

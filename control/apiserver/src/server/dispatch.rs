@@ -1,5 +1,5 @@
-//! The path of a request between authentication and its handler: impersonation, flow control, authorization, reading the
-//! body, and on the way back metrics and transcoding.
+//! The path of a request between authentication and its handler: impersonation, flow control, authorization, reading
+//! the body, and on the way back metrics and transcoding.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -94,8 +94,8 @@ impl Server {
         }
     }
 
-    /// Impersonation, flow control and authorization. They need only the request head, so the body of a rejected request is
-    /// never buffered.
+    /// Impersonation, flow control and authorization. They need only the request head, so the body of a rejected
+    /// request is never buffered.
     async fn run_filters(&self, request: &mut Request, flow: &mut Option<Arc<Flow>>) -> Result<Option<Permit>, Status> {
         let authorizer = &self.handlers.authorizer;
         let attributes = Attributes::from_request(&request.method, &request.path, &request.query);

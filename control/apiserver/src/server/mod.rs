@@ -145,8 +145,8 @@ impl Server {
         self.handlers.pipeline.admission().add_hook(hook);
     }
 
-    /// Registers a control plane component, such as `scheduler`, for `componentstatuses`. `check` runs on every such request
-    /// and must not block.
+    /// Registers a control plane component, such as `scheduler`, for `componentstatuses`. `check` runs on every such
+    /// request and must not block.
     pub fn add_component(&self, name: &'static str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
         self.handlers.health.components.add(name, Box::new(check));
     }

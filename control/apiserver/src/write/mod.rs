@@ -13,8 +13,8 @@
 //! | resolve deletion | decides between storing, marking for deletion and removing | `deletion` |
 //! | commit | charges quota and runs the store transaction | `commit` |
 //!
-//! Invariant: admission runs once per attempt and under no lock. Only the commit stage takes the namespace's quota lock,
-//! and it retries quota conflicts by itself.
+//! Invariant: admission runs once per attempt and under no lock. Only the commit stage takes the namespace's quota
+//! lock, and it retries quota conflicts by itself.
 
 mod commit;
 mod deletion;

@@ -80,9 +80,9 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
             let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
             ignore_not_found(api.delete(&key.name, &params).await)?.flatten()
         }
-        Step::Approve { subresource: may, message } => {
-            if !is_authorized(&cx, &request, may).await? {
-                tracing::debug!(request = key.name, may, "certificate signing request needs manual approval");
+        Step::Approve { subresource, message } => {
+            if !is_authorized(&cx, &request, subresource).await? {
+                tracing::debug!(request = key.name, subresource, "certificate signing request needs manual approval");
                 return Ok(Next::RequeueAfter(APPROVAL_RETRY));
             }
             let patch = add_condition_patch(

@@ -161,7 +161,7 @@ mod tests {
             &request(signer, text, usages, json!({})),
             at("01T00:00"),
         ) {
-            Step::Approve { subresource: may, .. } => may,
+            Step::Approve { subresource, .. } => subresource,
             _ => "",
         };
         assert_eq!(approval(NODE_CLIENT, &node, &CLIENT_USAGES), "selfnodeclient");

@@ -9,7 +9,7 @@ use corten_api::api::autoscaling::v2::{
 };
 use corten_api::api::core::v1::Pod;
 use corten_api::duration;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::meta::LabelSelector;
 use corten_api::quantity::Quantity;
 use corten_base::{Timestamp, chain};
@@ -212,11 +212,11 @@ fn value_status(proposal: Proposal, target: &MetricTarget) -> MetricValueStatus 
     }
 }
 
-fn quantity(millis: i64) -> Text {
-    Text(Quantity::from_millis(millis).to_string())
+fn quantity(millis: i64) -> ApiQuantity {
+    ApiQuantity(Quantity::from_millis(millis).to_string())
 }
 
-fn millis(text: &Text) -> Result<i64, String> {
+fn millis(text: &ApiQuantity) -> Result<i64, String> {
     let value = Quantity::from_api(text).map_err(|error| error.to_string())?.millis();
     // Validation rejects other values; this guards the division.
     if value > 0 { Ok(value) } else { Err(format!("the target {} is not positive", text.0)) }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use corten_api::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::meta::ObjectMeta;
 use corten_api::quantity::Quantity;
 
@@ -93,7 +93,7 @@ pub(super) fn uid_of(reference: &ObjectReference) -> Option<&str> {
     reference.uid.as_deref().filter(|uid| !uid.is_empty())
 }
 
-fn storage(amounts: Option<&BTreeMap<String, Text>>) -> Quantity {
+fn storage(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
     let text = amounts.and_then(|amounts| amounts.get("storage"));
     text.and_then(|text| Quantity::from_api(text).ok()).unwrap_or(Quantity::ZERO)
 }

@@ -2,7 +2,7 @@
 
 use corten_api::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarget};
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
 use super::validate::{validate_reference, validate_segment};
@@ -12,7 +12,7 @@ const TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Re
 const BOTH: &str = "may not set both a target raw value and a target utilization";
 const NEITHER: &str = "must set either a target raw value or a target utilization";
 
-pub(super) fn parse_or_zero(text: &Text) -> Quantity {
+pub(super) fn parse_or_zero(text: &ApiQuantity) -> Quantity {
     Quantity::from_api(text).unwrap_or(Quantity::ZERO)
 }
 

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, HashSet};
 
 use corten_api::api::core::v1::{Container, ContainerResizePolicy, PodSpec, ResourceRequirements};
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::label;
 use corten_api::quantity::Quantity;
 
 const HUGE_PAGES_PREFIX: &str = "hugepages-";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
-type ResourceList = BTreeMap<String, Text>;
+type ResourceList = BTreeMap<String, ApiQuantity>;
 
 /// Whether the resource is supported at pod level.
 pub(super) fn is_pod_level(name: &str) -> bool {
@@ -146,7 +146,7 @@ fn validate_resource_name(name: &str, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-fn validate_quantity(name: &str, amount: &Text, path: &str, errs: &mut FieldErrors) {
+fn validate_quantity(name: &str, amount: &ApiQuantity, path: &str, errs: &mut FieldErrors) {
     match Quantity::from_api(amount) {
         Ok(quantity) if quantity.is_negative() => errs.invalid(path, &amount.0, NOT_NEGATIVE),
         Ok(quantity) if is_extended(name) && Quantity::from_units(quantity.units()) != quantity => {

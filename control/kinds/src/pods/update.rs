@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use corten_api::Typed;
 use corten_api::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 
 use super::scheduling;
@@ -210,7 +210,7 @@ pub(super) fn validate_resize(new: &PodSpec, old: &PodSpec, qos: (&str, &str), e
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 fn apply_resize(resources: &mut ResourceRequirements, changed: Option<&ResourceRequirements>) {
-    let copy = |target: &mut Option<BTreeMap<String, Text>>, new: Option<&BTreeMap<String, Text>>| {
+    let copy = |target: &mut Option<BTreeMap<String, ApiQuantity>>, new: Option<&BTreeMap<String, ApiQuantity>>| {
         let Some(new) = new else { return };
         let target = target.get_or_insert_default();
         for name in RESIZABLE {

@@ -17,7 +17,7 @@ mod topology;
 mod workloads;
 
 use std::cell::RefCell;
-use std::collections::HashMap as ByText;
+use std::collections::HashMap as StdHashMap;
 use std::sync::Arc;
 
 use corten_client::Key;
@@ -42,7 +42,7 @@ use tallies::Tallies;
 pub(crate) struct Cache {
     nodes: Nodes,
     /// Assigned and assumed pods.
-    pods: ByText<Key, AssignedPod>,
+    pods: StdHashMap<Key, AssignedPod>,
     /// Labels of namespaces.
     namespaces: HashMap<u64, Labels>,
     pub(crate) storage: Storage,

@@ -1,6 +1,6 @@
 //! Nodes in numbered slots.
 
-use std::collections::HashMap as ByText;
+use std::collections::HashMap as StdHashMap;
 use std::sync::Arc;
 
 use crate::model::{HashMap, NodeAttributes, NodeInfo, hashed};
@@ -76,7 +76,7 @@ impl Nodes {
         let mut names: Vec<&NodeInfo> = self.all.iter().filter(|node| node.exists).collect();
         names.sort_unstable_by(|left, right| left.attrs.name.cmp(&right.attrs.name));
         let mut zones: Vec<Vec<u32>> = Vec::new();
-        let mut zone_indexes: ByText<u64, usize> = ByText::new();
+        let mut zone_indexes: StdHashMap<u64, usize> = StdHashMap::new();
         for node in names {
             let zone = *zone_indexes.entry(node.attrs.zone).or_insert_with(|| {
                 zones.push(Vec::new());

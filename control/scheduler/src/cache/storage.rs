@@ -1,11 +1,11 @@
 //! Claims, volumes, storage classes, and per-node CSI volume limits and capacity.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap as ByText};
+use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::{CSIStorageCapacity, StorageClass};
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 use corten_client::Key;
 use kube::ResourceExt;
@@ -81,23 +81,23 @@ pub(crate) struct CapacityInfo {
 
 #[derive(Default)]
 pub(crate) struct Storage {
-    claims: ByText<Key, Arc<ClaimInfo>>,
+    claims: StdHashMap<Key, Arc<ClaimInfo>>,
     volumes: BTreeMap<String, Arc<VolumeInfo>>,
-    classes: ByText<String, ClassInfo>,
+    classes: StdHashMap<String, ClassInfo>,
     /// Volume limit of each driver, by the hash of the node's name.
     limits: HashMap<u64, Vec<(String, i64)>>,
     /// Drivers that publish storage capacity.
     capacity_drivers: BTreeSet<String>,
-    capacities: ByText<Key, Arc<CapacityInfo>>,
+    capacities: StdHashMap<Key, Arc<CapacityInfo>>,
     /// `capacities` indexed by a node label, because there may be one per node and every node is checked.
     capacities_by_label: HashMap<Option<(u64, u64)>, Vec<Arc<CapacityInfo>>>,
     /// Names of the assigned pods that use each claim.
-    users: ByText<Key, Vec<String>>,
+    users: StdHashMap<Key, Vec<String>>,
     /// Volumes assumed for claims, whose binding has not been observed yet.
-    assumed: ByText<String, Key>,
+    assumed: StdHashMap<String, Key>,
 }
 
-fn size(texts: Option<&BTreeMap<String, Text>>) -> i64 {
+fn size(texts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
     let text = texts.and_then(|texts| texts.get("storage"));
     text.and_then(|text| Quantity::from_api(text).ok()).map_or(0, Quantity::units)
 }

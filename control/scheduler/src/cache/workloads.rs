@@ -1,6 +1,6 @@
 //! Selectors of services and controllers, from which default topology spread constraints are derived.
 
-use std::collections::{BTreeMap, HashMap as ByText};
+use std::collections::{BTreeMap, HashMap as StdHashMap};
 
 use corten_client::Key;
 
@@ -11,7 +11,7 @@ pub(crate) struct Workloads {
     /// Selectors of services by the hash of their namespace.
     services: HashMap<u64, BTreeMap<String, Selector>>,
     /// Selectors of controllers by kind.
-    owners: ByText<(&'static str, Key), Selector>,
+    owners: StdHashMap<(&'static str, Key), Selector>,
 }
 
 impl Workloads {

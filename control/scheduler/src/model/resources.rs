@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
 use super::hashed;
@@ -42,7 +42,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    pub(crate) fn from_api(texts: Option<&BTreeMap<String, Text>>) -> Self {
+    pub(crate) fn from_api(texts: Option<&BTreeMap<String, ApiQuantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, text) in texts.into_iter().flatten() {
             if let Ok(quantity) = Quantity::from_api(text) {

@@ -1,6 +1,7 @@
 //! InterPodAffinity: the affinity and anti-affinity of the incoming pod and of existing pods.
 //!
-//! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/#inter-pod-affinity-and-anti-affinity>
+//! Spec:
+//! <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/#inter-pod-affinity-and-anti-affinity>
 
 use std::sync::Arc;
 

@@ -235,29 +235,32 @@ impl Writer<'_> {
         operations
     }
 
-    fn subresource(&self, part: &ServedSubresource) -> Vec<Operation> {
-        let suffix = capitalize(part.name);
-        match part.name {
-            "attach" | "exec" | "portforward" | "proxy" => self.connect_operations(part, false),
+    fn subresource(&self, subresource: &ServedSubresource) -> Vec<Operation> {
+        let suffix = capitalize(subresource.name);
+        match subresource.name {
+            "attach" | "exec" | "portforward" | "proxy" => self.connect_operations(subresource, false),
             "log" => vec![Operation {
                 id: format!("read{}{}{suffix}", self.stem(), self.subject()),
                 description: format!("Read the log of an object of kind {}.", self.kind.names.kind),
                 response: Response::Text,
                 ..self.named("get", "get", parameters::LOG)
             }],
-            _ if part.verbs.contains(&"create") => {
-                let definition = (self.find)(part.gvk);
+            _ if subresource.verbs.contains(&"create") => {
+                let definition = (self.find)(subresource.gvk);
                 vec![Operation {
                     id: format!("create{}{}{suffix}", self.stem(), self.subject()),
-                    description: format!("Create the {} of an object of kind {}.", part.name, self.kind.names.kind),
+                    description: format!(
+                        "Create the {} of an object of kind {}.",
+                        subresource.name, self.kind.names.kind
+                    ),
                     body: Some((definition.clone(), true)),
                     response: Response::Object(definition),
                     codes: CREATED,
-                    gvk: Some(part.gvk),
+                    gvk: Some(subresource.gvk),
                     ..self.named("post", "post", parameters::WRITE)
                 }]
             }
-            _ => self.read_write_operations(&suffix, part.gvk, part.verbs),
+            _ => self.read_write_operations(&suffix, subresource.gvk, subresource.verbs),
         }
     }
 

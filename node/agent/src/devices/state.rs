@@ -48,7 +48,7 @@ struct Resource {
     devices: BTreeMap<String, bool>,
     /// Whether the plugin has listed its devices since this agent started.
     #[serde(skip)]
-    is_heard: bool,
+    is_reported: bool,
 }
 
 /// The checkpointed state of the device manager.
@@ -108,7 +108,7 @@ impl DeviceState {
     /// Replaces the devices of a resource: health by device ID.
     pub(super) fn set_devices(&mut self, resource: &str, devices: BTreeMap<String, bool>) {
         let entry = self.resources.entry(resource.to_owned()).or_default();
-        (entry.devices, entry.is_heard) = (devices, true);
+        (entry.devices, entry.is_reported) = (devices, true);
     }
 
     /// Marks all devices of a resource unhealthy, after its plugin has disconnected.
@@ -158,7 +158,7 @@ impl DeviceState {
                             requested: count,
                             available: available.len(),
                             holders: holders.map(|claim| claim.pod.clone()).filter(|holder| *holder != uid).collect(),
-                            awaits_plugin: !entry.is_heard,
+                            awaits_plugin: !entry.is_reported,
                             is_loss: false,
                         });
                     }
@@ -172,7 +172,7 @@ impl DeviceState {
                         requested: count,
                         available: present,
                         holders: BTreeSet::new(),
-                        awaits_plugin: !entry.is_heard,
+                        awaits_plugin: !entry.is_reported,
                         is_loss: true,
                     });
                 }

@@ -5,7 +5,9 @@ use corten_grpc::device_plugin::{
     AllocateRequest, AllocateResponse, ContainerAllocateResponse, Device, DevicePluginOptions, ListAndWatchResponse,
     PreStartContainerRequest, PreStartContainerResponse, PreferredAllocationRequest, PreferredAllocationResponse,
 };
-use corten_grpc::registration::registration_server::{Registration as Introduction, RegistrationServer as Introducer};
+use corten_grpc::registration::registration_server::{
+    Registration as PluginRegistration, RegistrationServer as PluginRegistrationServer,
+};
 use corten_grpc::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 use futures::stream::{self, BoxStream, StreamExt};
 use serde_json::json;
@@ -65,7 +67,7 @@ impl DevicePlugin for FakePlugin {
 }
 
 #[async_trait]
-impl Introduction for FakePlugin {
+impl PluginRegistration for FakePlugin {
     async fn get_info(&self, _: Request<InfoRequest>) -> Result<Response<PluginInfo>, Status> {
         Ok(Response::new(PluginInfo {
             r#type: "DevicePlugin".to_owned(),
@@ -88,8 +90,9 @@ fn plugin(data_dir: &Path) -> AbortOnDropHandle<()> {
     let dir = data_dir.join("plugins_registry");
     fs::create_dir_all(&dir).expect("a directory");
     let incoming = corten_grpc::listen(&dir.join("widgets.sock")).expect("a socket");
-    let server =
-        Server::builder().add_service(DevicePluginServer::new(FakePlugin)).add_service(Introducer::new(FakePlugin));
+    let server = Server::builder()
+        .add_service(DevicePluginServer::new(FakePlugin))
+        .add_service(PluginRegistrationServer::new(FakePlugin));
     AbortOnDropHandle::new(tokio::spawn(async move {
         server.serve_with_incoming(incoming).await.expect("it serves");
     }))

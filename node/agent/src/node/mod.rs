@@ -173,7 +173,8 @@ impl NodeStatusManager {
 
     /// Reports the node status when it changes, and every few minutes.
     async fn status_loop(&self, ready: &watch::Sender<bool>) {
-        // An empty cache has no pod range. Reporting that would make a restarted node NotReady and close its load balancers.
+        // An empty cache has no pod range. Reporting that would make a restarted node NotReady and close its load
+        // balancers.
         self.nodes.synced().await;
         let mut reported_ready = false;
         let (mut views, mut shutdown) = (self.views(), self.shutdown.changes());

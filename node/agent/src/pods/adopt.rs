@@ -76,8 +76,8 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
     observed
 }
 
-/// Adopts containers that neither the status nor an unresponsive runtime could name when the worker began, so that they are
-/// not started a second time.
+/// Adopts containers that neither the status nor an unresponsive runtime could name when the worker began, so that they
+/// are not started a second time.
 pub(super) fn adopt_missed(observed: &mut Observed, pod: &Pod, found: &PodState, now: Timestamp) {
     for container in &found.containers {
         let known = observed.slots.get(&container.name).and_then(|slot| slot.newest.as_ref());

@@ -312,7 +312,8 @@ fn as_container(ephemeral: &EphemeralContainer) -> Container {
 
 /// Returns a container's exit if it will not be restarted.
 ///
-/// Behaviour: pkg/kubelet/container/helpers.go (ShouldContainerBeRestarted) of Kubernetes v1.36; the rules are KEP-5307.
+/// Behaviour: pkg/kubelet/container/helpers.go (ShouldContainerBeRestarted) of Kubernetes v1.36; the rules are
+/// KEP-5307.
 pub(crate) fn final_exit<'a>(pod: &Pod, listed: &ListedContainer<'_>, slot: &'a ContainerSlot) -> Option<&'a Exit> {
     slot.exit().filter(|exit| !slot.force_restart && !should_restart(pod, listed, exit.code))
 }

@@ -67,14 +67,6 @@ impl PullRecords {
         self.records.lock()
     }
 
-    fn pulls(&self) -> MutexGuard<'_, Vec<String>> {
-        self.pulls.lock()
-    }
-
-    fn missing(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.missing.lock()
-    }
-
     /// Whether a pod with these credentials may use a cached image without contacting the registry.
     pub(super) fn allows(&self, reference: &str, id: &str, credentials: &[Credential]) -> bool {
         let records = self.records();
@@ -89,7 +81,7 @@ impl PullRecords {
 
     /// Records the intent to pull with credentials. Until the registry accepts them, no pod may use the image.
     pub(super) async fn begin(self: &Arc<Self>, reference: &str) {
-        self.pulls().push(reference.to_owned());
+        self.pulls.lock().push(reference.to_owned());
         let changed = self.records().insert(intent_key(reference), BTreeMap::new()).is_none();
         self.save(changed).await;
     }
@@ -104,7 +96,7 @@ impl PullRecords {
 
     /// Removes one pull in progress. Returns whether it was the last one for this reference.
     fn remove_intent(&self, reference: &str) -> bool {
-        let (mut records, mut pulls) = (self.records(), self.pulls());
+        let (mut records, mut pulls) = (self.records(), self.pulls.lock());
         if let Some(index) = pulls.iter().position(|pending| pending == reference) {
             pulls.swap_remove(index);
         }
@@ -114,7 +106,7 @@ impl PullRecords {
     /// Records the credential that an image was pulled with. Returns whether anything changed.
     fn add(&self, id: &str, reference: &str, credential: Option<&Credential>) -> bool {
         let mut records = self.records();
-        self.missing().remove(id);
+        self.missing.lock().remove(id);
         let repositories = records.entry(id.to_owned()).or_default();
         let keys = repositories.entry(repository(reference)).or_insert_with(|| Some(BTreeSet::new()));
         match (credential, keys) {
@@ -167,7 +159,7 @@ impl PullRecords {
             }
         }
         let has_changed = {
-            let (mut records, mut missing) = (self.records(), self.missing());
+            let (mut records, mut missing) = (self.records(), self.missing.lock());
             let before = records.len();
             records.retain(|id, _| !(absent.contains(id) && missing.contains(id)));
             *missing = absent;

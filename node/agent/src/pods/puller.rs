@@ -111,6 +111,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pods_that_start_together_pull_an_image_once() {
+        // The order of the pulls is asserted, and writing their records must not change it.
+        corten_base::run_blocking_inline();
         let registry = Arc::new(Registry::default());
         let dir = tempfile::tempdir().expect("a directory");
         let pulls = ImagePuller::new(registry.clone(), Arc::new(PullRecords::new(dir.path())));

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::result::ProbeResult;
-use super::{http as web, tcp};
+use super::{http as http_probe, tcp};
 
 /// `ServingStatus.SERVING`.
 const SERVING: u64 = 1;
@@ -44,7 +44,7 @@ async fn check_health(host: &str, port: u16, service: &str) -> Result<(), String
     let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
-        .header(USER_AGENT, web::AGENT)
+        .header(USER_AGENT, http_probe::AGENT)
         .body(Full::new(Bytes::from(request_message(service))))
         .map_err(|error| error.to_string())?;
     let response = sender.send_request(request).await.map_err(failed)?;

@@ -104,22 +104,18 @@ impl LocalPathCleaner {
             match event {
                 Ok(Event::InitApply(volume) | Event::Apply(volume)) if needs_cleanup(&volume) => {
                     let name = volume.name_any();
-                    self.pending().insert(name.clone(), volume);
+                    self.pending.lock().insert(name.clone(), volume);
                     queue.add(Key::new("", name));
                 }
-                Ok(Event::Delete(volume)) => drop(self.pending().remove(&volume.name_any())),
+                Ok(Event::Delete(volume)) => drop(self.pending.lock().remove(&volume.name_any())),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(error = chain(&error), "watch of local-path volumes failed"),
             }
         }
     }
 
-    fn pending(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, PersistentVolume>> {
-        self.pending.lock()
-    }
-
     async fn clean(&self, name: &str) -> Result<Next, String> {
-        let Some(volume) = self.pending().get(name).cloned() else { return Ok(Next::Wait) };
+        let Some(volume) = self.pending.lock().get(name).cloned() else { return Ok(Next::Wait) };
         if let Some(path) = dir_to_delete(&volume, &self.dir) {
             let removed = try_blocking(move || tree::remove(&path).map_err(VolumeError::io("remove", path))).await;
             removed.map_err(|error| chain(&error))?;
@@ -133,7 +129,7 @@ impl LocalPathCleaner {
             Err(kube::Error::Api(status)) if status.code == 409 => return Ok(Next::Wait),
             result => drop(result.map_err(|error| chain(&error))?),
         }
-        self.pending().remove(name);
+        self.pending.lock().remove(name);
         Ok(Next::Wait)
     }
 }

@@ -1,6 +1,7 @@
 //! CNI plugin executable. The runtime runs it for every pod, with parameters in environment variables.
 //!
-//! Protocol: the CNI specification, version 0.4.0, <https://github.com/containernetworking/cni/blob/spec-v0.4.0/SPEC.md>.
+//! Protocol: the CNI specification, version 0.4.0,
+//! <https://github.com/containernetworking/cni/blob/spec-v0.4.0/SPEC.md>.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};

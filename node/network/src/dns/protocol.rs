@@ -1,11 +1,11 @@
 //! The two channels of the DNS server process.
 //!
-//! The *feed* is its standard input, a socket to the daemon that started it. The daemon sends the listening sockets, then
-//! JSON lines: a [`Setup`] and [`Update`]s. The server sends one line, [`READY`] or an error. Both ends are the same
-//! binary, so the format is free to change.
+//! The *feed* is its standard input, a socket to the daemon that started it. The daemon sends the listening sockets,
+//! then JSON lines: a [`Setup`] and [`Update`]s. The server sends one line, [`READY`] or an error. Both ends are the
+//! same binary, so the format is free to change.
 //!
-//! The *control socket* is for successors, which may be of a later version, so it must stay compatible: the server sends
-//! the byte [`VERSION`] with the UDP and TCP sockets attached, and retires if the client sends any byte.
+//! The *control socket* is for successors, which may be of a later version, so it must stay compatible: the server
+//! sends the byte [`VERSION`] with the UDP and TCP sockets attached, and retires if the client sends any byte.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -95,8 +95,8 @@ pub(super) enum Action {
     Goto(String),
 }
 
-/// If a base chain blocks pod traffic, the index at which accept rules belong: before the default deny and the rule that
-/// logs for it, after everything else.
+/// If a base chain blocks pod traffic, the index at which accept rules belong: before the default deny and the rule
+/// that logs for it, after everything else.
 pub(super) fn blocked_at(chains: &Chains, chain: &Chain, pods: Range) -> Option<usize> {
     use Peer::{Host, Outside, Pod};
     let flows: &[_] = match chain.hook? {

@@ -1,7 +1,7 @@
 //! Deletes stale UDP conntrack entries.
 //!
-//! NAT is decided on a flow's first packet. A UDP client with a fixed source port refreshes its entry indefinitely, so it
-//! would keep an endpoint that is gone, or no endpoint at all if it started before the rule existed.
+//! NAT is decided on a flow's first packet. A UDP client with a fixed source port refreshes its entry indefinitely, so
+//! it would keep an endpoint that is gone, or no endpoint at all if it started before the rule existed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,7 +1,7 @@
 //! The state and events of pods, and signals to their containers.
 //!
-//! A shim that does not respond is not a lost pod. Its containers are listed from their records and signalled through their
-//! cgroups, and events resume when the shim does.
+//! A shim that does not respond is not a lost pod. Its containers are listed from their records and signalled through
+//! their cgroups, and events resume when the shim does.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,8 @@ impl Overdue {
 }
 
 impl Engine {
-    /// All pods, including those of an earlier engine. Under an unresponsive shim, a container without a record has only its id.
+    /// All pods, including those of an earlier engine. Under an unresponsive shim, a container without a record has
+    /// only its id.
     pub async fn list(&self) -> Result<Vec<PodState>> {
         let uids: Vec<String> = self.dirs.pods().into_iter().filter(|uid| self.dirs.is_active(uid)).collect();
         let mut pods = Vec::new();

@@ -1,7 +1,7 @@
 //! Checks that this host can start containers, by starting one.
 //!
-//! The test container has an empty image. It passes if its start gets as far as the search for its program, which follows
-//! the cgroups, namespaces, mounts and capabilities.
+//! The test container has an empty image. It passes if its start gets as far as the search for its program, which
+//! follows the cgroups, namespaces, mounts and capabilities.
 
 use std::path::Path;
 

@@ -142,7 +142,8 @@ async fn break_cgroups(fixture: &Fixture) {
 fn read_only_cgroups_are_reported_and_block_only_new_pods() {
     let Some(fixture) = Fixture::new() else { return };
     let in_mount_namespace = || {
-        // SAFETY: only mounts and the working directory are unshared, which no pointer or descriptor of others depends on.
+        // SAFETY: only mounts and the working directory are unshared, which no pointer or descriptor of others depends
+        // on.
         unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.expect("a namespace");
         mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE).expect("private mounts");
         // The runtime's threads and the shims inherit this mount namespace.

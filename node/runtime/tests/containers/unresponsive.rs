@@ -18,8 +18,8 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     tokio::time::timeout(Duration::from_secs(20), wait).await.expect(what);
 }
 
-/// Starts a pod with one container `c`, and returns the pids of its shim and of the container. In the host's PID namespace
-/// the container is not process 1, so every signal has its default effect.
+/// Starts a pod with one container `c`, and returns the pids of its shim and of the container. In the host's PID
+/// namespace the container is not process 1, so every signal has its default effect.
 async fn start(fixture: &Fixture, engine: &Engine) -> [Pid; 2] {
     let spec = PodSpec { host_pid: true, grace: Duration::from_secs(600), ..Fixture::pod("u") };
     let netns = engine.create_pod(spec).await.expect("a pod").netns.expect("a namespace");

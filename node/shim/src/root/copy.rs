@@ -17,7 +17,8 @@ use rustix::io::Errno;
 
 use super::layers;
 
-/// Copies a directory's contents with owners, modes, times, extended attributes and hard links. No symbolic link is followed.
+/// Copies a directory's contents with owners, modes, times, extended attributes and hard links. No symbolic link is
+/// followed.
 pub(super) fn directory(from: &OwnedFd, to: &Path) -> io::Result<()> {
     contents(from, to, &mut BTreeMap::new())
 }

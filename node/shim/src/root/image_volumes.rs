@@ -1,5 +1,5 @@
-//! The `VOLUME`s of an image. As with containerd, each is a directory on the host's file system that starts as a copy of the
-//! image's files, is writable under a read-only root, and is removed with the container.
+//! The `VOLUME`s of an image. As with containerd, each is a directory on the host's file system that starts as a copy
+//! of the image's files, is writable under a read-only root, and is removed with the container.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,4 +1,5 @@
-//! End-to-end tests with real containers and real clients. The profiles in `.config/nextest.toml` select them by module.
+//! End-to-end tests with real containers and real clients. The profiles in `.config/nextest.toml` select them by
+//! module.
 
 mod acceptance;
 mod commands;

@@ -26,8 +26,8 @@ impl corten_cri::Machine for Machine {
         self.0.remove(pod_uid).await.map_err(port_error)
     }
 
-    async fn usage(&self, pod_uid: &str, keeper: &str, own_network: bool) -> Result<PodUsage, PortError> {
-        self.0.usage(pod_uid, keeper, own_network).await.map_err(port_error)
+    async fn usage(&self, pod_uid: &str, sandbox: &str, has_netns: bool) -> Result<PodUsage, PortError> {
+        self.0.usage(pod_uid, sandbox, has_netns).await.map_err(port_error)
     }
 
     async fn machine_usage(&self, dir: &Path, images: &Path) -> Result<MachineUsage, PortError> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 use corten_base::{Backoff, chain};
 use corten_client::{Api, reference};
@@ -146,11 +146,11 @@ async fn sleep_until(time: Option<Instant>) {
     }
 }
 
-fn bytes(text: Option<&Text>) -> i64 {
+fn bytes(text: Option<&ApiQuantity>) -> i64 {
     text.and_then(|text| Quantity::from_api(text).ok()).map_or(0, Quantity::units)
 }
 
-fn status_capacity(claim: &PersistentVolumeClaim) -> Option<&Text> {
+fn status_capacity(claim: &PersistentVolumeClaim) -> Option<&ApiQuantity> {
     claim.status.as_ref()?.capacity.as_ref()?.get("storage")
 }
 
@@ -162,7 +162,7 @@ fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns the claim status patch for a completed expansion.
-fn expanded_patch(claim: &PersistentVolumeClaim, size: &Text) -> serde_json::Value {
+fn expanded_patch(claim: &PersistentVolumeClaim, size: &ApiQuantity) -> serde_json::Value {
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     let remaining: Vec<_> =
         conditions.into_iter().filter(|condition| !RESIZE_CONDITIONS.contains(&&*condition.type_)).collect();
@@ -186,7 +186,7 @@ mod tests {
             .expect("a claim")
         };
         assert!(needs_expansion(&claim("1Gi")) && !needs_expansion(&claim("2Gi")) && !needs_expansion(&claim("3Gi")));
-        let patch = expanded_patch(&claim("1Gi"), &Text("2Gi".to_owned()));
+        let patch = expanded_patch(&claim("1Gi"), &ApiQuantity("2Gi".to_owned()));
         assert_eq!(patch["status"]["capacity"]["storage"], "2Gi");
         assert_eq!(patch["status"]["conditions"].as_array().map(Vec::len), Some(1));
         assert_eq!(patch["metadata"]["resourceVersion"], "5");

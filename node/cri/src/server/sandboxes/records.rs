@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use corten_grpc::cri::{ContainerConfig, PodSandboxConfig};
 use corten_grpc::tonic::Status;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 
 const FILE: &str = "record";
@@ -82,17 +82,13 @@ impl Records {
         Ok(Self { dir, all: Mutex::new(all) })
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Sandbox>> {
-        self.all.lock()
-    }
-
     /// Returns the directory of a sandbox's files.
     pub(super) fn dir(&self, id: &str) -> PathBuf {
         self.dir.join(id)
     }
 
     pub(super) fn list(&self) -> Vec<Sandbox> {
-        self.all().values().cloned().collect()
+        self.all.lock().values().cloned().collect()
     }
 
     /// Returns a container and its sandbox.
@@ -103,12 +99,12 @@ impl Records {
     }
 
     pub(super) fn get(&self, id: &str) -> Result<Sandbox, Status> {
-        self.all().get(id).cloned().ok_or_else(|| no_sandbox(id))
+        self.all.lock().get(id).cloned().ok_or_else(|| no_sandbox(id))
     }
 
     /// Adds a sandbox, unless one with the same name, UID and attempt exists.
     pub(super) fn add(&self, sandbox: Sandbox) -> Result<(), Status> {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         if let Some(other) = all.values().find(|other| other.config.metadata == sandbox.config.metadata) {
             let why = format!("pod sandbox {} already has this name, UID and attempt", other.id);
             return Err(Status::already_exists(why));
@@ -124,7 +120,7 @@ impl Records {
         id: &str,
         change: impl FnOnce(&mut Sandbox) -> Result<(), Status>,
     ) -> Result<(), Status> {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         let current = all.get_mut(id).ok_or_else(|| no_sandbox(id))?;
         let mut updated = current.clone();
         change(&mut updated)?;
@@ -148,7 +144,7 @@ impl Records {
 
     /// Removes a sandbox's record and files.
     pub(super) fn remove(&self, id: &str) -> Result<(), Status> {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         match fs::remove_dir_all(self.dir(id)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&self.dir(id), &error)),
             _ => {

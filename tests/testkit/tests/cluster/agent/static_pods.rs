@@ -8,7 +8,7 @@ use corten_testkit::{Cluster, Machine};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::helpers::{create, journal, one_machine, running, seconds, show, wait_for_pod as reach_any};
+use super::helpers::{create, journal, one_machine, running, seconds, show, wait_for_pod as wait_for_any_pod};
 
 const NAME: &str = "web-node-1";
 
@@ -148,13 +148,13 @@ async fn invalid_manifest_is_reported_and_does_not_affect_others() -> Result<()>
 async fn forged_mirror_annotation_does_not_affect_another_pod() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let uid = create(&cluster, running("serve")).await?.uid();
-    reach_any(&cluster, "Running c=running+/0").await?;
+    wait_for_any_pod(&cluster, "Running c=running+/0").await?;
     let mut spec = running("serve");
     spec["nodeName"] = json!("node-1");
     let metadata = json!({"name": "other", "annotations": {"kubernetes.io/config.mirror": uid}});
     cluster.create::<Pod>("default", json!({"metadata": metadata, "spec": spec})).await?;
     cluster.advance(seconds(5)).await;
     machine.runtime.exit_container("web", "c", 1)?;
-    reach_any(&cluster, "Running c=running+/1").await?;
+    wait_for_any_pod(&cluster, "Running c=running+/1").await?;
     Ok(())
 }
