@@ -9,7 +9,7 @@ fuzz_target!(|input: &[u8]| {
     let Some((first, text)) = input.split_first() else { return };
     let Ok((mut value, _)) = codec::json(text) else { return };
     let again = codec::json(value.to_string().as_bytes()).expect("the encoded value is valid JSON");
-    assert_eq!((&again.0, again.1.duplicate.len()), (&value, 0));
+    assert_eq!((&again.0, again.1.is_empty()), (&value, true));
     let (_, _, root) = kind(*first);
     if codec::conform(&SCHEMA, root, &mut value, &mut StrictErrors::default()).is_err() {
         return;

@@ -30,7 +30,7 @@ impl Layers {
         let path = file.with_extension("");
         let path: Vec<&str> = path.iter().filter_map(|part| part.to_str()).filter(|&part| part != "mod").collect();
         let module = path.first().copied().unwrap_or_default();
-        let is_earlier = |name: &str| self.0.get(name).zip(self.0.get(module)).is_some_and(|(used, own)| used < own);
+        let is_earlier = |name: &str| self.0.get(name).zip(self.0.get(module)).is_some_and(|(used, user)| used < user);
         let mut names = root_references(&tokenize(source), path.len());
         names.retain(|&name| name != module && !is_earlier(name));
         names
