@@ -6,7 +6,7 @@ use crate::requirements::{self, Unmet};
 use crate::run::{Cargo, step, target};
 use crate::{clients, setup, testbox, tidy};
 
-/// What to do if this machine does not meet the requirements of some tests.
+/// The policy for tests whose requirements this machine does not meet.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum OnUnmet {
     Skip,

@@ -26,7 +26,7 @@ pub(crate) fn remove(log: &Path) {
     }
 }
 
-/// What to read after reaching the end of a file.
+/// The next file to read at the end of the current one.
 #[derive(Debug)]
 pub(crate) enum Next {
     /// The file is still the current one.

@@ -23,7 +23,7 @@ pub enum AdmissionOperation {
 
 /// The attributes of a request under admission. The new object is passed separately.
 pub struct AdmissionRequest<'a> {
-    /// What the request does.
+    /// The requested operation.
     pub operation: AdmissionOperation,
     /// The authenticated user.
     pub user: &'a Identity,

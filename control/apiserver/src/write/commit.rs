@@ -12,7 +12,7 @@ use crate::admission::{AdmissionRequest, quota};
 use crate::storage::commit::{self, Commit, CommitResult};
 use crate::storage::{self};
 
-/// What an admitted write does to the store.
+/// The store change that an admitted write requires.
 pub(super) enum Change {
     /// Nothing: the object is already as requested.
     None,

@@ -86,7 +86,7 @@ pub(crate) struct Written {
     pub(crate) warnings: Warnings,
 }
 
-/// What a write is meant to do.
+/// The operation and payload of a write.
 #[derive(Clone, Copy)]
 enum Intent<'a> {
     Create(&'a Value),
