@@ -130,6 +130,8 @@ fn network_config(settings: &Settings) -> corten_network::Config {
         // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.
         resolv_conf: PathBuf::from(HOST_RESOLV_CONF),
         dns: dns_process(&settings.run_dir, &settings.cgroup_root),
+        overlay: corten_network::Overlay::Vxlan,
+        overlay_port: corten_network::VXLAN_PORT,
         manage_firewall: !settings.disable_firewall_rules,
     }
 }

@@ -136,6 +136,7 @@ impl ControlPlane {
             signer: signer(Arc::clone(&self.pki)),
             cluster_cidr: config.cluster_cidr,
             node_cidr_mask_size: config.node_cidr_mask_size,
+            load_balancer_pool: Vec::new(),
             disabled: config.disabled_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());

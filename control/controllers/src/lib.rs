@@ -78,6 +78,8 @@ pub struct Config {
     pub cluster_cidr: Ipv4Net,
     /// Prefix length of each node's pod CIDR.
     pub node_cidr_mask_size: u8,
+    /// Addresses for LoadBalancer Services. If empty, they are published at the nodes' addresses.
+    pub load_balancer_pool: Vec<std::ops::RangeInclusive<std::net::Ipv4Addr>>,
     /// Names of disabled controllers, such as `service`, the load balancer controller.
     pub disabled: Vec<String>,
 }

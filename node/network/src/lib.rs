@@ -21,6 +21,8 @@ mod links;
 mod netlink;
 mod network;
 mod nftables;
+mod overlay;
+mod policy;
 mod policy_routing;
 mod probe;
 mod problems;
@@ -36,6 +38,7 @@ pub use address_watch::AddressWatch;
 pub use dns::{DNS_PROGRAM, DnsProcess, dns_main, stop_dns};
 pub use error::Error;
 pub use network::{Network, purge};
+pub use overlay::{Overlay, VXLAN_PORT};
 pub use problems::{Problem, diagnose};
 pub use service_cache::Protocol;
 pub use services::host_ports::HostPort;
@@ -62,6 +65,10 @@ pub struct Config {
     pub resolv_conf: std::path::PathBuf,
     /// The DNS server process.
     pub dns: DnsProcess,
+    /// How pod traffic travels between nodes.
+    pub overlay: Overlay,
+    /// UDP port of the VXLAN overlay.
+    pub overlay_port: u16,
     /// Whether to add accept rules to a host firewall that blocks pods, instead of only reporting it.
     pub manage_firewall: bool,
 }

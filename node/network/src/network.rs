@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
-use crate::{Config, Error, Problem, Range, firewall, host, links, policy_routing, probe, services};
+use crate::{Config, Error, Problem, Range, firewall, host, links, policy, policy_routing, probe, services};
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,6 +49,9 @@ impl Network {
     /// Allocates an IP and creates a veth pair for a pod's network namespace. Idempotent by UID, also across processes.
     pub async fn attach(&self, pod_uid: &str, netns: &Path) -> Result<Vec<IpAddr>, Error> {
         let address = self.address_for(pod_uid).await?;
+        policy::admit(&self.state, pod_uid, address)
+            .await
+            .map_err(|error| Error::cannot(format_args!("apply the network policies of pod {pod_uid}"), error))?;
         let (pod, netns, state) = (pod_uid.to_owned(), netns.to_owned(), Arc::clone(&self.state));
         // On failure the IP stays allocated, since a partly configured link may use it. `detach` or `retain` releases
         // it.
@@ -111,6 +114,7 @@ impl Network {
         .await
         .map_err(|error| Error::cannot(format_args!("disconnect pod {pod_uid}"), error))?;
         self.state.addresses.lock().release(pod_uid);
+        policy::release(&self.state, pod_uid);
         Ok(())
     }
 
@@ -131,6 +135,7 @@ impl Network {
         for link in removed {
             self.expose(&link.alias, &[])?;
             self.state.addresses.lock().release(&link.alias);
+            policy::release(&self.state, &link.alias);
         }
         Ok(())
     }
@@ -186,5 +191,6 @@ pub async fn purge() -> Result<(), Error> {
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
     try_blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
     try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
+    try_blocking(policy::purge).await.map_err(|error| Error::cannot("remove the network policy rules", error))?;
     try_blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
 }

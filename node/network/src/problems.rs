@@ -32,6 +32,9 @@ pub(crate) enum Source {
     Rules,
     Firewall,
     Dns,
+    Overlay,
+    Policy,
+    LoadBalancer,
     /// Must be last: it waits for the others.
     Probe,
 }

@@ -105,6 +105,7 @@ impl ControlPlane {
             }),
             cluster_cidr: ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16),
             node_cidr_mask_size: 24,
+            load_balancer_pool: Vec::new(),
             disabled: Vec::new(),
         };
         tokio::spawn(corten_controllers::run(client, informers, config, cancel))

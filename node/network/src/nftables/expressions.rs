@@ -43,14 +43,14 @@ pub(crate) enum Meta {
 pub(crate) struct Rule<'a, 'b>(pub(crate) &'a mut Attributes<'b>);
 
 impl Rule<'_, '_> {
-    fn expression(&mut self, name: &str, fill: impl FnOnce(&mut Attributes<'_>)) {
+    pub(crate) fn expression(&mut self, name: &str, fill: impl FnOnce(&mut Attributes<'_>)) {
         self.0.nest(LIST_ELEMENT, |a| {
             a.text(EXPRESSION_NAME, name);
             a.nest(EXPRESSION_DATA, fill);
         });
     }
 
-    fn payload(&mut self, base: u32, offset: u32, len: u32, to: u32) {
+    pub(crate) fn payload(&mut self, base: u32, offset: u32, len: u32, to: u32) {
         self.expression("payload", |a| {
             a.number_be(1, to);
             a.number_be(2, base);
@@ -101,7 +101,7 @@ impl Rule<'_, '_> {
     }
 
     /// Loads the FIB address type (such as local) of the source or destination.
-    fn fib_address_type(&mut self, flag: u32, to: u32) {
+    pub(crate) fn fib_address_type(&mut self, flag: u32, to: u32) {
         self.expression("fib", |a| {
             a.number_be(1, to);
             a.number_be(2, 3); // NFT_FIB_RESULT_ADDRTYPE
@@ -110,7 +110,7 @@ impl Rule<'_, '_> {
     }
 
     /// Ends the rule unless a conntrack field has one of these bits.
-    fn conntrack_has(&mut self, key: i32, bits: u32) {
+    pub(crate) fn conntrack_has(&mut self, key: i32, bits: u32) {
         self.expression("ct", |a| {
             a.number_be(1, REGISTER);
             a.number_be(2, key as u32);
@@ -120,7 +120,7 @@ impl Rule<'_, '_> {
     }
 
     /// Ends the rule unless a register equals (or differs from) a value.
-    fn compare(&mut self, register: u32, equal: bool, value: &[u8]) {
+    pub(crate) fn compare(&mut self, register: u32, equal: bool, value: &[u8]) {
         self.expression("cmp", |a| {
             a.number_be(1, register);
             a.number_be(2, u32::from(!equal));
@@ -129,7 +129,7 @@ impl Rule<'_, '_> {
     }
 
     /// Computes `register & mask ^ flip`.
-    fn bitwise(&mut self, register: u32, mask: [u8; 4], flip: [u8; 4]) {
+    pub(crate) fn bitwise(&mut self, register: u32, mask: [u8; 4], flip: [u8; 4]) {
         self.expression("bitwise", |a| {
             a.number_be(1, register);
             a.number_be(2, register);
@@ -191,7 +191,7 @@ impl Rule<'_, '_> {
         self.dynset(2, map, from, value, None);
     }
 
-    fn dynset(&mut self, operation: u32, map: &str, from: u32, value: u32, seconds: Option<u32>) {
+    pub(crate) fn dynset(&mut self, operation: u32, map: &str, from: u32, value: u32, seconds: Option<u32>) {
         self.expression("dynset", |a| {
             a.text(1, map);
             a.number_be(3, operation);
@@ -219,7 +219,7 @@ impl Rule<'_, '_> {
     }
 
     /// Rejects the packet.
-    fn reject(&mut self, reject_type: u32, code: u8) {
+    pub(crate) fn reject(&mut self, reject_type: u32, code: u8) {
         self.expression("reject", |a| {
             a.number_be(1, reject_type);
             a.put(2, &[code]);
@@ -271,7 +271,7 @@ impl Rule<'_, '_> {
         self.compare_range(range, inside);
     }
 
-    fn compare_range(&mut self, (network, prefix): Range, inside: bool) {
+    pub(crate) fn compare_range(&mut self, (network, prefix): Range, inside: bool) {
         let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0);
         self.bitwise(REGISTER, mask.to_be_bytes(), [0; 4]);
         self.compare(REGISTER, inside, &Ipv4Addr::from(u32::from(network) & mask).octets());

@@ -9,6 +9,7 @@ pub(crate) mod host_ports;
 pub(crate) mod listeners;
 mod local;
 mod plan;
+mod reconcile;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
 use self::listeners::Listeners;
 use self::plan::Node;
+pub(crate) use self::reconcile::run;
 use self::tables::Tables;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;

@@ -3,8 +3,11 @@
 mod common;
 mod dns;
 mod firewalls;
+mod load_balancers;
 mod local_ports;
 mod nft_listing;
+mod overlay;
+mod policy;
 mod repair;
 mod services;
 mod veth;

@@ -1,4 +1,4 @@
-//! A fake API server with list and watch for Services, EndpointSlices and Nodes.
+//! A fake API server with list and watch for the kinds that the network reads.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -76,7 +76,11 @@ impl FakeApi {
         let (kind, version) = match request.uri().path().rsplit('/').next() {
             Some("services") => ("Service", "v1"),
             Some("nodes") => ("Node", "v1"),
-            _ => ("EndpointSlice", "discovery.k8s.io/v1"),
+            Some("pods") => ("Pod", "v1"),
+            Some("namespaces") => ("Namespace", "v1"),
+            Some("networkpolicies") => ("NetworkPolicy", "networking.k8s.io/v1"),
+            Some("endpointslices") => ("EndpointSlice", "discovery.k8s.io/v1"),
+            _ => panic!("unexpected request {}", request.uri()),
         };
         let watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
         let body = if watch {

@@ -117,6 +117,8 @@ pub(crate) fn config() -> Config {
             control_socket: namespace::directory().join("dns.sock"),
             move_to_cgroup: std::sync::Arc::new(|_| Ok(())),
         },
+        overlay: corten_network::Overlay::Vxlan,
+        overlay_port: corten_network::VXLAN_PORT,
         manage_firewall: true,
     }
 }
