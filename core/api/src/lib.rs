@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub mod attachment;
+pub mod bootstrap_token;
 pub mod codec;
 pub mod cron;
 pub mod duration;

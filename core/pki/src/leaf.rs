@@ -26,7 +26,7 @@ pub(super) struct CertSpec {
     pub(super) name: String,
     groups: Vec<String>,
     names: Vec<String>,
-    addresses: Vec<IpAddr>,
+    pub(super) addresses: Vec<IpAddr>,
     usage: ExtendedKeyUsagePurpose,
 }
 
@@ -113,7 +113,7 @@ impl CertSpec {
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 

@@ -16,6 +16,7 @@ mod leaf;
 mod live;
 mod node;
 mod tls;
+mod trust;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ use corten_base::Timestamp;
 use authority::Authority;
 pub use csr::SigningParams;
 use leaf::{CertSpec, Leaf};
-pub use node::NodePki;
+pub use node::{NodePki, NodeUsage, SigningRequest};
+pub use trust::{ClusterCa, unverified_tls};
 
 /// Subject names and SANs for the cluster's certificates.
 #[derive(Clone, Debug)]
@@ -70,6 +72,14 @@ pub enum PkiError {
         /// Description of the problem.
         why: String,
     },
+    /// A file of a worker's credentials is missing or invalid.
+    #[error("cannot use {}: {why}", path.display())]
+    NodeCredentials {
+        /// The file.
+        path: PathBuf,
+        /// Description of the problem.
+        why: String,
+    },
     /// A certificate cannot be issued.
     #[error("cannot issue a certificate for {subject}")]
     Issue {
@@ -104,6 +114,9 @@ pub struct Pki {
     admin: Leaf,
     kubelet_client: Leaf,
     kubelet: Leaf,
+    /// Authenticates this machine's node to other nodes. Not saved.
+    node_client: Leaf,
+    apiserver_addresses: Vec<IpAddr>,
 }
 
 impl Pki {
@@ -131,6 +144,8 @@ impl Pki {
                 CertSpec::client("kube-apiserver-kubelet-client", &["system:masters"]),
             )?,
             kubelet: leaf("kubelet", kubelet_spec(options))?,
+            node_client: Leaf::load(None, "", node_client_spec(options), &authority, now)?,
+            apiserver_addresses: apiserver_spec(options).addresses,
             authority,
         })
     }
@@ -187,19 +202,25 @@ impl Pki {
         tls::apiserver(self.authority.certificate(), self.apiserver.live())
     }
 
+    /// Returns the addresses in the API server's certificate.
+    #[must_use]
+    pub fn apiserver_addresses(&self) -> &[IpAddr] {
+        &self.apiserver_addresses
+    }
+
     /// Returns the certificates of the node on this machine. They follow [`Pki::renew`].
     #[must_use]
     pub fn node(&self) -> NodePki {
         NodePki {
-            ca: self.authority.certificate().clone(),
-            ca_pem: self.ca_pem().to_owned(),
+            ca: ClusterCa { der: self.authority.certificate().clone(), pem: self.ca_pem().to_owned() },
+            client: self.node_client.live(),
             serving: self.kubelet.live(),
         }
     }
 
     /// Returns the TLS configuration for connections from the API server to kubelets.
     pub fn kubelet_client_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        tls::client(self.authority.certificate(), self.kubelet_client.live())
+        tls::client(self.authority.certificate(), Some(self.kubelet_client.live()), tls::HTTP1)
     }
 
     /// Returns a verifier that checks client certificates against the CA.
@@ -211,7 +232,7 @@ impl Pki {
     /// was renewed.
     pub fn renew(&self, now: Timestamp) -> Result<bool, PkiError> {
         let mut renewed = false;
-        for leaf in [&self.apiserver, &self.admin, &self.kubelet_client, &self.kubelet] {
+        for leaf in [&self.apiserver, &self.admin, &self.kubelet_client, &self.kubelet, &self.node_client] {
             renewed |= leaf.renew(&self.authority, now)?;
         }
         Ok(renewed)
@@ -234,6 +255,10 @@ fn apiserver_spec(options: &PkiOptions) -> CertSpec {
         }
     }
     CertSpec::server("kube-apiserver", &names, &addresses)
+}
+
+fn node_client_spec(options: &PkiOptions) -> CertSpec {
+    CertSpec::client(&format!("system:node:{}", options.node_name), &["system:nodes"])
 }
 
 fn kubelet_spec(options: &PkiOptions) -> CertSpec {

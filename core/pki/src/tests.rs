@@ -100,14 +100,32 @@ fn all_configurations_can_be_built() {
 }
 
 #[test]
-fn a_node_serves_with_its_certificate_and_the_ca_certificate_alone() {
-    let pki = Pki::ephemeral(&options("n1"), now()).expect("created");
-    let serving = pki.issue_server("system:node:n2", &["n2".to_owned()], &[], now()).expect("issued");
-    let node = NodePki::new(pki.ca_pem().to_owned(), serving.clone()).expect("valid certificates");
-    assert_eq!(node.kubelet_tls().expect("a configuration").alpn_protocols, [b"http/1.1"]);
-    assert_eq!(node.ca_pem(), pki.ca_pem());
-    let error = NodePki::new("not PEM".to_owned(), serving).err().expect("an error");
-    assert!(corten_base::chain(&error).contains("invalid CA certificate"), "{error:?}");
+fn a_worker_saves_loads_and_replaces_its_certificates() {
+    let (pki, dir) =
+        (Pki::ephemeral(&options("n1"), now()).expect("created"), tempfile::tempdir().expect("a directory"));
+    let issue = |usage: NodeUsage, hours: u64| {
+        let SigningRequest { pem, key } = usage.request("n2").expect("a request");
+        let (usages, lifetime) = (["digital signature".to_owned()], std::time::Duration::from_secs(hours * 3600));
+        let params = SigningParams { request: pem.as_bytes(), usages: &usages, lifetime, serial: [1; 16], now: now() };
+        Credentials { certificate: pki.sign(&params).expect("signed"), key }
+    };
+    let hours = |node: &NodePki, usage| node.validity(usage).map(|(from, to)| to.duration_since(from).as_hours());
+    let [old, new] = [1, 2].map(|last| NodeUsage::Server([192, 0, 2, last].into()));
+    let ca = ClusterCa::parse(pki.ca_pem().to_owned()).expect("a certificate");
+    NodePki::new(ca, issue(NodeUsage::Client, 1), issue(old, 2)).expect("valid").save(dir.path()).expect("saved");
+
+    let node = NodePki::load(dir.path()).expect("loaded");
+    assert_eq!([NodeUsage::Client, old, new].map(|usage| hours(&node, usage)), [Some(1), Some(2), None]);
+    node.replace(dir.path(), new, issue(new, 3)).expect("replaced");
+    let invalid = Credentials { certificate: String::new(), ..issue(new, 4) };
+    assert!(node.replace(dir.path(), new, invalid).is_err());
+    for node in [node, NodePki::load(dir.path()).expect("loaded")] {
+        assert_eq!([NodeUsage::Client, old, new].map(|usage| hours(&node, usage)), [Some(1), None, Some(3)]);
+        assert_eq!(node.ca().fingerprint(), pki.node().ca().fingerprint());
+    }
+    std::fs::write(dir.path().join("node-client.pem"), "damaged").expect("written");
+    let error = NodePki::load(dir.path()).err().expect("an error").to_string();
+    assert!(error.contains("node-client.pem"), "{error}");
 }
 
 /// A CSR with two organizations and two SANs.

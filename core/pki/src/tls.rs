@@ -16,6 +16,10 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::PkiError;
 use super::live::ReloadableCert;
 
+/// ALPN protocol names.
+pub(super) const HTTP1: &[u8] = b"http/1.1";
+pub(super) const HTTP2: &[u8] = b"h2";
+
 impl ResolvesServerCert for ReloadableCert {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.key())
@@ -32,7 +36,7 @@ impl ResolvesClientCert for ReloadableCert {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
@@ -63,25 +67,34 @@ fn server(verifier: Arc<dyn ClientCertVerifier>, key: Arc<ReloadableCert>) -> Re
 pub(super) fn apiserver(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let verifier = Arc::new(DeferredVerifier(client_verifier(ca)?));
     let mut config = server(verifier, key)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
     Ok(Arc::new(config))
 }
 
 /// The kubelet's configuration: HTTP/1.1 only, since it serves upgrades and log streams.
 pub(super) fn kubelet(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ServerConfig>, PkiError> {
     let mut config = server(client_verifier(ca)?, key)?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![HTTP1.to_vec()];
     Ok(Arc::new(config))
 }
 
-/// Returns a client configuration that trusts the CA and presents a certificate.
-pub(super) fn client(ca: &CertificateDer<'static>, key: Arc<ReloadableCert>) -> Result<Arc<ClientConfig>, PkiError> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+/// Returns a client configuration that trusts the CA and may present a certificate.
+pub(super) fn client(
+    ca: &CertificateDer<'static>,
+    key: Option<Arc<ReloadableCert>>,
+    protocol: &[u8],
+) -> Result<Arc<ClientConfig>, PkiError> {
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(PkiError::Tls)?
-        .with_root_certificates(roots(ca)?)
-        .with_client_cert_resolver(key);
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        .with_root_certificates(roots(ca)?);
+    let mut config = match key {
+        Some(key) => builder.with_client_cert_resolver(key),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![protocol.to_vec()];
+    // A resumed session would keep the identity of a certificate that has since been replaced.
+    config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(config))
 }
 

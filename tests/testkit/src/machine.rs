@@ -27,7 +27,7 @@ impl Machine {
     pub(crate) fn new(name: &str, client: Client, link: Link, plane: Arc<ControlPlane>) -> Result<Self> {
         let disk = tempfile::tempdir().context("cannot create a directory for a machine")?;
         let mut options = Options::new(name, client, plane.clock().clone(), Random::seeded(2), disk.path().to_owned());
-        let read = Arc::new(move |text: &[u8]| plane.server().static_pod(text));
+        let read = Arc::new(move |text: &[u8]| corten_apiserver::decode_static_pod(text, plane.clock().now()));
         options.manifests = Some(Manifests { dir: disk.path().join(MANIFESTS), read });
         Ok(Self { hollow: corten_hollow::Machine::new(options), link, disk })
     }

@@ -1,5 +1,6 @@
-//! Authentication: client certificates, service account tokens and anonymous requests.
+//! Authentication: client certificates, service account tokens, bootstrap tokens and anonymous requests.
 
+mod bootstrap_token;
 pub(crate) mod jwt;
 pub(crate) mod legacy_token_usage;
 mod peer;
@@ -25,7 +26,7 @@ pub(crate) const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credent
 /// Browsers cannot set headers on WebSockets, so they send the base64url token as a subprotocol with this prefix.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Authenticates requests by client certificate or service account token.
+/// Authenticates requests by client certificate or bearer token.
 pub(crate) struct Authenticator {
     pub(crate) storage: Arc<Storage>,
     pub(crate) tokens: Arc<Tokens>,

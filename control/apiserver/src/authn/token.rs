@@ -3,7 +3,7 @@
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use super::{Authenticator, CREDENTIAL_ID_KEY, legacy_token_usage};
+use super::{Authenticator, CREDENTIAL_ID_KEY, bootstrap_token, legacy_token_usage};
 use crate::authn::jwt::{BoundObject, Claims, ISSUER, LegacyClaims};
 use crate::identity::Identity;
 use crate::storage::{self, Storage};
@@ -46,7 +46,9 @@ pub(super) fn bearer(authenticator: &Authenticator, token: &str, audiences: &[St
             return Ok(Bearer { user: legacy_user(authenticator, &claims, token)?, audiences });
         }
     }
-    Err("invalid bearer token".to_owned())
+    let audiences = intersect(&server_audiences);
+    let user = bootstrap_token::user(storage, token).filter(|_| !audiences.is_empty());
+    user.map(|user| Bearer { user, audiences }).ok_or_else(|| "invalid bearer token".to_owned())
 }
 
 fn bound_user(storage: &Storage, claims: &Claims) -> Result<Identity, String> {

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use corten_api::selector::{Fields, Labels};
 use http::Method;
 
+use crate::http::negotiate::is_network_view;
 use crate::http::request::Query;
 
 /// The verb and target of a request.
@@ -102,6 +103,12 @@ impl<'a> Attributes<'a> {
             } else {
                 selected.exact(NODE_FIELD).map(|node| node.to_owned().into())
             };
+        }
+        if ["list", "watch"].contains(&verb)
+            && resource.subresource.is_empty()
+            && is_network_view(group, resource.resource, query)
+        {
+            resource.subresource = "network";
         }
         Self { verb: verb.into(), target: AuthzTarget::Resource(resource) }
     }

@@ -9,8 +9,8 @@ use http::StatusCode;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::encoding::table;
 use crate::encoding::transcode::PROTOBUF;
+use crate::encoding::{network_view, table};
 use crate::http::chunked::JsonList;
 use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::request::Request;
@@ -36,7 +36,9 @@ pub(crate) fn list(
             return Ok(response::json(StatusCode::OK, table));
         }
         Representation::Metadata => (format!("meta.k8s.io/{}", format.version), "PartialObjectMetadataList".to_owned()),
-        Representation::Object | Representation::Discovery(_) => (names.api_version(), format!("{}List", names.kind)),
+        Representation::Object | Representation::Network | Representation::Discovery(_) => {
+            (names.api_version(), format!("{}List", names.kind))
+        }
     };
     if format.encoding == Encoding::Protobuf {
         return protobuf_list(format, target, items, metadata, (&version, &kind));
@@ -50,7 +52,10 @@ pub(crate) fn list(
             write_partial(format, item, &mut partial)?;
             return Ok(Bytes::from(partial).slice(1..));
         }
-        let item = to_served(target.kind, item)?;
+        let item = match format.representation {
+            Representation::Network => network_view::encode(item)?,
+            _ => to_served(target.kind, item)?,
+        };
         // List items omit `apiVersion` and `kind`. `JsonList` writes their opening brace.
         let start = layout::body(&item).unwrap_or(1);
         Ok(item.slice(start.min(item.len())..))
@@ -114,6 +119,7 @@ fn encode_object(
             write_partial(format, bytes, &mut partial)?;
             Ok(response::json(code, partial))
         }
+        Representation::Network => Ok(response::json(code, network_view::encode(bytes)?)),
         Representation::Object | Representation::Discovery(_) => Ok(response::json(code, to_served(target, bytes)?)),
     }
 }

@@ -18,7 +18,7 @@ use corten_store::{Entry, Event, Revision};
 use serde_json::json;
 
 use crate::encoding::event_cache::RevisionCache;
-use crate::encoding::{encode, table};
+use crate::encoding::{encode, network_view, table};
 use crate::http::negotiate::{Encoding, Representation, ResponseFormat};
 use crate::http::route::Target;
 use crate::storage;
@@ -174,7 +174,9 @@ impl EventWriter {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }
         let (version, kind) = match self.format.representation {
-            Representation::Object | Representation::Discovery(_) => (names.api_version(), names.kind),
+            Representation::Object | Representation::Network | Representation::Discovery(_) => {
+                (names.api_version(), names.kind)
+            }
             Representation::Metadata => (format!("meta.k8s.io/{}", self.format.version), "PartialObjectMetadata"),
             Representation::Table => (format!("meta.k8s.io/{}", self.format.version), "Table"),
         };
@@ -212,6 +214,7 @@ impl EventWriter {
             Representation::Object | Representation::Discovery(_) => {
                 self.transcode(&names.api_version(), names.kind, encode::to_served(self.kind, object)?)
             }
+            Representation::Network => network_view::encode(object),
             Representation::Metadata if self.format.encoding == Encoding::Protobuf => {
                 self.transcode(&meta(), "PartialObjectMetadata", object.clone())
             }

@@ -1,11 +1,12 @@
 //! Content negotiation.
 
+use corten_api::names::Names;
 use corten_api::protobuf;
 use corten_api::status::Status;
 use http::header::ACCEPT_ENCODING;
 use http::{HeaderMap, header};
 
-use crate::http::request::Query;
+use crate::http::request::{Query, Request};
 
 /// The representation of objects in a response (the `as` parameter).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -16,6 +17,8 @@ pub(crate) enum Representation {
     Table,
     /// `PartialObjectMetadata`.
     Metadata,
+    /// The network view of pods and nodes.
+    Network,
     /// Aggregated discovery of this version.
     Discovery(&'static str),
 }
@@ -84,6 +87,19 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 /// Returns the best supported format in an Accept header.
 pub(crate) fn accept(header: Option<&str>) -> Result<ResponseFormat, Status> {
     best(header, parse_media_range)
+}
+
+/// Whether a list or watch of this resource is for its network view. Authorization and encoding must agree on this.
+pub(crate) fn is_network_view(group: &str, resource: &str, query: &Query) -> bool {
+    group.is_empty() && ["pods", "nodes"].contains(&resource) && query.get("view") == Some("network")
+}
+
+/// Returns the format of a list or watch.
+pub(crate) fn collection_format(request: &Request, names: &Names) -> Result<ResponseFormat, Status> {
+    if is_network_view(names.group, names.plural, &request.query) {
+        return Ok(ResponseFormat { representation: Representation::Network, ..ResponseFormat::JSON });
+    }
+    accept(request.header(header::ACCEPT))
 }
 
 /// Like [`accept`], for kinds that have no `Table` representation, such as reviews.

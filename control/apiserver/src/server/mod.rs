@@ -35,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::storage::Storage;
 use crate::write::Pipeline;
 pub use service::Service;
+pub use static_pods::decode_static_pod;
 
 /// How many uses of legacy tokens can wait for their Secret's last-used label to be written.
 const MAX_PENDING_TOKEN_USES: usize = 64;

@@ -3,25 +3,42 @@
 use corten_api::api::core::v1::Pod;
 use corten_api::status::Status;
 use corten_api::{Typed, codec};
-use corten_kinds::{KINDS, Operation, Warnings, WriteContext};
+use corten_base::Timestamp;
+use corten_kinds::{Cidr, Claims, KINDS, Operation, Warnings, WriteContext};
 
-use super::Server;
 use crate::authz::References;
 use crate::encoding::decode;
 use crate::http::request::Query;
 use crate::meta;
-use crate::storage::Storage;
-use crate::storage::claims::SnapshotAllocator;
 
-impl Server {
-    /// Decodes a YAML or JSON manifest into a defaulted pod and its warnings. Unknown fields are ignored, as in
-    /// upstream's kubelet. Fails if the pod is invalid or references API objects.
-    pub fn static_pod(&self, manifest: &[u8]) -> Result<(Pod, Vec<String>), String> {
-        read(self.handlers.pipeline.storage(), manifest).map_err(|status| status.message)
+/// Decodes a YAML or JSON manifest into a defaulted pod and its warnings. Unknown fields are ignored, as in upstream's
+/// kubelet. Fails if the pod is invalid or references API objects. Needs no running server.
+pub fn decode_static_pod(manifest: &[u8], now: Timestamp) -> Result<(Pod, Vec<String>), String> {
+    read(manifest, now).map_err(|status| status.message)
+}
+
+/// A pod claims no addresses or ports.
+struct NoClaims;
+
+impl Claims for NoClaims {
+    fn is_free(&self, _claim: &str) -> bool {
+        false
+    }
+
+    fn random(&self, _bound: usize) -> usize {
+        0
+    }
+
+    fn service_ranges(&self) -> Vec<Cidr> {
+        Vec::new()
+    }
+
+    fn service_families(&self) -> &[&'static str] {
+        &[]
     }
 }
 
-fn read(storage: &Storage, manifest: &[u8]) -> Result<(Pod, Vec<String>), Status> {
+fn read(manifest: &[u8], now: Timestamp) -> Result<(Pod, Vec<String>), Status> {
     let is_json = manifest.trim_ascii_start().starts_with(b"{");
     let parsed = if is_json { codec::json(manifest) } else { codec::yaml(manifest) };
     let (value, findings) = parsed.map_err(|error| Status::bad_request(error.to_string()))?;
@@ -32,9 +49,7 @@ fn read(storage: &Storage, manifest: &[u8]) -> Result<(Pod, Vec<String>), Status
     decode::omit_empty(*kind, &mut object);
     meta::metadata(&mut object).entry("namespace").or_insert_with(|| "default".into());
     let warnings = Warnings::default();
-    let snapshot = storage.snapshot();
-    let claims = &SnapshotAllocator { snapshot: &snapshot, storage };
-    let cx = WriteContext { now: storage.clock().now(), claims, user: None, warnings: &warnings };
+    let cx = WriteContext { now, claims: &NoClaims, user: None, warnings: &warnings };
     let object = kind.process(object, Operation::Create, &cx)?;
     if let Some(what) = References::kind_named_by(&object) {
         return Err(Status::bad_request(format!(

@@ -51,7 +51,7 @@ pub(super) struct Page {
 }
 
 pub(crate) async fn list(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
-    let format = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::collection_format(request, target.kind.names())?;
     let page = match page(storage, request, target).await {
         Ok(page) => page,
         Err(status) => {

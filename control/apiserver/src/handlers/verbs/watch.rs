@@ -8,7 +8,6 @@ use bytes::Bytes;
 use corten_api::status::Status;
 use corten_store::{Event, Revision, RevisionError, Watch};
 use futures::FutureExt;
-use http::header::ACCEPT;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +53,7 @@ impl Watches {
 
 pub(crate) async fn watch(watches: &Arc<Watches>, request: &Request, target: Target) -> Result<Response, Status> {
     let storage = &*watches.storage;
-    let format = negotiate::accept(request.header(ACCEPT))?;
+    let format = negotiate::collection_format(request, target.kind.names())?;
     if format.encoding == Encoding::Yaml {
         return Err(negotiate::not_streamable());
     }
