@@ -6,15 +6,13 @@
 use std::time::Duration;
 
 use corten_api::api::core::v1::Secret;
+use corten_api::bootstrap_token::{EXPIRATION_KEY, NAMESPACE, SECRET_TYPE as TYPE};
 use corten_base::Timestamp;
 use corten_client::{Api, Key, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Preconditions};
 
 use crate::context::{Context, ignore_not_found};
-
-const NAMESPACE: &str = "kube-system";
-const TYPE: &str = "bootstrap.kubernetes.io/token";
 
 pub(crate) async fn run(cx: Context) {
     let secrets = cx.informers.filtered::<Secret>(&format!("type={TYPE}"));
@@ -49,7 +47,7 @@ fn expiration_time(secret: &Secret) -> Option<Timestamp> {
     if secret.metadata.namespace.as_deref() != Some(NAMESPACE) || secret.type_.as_deref() != Some(TYPE) {
         return None;
     }
-    let text = &secret.data.as_ref()?.get("expiration")?.0;
+    let text = &secret.data.as_ref()?.get(EXPIRATION_KEY)?.0;
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 

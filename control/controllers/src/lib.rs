@@ -74,6 +74,8 @@ pub struct Config {
     pub root_ca_pem: String,
     /// Signs certificates with the cluster CA.
     pub signer: Signer,
+    /// Addresses in the API server's certificate. No other node gets a certificate for them.
+    pub apiserver_addresses: Vec<std::net::IpAddr>,
     /// Pod CIDR of the cluster.
     pub cluster_cidr: Ipv4Net,
     /// Prefix length of each node's pod CIDR.

@@ -1,10 +1,14 @@
 //! Node IPAM controller: allocates each node a pod CIDR from the cluster CIDR.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use corten_api::api::core::v1::Node;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use ipnet::Ipv4Net;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found};
@@ -12,9 +16,19 @@ use crate::context::{Context, Error, ignore_not_found};
 pub(crate) async fn run(cx: Context) {
     let nodes = cx.informers.get::<Node>();
     let queue = cx.queue.clone();
-    nodes.on_change(move |_, new| {
-        if let Some(node) = new.filter(|node| pod_cidr(node).is_none()) {
-            queue.add(Key::from_object(node));
+    let waiting = Mutex::new(BTreeSet::new());
+    nodes.on_change(move |old, new| {
+        let Some(key) = new.or(old).map(Key::from_object) else { return };
+        let mut waiting = waiting.lock();
+        if new.is_some_and(|node| pod_cidr(node).is_none()) {
+            waiting.insert(key.clone());
+            queue.add(key);
+        } else {
+            waiting.remove(&key);
+        }
+        // A deleted node frees its CIDR.
+        if new.is_none() {
+            waiting.iter().for_each(|key| queue.add(key.clone()));
         }
     });
     nodes.synced().await;
@@ -40,19 +54,27 @@ fn plan(cluster: Ipv4Net, size: u8, mut taken: Vec<Ipv4Net>) -> Option<Ipv4Net> 
     Some(first)
 }
 
+/// Returns the pod CIDR for one more node, or a message that says what to do without one.
+pub(crate) fn next_cidr(cluster: Ipv4Net, size: u8, nodes: &[Arc<Node>]) -> Result<Ipv4Net, String> {
+    let taken = nodes.iter().filter_map(|node| pod_cidr(node)?.parse().ok()).collect();
+    plan(cluster, size, taken).ok_or_else(|| {
+        format!(
+            "no pod CIDR available: {cluster} holds {} subnets of /{size}; delete a node, use smaller subnets for new \
+             nodes (corten up --node-cidr-mask-size) or create a cluster with a larger --cluster-cidr",
+            cluster.subnets(size).map_or(0, Iterator::count)
+        )
+    })
+}
+
 async fn sync(cx: Context, nodes: Informer<Node>, key: Key) -> Result<Next, Error> {
     let Some(node) = nodes.by_key(&key).filter(|node| pod_cidr(node).is_none()) else { return Ok(Next::Wait) };
-    let taken = nodes.list().iter().filter_map(|node| pod_cidr(node)?.parse().ok()).collect();
-    let (cluster, size) = (cx.config.cluster_cidr, cx.config.node_cidr_mask_size);
-    let Some(range) = plan(cluster, size, taken) else {
-        let message = format!(
-            "no pod CIDR available: {cluster} holds {} subnets of /{size}; use smaller subnets for new nodes \
-             (corten up --node-cidr-mask-size) or create a cluster with a larger --cluster-cidr",
-            cluster.subnets(size).map_or(0, Iterator::count)
-        );
-        tracing::error!(node = key.name, "{message}");
-        cx.recorder.warning(&cx.config.clock, reference(&*node), "CIDRNotAvailable", message);
-        return Ok(Next::Wait);
+    let range = match next_cidr(cx.config.cluster_cidr, cx.config.node_cidr_mask_size, &nodes.list()) {
+        Ok(range) => range,
+        Err(message) => {
+            tracing::error!(node = key.name, "{message}");
+            cx.recorder.warning(&cx.config.clock, reference(&*node), "CIDRNotAvailable", message);
+            return Ok(Next::Wait);
+        }
     };
     let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": {"podCIDR": range, "podCIDRs": [range]}}));
     let mut writes = Writes::default();

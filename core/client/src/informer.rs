@@ -4,6 +4,7 @@ use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_api::Typed;
 use corten_api::api::core::v1::Pod;
@@ -13,11 +14,15 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Client, Resource, ResourceExt};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::raw::{Events, events};
 use crate::store::{Cached, IndexKeys, MAX_TYPED, Store, index_key, label_bits};
 use crate::trim::{strip_managed_fields, trim};
+
+/// Minimum time between two warnings about the same failing watch.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -275,7 +280,7 @@ impl<K: Kind> Informer<K> {
             transform(&mut object);
             object
         };
-        let mut newest = 0;
+        let (mut newest, mut last_warning) = (0, None::<Instant>);
         while let Some(event) = events.next().await {
             match event {
                 Ok(Event::Init) => {
@@ -289,7 +294,9 @@ impl<K: Kind> Informer<K> {
                     self.remove(&Key::from_object(&object));
                     self.advance(version_of(&object));
                 }
+                Err(_) if last_warning.is_some_and(|time| time.elapsed() < WARNING_INTERVAL) => {}
                 Err(error) => {
+                    last_warning = Some(Instant::now());
                     tracing::warn!(kind = %K::kind(&()), error = chain(&error), "watch failed; restarting");
                 }
             }

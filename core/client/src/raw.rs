@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corten_api::Typed;
 use corten_api::meta::ObjectMeta;
+use corten_base::Backoff;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use kube::core::{ApiResource, DynamicResourceScope};
 use kube::runtime::WatchStreamExt;
@@ -18,6 +19,29 @@ use crate::Kind;
 
 /// Delay before relisting after a list contained an undecodable object.
 const RELIST_DELAY: Duration = Duration::from_secs(10);
+
+/// The delays between attempts to restart a watch. The limit is low, so that a node converges soon after a partition.
+struct WatchBackoff(Backoff);
+
+impl Default for WatchBackoff {
+    fn default() -> Self {
+        Self(Backoff::new(Duration::from_millis(400), 2, Duration::from_secs(3)))
+    }
+}
+
+impl Iterator for WatchBackoff {
+    type Item = Duration;
+
+    fn next(&mut self) -> Option<Duration> {
+        Some(self.0.next_delay())
+    }
+}
+
+impl kube::runtime::utils::Backoff for WatchBackoff {
+    fn reset(&mut self) {
+        self.0.reset();
+    }
+}
 
 /// An object as raw JSON. Only the resourceVersion is parsed, which a watch needs to resume.
 #[derive(Clone, Debug)]
@@ -111,7 +135,7 @@ pub(crate) fn object_events<K: Kind>(client: Client, namespace: &str, name: &str
 }
 
 fn watch_one(client: Client, kind: &ApiResource, namespace: &str, name: &str) -> Events<Option<Raw>> {
-    watch_object(Api::namespaced_with(client, namespace, kind), name).default_backoff().boxed()
+    watch_object(Api::namespaced_with(client, namespace, kind), name).backoff(WatchBackoff::default()).boxed()
 }
 
 struct Watch {
@@ -126,7 +150,9 @@ struct Watch {
 
 impl Watch {
     fn start(&self) -> Events<Event<Raw>> {
-        watcher(Api::all_with(self.client.clone(), &self.kind), self.config.clone()).default_backoff().boxed()
+        watcher(Api::all_with(self.client.clone(), &self.kind), self.config.clone())
+            .backoff(WatchBackoff::default())
+            .boxed()
     }
 
     async fn next<K: Kind>(&mut self) -> Option<Result<Event<K>, watcher::Error>> {

@@ -1,9 +1,10 @@
-//! CertificateSigningRequest controller: auto-approves node client requests, signs approved requests and deletes old
+//! CertificateSigningRequest controller: auto-approves the requests of nodes, signs approved requests and deletes old
 //! ones.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/> Invariant: handles
 //! only the built-in signers backed by the cluster CA, and never issues a certificate that exceeds its signer's rules.
 
+mod claims;
 mod plan;
 mod request;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 use corten_api::Typed;
 use corten_api::api::authorization::v1::SubjectAccessReview;
 use corten_api::api::certificates::v1::CertificateSigningRequest;
+use corten_api::api::core::v1::Node;
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
@@ -80,17 +82,18 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
             let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
             ignore_not_found(api.delete(&key.name, &params).await)?.flatten()
         }
-        Step::Approve { subresource, message } => {
+        Step::Approve { subresource, message, claim } => {
             if !is_authorized(&cx, &request, subresource).await? {
                 tracing::debug!(request = key.name, subresource, "certificate signing request needs manual approval");
                 return Ok(Next::RequeueAfter(APPROVAL_RETRY));
             }
-            let patch = add_condition_patch(
-                &request,
-                json!({
-                    "type": "Approved", "status": "True", "reason": "AutoApproved", "message": message,
-                }),
-            );
+            let condition = match conflict(&cx, claim).await {
+                Some((reason, message)) => {
+                    json!({"type": "Denied", "status": "True", "reason": reason, "message": message})
+                }
+                None => json!({"type": "Approved", "status": "True", "reason": "AutoApproved", "message": message}),
+            };
+            let patch = add_condition_patch(&request, condition);
             ignore_not_found(
                 api.patch_subresource("approval", &key.name, &PatchParams::default(), &Patch::Merge(patch)).await,
             )?
@@ -111,6 +114,18 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
     written.iter().for_each(|request| writes.record(&requests, request));
     writes.wait_for_caches().await;
     Ok(Next::Wait)
+}
+
+async fn conflict(cx: &Context, claim: Option<claims::Claim>) -> Option<(&'static str, String)> {
+    let (claim, nodes) = (claim?, cx.informers.get::<Node>());
+    nodes.synced().await;
+    let cluster = claims::Cluster {
+        nodes: &nodes.list(),
+        apiserver_addresses: &cx.config.apiserver_addresses,
+        cidr: cx.config.cluster_cidr,
+        node_cidr_mask_size: cx.config.node_cidr_mask_size,
+    };
+    claims::conflict(&claim, &cluster)
 }
 
 fn base64(text: &str) -> String {

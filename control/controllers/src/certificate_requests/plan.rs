@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use corten_api::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use corten_api::bootstrap_token::JOIN_GROUP;
 use corten_base::Timestamp;
 use x509_parser::pem::Pem;
 
+use super::claims::Claim;
 use super::request::{
     CLIENT, NODE_CLIENT, NODE_SERVER, parse_names, validate_client, validate_node_client, validate_node_server,
 };
@@ -24,8 +26,8 @@ pub(super) enum Step {
     Wait(Option<Duration>),
     /// Its retention period is over or its certificate has expired.
     Delete,
-    /// Approve it if the requester may `create` this CSR subresource.
-    Approve { subresource: &'static str, message: &'static str },
+    /// Approve it if the requester may `create` this CSR subresource, unless its claim conflicts with the cluster.
+    Approve { subresource: &'static str, message: &'static str, claim: Option<Claim> },
     /// The signer rejects it.
     Fail(String),
     /// Sign it.
@@ -75,23 +77,34 @@ fn has_expired(pem: &[u8], now: Timestamp) -> bool {
     })
 }
 
-/// Plans the auto-approval of a node's client certificate, either its first or a renewal.
+/// Plans the auto-approval of a node's certificate.
 fn approve(request: &CertificateSigningRequest) -> Option<Step> {
     let spec = &request.spec;
-    if spec.signer_name != NODE_CLIENT {
-        return None;
-    }
-    let names = parse_names(&spec.request.0).ok()?;
-    validate_node_client(&names, spec.usages.as_deref().unwrap_or_default()).ok()?;
+    let (names, usages) = (parse_names(&spec.request.0).ok()?, spec.usages.as_deref().unwrap_or_default());
+    let node = names.common_name.strip_prefix("system:node:")?.to_owned();
     // Renewing one's own certificate needs a different permission than bootstrapping a new node.
     let is_self = spec.username.as_deref() == Some(names.common_name.as_str());
-    Some(if is_self {
-        let message = "Auto approving self kubelet client certificate after SubjectAccessReview.";
-        Step::Approve { subresource: "selfnodeclient", message }
-    } else {
-        let message = "Auto approving kubelet client certificate after SubjectAccessReview.";
-        Step::Approve { subresource: "nodeclient", message }
-    })
+    match spec.signer_name.as_str() {
+        NODE_CLIENT => {
+            validate_node_client(&names, usages).ok()?;
+            Some(if is_self {
+                let message = "Auto approving self kubelet client certificate after SubjectAccessReview.";
+                Step::Approve { subresource: "selfnodeclient", message, claim: None }
+            } else {
+                let message = "Auto approving kubelet client certificate after SubjectAccessReview.";
+                let is_join = spec.groups.iter().flatten().any(|group| group == JOIN_GROUP);
+                Step::Approve { subresource: "nodeclient", message, claim: is_join.then_some(Claim::Name(node)) }
+            })
+        }
+        // DNS names could impersonate the API server or a Service, so they need manual approval.
+        NODE_SERVER if is_self => {
+            validate_node_server(&names, usages).ok()?;
+            let message = "Auto approving self kubelet serving certificate after SubjectAccessReview.";
+            let claim = Claim::Address { node, address: names.only_address()? };
+            Some(Step::Approve { subresource: "selfnodeserver", message, claim: Some(claim) })
+        }
+        _ => None,
+    }
 }
 
 fn sign(request: &CertificateSigningRequest) -> Step {
@@ -155,7 +168,7 @@ mod tests {
     const CLIENT_USAGES: [&str; 2] = ["digital signature", "client auth"];
 
     #[test]
-    fn node_client_certificates_are_auto_approved() {
+    fn node_certificates_are_auto_approved() {
         let node = pem("system:node:n1", "system:nodes", &[], &[]);
         let approval = |signer: &str, text: &str, usages: &[&str]| match plan(
             &request(signer, text, usages, json!({})),
@@ -171,7 +184,14 @@ mod tests {
             approval(NODE_CLIENT, &pem("system:node:n2", "system:nodes", &[], &[]), &CLIENT_USAGES),
             "nodeclient"
         );
+        let (address, serving) = ([SanType::IpAddress([192, 0, 2, 1].into())], ["digital signature", "server auth"]);
+        assert_eq!(
+            approval(NODE_SERVER, &pem("system:node:n1", "system:nodes", &[], &address), &serving),
+            "selfnodeserver"
+        );
         for (signer, text, usages) in [
+            (NODE_SERVER, &pem("system:node:n2", "system:nodes", &[], &address), &serving[..]),
+            (NODE_SERVER, &pem("system:node:n1", "system:nodes", &["kubernetes"], &address), &serving),
             (CLIENT, &node, &CLIENT_USAGES[..]),
             (NODE_SERVER, &node, &["digital signature", "server auth"]),
             (NODE_CLIENT, &node, &["digital signature", "server auth"]),

@@ -2,6 +2,8 @@
 //!
 //! Rules: pkg/apis/certificates and pkg/controller/certificates/signer of Kubernetes v1.36.
 
+use std::net::IpAddr;
+
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -18,10 +20,25 @@ pub(super) struct Names {
     pub(super) common_name: String,
     pub(super) organizations: Vec<String>,
     hosts: usize,
-    addresses: usize,
+    /// `None` stands for a malformed address.
+    addresses: Vec<Option<IpAddr>>,
     emails: usize,
     /// URIs and all others.
     others: usize,
+}
+
+impl Names {
+    /// Returns the subject alternative name if there is exactly one and it is an address.
+    pub(super) fn only_address(&self) -> Option<IpAddr> {
+        match self.addresses[..] {
+            [address] if self.hosts == 0 => address,
+            _ => None,
+        }
+    }
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Parses a PEM CSR.
@@ -45,7 +62,7 @@ pub(super) fn parse_names(pem: &[u8]) -> Result<Names, String> {
             for name in &other.general_names {
                 match name {
                     GeneralName::DNSName(_) => names.hosts += 1,
-                    GeneralName::IPAddress(_) => names.addresses += 1,
+                    GeneralName::IPAddress(bytes) => names.addresses.push(address(bytes)),
                     GeneralName::RFC822Name(_) => names.emails += 1,
                     _ => names.others += 1,
                 }
@@ -61,7 +78,7 @@ pub(super) fn validate_node_client(names: &Names, usages: &[String]) -> Result<(
     if names.hosts > 0 {
         return Err("DNS subjectAltNames are not allowed".to_owned());
     }
-    if names.addresses > 0 {
+    if !names.addresses.is_empty() {
         return Err("IP subjectAltNames are not allowed".to_owned());
     }
     validate_usages(usages, "client auth")
@@ -70,7 +87,7 @@ pub(super) fn validate_node_client(names: &Names, usages: &[String]) -> Result<(
 /// Validates a request for a node serving certificate.
 pub(super) fn validate_node_server(names: &Names, usages: &[String]) -> Result<(), String> {
     validate_node_names(names)?;
-    if names.hosts == 0 && names.addresses == 0 {
+    if names.hosts == 0 && names.addresses.is_empty() {
         return Err("DNS or IP subjectAltName is required".to_owned());
     }
     validate_usages(usages, "server auth")
