@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_join::ServerUrl;
 
 use crate::ranges::Ranges;
 use crate::settings::Settings;
@@ -13,18 +14,25 @@ use crate::settings::Settings;
 /// A DHCP client or `ifup` changes addresses and routes in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
 
+/// An address for documentation, to which only a default route leads.
+const REMOTE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+
 /// Candidate addresses for the node IP.
 struct Candidates {
-    /// The source address of the default route.
+    /// The source address of the route to the server, or else of the default route.
     routed: Option<Ipv4Addr>,
     all: BTreeSet<Ipv4Addr>,
 }
 
 impl Candidates {
-    fn read(ranges: &Ranges) -> Self {
+    fn read(ranges: &Ranges, server: Option<&ServerUrl>) -> Self {
         let usable = |address: &Ipv4Addr| is_global(*address, ranges);
         Self {
-            routed: default_route_source().filter(usable),
+            routed: server
+                .and_then(ServerUrl::address)
+                .and_then(route_source)
+                .or_else(|| route_source(REMOTE))
+                .filter(usable),
             all: local_addresses().into_iter().filter(usable).collect(),
         }
     }
@@ -49,7 +57,7 @@ pub(crate) async fn changed(settings: &Settings) -> anyhow::Result<()> {
     let mut watch = corten_network::AddressWatch::open()?;
     let mut was_routed = false;
     loop {
-        let candidates = Candidates::read(&settings.ranges);
+        let candidates = Candidates::read(&settings.ranges, settings.server.as_ref());
         was_routed |= candidates.routed == Some(settings.node_ip);
         if let Some(new) = candidates.replacement(settings.node_ip, was_routed) {
             tracing::info!(old = %settings.node_ip, %new, "the node's address changed; restarting");
@@ -69,9 +77,13 @@ fn local_addresses() -> BTreeSet<Ipv4Addr> {
     parse_local_addresses(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default())
 }
 
-/// Returns the node IP: the default route's source address, else the previous address, else the first global one.
-pub(crate) fn node_ip(ranges: &Ranges, previous: Option<Ipv4Addr>) -> anyhow::Result<Ipv4Addr> {
-    Candidates::read(ranges)
+/// Returns the node IP: the source address of the route to the server or the default route, else the previous address, else the first global one.
+pub(crate) fn node_ip(
+    ranges: &Ranges,
+    server: Option<&ServerUrl>,
+    previous: Option<Ipv4Addr>,
+) -> anyhow::Result<Ipv4Addr> {
+    Candidates::read(ranges, server)
         .choose(previous)
         .with_context(|| {
             let Ranges { cluster_cidr, service_cidr } = ranges;
@@ -82,10 +94,10 @@ pub(crate) fn node_ip(ranges: &Ranges, previous: Option<Ipv4Addr>) -> anyhow::Re
         })
 }
 
-/// Returns the source address of the default route. Nothing is sent: connecting a UDP socket only looks up the route.
-fn default_route_source() -> Option<Ipv4Addr> {
+/// Returns the source address of the route to a host. Nothing is sent: connecting a UDP socket only looks up the route.
+fn route_source(host: Ipv4Addr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
+    socket.connect((host, 9)).ok()?;
     match socket.local_addr().ok()?.ip() {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,

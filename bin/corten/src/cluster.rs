@@ -1,160 +1,153 @@
-//! A single-machine cluster: both roles in one process, configured from the settings.
+//! This machine's part of a cluster: a node, and either the control plane or a connection to it.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use corten_agent::{Manifests, ShutdownGracePeriod, log_root};
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Tasks};
-use corten_roles::{
-    BuiltinRuntime, ControlPlane, ControlPlaneConfig, HOST_RESOLV_CONF, Node, NodeConfig, NodeConnection,
-    RuntimeConfig, dns_process, sockets,
-};
+use corten_client::Informers;
+use corten_join::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, ServerUrl, Worker};
+use corten_pki::NodePki;
+use corten_roles::{ControlPlane, Node, NodeConnection, sockets};
+use serde_json::json;
 use tokio::net::TcpListener;
 
-use crate::host::{Monitor, Problem};
+use crate::cluster_config::ClusterConfig;
+use crate::host::{Monitor, PROBLEMS, Problem};
 use crate::listeners::Listeners;
-use crate::ranges::split_cidr;
-use crate::settings::{DOMAIN, Settings};
-use crate::{control, kubeconfig, registries};
+use crate::settings::Settings;
+use crate::{control, role_config};
 
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running cluster.
+/// The running components.
 pub(crate) struct Cluster {
-    control_plane: ControlPlane,
+    role: Role,
+    node_name: String,
     pub(crate) node: Node,
     monitor: Arc<Monitor>,
     /// Cancelled when a component fails or the process is stopping.
     pub(crate) tasks: Tasks,
 }
 
+enum Role {
+    Server(ControlPlane),
+    Worker(Arc<Worker>),
+}
+
 impl Cluster {
-    /// Starts both roles concurrently. The API server is serving on return; the node may become Ready later.
+    /// Starts the components. A server's API is serving on return; the node may become Ready later.
     pub(crate) async fn start(settings: Arc<Settings>, listeners: Listeners) -> anyhow::Result<Self> {
         let (clock, random, tasks) = (Clock::system(), Random::system(), Tasks::new());
-        let node = Node::open(node_config(&settings, &clock, &random)?);
-
-        let listener = TcpListener::from_std(listeners.api).context("cannot use the API server's socket")?;
-        let control_plane =
-            ControlPlane::start(control_plane_config(&settings, clock, random), listener, &tasks).await?;
-        let (server, informers) = (control_plane.server(), control_plane.informers());
-        let socket = sockets::bind(&control::socket(&settings.run_dir))?;
-        tasks.spawn("control", control::serve(socket, server.service(Identity::admin()), tasks.cancelled()));
-
-        let (client, decoder) = (control_plane.client(Identity::node(&settings.node_name)), Arc::clone(server));
-        let read = Arc::new(move |text: &[u8]| decoder.static_pod(text));
-        let connection = NodeConnection {
-            client: client.clone(),
-            informers: informers.clone(),
-            pki: control_plane.pki().node(),
-            manifests: Some(Manifests { dir: settings.pod_manifest_path.clone(), read }),
+        let node = Node::open(role_config::node(&settings, &clock, &random)?);
+        let socket = || sockets::bind(&control::socket(&settings.run_dir));
+        let (role, connection) = match &settings.server {
+            Some(url) => start_worker(&settings, url, &clock, &tasks)?,
+            None => {
+                let listener = listeners.api.context("the API server's port is not bound")?;
+                let listener = TcpListener::from_std(listener).context("cannot use the API server's socket")?;
+                let config = role_config::control_plane(&settings, clock, random);
+                let control_plane = ControlPlane::start(config, listener, &tasks).await?;
+                let service = control_plane.server().service(Identity::admin());
+                tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
+                start_server(&settings, control_plane)
+            }
         };
+        let (client, informers) = (connection.client.clone(), connection.informers.clone());
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
 
-        let monitor = Monitor::new(settings, Arc::clone(node.network()), node.engine().cloned(), server);
-        let checks = Arc::clone(&monitor).run(client, informers.get(), corten_network::AddressWatch::open()?);
+        let worker = match &role {
+            Role::Server(_) => None,
+            Role::Worker(worker) => Some(Arc::clone(worker)),
+        };
+        let monitor = Monitor::new(Arc::clone(&settings), &node, informers.get(), worker);
+        let shared = Arc::clone(&monitor);
+        let problems = move || json!(shared.recheck());
+        match &role {
+            Role::Server(plane) => plane.server().add_document(PROBLEMS, move |path| path.is_empty().then(&problems)),
+            Role::Worker(_) => {
+                tasks.spawn("control", control::serve_worker(socket()?, client.clone(), problems, tasks.cancelled()));
+            }
+        }
+        let checks = Arc::clone(&monitor).run(client, corten_network::AddressWatch::open()?);
         let cancel = tasks.cancelled();
         tasks.spawn("host-monitor", async move { cancel.run_until_cancelled(checks).await.unwrap_or_default() });
-        Ok(Self { control_plane, node, monitor, tasks })
+        Ok(Self { role, node_name: settings.node_name.clone(), node, monitor, tasks })
     }
 
-    /// Waits until the node is Ready, and returns the host's problems.
+    /// Waits until the node is Ready, and returns the host's problems. A worker does not wait for a server that it
+    /// cannot reach.
     pub(crate) async fn ready(&self) -> Vec<Problem> {
-        self.node.ready().await;
-        self.monitor.published().await
+        let ready = async {
+            self.node.ready().await;
+            tracing::info!(node = self.node_name, "the node is Ready");
+            self.monitor.published().await
+        };
+        let Role::Worker(worker) = &self.role else { return ready.await };
+        let disconnected = async {
+            while let (changed, None) = (worker.problems_changed(), worker.disconnected()) {
+                changed.await;
+            }
+        };
+        tokio::select! {
+            problems = ready => problems,
+            () = disconnected => self.monitor.recheck(),
+        }
+    }
+
+    /// Waits until the server publishes other settings than this worker runs with. Never returns on a server.
+    pub(crate) async fn config_changed(&self, current: &ClusterConfig) -> ClusterConfig {
+        match &self.role {
+            Role::Server(_) => std::future::pending().await,
+            Role::Worker(worker) => worker.cluster_config_changed(current).await,
+        }
     }
 
     /// Stops all components. Containers keep running.
     pub(crate) async fn stop(self) {
         self.tasks.stop(TASK_STOP_TIMEOUT).await;
-        self.control_plane.close().await;
+        if let Role::Server(control_plane) = self.role {
+            control_plane.close().await;
+        }
     }
 }
 
-fn control_plane_config(settings: &Settings, clock: Clock, random: Random) -> ControlPlaneConfig {
-    let (path, url) = (settings.kubeconfig.clone(), settings.url());
-    ControlPlaneConfig {
-        node_name: settings.node_name.clone(),
-        address: settings.node_ip,
-        port: settings.api_port,
-        tls_sans: settings.tls_sans.clone(),
-        store_dir: settings.store_dir(),
-        pki_dir: settings.pki_dir(),
-        cluster_cidr: settings.ranges.cluster_cidr,
-        node_cidr_mask_size: settings.node_cidr_mask_size,
-        service_cidr: settings.ranges.service_cidr,
-        api_service_address: settings.ranges.api_address(),
-        dns_address: settings.ranges.dns_address(),
-        disabled_controllers: settings.disabled_controllers.clone(),
-        scheduler_profiles: settings.scheduler_profiles.clone(),
-        save_credentials: Arc::new(move |pki| kubeconfig::write(&path, &pki.admin_kubeconfig(&url))),
-        clock,
-        random,
+/// Publishes the documents that workers read, and connects the node in process.
+fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, NodeConnection) {
+    tracing::info!("the API is served at {}", settings.url());
+    let info = json!(ClusterInfo::new(control_plane.pki().ca_pem()));
+    for (name, document) in [(CLUSTER_INFO, info), (CLUSTER_CONFIG, json!(settings.cluster_config()))] {
+        control_plane.server().add_document(name, move |path| path.is_empty().then(|| document.clone()));
     }
-}
-
-fn node_config(settings: &Settings, clock: &Clock, random: &Random) -> anyhow::Result<NodeConfig> {
-    let shutdown = settings
-        .shutdown_graces
-        .iter()
-        .map(|grace| ShutdownGracePeriod { priority: grace.priority, time: Duration::from_secs(grace.seconds.into()) });
-    Ok(NodeConfig {
-        network: network_config(settings),
-        runtime: runtime_config(settings, clock)?,
-        cri_socket: settings.cri_socket.clone(),
-        port: settings.node_port,
-        agent_dir: settings.agent_dir(),
-        agent_run_dir: settings.agent_run_dir(),
-        pod_logs_dir: settings.pod_logs_dir.clone(),
-        settings: settings.node.clone(),
-        unsafe_sysctls: settings.unsafe_sysctls.clone(),
-        shutdown: shutdown.collect(),
-        clock: clock.clone(),
-        random: random.clone(),
-    })
-}
-
-fn network_config(settings: &Settings) -> corten_network::Config {
-    corten_network::Config {
-        node_name: settings.node_name.clone(),
-        node_ip: IpAddr::V4(settings.node_ip),
-        cluster_range: split_cidr(settings.ranges.cluster_cidr),
-        service_range: split_cidr(settings.ranges.service_cidr),
-        dns_address: settings.ranges.dns_address(),
-        cluster_domain: DOMAIN.to_owned(),
-        // Upstream queries are sent from the host network namespace, so a stub resolver is reachable.
-        resolv_conf: PathBuf::from(HOST_RESOLV_CONF),
-        dns: dns_process(&settings.run_dir, &settings.cgroup_root),
-        overlay: corten_network::Overlay::Vxlan,
-        overlay_port: corten_network::VXLAN_PORT,
-        manage_firewall: !settings.disable_firewall_rules,
-    }
-}
-
-fn runtime_config(settings: &Settings, clock: &Clock) -> anyhow::Result<RuntimeConfig> {
-    let Some(external) = settings.foreign_runtime.clone() else {
-        let file = settings.private_registry.clone();
-        return Ok(RuntimeConfig::Builtin(BuiltinRuntime {
-            engine: settings.engine(),
-            cri_engine: settings.cri_engine(),
-            images_dir: settings.images_dir(),
-            load_registries: Arc::new(move || registries::load(file.as_deref())),
-        }));
+    let connection = NodeConnection {
+        client: control_plane.client(Identity::node(&settings.node_name)),
+        informers: control_plane.informers().clone(),
+        pki: control_plane.pki().node(),
+        recreate_node: true,
     };
-    let cri = corten_cri::Config {
-        runtime: external.socket,
-        images: external.image_socket,
-        owner: settings.owner(),
-        log_root: log_root(&settings.agent_dir()),
-        cni_socket: settings.cni_socket(),
-        program: std::env::current_exe().context("cannot find this program")?,
-        log_limits: (settings.logs.size, settings.logs.files),
-        clock: clock.clone(),
-    };
-    Ok(RuntimeConfig::External { cri, cgroup_root: settings.cgroup_root.clone() })
+    (Role::Server(control_plane), connection)
+}
+
+fn start_worker(
+    settings: &Settings,
+    url: &ServerUrl,
+    clock: &Clock,
+    tasks: &Tasks,
+) -> anyhow::Result<(Role, NodeConnection)> {
+    let (dir, address) = (settings.pki_dir(), IpAddr::V4(settings.node_ip));
+    let pki = NodePki::load(&dir).map_err(|error| {
+        let name = &settings.node_name;
+        anyhow::anyhow!("{error}; run `kubectl delete node {name}`, then here `corten join {url} --token TOKEN`")
+    })?;
+    let worker = Arc::new(Worker::new(url, pki.clone(), &settings.node_name, clock)?);
+    let (shared, cancel) = (Arc::clone(&worker), tasks.cancelled());
+    tasks.spawn("renewal", async move {
+        cancel.run_until_cancelled(shared.renew_certificates(&dir, address)).await;
+    });
+    let informers = Informers::new(worker.network_client(), tasks.cancelled());
+    let connection = NodeConnection { client: worker.client(), informers, pki, recreate_node: false };
+    Ok((Role::Worker(worker), connection))
 }

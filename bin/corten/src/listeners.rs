@@ -10,27 +10,30 @@ use crate::settings::Settings;
 
 /// Listening sockets. Early clients wait in the accept backlog.
 pub(crate) struct Listeners {
-    /// API server listener.
-    pub(crate) api: TcpListener,
+    /// API server listener; `None` on a worker.
+    pub(crate) api: Option<TcpListener>,
     /// Kubelet API listener.
     pub(crate) node: TcpListener,
 }
 
 impl Listeners {
     pub(crate) fn bind(settings: &Settings) -> anyhow::Result<Self> {
-        let [api, node] = bind_all(settings)
-            .map(|result| result.map_err(|problem| anyhow!("{}: {}", problem.message, problem.remedy)));
-        Ok(Self { api: api?, node: node? })
+        let error = |problem: Problem| anyhow!("{}: {}", problem.message, problem.remedy);
+        Ok(Self { api: bind_api(settings).map_err(error)?, node: bind_node(settings).map_err(error)? })
     }
 }
 
 /// Returns a problem for each port that cannot be bound.
 pub(crate) fn check(settings: &Settings) -> impl Iterator<Item = Problem> {
-    bind_all(settings).into_iter().filter_map(Result::err)
+    bind_api(settings).err().into_iter().chain(bind_node(settings).err())
 }
 
-fn bind_all(settings: &Settings) -> [Result<TcpListener, Problem>; 2] {
-    [bind("--api-port", "the API server", settings.api_port), bind("--node-port", "the node", settings.node_port)]
+fn bind_api(settings: &Settings) -> Result<Option<TcpListener>, Problem> {
+    settings.server.is_none().then(|| bind("--api-port", "the API server", settings.api_port)).transpose()
+}
+
+fn bind_node(settings: &Settings) -> Result<TcpListener, Problem> {
+    bind("--node-port", "the node", settings.node_port)
 }
 
 fn bind(option: &str, server: &str, port: u16) -> Result<TcpListener, Problem> {

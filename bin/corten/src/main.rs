@@ -14,6 +14,7 @@ macro_rules! say {
 
 mod address;
 mod cluster;
+mod cluster_config;
 mod commands;
 mod control;
 mod daemon;
@@ -32,6 +33,7 @@ mod ranges;
 mod registries;
 mod remove;
 mod report;
+mod role_config;
 mod settings;
 mod systemd;
 

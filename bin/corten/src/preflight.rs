@@ -22,7 +22,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     if let Err(why) = check_node_name(&settings.node_name) {
         bail!("{:?} is not a valid node name: {why}; set one with --node-name", settings.node_name);
     }
-    if settings.api_port == settings.node_port {
+    if settings.server.is_none() && settings.api_port == settings.node_port {
         bail!("--api-port and --node-port are both {}: they must differ", settings.api_port);
     }
     settings.ranges.check(settings.node_ip, settings.node_cidr_mask_size)?;
@@ -46,7 +46,19 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
         bail!("--cri-socket {} is the container runtime's socket: choose another path", socket.display());
     }
     crate::registries::check(settings)?;
-    kubeconfig::check(&settings.kubeconfig)
+    if let Some(range) = settings
+        .load_balancer_pool
+        .iter()
+        .find(|range| settings.ranges.overlaps(range) || range.contains(&settings.node_ip))
+    {
+        bail!(
+            "--load-balancer-pool {}-{} includes the node's address or addresses of pods or Services: choose unused \
+             addresses of the nodes' network",
+            range.start(),
+            range.end()
+        );
+    }
+    settings.admin_kubeconfig().map_or(Ok(()), kubeconfig::check)
 }
 
 /// Fails if this process lacks the capabilities to create containers.

@@ -81,6 +81,13 @@ impl Ranges {
         self.cluster_cidr.contains(&address) || self.service_cidr.contains(&address)
     }
 
+    /// Whether any of the addresses is in the pod or service CIDR.
+    pub(crate) fn overlaps(&self, addresses: &std::ops::RangeInclusive<Ipv4Addr>) -> bool {
+        [self.cluster_cidr, self.service_cidr]
+            .iter()
+            .any(|cidr| cidr.network() <= *addresses.end() && *addresses.start() <= cidr.broadcast())
+    }
+
     /// Returns the cluster IP of the `kubernetes` service: the first address, as upstream.
     pub(crate) fn api_address(&self) -> Ipv4Addr {
         self.service_address(1)

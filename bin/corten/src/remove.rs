@@ -193,7 +193,7 @@ impl StoppedCluster {
 
     /// Removes all of corten's files. Returns the paths of foreign files, which are left in place.
     pub(crate) fn remove_files(&self) -> anyhow::Result<Vec<String>> {
-        kubeconfig::remove(&self.settings.kubeconfig)?;
+        self.settings.admin_kubeconfig().map_or(Ok(()), kubeconfig::remove)?;
         corten_agent::remove_pod_logs(&self.settings.agent_dir(), &[]).context("cannot remove the pods' logs")?;
         let mut foreign = Vec::new();
         if let Some(socket) = &self.settings.cri_socket
@@ -215,6 +215,17 @@ impl StoppedCluster {
         }
         Ok(foreign)
     }
+}
+
+/// Removes the files of a join that failed. Images that were imported before stay.
+pub(crate) fn undo_join(settings: &Settings) -> anyhow::Result<()> {
+    for name in ["pki", "corten.json", "corten.lock"] {
+        remove(&settings.data_dir.join(name))?;
+    }
+    for dir in settings.private_dirs(&settings.data_dir).iter().chain([&settings.data_dir]) {
+        let _ = fs::remove_dir(dir); // only if it is empty
+    }
+    Ok(())
 }
 
 /// Stops the DNS server process, if it is running.

@@ -13,11 +13,17 @@ use crate::settings::Settings;
 /// The text that `up` and `install` print once the cluster has started.
 pub(crate) fn summary(settings: &Settings, problems: &[Problem]) -> String {
     let state = if problems.iter().any(Problem::breaks_pods) { "started, but pods may not work" } else { "is ready" };
-    let mut lines = vec![format!("The cluster {state}: node {}, API server {}", settings.node_name, settings.url())];
-    lines.push(format!(
-        "Use it with any kubectl:\n    export KUBECONFIG={}\n    kubectl get nodes",
-        settings.kubeconfig.display()
-    ));
+    let (name, url) = (&settings.node_name, settings.url());
+    let mut lines = match settings.server {
+        Some(_) => vec![format!("The worker {state}: node {name}, API server {url}")],
+        None => vec![
+            format!("The cluster {state}: node {name}, API server {url}"),
+            format!(
+                "Use it with any kubectl:\n    export KUBECONFIG={}\n    kubectl get nodes",
+                settings.kubeconfig.display()
+            ),
+        ],
+    };
     lines.extend(problems.iter().map(Problem::to_string));
     lines.join("\n")
 }

@@ -2,14 +2,18 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::Context;
 use corten_agent::settings::NodeSettings;
+use corten_join::ServerUrl;
+use corten_network::{Overlay, VXLAN_PORT};
 use corten_runtime::LogLimits;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_config::{ClusterConfig, Membership};
 use crate::options::Values;
 use crate::ranges::Ranges;
 use crate::{files, remove};
@@ -46,6 +50,18 @@ pub(crate) struct Settings {
     /// Prefix length of each node's pod CIDR.
     #[serde(default = "node_cidr_mask_size")]
     pub(crate) node_cidr_mask_size: u8,
+    /// The API server, if this machine is a worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) server: Option<ServerUrl>,
+    /// How pod traffic travels between nodes.
+    #[serde(default)]
+    pub(crate) overlay: Overlay,
+    /// UDP port of the VXLAN overlay.
+    #[serde(default = "overlay_port")]
+    pub(crate) overlay_port: u16,
+    /// Addresses for LoadBalancer Services. Not saved.
+    #[serde(skip)]
+    pub(crate) load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>>,
     /// Port of the API server.
     pub(crate) api_port: u16,
     /// Port of the kubelet API.
@@ -117,6 +133,10 @@ pub(crate) struct ExternalRuntime {
     pub(crate) image_socket: PathBuf,
 }
 
+fn overlay_port() -> u16 {
+    VXLAN_PORT
+}
+
 fn node_cidr_mask_size() -> u8 {
     NODE_CIDR_MASK_SIZE
 }
@@ -148,7 +168,29 @@ pub(crate) fn images_dir(data_dir: &Path) -> PathBuf {
 impl Settings {
     /// Returns the API server URL.
     pub(crate) fn url(&self) -> String {
-        format!("https://{}:{}", self.node_ip, self.api_port)
+        self.server.as_ref().map_or_else(|| format!("https://{}:{}", self.node_ip, self.api_port), ToString::to_string)
+    }
+
+    /// Returns the settings that all nodes share.
+    pub(crate) fn cluster_config(&self) -> ClusterConfig {
+        let Self { ranges, node_cidr_mask_size, overlay, overlay_port, .. } = *self;
+        ClusterConfig { ranges, node_cidr_mask_size, overlay, overlay_port }
+    }
+
+    /// Returns these settings with the server's values for those that all nodes share.
+    pub(crate) fn with_cluster_config(&self, config: ClusterConfig) -> Self {
+        let ClusterConfig { ranges, node_cidr_mask_size, overlay, overlay_port } = config;
+        Self { ranges, node_cidr_mask_size, overlay, overlay_port, ..self.clone() }
+    }
+
+    /// Returns the cluster that this machine has joined, if it is a worker.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.server.clone().map(|server| Membership { server, config: self.cluster_config() })
+    }
+
+    /// Returns the path of the administrator's kubeconfig; a worker has none.
+    pub(crate) fn admin_kubeconfig(&self) -> Option<&Path> {
+        self.server.is_none().then_some(&self.kubeconfig)
     }
 
     pub(crate) fn store_dir(&self) -> PathBuf {
@@ -184,15 +226,9 @@ impl Settings {
     /// Returns the root-only subdirectories of `parent`, which is the data or run directory.
     pub(crate) fn private_dirs(&self, parent: &Path) -> Vec<PathBuf> {
         let engine = self.engine();
-        let all = [
-            self.store_dir(),
-            self.images_dir(),
-            self.agent_dir(),
-            self.agent_run_dir(),
-            engine.data_dir,
-            engine.run_dir,
-        ];
-        all.into_iter().filter(|path| path.parent() == Some(parent)).collect()
+        let all = [self.images_dir(), self.agent_dir(), self.agent_run_dir(), engine.data_dir, engine.run_dir];
+        let store = self.server.is_none().then(|| self.store_dir());
+        all.into_iter().chain(store).filter(|path| path.parent() == Some(parent)).collect()
     }
 
     /// Returns the directories and cgroup of the built-in runtime.
@@ -292,6 +328,10 @@ impl Settings {
             node_ip: Ipv4Addr::UNSPECIFIED,
             ranges: Ranges::default(),
             node_cidr_mask_size: NODE_CIDR_MASK_SIZE,
+            server: None,
+            overlay: Overlay::default(),
+            overlay_port: VXLAN_PORT,
+            load_balancer_pool: Vec::new(),
             api_port: 0,
             node_port: 0,
             cgroup_root: PathBuf::from(CGROUP_ROOT),

@@ -1,6 +1,7 @@
 //! The control plane role: store, PKI, API server, controllers and scheduler.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub struct ControlPlaneConfig {
     pub api_service_address: Ipv4Addr,
     /// Cluster IP of the `kube-dns` Service.
     pub dns_address: Ipv4Addr,
+    /// Addresses for LoadBalancer Services; empty to use the nodes' addresses.
+    pub load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>>,
     /// Names of controllers that do not run.
     pub disabled_controllers: Vec<String>,
     /// Scheduler profiles.
@@ -133,10 +136,11 @@ impl ControlPlane {
             clock: config.clock.clone(),
             random: config.random.clone(),
             root_ca_pem: self.pki.ca_pem().to_owned(),
+            apiserver_addresses: self.pki.apiserver_addresses().to_vec(),
             signer: signer(Arc::clone(&self.pki)),
             cluster_cidr: config.cluster_cidr,
             node_cidr_mask_size: config.node_cidr_mask_size,
-            load_balancer_pool: Vec::new(),
+            load_balancer_pool: config.load_balancer_pool.clone(),
             disabled: config.disabled_controllers.clone(),
         };
         let (client, informers) = (self.client(Identity::controller_manager()), self.informers.clone());

@@ -161,6 +161,7 @@ impl Machine {
             labels: options.labels,
             manifests: options.manifests,
             plugins: false,
+            recreate_node: true,
             shutdown: SHUTDOWN
                 .map(|(priority, seconds)| ShutdownGracePeriod { priority, time: Duration::from_secs(seconds) })
                 .into(),

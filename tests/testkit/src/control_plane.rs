@@ -100,6 +100,7 @@ impl ControlPlane {
             clock: self.clock.clone(),
             random: self.random.clone(),
             root_ca_pem: pki.ca_pem().to_owned(),
+            apiserver_addresses: pki.apiserver_addresses().to_vec(),
             signer: Signer::new(move |CertificateOrder { request, usages, lifetime, serial, now }| {
                 pki.sign(&SigningParams { request: &request, usages: &usages, lifetime, serial, now })
             }),

@@ -23,6 +23,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     preflight::check_privileges()?;
     let configuration = Configuration::load(&arguments.flags)?;
     let settings = configuration.settings()?;
+    configuration.check_worker_options()?;
     preflight::check(&settings)?;
     configuration.check_node_name(&settings)?;
     let mut problems = match instance::find(&settings.run_dir)? {

@@ -45,6 +45,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         );
     }
     let settings = configuration.settings()?;
+    configuration.check_worker_options()?;
     preflight::check(&settings)?;
     configuration.check_node_name(&settings)?;
     let running = instance::find(&settings.run_dir)?;

@@ -7,10 +7,12 @@ mod explain_scheduling;
 mod hollow;
 mod image;
 mod install;
+mod join;
 pub(crate) mod oci;
 mod reset;
 mod shutdown;
 mod status;
+mod token;
 mod uninstall;
 mod up;
 mod version;
@@ -34,8 +36,13 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a cluster on this machine: API server, controllers, scheduler and node
+    /// Start a cluster on this machine: API server, controllers, scheduler and node; or restart a worker
     Up(up::Arguments),
+    /// Add this machine to a cluster as a worker
+    Join(join::Arguments),
+    /// Manage the tokens with which machines join the cluster
+    #[command(subcommand)]
+    Token(token::Token),
     /// Show the status of the cluster, its node and its pods
     Status(status::Arguments),
     /// Check whether this machine can run pods and suggest fixes; accepts the options of `up`
@@ -71,6 +78,8 @@ impl Cli {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         match self.command {
             Command::Up(arguments) => up::run(&arguments),
+            Command::Join(arguments) => join::run(&arguments),
+            Command::Token(token) => token::run(&token),
             Command::Doctor(arguments) => doctor::run(&arguments),
             Command::Install(arguments) => install::run(&arguments),
             Command::Uninstall => uninstall::run(),

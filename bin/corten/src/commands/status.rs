@@ -16,6 +16,8 @@ use crate::{control, instance, remove};
 
 /// LSB init script exit code for "not running".
 const NOT_RUNNING: u8 = 3;
+/// How long a worker waits for the API server before it reports without it.
+const WORKER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -41,6 +43,8 @@ struct Status {
     /// Pods by phase.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pods: BTreeMap<String, usize>,
+    #[serde(skip)]
+    pods_unknown: bool,
     /// Pods that run although the cluster's process is gone.
     #[serde(skip_serializing_if = "is_zero")]
     orphaned_pods: usize,
@@ -68,11 +72,13 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(running) = instance::find(&run_dir)? {
         status.running = true;
         status.pid = Some(running.pid);
+        let mut worker = None;
         if let Some(settings) = Settings::load(&data_dir)? {
             status.api_server = Some(settings.url());
-            status.kubeconfig = Some(settings.kubeconfig.display().to_string());
+            status.kubeconfig = settings.admin_kubeconfig().map(|path| path.display().to_string());
+            worker = settings.server.map(|_| settings.node_name);
         }
-        control::query(&run_dir, async |client| fetch_status(client, &mut status).await)
+        control::query(&run_dir, async |client| fetch_status(client, worker.as_deref(), &mut status).await)
             .with_context(|| format!("process {} is running, but the API request failed", running.pid))?;
     } else {
         let settings = Settings::load(&data_dir)?.filter(|saved| saved.run_dir == run_dir);
@@ -86,12 +92,28 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(if status.running { ExitCode::SUCCESS } else { ExitCode::from(NOT_RUNNING) })
 }
 
-async fn fetch_status(client: &kube::Client, status: &mut Status) -> anyhow::Result<()> {
+/// `worker` is the name of this machine's node if it is a worker, which sees only itself and its pods.
+async fn fetch_status(client: &kube::Client, worker: Option<&str>, status: &mut Status) -> anyhow::Result<()> {
     status.problems = host::fetch(client).await?;
-    let all = ListParams::default();
-    let nodes = Api::<Node>::all(client.clone()).list(&all).await?;
+    let Some(name) = worker else { return fetch_objects(client, None, status).await };
+    let why = match tokio::time::timeout(WORKER_TIMEOUT, fetch_objects(client, worker, status)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(_)) => "the request to the API server failed",
+        Err(_) => "the API server does not respond",
+    };
+    status.nodes = vec![NodeStatus { name: name.to_owned(), ready: false, message: why.to_owned() }];
+    status.pods_unknown = true;
+    Ok(())
+}
+
+async fn fetch_objects(client: &kube::Client, only: Option<&str>, status: &mut Status) -> anyhow::Result<()> {
+    let select = |field: &str| ListParams {
+        field_selector: only.map(|name| format!("{field}={name}")),
+        ..ListParams::default()
+    };
+    let nodes = Api::<Node>::all(client.clone()).list(&select("metadata.name")).await?;
     status.nodes = nodes.iter().map(node).collect();
-    for pod in Api::<Pod>::all(client.clone()).list(&all).await? {
+    for pod in Api::<Pod>::all(client.clone()).list(&select("spec.nodeName")).await? {
         let phase = pod.status.and_then(|status| status.phase).unwrap_or_else(|| "Unknown".to_owned());
         *status.pods.entry(phase).or_default() += 1;
     }
@@ -120,8 +142,10 @@ fn print(status: &Status) {
         return;
     };
     say!("Running as process {pid}.");
-    if let (Some(url), Some(kubeconfig)) = (&status.api_server, &status.kubeconfig) {
+    if let Some(url) = &status.api_server {
         say!("API server  {url}");
+    }
+    if let Some(kubeconfig) = &status.kubeconfig {
         say!("Kubeconfig  {kubeconfig}");
     }
     for node in &status.nodes {
@@ -129,6 +153,7 @@ fn print(status: &Status) {
         say!("Node        {}: {state}", node.name);
     }
     let pods: Vec<String> = status.pods.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
-    say!("Pods        {}", if pods.is_empty() { "none".to_owned() } else { pods.join(", ") });
+    let without = if status.pods_unknown { "unknown" } else { "none" };
+    say!("Pods        {}", if pods.is_empty() { without.to_owned() } else { pods.join(", ") });
     status.problems.iter().for_each(|problem| say!("{problem}"));
 }

@@ -1,4 +1,5 @@
-//! The cluster process: startup, signals, and the restart that follows a change of the node's address.
+//! The cluster process: startup, signals, and the restart that follows a change of the node's address or the
+//! cluster's settings.
 
 mod process;
 mod signals;
@@ -28,28 +29,15 @@ const MAX_WORKERS: usize = 4;
 /// Why the cluster stopped.
 enum Exit {
     Requested(Request),
-    AddressChanged,
+    /// The node's address or the cluster's settings changed.
+    Reconfigure,
 }
 
 /// Runs the cluster until a signal stops it.
 pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<()> {
     let executable = Executable::current()?;
     let settings = configuration.settings()?;
-    // Resumed settings were already validated. A later edit, of registries.yaml for example, must not stop a running
-    // cluster.
-    if mode.resume.is_none() {
-        preflight::check(&settings)?;
-    }
-    // Also waits for a process that was just killed and still holds its ports.
-    if let Some(error) = already_running(&settings) {
-        return Err(error);
-    }
-    if !configuration.options.ignore_preflight_errors && mode.resume.is_none() {
-        host::require(&settings)?;
-    }
-    let listeners = Listeners::bind(&settings).map_err(|error| already_running(&settings).unwrap_or(error))?;
-    let _claim = network_namespace::claim()?;
-    preflight::check_capacity(&settings)?;
+    let (listeners, _claim) = reserve(configuration, &settings, mode.resume.is_some())?;
     preflight::create_data_dir(&settings)?;
     let lock = DataLock::acquire(&settings)?;
     configuration.check_node_name(&settings)?;
@@ -80,12 +68,37 @@ pub(crate) fn run(configuration: &Configuration, mode: Mode) -> anyhow::Result<(
     let settings = Arc::new(settings);
     let follow_address = configuration.options.node_ip.is_none();
     let result = runtime.block_on(serve(&settings, listeners, mode, follow_address));
-    if let Ok(Exit::AddressChanged) = result {
+    if let Ok(Exit::Reconfigure) = result {
         // Certificates, the kubeconfig, endpoints, routes and statuses all derive from the address at startup.
         return Err(executable.restart(&settings.data_dir, mode));
     }
     runtime.shutdown_timeout(Duration::from_secs(1));
     result.map(drop)
+}
+
+/// Checks that the cluster process can start, and reserves its ports and the network namespace.
+pub(crate) fn reserve(
+    configuration: &Configuration,
+    settings: &Settings,
+    is_resumed: bool,
+) -> anyhow::Result<(Listeners, impl Sized + use<>)> {
+    // Resumed settings were already validated. A later edit, of registries.yaml for example, must not stop a running
+    // cluster.
+    if !is_resumed {
+        configuration.check_worker_options()?;
+        preflight::check(settings)?;
+    }
+    // Also waits for a process that was just killed and still holds its ports.
+    if let Some(error) = already_running(settings) {
+        return Err(error);
+    }
+    if !configuration.options.ignore_preflight_errors && !is_resumed {
+        host::require(settings)?;
+    }
+    let listeners = Listeners::bind(settings).map_err(|error| already_running(settings).unwrap_or(error))?;
+    let claim = network_namespace::claim()?;
+    preflight::check_capacity(settings)?;
+    Ok((listeners, claim))
 }
 
 async fn serve(
@@ -98,7 +111,7 @@ async fn serve(
     tracing::info!(
         node = settings.node_name,
         address = %settings.node_ip,
-        api = settings.api_port,
+        api = settings.url(),
         data = %settings.data_dir.display(),
         "starting corten {}",
         env!("CARGO_PKG_VERSION")
@@ -107,15 +120,18 @@ async fn serve(
         () = signals.stop() => return Ok(Exit::Requested(Request::Stop)),
         cluster = Cluster::start(Arc::clone(settings), listeners) => cluster?,
     };
-    tracing::info!("the API is served at {}", settings.url());
-    let failed = cluster.tasks.cancelled();
+    let (failed, shared) = (cluster.tasks.cancelled(), settings.cluster_config());
     let result = match mode.resume {
         Some(Resume::StopPods) => Ok(Exit::Requested(Request::StopPods)),
         _ => tokio::select! {
             request = signals.next() => Ok(Exit::Requested(request)),
             () = failed.cancelled() => Err(anyhow!("a cluster component exited unexpectedly: see the log")),
             Err(error) = report_ready(settings, &cluster, mode) => Err(error),
-            changed = address::changed(settings), if follow_address => changed.map(|()| Exit::AddressChanged),
+            changed = address::changed(settings), if follow_address => changed.map(|()| Exit::Reconfigure),
+            config = cluster.config_changed(&shared) => {
+                tracing::info!(?config, "the cluster's settings changed; restarting");
+                settings.with_cluster_config(config).save().map(|()| Exit::Reconfigure)
+            }
         },
     };
     let stop_pods = async {
@@ -134,21 +150,23 @@ async fn serve(
     }
     cluster.stop().await;
     // A signal that arrived during the stop must not be lost in a restart.
-    let interrupted = matches!(result, Ok(Exit::AddressChanged))
-        && tokio::time::timeout(Duration::ZERO, signals.next()).await.is_ok();
+    let interrupted =
+        matches!(result, Ok(Exit::Reconfigure)) && tokio::time::timeout(Duration::ZERO, signals.next()).await.is_ok();
     if interrupted { Ok(Exit::Requested(Request::Stop)) } else { result }
 }
 
 async fn report_ready(settings: &Settings, cluster: &Cluster, mode: Mode) -> anyhow::Result<()> {
-    if tokio::time::timeout(READY_TIMEOUT, cluster.ready()).await.is_err() {
+    let mut ready = std::pin::pin!(cluster.ready());
+    let problems = if let Ok(problems) = tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
+        problems
+    } else {
         if mode.background && mode.resume.is_none() {
             let log = logging::file(&settings.run_dir);
             bail!("the node did not become Ready within {} s: see {}", READY_TIMEOUT.as_secs(), log.display());
         }
         tracing::warn!("the node is still not Ready after {} s", READY_TIMEOUT.as_secs());
-    }
-    let problems = cluster.ready().await;
-    tracing::info!(node = settings.node_name, "the node is Ready");
+        ready.await
+    };
     if mode.background {
         return Report::Ready(report::summary(settings, &problems)).send();
     }

@@ -23,7 +23,7 @@ pub(crate) struct Mode {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Resume {
-    /// Keep serving after the node's address changed.
+    /// Keep serving after the node's address or the cluster's settings changed.
     Serve,
     /// Stop the pods gracefully and exit.
     StopPods,

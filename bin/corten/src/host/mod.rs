@@ -11,8 +11,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ranges::split_cidr;
 use crate::settings::Settings;
-pub(crate) use monitor::{Monitor, fetch};
+pub(crate) use monitor::{Monitor, PROBLEMS, fetch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -67,6 +68,19 @@ pub(crate) fn require(settings: &Settings) -> anyhow::Result<()> {
     match check(settings).into_iter().find(|problem| problem.severity == Severity::Fatal) {
         Some(Problem { message, remedy, .. }) => {
             anyhow::bail!("{message}: {remedy} (--ignore-preflight-errors starts the cluster anyway)")
+        }
+        None => Ok(()),
+    }
+}
+
+/// Fails on the first problem that would leave a new node unable to run pods.
+pub(crate) fn require_to_join(settings: &Settings) -> anyhow::Result<()> {
+    let network = corten_network::diagnose(split_cidr(settings.ranges.cluster_cidr), !settings.disable_firewall_rules);
+    // With --disable-firewall-rules, the firewall is the user's to open, before or after joining.
+    let network = network.into_iter().filter(|_| !settings.disable_firewall_rules).map(Problem::from);
+    match check(settings).into_iter().chain(network).find(Problem::breaks_pods) {
+        Some(Problem { message, remedy, .. }) => {
+            anyhow::bail!("{message}: {remedy} (--ignore-preflight-errors joins anyway)")
         }
         None => Ok(()),
     }

@@ -3,14 +3,17 @@
 //! The `Ready` condition is not affected. Clearing it would evict pods and remove endpoints that may still work.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_api::api::core::v1::{Node, NodeCondition};
 use corten_api::meta::Time;
 use corten_base::{Clock, Timestamp, chain};
 use corten_client::{Api, Informer};
+use corten_join::Worker;
 use corten_network::{AddressWatch, Network};
 use corten_runtime::Engine;
+use futures::future::OptionFuture;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::sync::{Notify, watch};
@@ -18,6 +21,8 @@ use tokio::sync::{Notify, watch};
 use super::{Problem, Severity};
 use crate::settings::Settings;
 
+/// Name of the document under `/corten/v1/`.
+pub(crate) const PROBLEMS: &str = "problems";
 const CONDITION: &str = "HostProblem";
 const RETRY: Duration = Duration::from_secs(1);
 /// Limits the rate of checks and writes when the node object changes often.
@@ -27,7 +32,10 @@ pub(crate) struct Monitor {
     settings: Arc<Settings>,
     network: Arc<Network>,
     engine: Option<Arc<Engine>>,
-    recheck: Arc<Notify>,
+    nodes: Informer<Node>,
+    worker: Option<Arc<Worker>>,
+    node_deleted: AtomicBool,
+    recheck: Notify,
     /// The problems in the node condition; `None` before the first write.
     published: watch::Sender<Option<Vec<Problem>>>,
 }
@@ -35,18 +43,19 @@ pub(crate) struct Monitor {
 impl Monitor {
     pub(crate) fn new(
         settings: Arc<Settings>,
-        network: Arc<Network>,
-        engine: Option<Arc<Engine>>,
-        server: &corten_apiserver::Server,
+        node: &corten_roles::Node,
+        nodes: Informer<Node>,
+        worker: Option<Arc<Worker>>,
     ) -> Arc<Self> {
-        let monitor =
-            Arc::new(Self { settings, network, engine, recheck: Arc::default(), published: watch::Sender::new(None) });
-        let shared = Arc::clone(&monitor);
-        server.add_document("problems", move |path| {
-            shared.recheck.notify_one();
-            path.is_empty().then(|| json!(shared.check()))
-        });
-        monitor
+        let (network, engine) = (Arc::clone(node.network()), node.engine().cloned());
+        let (node_deleted, recheck, published) = Default::default();
+        Arc::new(Self { settings, network, engine, nodes, worker, node_deleted, recheck, published })
+    }
+
+    /// Returns the current problems, and brings the node condition up to date.
+    pub(crate) fn recheck(&self) -> Vec<Problem> {
+        self.recheck.notify_one();
+        self.check()
     }
 
     /// Waits until the node condition has been written.
@@ -55,20 +64,31 @@ impl Monitor {
         published.wait_for(Option::is_some).await.ok().and_then(|problems| problems.clone()).unwrap_or_default()
     }
 
-    /// Checks whenever the network or the node object changes; the latter includes the periodic status update.
-    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, nodes: Informer<Node>, mut addresses: AddressWatch) {
-        let name = &self.settings.node_name;
-        let (recheck, watched) = (Arc::clone(&self.recheck), name.clone());
-        nodes.on_change(move |_, node| {
-            if node.is_some_and(|node| node.metadata.name.as_ref() == Some(&watched)) {
-                recheck.notify_one();
+    /// Checks whenever the network, the connection or the node object changes; the latter includes the periodic status
+    /// update.
+    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, mut addresses: AddressWatch) {
+        let monitor = Arc::downgrade(&self);
+        self.nodes.on_change(move |before, after| {
+            if let (Some(monitor), Some(node)) = (monitor.upgrade(), after.or(before))
+                && node.metadata.name.as_ref() == Some(&monitor.settings.node_name)
+            {
+                monitor.node_deleted.store(after.is_none(), Ordering::Relaxed);
+                monitor.recheck.notify_one();
             }
         });
-        let (api, mut network) = (Api::<Node>::all(client), self.network.problems());
-        self.network.reconciled().await;
+        let (api, mut network, mut logged) = (Api::<Node>::all(client), self.network.problems(), Vec::new());
+        // Without the API server the network is never reconciled, and the reason must still be logged.
+        let mut is_reconciled = false;
         loop {
-            if let Some(node) = nodes.get("", name) {
-                if let Err(error) = self.publish(&api, &node).await {
+            let connection_changed = OptionFuture::from(self.worker.as_deref().map(Worker::problems_changed));
+            let problems = if is_reconciled { self.check() } else { self.membership_problems() };
+            for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+                tracing::warn!(reason = problem.reason, remedy = problem.remedy, "{}", problem.message);
+            }
+            logged.clone_from(&problems);
+            let is_connected = self.worker.as_ref().is_none_or(|worker| worker.disconnected().is_none());
+            if let Some(node) = self.nodes.get("", &self.settings.node_name).filter(|_| is_reconciled && is_connected) {
+                if let Err(error) = self.publish(&api, &node, problems).await {
                     tracing::warn!(error = chain(&error), "cannot update the {CONDITION} condition; retrying");
                     tokio::time::sleep(RETRY).await;
                     continue;
@@ -76,15 +96,30 @@ impl Monitor {
                 tokio::time::sleep(MIN_INTERVAL).await;
             }
             tokio::select! {
+                () = self.network.reconciled(), if !is_reconciled => is_reconciled = true,
                 () = self.recheck.notified() => {}
                 Ok(()) = network.changed() => {}
                 () = addresses.changed() => {}
+                Some(()) = connection_changed => {}
             }
         }
     }
 
+    fn membership_problems(&self) -> Vec<Problem> {
+        let Some(worker) = &self.worker else { return Vec::new() };
+        let faults = worker.problems().into_iter();
+        let faults = faults.map(|error| Problem::new(Severity::Error, error.reason, error.message, error.remedy));
+        let deleted = self.node_deleted.load(Ordering::Relaxed).then(|| {
+            let message = format!("node {} was deleted from the cluster", self.settings.node_name);
+            let remedy = "run `corten reset` to remove it from this machine, or restart corten to register it again";
+            Problem::new(Severity::Error, "NodeDeleted", message, remedy)
+        });
+        faults.chain(deleted).collect()
+    }
+
     fn check(&self) -> Vec<Problem> {
-        let mut problems = super::check(&self.settings);
+        let mut problems = self.membership_problems();
+        problems.extend(super::check(&self.settings));
         problems.extend(self.network.problems().borrow().iter().cloned().map(Problem::from));
         problems.extend(self.engine.as_ref().and_then(|engine| engine.self_test_failure()).map(|error| {
             let remedy = "remove the restriction behind this error, such as a sandboxed service, an enclosing container, \
@@ -95,23 +130,19 @@ impl Monitor {
         problems
     }
 
-    async fn publish(&self, api: &Api<Node>, node: &Node) -> Result<(), kube::Error> {
-        let problems = self.check();
+    async fn publish(&self, api: &Api<Node>, node: &Node, problems: Vec<Problem>) -> Result<(), kube::Error> {
         if let Some(condition) = changed_condition(node, &problems, Clock::system().now()) {
             let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
             api.patch_status(&self.settings.node_name, &PatchParams::default(), &patch).await?;
         }
-        let known = self.published.send_replace(Some(problems.clone())).unwrap_or_default();
-        for problem in problems.iter().filter(|problem| !known.contains(problem)) {
-            tracing::warn!(reason = problem.reason, remedy = problem.remedy, "{}", problem.message);
-        }
+        self.published.send_replace(Some(problems));
         Ok(())
     }
 }
 
 /// The problems of a running cluster.
 pub(crate) async fn fetch(client: &kube::Client) -> anyhow::Result<Vec<Problem>> {
-    match client.request(http::Request::get("/corten/v1/problems").body(Vec::new())?).await {
+    match client.request(http::Request::get(format!("/corten/v1/{PROBLEMS}")).body(Vec::new())?).await {
         // The process is still starting, or belongs to an earlier release.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         response => Ok(response?),

@@ -6,10 +6,11 @@ use anyhow::Context;
 
 use super::{Options, Values, file};
 use crate::address;
+use crate::cluster_config::Membership;
 use crate::settings::{DATA_DIR, Settings};
 
 /// Flags that apply to later starts too, because omitting one would move the cluster or cut off its clients.
-pub(super) const SAVED: [&str; 14] = [
+pub(super) const SAVED: [&str; 17] = [
     "config",
     "node-name",
     "node-ip",
@@ -17,6 +18,9 @@ pub(super) const SAVED: [&str; 14] = [
     "api-port",
     "node-port",
     "node-cidr-mask-size",
+    "overlay",
+    "overlay-port",
+    "load-balancer-pool",
     "run-dir",
     "cgroup-root",
     "kubeconfig",
@@ -39,6 +43,8 @@ pub(crate) struct Configuration {
     /// Flags of the previous start that no longer apply.
     pub(crate) dropped: Values,
     pub(crate) previous: Option<Settings>,
+    /// The cluster that this machine has joined or is joining.
+    pub(crate) membership: Option<Membership>,
 }
 
 impl Configuration {
@@ -80,7 +86,8 @@ impl Configuration {
         let mut all = flags.over(&file_options);
         all.set("data-dir", data_dir.display());
         let flags = flags.filter(|name| !TRANSIENT.contains(&name));
-        Ok(Self { options: all.parse()?, flags, file_options, dropped, previous })
+        let membership = previous.as_ref().and_then(Settings::membership);
+        Ok(Self { options: all.parse()?, flags, file_options, dropped, previous, membership })
     }
 }
 

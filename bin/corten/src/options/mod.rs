@@ -9,13 +9,16 @@ mod node;
 mod values;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::ArgAction;
+use corten_network::{Overlay, VXLAN_PORT};
 use corten_scheduler::Profile;
 use ipnet::Ipv4Net;
 
+use crate::cluster_config::{ClusterConfig, parse_overlay};
 use crate::ranges::{self, Ranges};
 use crate::settings::{
     CGROUP_ROOT, DATA_DIR, ExternalRuntime, KUBECONFIG, NODE_CIDR_MASK_SIZE, RUN_DIR, Settings, ShutdownGrace,
@@ -24,6 +27,21 @@ use crate::{address, logging, network_namespace};
 pub(crate) use layers::Configuration;
 use node::NodeArguments;
 pub(crate) use values::Values;
+
+/// Options of the control plane, and those that apply to the whole cluster.
+pub(crate) const SERVER_OPTIONS: [&str; 11] = [
+    "api-port",
+    "cluster-cidr",
+    "disable-controllers",
+    "kubeconfig",
+    "load-balancer-pool",
+    "node-cidr-mask-size",
+    "overlay",
+    "overlay-port",
+    "scheduler-config",
+    "service-cidr",
+    "tls-san",
+];
 
 #[derive(clap::Parser)]
 pub(crate) struct Options {
@@ -61,6 +79,16 @@ pub(crate) struct Options {
     /// CIDR for service cluster IPs; fixed at the first start [default: 10.43.0.0/16]
     #[arg(long, value_name = "CIDR", value_parser = ranges::parse_cidr)]
     service_cidr: Option<Ipv4Net>,
+    /// How pod traffic travels between nodes: vxlan, or host-gw if all nodes are on one link
+    #[arg(long, value_name = "MODE", default_value = "vxlan", value_parser = parse_overlay)]
+    overlay: Overlay,
+    /// UDP port of the VXLAN overlay
+    #[arg(long, value_name = "PORT", default_value_t = VXLAN_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    overlay_port: u16,
+    /// Addresses for LoadBalancer Services, announced by ARP, such as 192.0.2.240-192.0.2.250 [default: use the nodes'
+    /// addresses]
+    #[arg(long, value_name = "RANGES", value_delimiter = ',', value_parser = parse_address_range)]
+    load_balancer_pool: Vec<RangeInclusive<Ipv4Addr>>,
     /// Parent cgroup of all pods; under systemd, a scope of that name
     #[arg(long, value_name = "PATH", default_value = CGROUP_ROOT)]
     cgroup_root: PathBuf,
@@ -129,14 +157,27 @@ impl Configuration {
             "--image-service-endpoint requires --container-runtime-endpoint"
         );
         logging::filter(&options.log)?;
-        let ranges = Ranges::choose(options.cluster_cidr, options.service_cidr, previous.map(|saved| saved.ranges))?;
-        let detect = || address::node_ip(&ranges, previous.map(|saved| saved.node_ip));
+        let server = self.membership.as_ref().map(|membership| membership.server.clone());
+        let ClusterConfig { ranges, node_cidr_mask_size, overlay, overlay_port } = match &self.membership {
+            Some(membership) => membership.config,
+            None => ClusterConfig {
+                ranges: Ranges::choose(options.cluster_cidr, options.service_cidr, previous.map(|saved| saved.ranges))?,
+                node_cidr_mask_size: options.node_cidr_mask_size,
+                overlay: options.overlay,
+                overlay_port: options.overlay_port,
+            },
+        };
+        let detect = || address::node_ip(&ranges, server.as_ref(), previous.map(|saved| saved.node_ip));
         Ok(Settings {
             node_name: options.node_name.clone().or_else(|| self.saved_node_name()).unwrap_or_else(address::node_name),
             node_ip: options.node_ip.map_or_else(detect, Ok)?,
             tls_sans: options.tls_san.clone(),
             ranges,
-            node_cidr_mask_size: options.node_cidr_mask_size,
+            node_cidr_mask_size,
+            server,
+            overlay,
+            overlay_port,
+            load_balancer_pool: options.load_balancer_pool.clone(),
             api_port: options.api_port,
             node_port: options.node_port,
             cgroup_root: corten_runtime::cgroup_root(&options.cgroup_root),
@@ -157,15 +198,38 @@ impl Configuration {
             disabled_controllers: options.disable_controllers.clone(),
             scheduler_profiles: scheduler_profiles(options.scheduler_config.as_deref())?,
             network_namespace: network_namespace::current_id()?,
-            node: options.node.settings(options.node_cidr_mask_size)?,
+            node: options.node.settings(node_cidr_mask_size)?,
             logs: options.node.logs(),
-            flags: Some(self.flags.clone()),
+            flags: Some(self.flags.filter(|name| self.membership.is_none() || !SERVER_OPTIONS.contains(&name))),
             file_options: self.file_options.clone(),
         })
     }
 
+    /// Fails if a worker has an option that only the server can set. Repeating the server's value is allowed.
+    pub(crate) fn check_worker_options(&self) -> anyhow::Result<()> {
+        let Some(membership) = &self.membership else { return Ok(()) };
+        let (given, shared) = (self.flags.over(&self.file_options), membership.config.options());
+        for (name, value) in SERVER_OPTIONS.into_iter().filter_map(|name| Some((name, given.first(name)?))) {
+            match shared.iter().find(|(option, _)| *option == name) {
+                Some((_, actual)) => ensure!(
+                    actual == value,
+                    "the cluster has --{name} {actual}, not {value}: omit the option, because workers follow the server"
+                ),
+                None => bail!("--{name} applies to the server, and this machine is a worker: omit the option"),
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if the node would be renamed by accident.
     pub(crate) fn check_node_name(&self, settings: &Settings) -> anyhow::Result<()> {
+        if let Some(worker) = self.previous.as_ref().filter(|saved| saved.server.is_some()) {
+            ensure!(
+                worker.node_name == settings.node_name,
+                "this worker's certificates are for the node {:?}: to rename it, run `corten reset` and join again",
+                worker.node_name
+            );
+        }
         let Some(saved) = self.saved_node_name() else { return Ok(()) };
         ensure!(
             saved == settings.node_name,
@@ -180,6 +244,10 @@ impl Configuration {
         let forgotten = self.options.forget.iter().any(|name| name == "node-name");
         self.previous.as_ref().filter(|_| !forgotten).map(|saved| saved.node_name.clone())
     }
+}
+
+fn parse_address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, std::net::AddrParseError> {
+    text.parse().map(|address| address..=address)
 }
 
 fn scheduler_profiles(file: Option<&Path>) -> anyhow::Result<Vec<Profile>> {

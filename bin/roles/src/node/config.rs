@@ -30,6 +30,8 @@ pub struct NodeConfig {
     pub agent_run_dir: PathBuf,
     /// Directory of container logs, if they are not kept in `agent_dir`.
     pub pod_logs_dir: Option<PathBuf>,
+    /// Directory of static pod manifests.
+    pub manifests_dir: PathBuf,
     /// Resource and eviction settings.
     pub settings: NodeSettings,
     /// Unsafe sysctls that pods may set.
@@ -40,6 +42,14 @@ pub struct NodeConfig {
     pub clock: Clock,
     /// Source of randomness.
     pub random: Random,
+}
+
+impl NodeConfig {
+    pub(super) fn manifests(&self) -> Manifests {
+        let clock = self.clock.clone();
+        let read = Arc::new(move |text: &[u8]| corten_apiserver::decode_static_pod(text, clock.now()));
+        Manifests { dir: self.manifests_dir.clone(), read }
+    }
 }
 
 /// The container runtime of a node.
@@ -71,10 +81,11 @@ pub struct BuiltinRuntime {
 pub struct NodeConnection {
     /// A client with the node's identity.
     pub client: kube::Client,
-    /// Informers for Services, EndpointSlices and Nodes.
+    /// Informers for the network and the Service environment variables. Pods and Nodes may have only their network
+    /// fields.
     pub informers: Informers,
     /// The node's certificates.
     pub pki: NodePki,
-    /// Static pods, which the API server decodes and validates.
-    pub manifests: Option<Manifests>,
+    /// Whether a deleted Node is recreated at once. Otherwise only the next start registers it again.
+    pub recreate_node: bool,
 }

@@ -48,7 +48,7 @@ impl OpeningNode {
         tasks: &Tasks,
     ) -> BoxFuture<'_, anyhow::Result<Node>> {
         Box::pin(async move {
-            let NodeConnection { client, informers, pki, manifests } = connection;
+            let NodeConnection { client, informers, pki, recreate_node } = connection;
             let config = &*self.config;
             let containers = join(self.containers).await.context("cannot start the container runtime")?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
@@ -79,8 +79,9 @@ impl OpeningNode {
                 port: config.port,
                 unsafe_sysctls: config.unsafe_sysctls.clone(),
                 labels: BTreeMap::new(),
-                manifests,
+                manifests: Some(config.manifests()),
                 plugins: true,
+                recreate_node,
                 shutdown: config.shutdown.clone(),
             });
             let mut node = Node { agent, network, engine: containers.engine.clone(), cri_sandboxes: None };

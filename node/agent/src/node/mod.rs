@@ -128,8 +128,10 @@ impl NodeStatusManager {
 
     /// Renews the node lease (the heartbeat) periodically.
     async fn lease_loop(&self) {
+        let views = self.views();
         loop {
-            if self.renew_lease().await > 0 {
+            // The lease of a deleted node would have no owner, and never be garbage-collected.
+            if !views.borrow().missing && self.renew_lease().await > 0 {
                 // The node may have been marked Unknown meanwhile, and the watches take a while to report that.
                 self.reconnected.notify_one();
             }
@@ -213,7 +215,8 @@ impl NodeStatusManager {
                     let next = views.borrow_and_update().clone();
                     // Ignore changes caused by the report itself.
                     let extended = !next.extended.is_empty() && next.extended != view.extended;
-                    if next.pod_cidr != view.pod_cidr || next.missing || next.marked_unknown || extended {
+                    if next.pod_cidr != view.pod_cidr || next.missing || view.missing || next.marked_unknown || extended
+                    {
                         return;
                     }
                     if next.overwritten {
@@ -253,7 +256,10 @@ impl NodeStatusManager {
         let name = &self.config.node_name;
         retry("update node status", || async {
             match self.api().patch_status(name, &PatchParams::default(), &change).await {
-                // The Node was deleted: recreate it, as a restarted kubelet would.
+                // The Node was deleted.
+                Err(kube::Error::Api(status)) if status.code == 404 && !self.config.recreate_node => {
+                    Ok(Node::default())
+                }
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     let object = object::object(&self.config, &self.machine);
                     self.api().create(&PostParams::default(), &object).await?;

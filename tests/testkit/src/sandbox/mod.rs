@@ -2,6 +2,7 @@
 
 mod background;
 mod cleanup;
+mod lan;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,16 +17,20 @@ use anyhow::{Context, Result, bail};
 use crate::program::Program;
 pub use background::Background;
 pub use cleanup::sweep;
+pub use lan::Lan;
 
 /// Directory of named network namespaces.
 const NETNS: &str = "/run/netns";
-/// Node address. It is the same in every sandbox, since they are isolated.
+/// Node address. It is the same in every sandbox that is not in a [`Lan`], since they are isolated.
 const ADDRESS: &str = "172.30.0.1";
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 const RESET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A test sandbox with no network access to the outside.
 pub struct Sandbox {
     name: String,
+    node_name: String,
+    address: &'static str,
     corten: PathBuf,
     kubectl: PathBuf,
     testbox: PathBuf,
@@ -92,7 +97,14 @@ impl Sandbox {
         }
         static SWEPT: std::sync::Once = std::sync::Once::new();
         SWEPT.call_once(sweep);
-        let sandbox = Self { name: cleanup::reserve_name()?, corten, kubectl, testbox };
+        let sandbox = Self {
+            name: cleanup::reserve_name()?,
+            node_name: "node-1".to_owned(),
+            address: ADDRESS,
+            corten,
+            kubectl,
+            testbox,
+        };
         let name = sandbox.name.as_str();
         cleanup::mount_run(name)?;
         Program::new(["ip", "netns", "add", name]).run()?;
@@ -118,7 +130,13 @@ impl Sandbox {
     /// Address of the node.
     #[must_use]
     pub fn address(&self) -> &'static str {
-        ADDRESS
+        self.address
+    }
+
+    /// Name of the node.
+    #[must_use]
+    pub fn node_name(&self) -> &str {
+        &self.node_name
     }
 
     /// Returns the sandbox's root directory.
@@ -200,15 +218,47 @@ impl Sandbox {
 
     /// [`Sandbox::up`] with another `--pod-logs-dir`.
     pub fn up_with_logs(&self, pod_logs_dir: &Path) -> Program {
-        let (root, kubeconfig) = (format!("/{}", self.name), self.kubeconfig());
-        self.corten("up", ["--config=/dev/null", "--node-name", "node-1", "--cgroup-root", &root])
-            .args([OsStr::new("--kubeconfig"), kubeconfig.as_os_str()])
+        self.node_command("up", pod_logs_dir).args([OsStr::new("--kubeconfig"), self.kubeconfig().as_os_str()])
+    }
+
+    /// `corten join URL --detach` with the options that confine it to this sandbox.
+    pub fn join(&self, url: &str) -> Program {
+        self.node_command("join", &self.dir().join("log/pods")).args([url, "--detach"]).timeout(START_TIMEOUT)
+    }
+
+    /// Restarts a worker from its saved settings, and waits until its node is Ready.
+    pub fn resume(&self) -> Result<String> {
+        self.corten("up", ["--detach"]).timeout(START_TIMEOUT).run()
+    }
+
+    fn node_command(&self, verb: &str, pod_logs_dir: &Path) -> Program {
+        let root = format!("/{}", self.name);
+        self.corten(verb, ["--config=/dev/null", "--node-name", &self.node_name, "--cgroup-root", &root])
             .args([OsStr::new("--pod-logs-dir"), pod_logs_dir.as_os_str()])
+    }
+
+    /// Sets the node name for later starts.
+    pub fn rename(&mut self, node_name: &str) {
+        node_name.clone_into(&mut self.node_name);
+    }
+
+    /// Returns the URL of the API server that [`Sandbox::up`] starts.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("https://{}:6443", self.address)
+    }
+
+    /// `corten token …`
+    pub fn token<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Program {
+        self.inside([&self.corten])
+            .args(["token"])
+            .args(args)
+            .args([OsStr::new("--data-dir"), self.data_dir().as_os_str()])
     }
 
     /// Starts the cluster in the background and waits until its node is Ready.
     pub fn start(&self) -> Result<()> {
-        self.up().args(["--detach"]).timeout(Duration::from_secs(90)).run().map(drop)
+        self.up().args(["--detach"]).timeout(START_TIMEOUT).run().map(drop)
     }
 
     /// Returns the PID of the running cluster.

@@ -1,0 +1,146 @@
+//! `corten token`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use corten_api::api::core::v1::Secret;
+use corten_api::bootstrap_token as format;
+use corten_base::{Clock, Random, Timestamp};
+use corten_client::Api;
+use corten_join::{CLUSTER_INFO, ClusterInfo, JoinToken};
+use corten_pki::ClusterCa;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use serde::Serialize;
+
+use super::{ClusterDirs, Output};
+use crate::settings::Settings;
+use crate::{control, instance};
+
+#[derive(clap::Subcommand)]
+pub(super) enum Token {
+    /// Create a token; prints it on standard output, and the join command on standard error
+    Create {
+        #[command(flatten)]
+        dirs: ClusterDirs,
+        /// Time until the token expires, such as 10m; 0 for never
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = corten_agent::settings::parse_duration)]
+        ttl: Duration,
+        /// A note for `corten token list`
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// List the tokens, without their secret parts
+    List {
+        #[command(flatten)]
+        dirs: ClusterDirs,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Output,
+    },
+    /// Delete tokens; nodes that joined with them are not affected
+    Delete {
+        #[command(flatten)]
+        dirs: ClusterDirs,
+        /// Tokens, or their IDs
+        #[arg(required = true, value_name = "TOKEN")]
+        tokens: Vec<String>,
+    },
+}
+
+#[derive(Serialize)]
+struct Listed {
+    id: String,
+    /// `None` for a token that never expires.
+    expires: Option<String>,
+    description: String,
+}
+
+pub(super) fn run(command: &Token) -> anyhow::Result<ExitCode> {
+    let (Token::Create { dirs, .. } | Token::List { dirs, .. } | Token::Delete { dirs, .. }) = command;
+    let (data_dir, run_dir) = dirs.absolute()?;
+    let Some(settings) = Settings::load(&data_dir)? else {
+        bail!("there is no cluster in {}: start one with `corten up`, or pass its --data-dir", data_dir.display());
+    };
+    ensure!(settings.server.is_none(), "this machine is a worker: run this command on the server, {}", settings.url());
+    ensure!(instance::find(&run_dir)?.is_some(), "the cluster is not running: start it with `corten up`");
+    control::query(&run_dir, async |client| {
+        let secrets = Api::namespaced(client.clone(), format::NAMESPACE);
+        match command {
+            Token::Create { ttl, description, .. } => {
+                create(client, &secrets, &settings, *ttl, description.as_deref()).await
+            }
+            Token::List { output, .. } => list(&secrets, *output).await,
+            Token::Delete { tokens, .. } => delete(&secrets, tokens).await,
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn create(
+    client: &kube::Client,
+    secrets: &Api<Secret>,
+    settings: &Settings,
+    ttl: Duration,
+    description: Option<&str>,
+) -> anyhow::Result<()> {
+    let request = http::Request::get(format!("/corten/v1/{CLUSTER_INFO}")).body(Vec::new())?;
+    let info: ClusterInfo = match client.request(request).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            bail!("the running process is of a release that does not accept workers: restart corten")
+        }
+        response => response?,
+    };
+    let token = JoinToken::generate(&ClusterCa::parse(info.certificate_authority)?, &Random::system());
+    // Rounded up, because the expiration is stored in whole seconds.
+    let end = || Timestamp::from_second(Clock::system().now().checked_add(ttl)?.as_second() + 1);
+    let expires = (!ttl.is_zero()).then(end).transpose().context("--ttl is too long: use 0 for no expiry")?;
+    secrets
+        .create(&PostParams::default(), &token.secret(expires, description))
+        .await
+        .context("cannot save the token")?;
+    say!("{token}");
+    let validity = expires.map_or("never expires".to_owned(), |time| format!("expires at {time}"));
+    eprintln!("The token {validity}. Run this as root on each machine to add:");
+    eprintln!("    corten join {} --token {token}", settings.url());
+    Ok(())
+}
+
+async fn list(secrets: &Api<Secret>, output: Output) -> anyhow::Result<()> {
+    let all = secrets.list(&ListParams::default().fields(&format!("type={}", format::SECRET_TYPE))).await?;
+    let describe = |secret: &Secret| {
+        let field = |key| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
+        let description = field(format::DESCRIPTION_KEY).unwrap_or_default();
+        Some(Listed { id: field(format::ID_KEY)?, expires: field(format::EXPIRATION_KEY), description })
+    };
+    let tokens: Vec<Listed> = all.iter().filter_map(describe).collect();
+    if output == Output::Json {
+        say!("{}", serde_json::to_string_pretty(&tokens)?);
+        return Ok(());
+    }
+    say!("{:8}{:22}DESCRIPTION", "ID", "EXPIRES");
+    for Listed { id, expires, description } in &tokens {
+        let line = format!("{id:8}{:22}{description}", expires.as_deref().unwrap_or("never"));
+        say!("{}", line.replace(char::is_control, " ").trim_end());
+    }
+    Ok(())
+}
+
+async fn delete(secrets: &Api<Secret>, tokens: &[String]) -> anyhow::Result<()> {
+    let ids: Vec<&str> = tokens.iter().filter_map(|token| token.trim().split('.').next()).collect();
+    if let Some(id) = ids.iter().find(|id| !format::is_id(id)) {
+        bail!("{id:?} is not a token's ID: `corten token list` shows them");
+    }
+    let mut missing = Vec::new();
+    for id in ids {
+        match secrets.delete(&format::secret_name(id), &DeleteParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => missing.push(id),
+            result => {
+                result.with_context(|| format!("cannot delete the token {id}"))?;
+                say!("deleted {id}");
+            }
+        }
+    }
+    ensure!(missing.is_empty(), "no such token: {}; `corten token list` shows the tokens", missing.join(", "));
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! Trades a join token for a node's certificates.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_base::Clock;
+use corten_pki::{ClusterCa, NodePki, NodeUsage};
+use http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use crate::connection::Connection;
+use crate::{CLUSTER_CONFIG, CLUSTER_INFO, ClusterInfo, Error, JoinToken, ServerUrl, compatibility, csr};
+
+/// A connection to a verified server, authenticated by a join token. Nothing that it does adds a node.
+pub struct Bootstrap {
+    connection: Arc<Connection>,
+    ca: ClusterCa,
+    token_id: String,
+    clock: Clock,
+}
+
+impl Bootstrap {
+    /// Downloads the cluster's CA certificate, and checks its fingerprint and the server's version and clock.
+    pub async fn connect(url: &ServerUrl, token: &JoinToken, clock: &Clock) -> Result<Self, Error> {
+        let unverified = Connection::new(url, corten_pki::unverified_tls()?, None, clock);
+        let info: ClusterInfo = unverified.document(CLUSTER_INFO).await?.map_err(|status| {
+            let message = format!("{url} does not accept workers (HTTP status {})", status.as_u16());
+            let remedy = "check the address and port, and that the server runs this version of corten or a later one";
+            Error::new("VersionSkew", message, remedy)
+        })?;
+        let ca = ClusterCa::parse(info.certificate_authority)?;
+        if ca.fingerprint() != token.ca_fingerprint {
+            let message = format!(
+                "the CA of {url} has the fingerprint {}, but the token is for {}",
+                ca.fingerprint(),
+                token.ca_fingerprint
+            );
+            let remedy = "check the address, and use a token from `corten token create` on that server";
+            return Err(Error::new("WrongCluster", message, remedy));
+        }
+        compatibility::check_version(compatibility::VERSION, &info.version)?;
+        unverified.health.borrow().clock_skew.clone().map_or(Ok(()), Err)?;
+        let connection = Connection::new(url, ca.api_tls(None)?, Some(&token.bearer()), clock);
+        Ok(Self { connection, ca, token_id: token.id().to_owned(), clock: clock.clone() })
+    }
+
+    /// Returns the cluster's CA certificate.
+    #[must_use]
+    pub fn ca(&self) -> &ClusterCa {
+        &self.ca
+    }
+
+    /// Downloads the settings that all nodes share.
+    pub async fn cluster_config<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        self.connection.document(CLUSTER_CONFIG).await?.map_err(|status| {
+            let why = match status {
+                StatusCode::UNAUTHORIZED => "it is wrong, has expired or was deleted".to_owned(),
+                StatusCode::FORBIDDEN => "it may not add nodes".to_owned(),
+                status => format!("unexpected response with HTTP status {}", status.as_u16()),
+            };
+            let message = format!("the server rejected the token {} ({why})", self.token_id);
+            Error::new("TokenRejected", message, "run `corten token create` on the server for a new one")
+        })
+    }
+
+    /// Obtains the certificates of a new node. Fails if its name or address is taken, or no pod CIDR is left.
+    pub async fn request_certificates(&self, node_name: &str, address: IpAddr) -> Result<NodePki, Error> {
+        let client = csr::request(&self.connection.client(str::to_owned), node_name, NodeUsage::Client).await?;
+        let as_node = Connection::new(&self.connection.url, self.ca.api_tls(Some(client.clone()))?, None, &self.clock);
+        let serving = csr::request(&as_node.client(str::to_owned), node_name, NodeUsage::Server(address)).await?;
+        Ok(NodePki::new(self.ca.clone(), client, serving)?)
+    }
+}

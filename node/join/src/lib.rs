@@ -1,0 +1,76 @@
+//! Joins a worker to a cluster, and maintains its connection and certificates.
+//!
+//! Architecture invariant: a token is sent only to a server whose CA matches the fingerprint in that token, and private
+//! keys never leave the machine.
+
+mod bootstrap;
+mod compatibility;
+mod connection;
+mod csr;
+mod token;
+mod url;
+mod worker;
+
+use serde::{Deserialize, Serialize};
+
+pub use bootstrap::Bootstrap;
+pub use token::JoinToken;
+pub use url::ServerUrl;
+pub use worker::Worker;
+
+/// Name of the public document under `/corten/v1/` that holds the [`ClusterInfo`].
+pub const CLUSTER_INFO: &str = "cluster-info";
+/// Name of the document under `/corten/v1/` that holds the settings which all nodes share.
+pub const CLUSTER_CONFIG: &str = "cluster-config";
+
+/// The information that a server gives to any client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterInfo {
+    /// The CA certificate, PEM.
+    pub certificate_authority: String,
+    /// The server's version of Corten.
+    pub version: String,
+}
+
+impl ClusterInfo {
+    /// Describes a server of this release.
+    #[must_use]
+    pub fn new(ca_pem: &str) -> Self {
+        Self { certificate_authority: ca_pem.to_owned(), version: compatibility::VERSION.to_owned() }
+    }
+}
+
+/// A failure to join or to stay connected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}: {remedy}")]
+pub struct Error {
+    /// A CamelCase identifier, as in a node condition.
+    pub reason: &'static str,
+    /// Description of the failure.
+    pub message: String,
+    /// The action that fixes it.
+    pub remedy: String,
+}
+
+impl Error {
+    fn new(reason: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { reason, message: message.into(), remedy: remedy.into() }
+    }
+
+    /// Describes a failed API request.
+    fn request(what: &str, error: &kube::Error) -> Self {
+        let connection = match error {
+            kube::Error::Service(cause) => cause.downcast_ref::<Self>().cloned(),
+            _ => None,
+        };
+        connection
+            .unwrap_or_else(|| Self::new("RequestFailed", format!("cannot {what}: {error}"), "see the server's log"))
+    }
+}
+
+impl From<corten_pki::PkiError> for Error {
+    fn from(error: corten_pki::PkiError) -> Self {
+        Self::new("CertificateUnusable", corten_base::chain(&error), "check the data directory and the server's log")
+    }
+}
