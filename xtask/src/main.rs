@@ -32,7 +32,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                   in an emulated Debian server: install the package and follow the README, then run the node's tests
   upgrade [FILTER]
                   build release 0.1.0 from the git history, and test the upgrade of its clusters to this checkout
-  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node) with a release build and print
+  bench NAME      run a benchmark (first-light, api, scheduler, workloads, runtime, node, network) with a release build and print
                   its medians
   storm [--kills N] [--seed S]
                   kill -9 corten, supervisors and containers at random, and check that nothing is lost or leaked

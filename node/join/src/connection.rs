@@ -45,6 +45,11 @@ pub(crate) struct Health {
     pub(crate) clock_skew: Option<Error>,
 }
 
+/// The failure of an API client's request. Omits the remedy, which every retry would repeat in the log.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.message)]
+pub(crate) struct SendError(pub(crate) Error);
+
 /// A pool of connections to one server.
 pub(crate) struct Connection {
     pub(crate) url: ServerUrl,
@@ -86,7 +91,7 @@ impl Connection {
         let service = tower::service_fn(move |request: Request<Body>| {
             let connection = Arc::clone(&connection);
             let target = rewrite(request.uri().path_and_query().map_or("/", |target| target.as_str()));
-            async move { connection.send(&target, request).await }
+            async move { connection.send(&target, request).await.map_err(SendError) }
         });
         kube::Client::new(service, "default")
     }

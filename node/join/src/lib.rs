@@ -61,7 +61,7 @@ impl Error {
     /// Describes a failed API request.
     fn request(what: &str, error: &kube::Error) -> Self {
         let connection = match error {
-            kube::Error::Service(cause) => cause.downcast_ref::<Self>().cloned(),
+            kube::Error::Service(cause) => cause.downcast_ref().map(|connection::SendError(error)| error.clone()),
             _ => None,
         };
         connection

@@ -32,7 +32,6 @@ impl Kind for NetworkPolicies {
     };
     const COLUMNS: &'static [ColumnHead] = &[NAME, column("Pod-Selector"), column("Age")];
     const GENERATION: bool = true;
-    const ENFORCED: bool = false;
 
     fn cells(policy: &NetworkPolicy, now: Timestamp) -> Vec<Value> {
         let pods = policy.spec.as_ref().and_then(|spec| spec.pod_selector.clone()).unwrap_or_default();

@@ -170,9 +170,11 @@ fn creating_an_unenforced_object_returns_a_warning() {
         (object, warnings.take())
     };
     let policy = json!({"metadata": {"name": "a"}, "spec": {"podSelector": {}}});
-    let (policy, returned) = write("NetworkPolicy", policy, Operation::Create);
-    assert_eq!(returned, ["a NetworkPolicy is stored, but not enforced yet"]);
-    let (_, returned) = write("NetworkPolicy", policy.clone(), Operation::Update { old: &policy });
+    assert_eq!(write("NetworkPolicy", policy, Operation::Create).1, Vec::<String>::new());
+    let kind = "ValidatingWebhookConfiguration";
+    let (webhooks, returned) = write(kind, json!({"metadata": {"name": "a"}}), Operation::Create);
+    assert_eq!(returned, ["a ValidatingWebhookConfiguration is stored, but not enforced yet"]);
+    let (_, returned) = write(kind, webhooks.clone(), Operation::Update { old: &webhooks });
     assert_eq!(returned, Vec::<String>::new(), "only a create warns");
     let service = |reference: Value| {
         let spec = json!({"group": "a.b", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": reference});

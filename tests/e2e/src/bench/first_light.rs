@@ -91,11 +91,7 @@ async fn measure(sandbox: &Sandbox, process: &Background, start: Instant, figure
     tokio::time::sleep(IDLE_TIME).await;
     let used = machine::cpu(process.pid())? - before;
     figures.add(CPU, used.as_secs_f64() / IDLE_TIME.as_secs_f64() * 100.0);
-    let dns = crate::cluster::processes(sandbox.name())?
-        .into_iter()
-        .find(|pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "corten-dns"));
-    let dns = u32::try_from(dns.context("the DNS server is not running")?)?;
-    figures.add(MEMORY, machine::pss(process.pid())? + machine::pss(dns)?);
+    figures.add(MEMORY, machine::daemon_pss(sandbox, process.pid())?);
     for shim in machine::shims(&sandbox.dir().display().to_string()) {
         figures.add(SHIM, machine::pss(shim)?);
     }

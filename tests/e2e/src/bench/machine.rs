@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use corten_testkit::Sandbox;
 
 /// Proportional set size, MiB.
 pub(super) fn pss(pid: u32) -> Result<f64> {
@@ -12,6 +13,14 @@ pub(super) fn pss(pid: u32) -> Result<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss line")?;
     let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("invalid Pss value")?;
     Ok(kib / 1024.0)
+}
+
+/// Returns the PSS of a machine's cluster process and DNS server, MiB.
+pub(super) fn daemon_pss(sandbox: &Sandbox, pid: u32) -> Result<f64> {
+    let is_dns =
+        |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "corten-dns");
+    let dns = crate::cluster::processes(sandbox.name())?.into_iter().find(is_dns);
+    Ok(pss(pid)? + pss(u32::try_from(dns.context("the DNS server is not running")?)?)?)
 }
 
 /// Returns the CPU time used so far.

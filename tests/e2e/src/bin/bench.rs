@@ -71,6 +71,12 @@ enum Benchmark {
         #[arg(long, default_value_t = 200)]
         pods: usize,
     },
+    /// Joining, a worker's memory, overlay throughput, and the cost of many Services and NetworkPolicies
+    Network {
+        /// Number of runs; medians are printed
+        #[arg(long, default_value_t = 3)]
+        runs: usize,
+    },
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
     Lives(LifecycleArgs),
@@ -84,6 +90,7 @@ fn main() -> ExitCode {
         Benchmark::Api { runs, pods, protocol } => bench::api(runs, pods, protocol),
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
+        Benchmark::Network { runs } => bench::network(runs),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

@@ -1,12 +1,12 @@
-//! Runs the acceptance scenario in a sandbox and prints its timeline. `cargo xtask demo` builds the prerequisites.
+//! Runs the acceptance scenario in three sandboxes and prints its timeline. `cargo xtask demo` builds the prerequisites.
 
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context, Result, bail};
-use corten_e2e::story::{STORY, run_chapters};
-use corten_testkit::Sandbox;
+use corten_e2e::story::run_all;
+use corten_testkit::Lan;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -25,11 +25,11 @@ fn run() -> Result<()> {
     runtime.block_on(async {
         // Install the handlers before creating anything, so that a signal never leaks resources.
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let sandbox = Arc::new(Sandbox::new().context("the demo cannot run here")?);
-        println!("Running a cluster in the isolated network namespace {}:", sandbox.name());
+        let lan = Arc::new(Lan::new(3).context("the demo cannot run here")?);
+        println!("Running a cluster on three machines, each an isolated network namespace:");
         let (done, result) = oneshot::channel();
-        let shared = Arc::clone(&sandbox);
-        let runner = thread::spawn(move || drop(done.send(run_chapters(&shared, &STORY))));
+        let shared = Arc::clone(&lan);
+        let runner = thread::spawn(move || drop(done.send(run_all(&shared))));
         tokio::select! {
             outcome = result => {
                 let _ = runner.join();
@@ -38,14 +38,14 @@ fn run() -> Result<()> {
                 Ok(())
             }
             // The thread ends with the process.
-            _ = interrupt.recv() => stop(&sandbox),
-            _ = terminate.recv() => stop(&sandbox),
+            _ = interrupt.recv() => stop(&lan),
+            _ = terminate.recv() => stop(&lan),
         }
     })
 }
 
-fn stop(sandbox: &Sandbox) -> Result<()> {
-    eprintln!("stopping: cleaning up the sandbox");
-    sandbox.clear();
+fn stop(lan: &Lan) -> Result<()> {
+    eprintln!("stopping: cleaning up the sandboxes");
+    lan.hosts.iter().chain([&lan.outside]).for_each(corten_testkit::Sandbox::clear);
     bail!("interrupted")
 }

@@ -2,6 +2,7 @@
 
 mod failures;
 mod inspection;
+mod nodes;
 mod restart;
 mod self_healing;
 mod setup;
@@ -11,13 +12,13 @@ mod update;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use corten_testkit::Sandbox;
+use corten_testkit::{Lan, Sandbox};
 
 /// A step performs an action, verifies the result and returns a summary.
-pub type Step = fn(&Sandbox) -> Result<String>;
+pub type Step<T = Sandbox> = fn(&T) -> Result<String>;
 
 /// A sequence of named steps that depends only on [`SETUP`].
-pub type Chapter = &'static [(&'static str, Step)];
+pub type Chapter<T = Sandbox> = &'static [(&'static str, Step<T>)];
 
 /// Starts a cluster and deploys an application.
 pub const SETUP: Chapter = &[
@@ -58,21 +59,33 @@ pub const FAILURES: Chapter = &[
     ("a probe that never passes: Unhealthy", failures::probe),
     ("a container that crashes: CrashLoopBackOff", failures::crash),
 ];
+/// Grows the cluster to three machines, and shrinks it again.
+pub const NODES: Chapter<Lan> = &[
+    ("corten token create, and corten join on two more machines", nodes::join),
+    ("scale up: pods start on all nodes, from the image imported on the first", nodes::spread),
+    ("a NetworkPolicy admits only the client", nodes::isolate),
+    ("kubectl drain under load: no request fails", nodes::drain),
+    ("remove the workers: nothing is left on them", nodes::remove),
+];
 /// Stops and removes the cluster.
 pub const TEARDOWN: Chapter = &[
     ("corten down stops everything and keeps the data", teardown::down),
     ("corten reset leaves no trace", teardown::reset),
 ];
 
-/// All chapters in order.
-pub const STORY: [Chapter; 7] = [SETUP, INSPECTION, SELF_HEALING, RESTART, UPDATE, FAILURES, TEARDOWN];
-
-/// Runs chapters and prints each step's timing and summary.
-pub fn run_chapters(sandbox: &Sandbox, chapters: &[Chapter]) -> Result<()> {
+/// Runs all chapters on three machines.
+pub fn run_all(lan: &Lan) -> Result<()> {
     let start = Instant::now();
+    run_chapters(start, lan.server(), &[SETUP, INSPECTION, SELF_HEALING, RESTART, UPDATE])?;
+    run_chapters(start, lan, &[NODES])?;
+    run_chapters(start, lan.server(), &[FAILURES, TEARDOWN])
+}
+
+/// Runs chapters and prints each step's summary, and its timing relative to `start`.
+pub fn run_chapters<T>(start: Instant, machines: &T, chapters: &[Chapter<T>]) -> Result<()> {
     for (name, step) in chapters.iter().copied().flatten() {
         let before = Instant::now();
-        let summary = step(sandbox).with_context(|| format!("step failed: {name}"))?;
+        let summary = step(machines).with_context(|| format!("step failed: {name}"))?;
         println!("{:7.2} s  {name} ({:.2} s)", start.elapsed().as_secs_f64(), before.elapsed().as_secs_f64());
         summary.lines().for_each(|line| println!("             {line}"));
     }

@@ -26,25 +26,34 @@ fn serves(sandbox: &Sandbox, version: &str) -> Result<()> {
 pub(super) fn roll(sandbox: &Sandbox) -> Result<String> {
     ready_pods(sandbox, 3)?;
     serves(sandbox, "v1")?;
+    let (took, counted) = under_load(sandbox, || {
+        kubectl(sandbox, &["set", "image", "deployment/web", "web=localhost/testbox:v2"])?;
+        kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"]).map(drop)
+    })?;
+    ready_pods(sandbox, 3)?;
+    serves(sandbox, "v2")?;
+    Ok(format!("rolled out in {took:.1} s while a client counted: {counted}"))
+}
+
+/// Makes a change while the client sends requests, none of which may fail. Returns the change's duration in seconds,
+/// and the client's summary.
+pub(super) fn under_load(sandbox: &Sandbox, change: impl FnOnce() -> Result<()>) -> Result<(f64, String)> {
     let file = sandbox.dir().join("load");
     let load = ["-n", "demo", "exec", "client", "--", "/testbox", "load", "http://web/", LOAD_SECONDS, "2"];
     let load = sandbox.kubectl_in_background(load, &file)?;
     std::thread::sleep(Duration::from_secs(1));
     let start = Instant::now();
-    kubectl(sandbox, &["set", "image", "deployment/web", "web=localhost/testbox:v2"])?;
-    kubectl(sandbox, &["rollout", "status", "deployment/web", "--timeout=30s"])?;
+    change()?;
     let took = start.elapsed().as_secs_f64();
-    ensure!(load.is_running()?, "the load ended before the rollout, which took {took:.1} s");
+    ensure!(load.is_running()?, "the load ended before the change, which took {took:.1} s");
     let code = load.wait(TIMEOUT)?;
     let output = std::fs::read_to_string(&file).context("cannot read the load generator's output")?;
-    let served = all_served(&output).with_context(|| format!("requests failed during the update:\n{output}"))?;
+    let served = all_served(&output).with_context(|| format!("requests failed during the change:\n{output}"))?;
     ensure!(
         code == 0 && served >= MIN_REQUESTS,
         "the load generator failed or sent too few requests ({served}):\n{output}"
     );
-    ready_pods(sandbox, 3)?;
-    serves(sandbox, "v2")?;
-    Ok(format!("rolled out in {took:.1} s while a client counted: {}", output.trim()))
+    Ok((took, output.trim().to_owned()))
 }
 
 pub(super) fn undo(sandbox: &Sandbox) -> Result<String> {

@@ -1,11 +1,14 @@
 //! Runs each chapter of the acceptance scenario on a separate cluster.
 
+use std::time::Instant;
+
 use corten_e2e::story::{self, Chapter, run_chapters};
+use corten_testkit::Lan;
 
 use crate::common;
 
 fn check(chapter: Chapter) {
-    common::check(|sandbox| run_chapters(sandbox, &[story::SETUP, chapter]));
+    common::check(|sandbox| run_chapters(Instant::now(), sandbox, &[story::SETUP, chapter]));
 }
 
 #[test]
@@ -31,6 +34,14 @@ fn updates_lose_no_request() {
 #[test]
 fn invalid_manifests_and_failing_pods_are_reported() {
     check(story::FAILURES);
+}
+
+#[test]
+fn three_nodes_share_the_application_and_a_drain_loses_no_request() {
+    let (start, Some(lan)) = (Instant::now(), Lan::new(3)) else { return };
+    run_chapters(start, lan.server(), &[story::SETUP])
+        .and_then(|()| run_chapters(start, &lan, &[story::NODES]))
+        .unwrap();
 }
 
 #[test]

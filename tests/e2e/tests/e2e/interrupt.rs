@@ -39,7 +39,8 @@ fn interrupted(signal: Signal) -> Result<()> {
     }
     started?;
     ensure!(ended?.code() == Some(1), "unexpected exit status");
-    for path in [dir, std::path::Path::new("/run/netns").join(&name)] {
+    let sandboxes = (0..4).map(|index| format!("corten-{}-{index}", demo.id()));
+    for path in sandboxes.flat_map(|name| ["/tmp", "/run/netns"].map(|dir| std::path::Path::new(dir).join(&name))) {
         ensure!(!path.exists(), "{} was not removed", path.display());
     }
     Ok(())

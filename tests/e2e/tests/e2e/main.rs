@@ -14,6 +14,7 @@ mod interrupt;
 mod javascript;
 mod kube_rs;
 mod kubectl;
+mod multi_node;
 mod node;
 mod old_kubectl;
 mod pod_logs;

@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{WebPod, apply, from_client, get, kubectl, processes, ready_pods};
-use corten_testkit::{Program, Sandbox, eventually};
+use corten_testkit::{Lan, Program, Sandbox, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const NONE: [&str; 0] = [];
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A sandbox with both versions.
+/// A server with both versions, and a machine that can join it.
 struct Upgrade {
-    sandbox: Sandbox,
+    lan: Lan,
     released: PathBuf,
 }
 
 fn check(test: impl FnOnce(&Upgrade, &Sandbox) -> Result<()>) {
-    let Some((released, sandbox)) = Sandbox::tool("CORTEN_RELEASED").zip(Sandbox::new()) else { return };
-    let upgrade = Upgrade { sandbox, released };
-    if let Err(error) = test(&upgrade, &upgrade.sandbox) {
+    let Some((released, lan)) = Sandbox::tool("CORTEN_RELEASED").zip(Lan::new(2)) else { return };
+    let upgrade = Upgrade { lan, released };
+    if let Err(error) = test(&upgrade, upgrade.lan.server()) {
         panic!("{error:?}");
     }
 }
@@ -31,14 +31,18 @@ fn check(test: impl FnOnce(&Upgrade, &Sandbox) -> Result<()>) {
 impl Upgrade {
     /// A command of the release, with the sandbox's directories.
     fn old(&self, command: &str) -> Program {
-        let program = self.sandbox.inside([&self.released]).args(command.split(' '));
-        let program = program.args(["--data-dir"]).args([self.sandbox.data_dir()]);
-        if command.starts_with("image") { program } else { program.args(["--run-dir"]).args([self.sandbox.run_dir()]) }
+        let program = self.lan.server().inside([&self.released]).args(command.split(' '));
+        let program = program.args(["--data-dir"]).args([self.lan.server().data_dir()]);
+        if command.starts_with("image") {
+            program
+        } else {
+            program.args(["--run-dir"]).args([self.lan.server().run_dir()])
+        }
     }
 
     /// Starts the release with a Deployment, a load balancer, a client pod and a volume that holds a file.
     fn start_old(&self) -> Result<Vec<WebPod>> {
-        let sandbox = &self.sandbox;
+        let sandbox = self.lan.server();
         // The release executes its shim from the run directory.
         Program::new(["mount", "-o", "remount,exec"]).args(sandbox.run_dir().parent()).run()?;
         self.old("image import").args([sandbox.image("v1")]).run()?;
@@ -60,7 +64,7 @@ impl Upgrade {
 
     /// Starts this version. It must find the node name, ports and paths in the data directory.
     fn start_new(&self) -> Result<()> {
-        let sandbox = &self.sandbox;
+        let sandbox = self.lan.server();
         let up = sandbox.inside([sandbox.program()]).args(["up", "--detach", "--config=/dev/null", "--data-dir"]);
         up.args([sandbox.data_dir(), "--pod-logs-dir".into(), sandbox.dir().join("log/pods")]).run().map(drop)
     }
@@ -198,4 +202,29 @@ fn every_command_and_option_still_exists() {
 fn options(help: &str) -> BTreeSet<&str> {
     let declarations = help.lines().flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
     declarations.filter_map(|word| word.split([',', '[', '=']).next()).collect()
+}
+
+#[test]
+fn a_worker_joins_without_any_pod_being_recreated() {
+    check(|upgrade, server| {
+        let pods = upgrade.start_old()?;
+        let pids = || pods.iter().map(|pod| processes(&pod.container)).collect::<Result<Vec<_>>>();
+        let (before, worker) = (pids()?, &upgrade.lan.hosts[1]);
+        let join = |token: &str| worker.join("https://172.30.0.1:7443").args(["--token", token.trim()]);
+        ensure!(server.token(["create"]).fail()?.contains("restart corten"));
+        let error = join(&format!("abcdef.0123456789abcdef.{}", "0".repeat(64))).fail()?;
+        ensure!(error.contains("does not accept workers"), "{error}");
+
+        server.kill()?;
+        upgrade.start_new()?;
+        join(&server.token(["create"]).run()?).run()?;
+        let placement = r#"--overrides={"spec": {"nodeName": "node-2"}}"#;
+        kubectl(server, &["run", "remote", "--image=localhost/testbox:v1", placement])?;
+        let ready = ["wait", "--for=condition=Ready", "pod/remote", "--timeout=60s", "-o=jsonpath={.status.podIP}"];
+        let (remote, large) = (kubectl(server, &ready)?, "x".repeat(20_000));
+        kubectl(server, &["exec", "remote", "--", "/testbox", "get", "http://web/", "10"])?;
+        assert_eq!(from_client(server, &["tcp", &format!("{remote}:7000"), &large])?.trim(), large);
+        assert_eq!((ready_pods(server, 3)?, pids()?), (pods.clone(), before));
+        Ok(())
+    });
 }

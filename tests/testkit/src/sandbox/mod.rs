@@ -237,6 +237,14 @@ impl Sandbox {
             .args([OsStr::new("--pod-logs-dir"), pod_logs_dir.as_os_str()])
     }
 
+    /// Runs later commands from a copy of the program, so that this machine shares no memory pages with the others.
+    pub fn copy_program(&mut self) -> Result<()> {
+        let copy = self.dir().join("corten");
+        fs::copy(&self.corten, &copy).context("cannot copy the program")?;
+        self.corten = copy;
+        Ok(())
+    }
+
     /// Sets the node name for later starts.
     pub fn rename(&mut self, node_name: &str) {
         node_name.clone_into(&mut self.node_name);

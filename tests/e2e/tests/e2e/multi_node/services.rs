@@ -1,0 +1,117 @@
+//! Services whose endpoints are on other nodes.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use corten_e2e::cluster::{TIMEOUT, get, kubectl};
+use corten_testkit::{Lan, eventually};
+use serde_json::json;
+
+use super::{apply, check, client_address, exec, pod, run_pods, service, start};
+
+/// Waits until the responses come from exactly these pods.
+fn served_by(expected: &[&str], fetch: impl Fn() -> Result<String>) -> Result<()> {
+    eventually("the expected pods respond", TIMEOUT, || {
+        let responses = fetch()?;
+        let pods: BTreeSet<&str> = responses.lines().collect();
+        ensure!(pods.iter().eq(expected), "{pods:?} instead of {expected:?}");
+        Ok(())
+    })
+}
+
+fn from_outside(lan: &Lan, address: &str, path: &str, times: &str) -> Result<String> {
+    lan.outside.testbox(["get", &format!("http://{address}{path}"), times]).run()
+}
+
+fn ingress(lan: &Lan, name: &str) -> Result<Vec<String>> {
+    let status = get(lan.server(), &["service", name])?;
+    let entries = status["status"]["loadBalancer"]["ingress"].as_array().context("no ingress")?;
+    Ok(entries.iter().filter_map(|entry| entry["ip"].as_str().map(str::to_owned)).collect())
+}
+
+#[test]
+fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes() {
+    check(3, |lan| {
+        start(lan, &[])?;
+        let server = lan.server();
+        let node_port = |port: u16, policy: &str| json!({"type": "NodePort", "externalTrafficPolicy": policy, "ports": [{"nodePort": port}]});
+        apply(
+            server,
+            &[
+                service("web", "web", node_port(30080, "Cluster")),
+                service("external-local", "web", node_port(30081, "Local")),
+                service("internal-local", "web", json!({"internalTrafficPolicy": "Local", "ports": [{}]})),
+                service("sticky", "web", json!({"sessionAffinity": "ClientIP", "ports": [{}]})),
+                service("public", "web", json!({"type": "LoadBalancer", "ports": [{}]})),
+            ],
+        )?;
+        let [_, _, _, client] = run_pods(
+            server,
+            [
+                pod("a", "node-1", "web"),
+                pod("b", "node-2", "web"),
+                pod("near", "node-2", "client"),
+                pod("far", "node-3", "client"),
+            ],
+        )?;
+        let from_pod =
+            |pod: &str, service: &str| exec(server, pod, &["get", &format!("http://{service}/hostname"), "40"]);
+
+        served_by(&["a", "b"], || from_pod("far", "web"))?;
+        assert_eq!(client_address(&exec(server, "far", &["get", "http://web/client"])?), client);
+        served_by(&["b"], || from_pod("near", "internal-local"))?;
+        assert!(from_pod("far", "internal-local").is_err());
+        assert_eq!(from_pod("far", "sticky")?.lines().collect::<BTreeSet<_>>().len(), 1);
+        // The API server responds to plain text with a TLS alert, or closes the connection.
+        let api = server
+            .kubectl(["-n", "demo", "exec", "far", "--", "/testbox", "tcp", "kubernetes.default:443", "hello"])
+            .output()?;
+        ensure!(
+            !["refused", "timed out", "unreachable", "resolve"].iter().any(|fault| api.all().contains(fault)),
+            "{}",
+            api.all()
+        );
+
+        let cluster_ip = get(server, &["service", "web"])?["spec"]["clusterIP"].as_str().context("no IP")?.to_owned();
+        for host in &lan.hosts {
+            served_by(&["a", "b"], || host.testbox(["get", &format!("http://{cluster_ip}/hostname"), "40"]).run())?;
+            served_by(&["a", "b"], || from_outside(lan, &format!("{}:30080", host.address()), "/hostname", "40"))?;
+            served_by(&["a", "b"], || from_outside(lan, host.address(), "/hostname", "40"))?;
+        }
+        assert_eq!(ingress(lan, "public")?, ["172.30.0.1", "172.30.0.2", "172.30.0.3"]);
+        served_by(&["b"], || from_outside(lan, "172.30.0.2:30081", "/hostname", "40"))?;
+        assert_eq!(client_address(&from_outside(lan, "172.30.0.2:30081", "/client", "1")?), lan.outside.address());
+        assert!(from_outside(lan, "172.30.0.3:30081", "/", "1").is_err());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pool_address_fails_over_when_its_node_is_cut_off() {
+    check(3, |lan| {
+        start(lan, &["--load-balancer-pool=172.30.0.200-172.30.0.200"])?;
+        let server = lan.server();
+        let spec = || json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{}]});
+        apply(server, &[service("first", "web", spec())])?;
+        run_pods(server, [pod("p1", "node-2", "web"), pod("p2", "node-3", "web")])?;
+        assert_eq!(eventually("an address is assigned", TIMEOUT, || ingress(lan, "first"))?, ["172.30.0.200"]);
+        let responder = || anyhow::Ok(from_outside(lan, "172.30.0.200", "/hostname", "1")?.trim().to_owned());
+        let first = eventually("the address responds", TIMEOUT, responder)?;
+        assert_eq!(client_address(&from_outside(lan, "172.30.0.200", "/client", "1")?), lan.outside.address());
+
+        let (host, other) = if first == "p1" { (1, "p2") } else { (2, "p1") };
+        lan.partition(host)?;
+        served_by(&[other], responder)?;
+        lan.heal(host)?;
+
+        apply(server, &[service("second", "web", spec())])?;
+        eventually("the exhausted pool is reported", TIMEOUT, || {
+            let description = kubectl(server, &["describe", "service", "second"])?;
+            ensure!(description.contains("--load-balancer-pool"), "{description}");
+            Ok(())
+        })?;
+        kubectl(server, &["delete", "service", "first"])?;
+        assert_eq!(eventually("the address is reused", TIMEOUT, || ingress(lan, "second"))?, ["172.30.0.200"]);
+        eventually("the address responds", TIMEOUT, responder).map(drop)
+    });
+}
