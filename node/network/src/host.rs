@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use rustix::io::Errno;
 
@@ -13,6 +13,28 @@ use crate::{Config, Problem, Range, in_range, links};
 /// Dummy link that holds the cluster DNS address and the route for the service CIDR.
 const SERVICE_LINK: &str = "corten-dns";
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
+/// Assumed while the link to other machines is unknown.
+const ETHERNET_MTU: u32 = 1500;
+/// The smallest MTU that IPv4 allows.
+const MIN_MTU: u32 = 68;
+
+/// The properties of pod links and routes that depend on the link with the node's address.
+#[derive(Clone, Copy)]
+pub(crate) struct Uplink {
+    /// The node's address; `None` if no link has it.
+    pub(crate) source: Option<Ipv4Addr>,
+    /// The link's MTU minus the encapsulation. A single node subtracts it too, so that a join changes no pod.
+    pub(crate) pod_mtu: u32,
+}
+
+impl Uplink {
+    pub(crate) fn find(socket: &Socket, config: &Config) -> io::Result<Self> {
+        let (index, source) = routing::addresses(socket)?.into_iter().find(|(_, it)| *it == config.node_ip).unzip();
+        let link = index.map(|index| routing::link_by_index(socket, index)).transpose()?.flatten();
+        let mtu = link.filter(|link| !link.is_loopback).map_or(ETHERNET_MTU, |link| link.mtu.min(u16::MAX.into()));
+        Ok(Self { source, pod_mtu: mtu.saturating_sub(config.overlay.overhead()).max(MIN_MTU) })
+    }
+}
 
 /// The part of the desired state that changes at run time.
 #[derive(Default)]
@@ -115,7 +137,7 @@ fn ensure_service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr
     let link = match routing::find_link(socket, SERVICE_LINK)? {
         Some(link) => link,
         None => {
-            add_service_link(socket)?;
+            add_dummy_link(socket, SERVICE_LINK)?;
             routing::find_link(socket, SERVICE_LINK)?.ok_or(io::ErrorKind::NotFound)?
         }
     };
@@ -132,19 +154,13 @@ fn ensure_service_link(socket: &Socket, config: &Config, source: Option<Ipv4Addr
 }
 
 /// Creates a dummy link, or an empty bridge on kernels without dummy support.
-fn add_service_link(socket: &Socket) -> io::Result<()> {
+pub(crate) fn add_dummy_link(socket: &Socket, name: &str) -> io::Result<()> {
     let add = |kind| {
         let mut batch = Batch::default();
-        routing::add_link(&mut batch, SERVICE_LINK, kind);
+        routing::add_link(&mut batch, name, kind);
         first_error(socket.call(&batch)?, &[Errno::EXIST])
     };
     add("dummy").or_else(|_| add("bridge"))
-}
-
-/// Returns the node IP if it is assigned to a local link.
-pub(crate) fn assigned_node_ip(socket: &Socket, node: IpAddr) -> io::Result<Option<Ipv4Addr>> {
-    let IpAddr::V4(node) = node else { return Ok(None) };
-    Ok(routing::addresses(socket)?.into_iter().map(|(_, address)| address).find(|address| *address == node))
 }
 
 /// Turns IPv4 forwarding on if it is off.

@@ -66,7 +66,18 @@ impl IpAllocator {
     }
 }
 
-/// Returns the first and last pod address, excluding the network, conventional gateway and broadcast addresses.
+/// The gateway address of a node's pod CIDR, which the node uses to talk to remote pods. `None` if the range is too
+/// small to hold a pod.
+pub(crate) fn gateway(range: Range) -> Option<Ipv4Addr> {
+    bounds(range).map(|(first, _)| Ipv4Addr::from(first - 1))
+}
+
+/// The last address of a range.
+pub(crate) fn last_address((network, prefix): Range) -> Ipv4Addr {
+    Ipv4Addr::from(u32::from(network) | u32::MAX.checked_shr(prefix.into()).unwrap_or(0))
+}
+
+/// Returns the first and last pod address, excluding the network, gateway and broadcast addresses.
 fn bounds((network, prefix): Range) -> Option<(u32, u32)> {
     let size = 1u64.checked_shl(32 - u32::from(prefix.min(32)))?;
     let network = u64::from(u32::from(network)) & !(size - 1);

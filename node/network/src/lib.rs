@@ -1,4 +1,4 @@
-//! Node networking: pod veth pairs and IP allocation, Service rules and cluster DNS.
+//! Node networking: pod veth pairs and IP allocation, the overlay between nodes, Service rules and cluster DNS.
 //!
 //! All state is created in the process's network namespace, and the next process recovers it from there.
 //!

@@ -10,13 +10,14 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::host::Uplink;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::routing::{self, Link, Mac, Setting, Via};
 
@@ -41,33 +42,61 @@ impl Namespace {
         Some(Self { path: path.to_owned(), inode: path.metadata().ok()?.ino() })
     }
 
-    /// Recreates the pod's veth pair if it was deleted while the namespace still exists. Returns whether it did.
-    pub(crate) fn reattach(&self, socket: &Socket, pod: &str, address: Ipv4Addr, node: IpAddr) -> io::Result<bool> {
-        if routing::find_link(socket, &link_name(pod))?.is_some() || Self::at(&self.path).as_ref() != Some(self) {
+    /// Recreates the pod's veth pair if it was deleted, or corrects its MTU, provided that the namespace still exists.
+    /// Returns whether it did.
+    pub(crate) fn repair(&self, socket: &Socket, pod: &str, address: Ipv4Addr, uplink: Uplink) -> io::Result<bool> {
+        let link = routing::find_link(socket, &link_name(pod))?;
+        let is_intact = link.as_ref().is_some_and(|link| link.mtu == uplink.pod_mtu || uplink.source.is_none());
+        if is_intact || Self::at(&self.path).as_ref() != Some(self) {
             return Ok(false);
         }
-        attach(pod, address, &self.path, node).map(|()| true)
+        match link {
+            Some(link) => resize(socket, &link, &File::open(&self.path)?, uplink.pod_mtu),
+            None => attach(pod, address, &self.path, uplink),
+        }
+        .map(|()| true)
     }
 }
 
+/// Sets the MTU of both ends of a veth pair. The host end never changes alone: a veth silently drops packets that
+/// exceed the receiver's MTU, whereas a packet that reaches the host gets an ICMP error if it is too large.
+fn resize(socket: &Socket, link: &Link, netns: &File, mtu: u32) -> io::Result<()> {
+    in_namespace(netns, || set_pod_end_mtu(mtu))?;
+    set_mtu(socket, link, mtu)
+}
+
+/// Must run in the pod's namespace.
+fn set_pod_end_mtu(mtu: u32) -> io::Result<()> {
+    let socket = Socket::route()?;
+    routing::find_link(&socket, POD_LINK)?.map_or(Ok(()), |link| set_mtu(&socket, &link, mtu))
+}
+
+fn set_mtu(socket: &Socket, link: &Link, mtu: u32) -> io::Result<()> {
+    let mut batch = Batch::default();
+    routing::set_mtu(&mut batch, link.index, mtu);
+    first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
+}
+
 /// Connects a pod's namespace to the host. Idempotent; completes an interrupted earlier call.
-pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, node: IpAddr) -> io::Result<()> {
+pub(crate) fn attach(pod: &str, address: Ipv4Addr, netns: &Path, uplink: Uplink) -> io::Result<()> {
     let netns = &File::open(netns).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", netns.display())))?;
     let (socket, name) = (Socket::route()?, link_name(pod));
-    let source = crate::host::assigned_node_ip(&socket, node)?;
     if let Some(link) = routing::find_link(&socket, &name)? {
         if !link.alias.is_empty() && link.alias != pod {
             return Err(io::Error::other(format!("link {name} belongs to pod {}", link.alias)));
         }
         if in_namespace(netns, || configure_pod_end(address))? {
-            return configure_host_end(&socket, pod, link.index, address, source);
+            if link.mtu != uplink.pod_mtu && uplink.source.is_some() {
+                resize(&socket, &link, netns, uplink.pod_mtu)?;
+            }
+            return configure_host_end(&socket, pod, link.index, address, uplink.source);
         }
         // The peer is in a namespace that the pod no longer uses, or that was only partly set up.
         let mut batch = Batch::default();
         routing::delete_link(&mut batch, link.index);
         first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
     }
-    create(&socket, &name, pod, address, netns, source)
+    create(&socket, &name, pod, address, netns, uplink)
 }
 
 /// Creates and configures a veth pair. `name` and `alias` apply to the host end.
@@ -77,16 +106,17 @@ pub(crate) fn create(
     alias: &str,
     address: Ipv4Addr,
     netns: &File,
-    source: Option<Ipv4Addr>,
+    uplink: Uplink,
 ) -> io::Result<()> {
     let mut batch = Batch::default();
     routing::add_veth(&mut batch, (name, GATEWAY_MAC), (POD_LINK, pod_mac(address)), netns.as_fd());
     first_error(socket.call(&batch)?, &[])?;
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
-    configure_host_end(socket, alias, link.index, address, source)?;
-    if !in_namespace(netns, || configure_pod_end(address))? {
+    configure_host_end(socket, alias, link.index, address, uplink.source)?;
+    if !in_namespace(netns, || set_pod_end_mtu(uplink.pod_mtu).and_then(|()| configure_pod_end(address)))? {
         return Err(io::Error::other("eth0 disappeared from the pod's namespace"));
     }
+    set_mtu(socket, &link, uplink.pod_mtu)?;
     // The host end now has carrier, but drops packets until the kernel processes the link event, which can take a while
     // when many links change. Querying the link makes the kernel process it first.
     routing::find_link(socket, name).map(drop)

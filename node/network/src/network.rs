@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::netlink::Socket;
 use crate::reconcile::{self, State};
 use crate::services::host_ports::HostPort;
-use crate::{Config, Error, Problem, Range, firewall, host, links, policy, policy_routing, probe, services};
+use crate::{Config, Error, Problem, Range, firewall, host, links, overlay, policy, policy_routing, probe, services};
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -157,7 +157,7 @@ impl Network {
         .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
     }
 
-    /// Reconciles service rules, DNS, routes and the firewall until `cancel` fires. All of them stay in place
+    /// Reconciles service rules, DNS, routes, the overlay and the firewall until `cancel` fires. All of them stay in place
     /// afterwards.
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {
         let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, informers))).await;
@@ -189,6 +189,7 @@ pub async fn purge() -> Result<(), Error> {
     try_blocking(|| probe::remove_links().and_then(|()| host::purge()))
         .await
         .map_err(|error| Error::cannot("remove the pods' links", error))?;
+    try_blocking(overlay::purge).await.map_err(|error| Error::cannot("remove the overlay", error))?;
     try_blocking(policy_routing::purge).await.map_err(|error| Error::cannot("remove the routing rules", error))?;
     try_blocking(services::purge).await.map_err(|error| Error::cannot("remove the service rules", error))?;
     try_blocking(policy::purge).await.map_err(|error| Error::cannot("remove the network policy rules", error))?;

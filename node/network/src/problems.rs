@@ -74,9 +74,13 @@ impl Problems {
     }
 
     /// Waits for the first report of every source but the probe, and returns whether all of them are free of problems.
+    /// Those of the overlay do not count: they leave the traffic within the node intact.
     pub(crate) async fn loops_are_healthy(&self) -> bool {
         let (mut reports, loops) = (self.by_source.subscribe(), ..Source::Probe as usize);
         let reports = reports.wait_for(|all| all[loops].iter().all(Option::is_some)).await;
-        reports.is_ok_and(|all| all[loops].iter().flatten().all(Vec::is_empty))
+        reports.is_ok_and(|all| {
+            let mut local = all[loops].iter().enumerate().filter(|(source, _)| *source != Source::Overlay as usize);
+            local.all(|(_, problems)| problems.as_ref().is_none_or(Vec::is_empty))
+        })
     }
 }

@@ -73,7 +73,7 @@ impl State {
     /// Connects a pod and keeps it connected. Blocks.
     pub(crate) fn attach(&self, pod: String, address: Ipv4Addr, netns: &Path) -> io::Result<()> {
         let _no_repair = self.host.read();
-        links::attach(&pod, address, netns, self.config.node_ip)?;
+        links::attach(&pod, address, netns, host::Uplink::find(&Socket::route()?, &self.config)?)?;
         self.attached.lock().extend(links::Namespace::at(netns).map(|namespace| (pod, (address, namespace))));
         Ok(())
     }
@@ -83,12 +83,11 @@ impl State {
         self.attached.lock().remove(pod);
     }
 
-    /// Recreates deleted pod links, and returns how many.
+    /// Recreates deleted pod links and corrects the MTU of the others, and returns how many.
     fn reattach(&self) -> io::Result<usize> {
         let (socket, attached) = (Socket::route()?, self.attached.lock());
-        let pods = attached
-            .iter()
-            .map(|(pod, (address, namespace))| namespace.reattach(&socket, pod, *address, self.config.node_ip));
+        let uplink = host::Uplink::find(&socket, &self.config)?;
+        let pods = attached.iter().map(|(pod, (address, namespace))| namespace.repair(&socket, pod, *address, uplink));
         pods.map(|repaired| repaired.map(usize::from)).sum()
     }
 
@@ -120,7 +119,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result
     let port_id = table.port_id()?;
     tokio::select! {
         result = services::run(state, informers, table, &cache) => result,
-        result = overlay::run(state, informers) => result,
+        result = overlay::run(state, informers, port_id) => result,
         result = policy::run(state, informers) => result,
         result = reconcile_links_and_routes(state) => result,
         result = firewall::run(&state.config, port_id, &state.firewall, &state.problems) => result,

@@ -15,7 +15,7 @@ pub(crate) type Mac = [u8; 6];
 
 pub(crate) const ACK: i32 = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
 pub(crate) const CREATE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_EXCL;
-const REPLACE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
+pub(crate) const REPLACE: i32 = ACK | libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 
 /// A network link.
 #[derive(Clone, Debug)]
@@ -24,6 +24,11 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) alias: String,
     pub(crate) is_up: bool,
+    pub(crate) is_loopback: bool,
+    pub(crate) mtu: u32,
+    pub(crate) mac: Option<Mac>,
+    /// The kind of link and its parameters: the attributes nested in `IFLA_LINKINFO`.
+    pub(crate) info: Vec<u8>,
     /// Namespace ID and interface index of the veth peer.
     peer: Option<(u32, u32)>,
     /// The IPv4 settings, four bytes each.
@@ -38,6 +43,8 @@ pub(crate) enum Setting {
 }
 
 const IPV4_SETTINGS: u16 = 1; // IFLA_INET_CONF
+/// The route metric for the path MTU (`RTAX_MTU`).
+pub(crate) const METRIC_MTU: u16 = 2;
 
 impl Link {
     /// The value of a setting; `None` on a link without IPv4.
@@ -54,12 +61,16 @@ pub(crate) struct Route {
     pub(crate) link: u32,
     /// The preferred source address. The kernel deletes the route with it.
     pub(crate) source: Option<Ipv4Addr>,
+    pub(crate) gateway: Option<Ipv4Addr>,
+    /// The path MTU, if the route overrides the MTU of its link.
+    pub(crate) mtu: Option<u32>,
+    pub(crate) scope: u8,
     pub(crate) kind: u8,
     pub(crate) protocol: u8,
 }
 
 /// Encodes the `ifinfomsg` header of a link message.
-fn link_header(index: u32, flags: i32) -> [u8; 16] {
+pub(crate) fn link_header(index: u32, flags: i32) -> [u8; 16] {
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..12].copy_from_slice(&(flags as u32).to_ne_bytes());
@@ -102,6 +113,11 @@ pub(crate) fn add_link(batch: &mut Batch, name: &str, kind: &str) {
 /// Brings a link up.
 pub(crate) fn bring_up(batch: &mut Batch, index: u32) {
     batch.push(libc::RTM_SETLINK, ACK, &link_header(index, libc::IFF_UP), |_| {});
+}
+
+/// Sets the MTU of a link.
+pub(crate) fn set_mtu(batch: &mut Batch, index: u32, mtu: u32) {
+    batch.push(libc::RTM_SETLINK, ACK, &link_header(index, 0), |a| a.number(libc::IFLA_MTU, mtu));
 }
 
 /// Sets the alias of a link, which records the pod UID.
@@ -166,7 +182,7 @@ pub(crate) enum Via {
     Unreachable,
 }
 
-fn route_header(prefix: u8, scope: u8, kind: u8) -> [u8; 12] {
+pub(crate) fn route_header(prefix: u8, scope: u8, kind: u8) -> [u8; 12] {
     let family = libc::AF_INET as u8;
     [family, prefix, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, scope, kind, 0, 0, 0, 0]
 }
@@ -208,7 +224,18 @@ pub(crate) fn delete_route(batch: &mut Batch, (to, prefix): Range) {
 pub(crate) fn find_link(socket: &Socket, name: &str) -> io::Result<Option<Link>> {
     let mut batch = Batch::default();
     batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
-    match socket.get(&batch) {
+    get_link(socket, &batch)
+}
+
+/// Looks up a link by index.
+pub(crate) fn link_by_index(socket: &Socket, index: u32) -> io::Result<Option<Link>> {
+    let mut batch = Batch::default();
+    batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(index, 0), |_| {});
+    get_link(socket, &batch)
+}
+
+fn get_link(socket: &Socket, request: &Batch) -> io::Result<Option<Link>> {
+    match socket.get(request) {
         Ok(message) => Ok(Some(read_link(&message))),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
@@ -230,6 +257,10 @@ pub(crate) fn read_link(message: &Message) -> Link {
         name: attribute(body, libc::IFLA_IFNAME).map(text).unwrap_or_default(),
         alias: attribute(body, libc::IFLA_IFALIAS).map(text).unwrap_or_default(),
         is_up: u32_at(&message.body, 8) & libc::IFF_UP as u32 != 0,
+        is_loopback: u32_at(&message.body, 8) & libc::IFF_LOOPBACK as u32 != 0,
+        mtu: number(libc::IFLA_MTU).unwrap_or(0),
+        mac: attribute(body, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok()),
+        info: attribute(body, libc::IFLA_LINKINFO).unwrap_or_default().to_vec(),
         peer: number(libc::IFLA_LINK_NETNSID).zip(number(libc::IFLA_LINK)),
         settings: settings.unwrap_or_default().to_vec(),
     }
@@ -271,8 +302,11 @@ pub(crate) fn read_route(message: &Message) -> Option<Route> {
     let link = attribute(body, libc::RTA_OIF).map_or(0, |value| u32_at(value, 0));
     let to = attribute(body, libc::RTA_DST).and_then(address).unwrap_or(Ipv4Addr::UNSPECIFIED);
     let source = attribute(body, libc::RTA_PREFSRC).and_then(address);
+    let gateway = attribute(body, libc::RTA_GATEWAY).and_then(address);
+    let mtu = [libc::RTA_METRICS, METRIC_MTU].into_iter().try_fold(body, attribute).map(|value| u32_at(value, 0));
+    let (protocol, scope, kind) = (header[5], header[6], header[7]);
     let main = header[4] == libc::RT_TABLE_MAIN;
-    main.then_some(Route { to: (to, header[1]), link, source, kind: header[7], protocol: header[5] })
+    main.then_some(Route { to: (to, header[1]), link, source, gateway, mtu, scope, kind, protocol })
 }
 
 /// All IPv4 addresses: index of the link and address.

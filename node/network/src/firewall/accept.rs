@@ -1,17 +1,57 @@
-//! The accept rules that pods need. Pure.
+//! The accept rules that pods and other nodes need. Pure.
 
-use super::model::{Chain, Hook, Rule, Side};
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use super::model::{self, Chain, Chains, Hook, Rule, Side, Traffic};
 use crate::links::PREFIX;
+use crate::{Protocol, Range};
 
-/// A rule that accepts packets on pod links.
-#[derive(Debug)]
+/// The traffic with other nodes that the firewall must accept.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PeerAccess {
+    /// Whether pod packets travel on the uplink as they are.
+    pub(crate) is_routed: bool,
+    /// Ports of this node, each with a node that connects to it.
+    pub(crate) inbound: Vec<NodePort>,
+    /// Ports of other nodes.
+    pub(crate) outbound: Vec<NodePort>,
+}
+
+/// The address of another node, and a destination port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NodePort {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) protocol: Protocol,
+    pub(crate) port: u16,
+}
+
+/// The desired state of the firewall.
+pub(super) struct Needs {
+    pub(super) pods: Range,
+    /// `None` while the nodes are unknown.
+    pub(super) peers: Option<Arc<PeerAccess>>,
+}
+
+/// A rule that accepts packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Accept {
     hook: Hook,
-    /// The side on which the pod is.
-    pub(super) pod: Side,
+    pub(super) selector: Selector,
+    /// The sides of a packet that must match the selector.
+    pub(super) sides: &'static [Side],
     pub(super) connections: Connections,
-    /// Identifies the rule, also for later versions.
-    pub(super) comment: &'static str,
+    /// Part of the comment.
+    label: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Selector {
+    /// The links of pods, and the tunnel.
+    Links,
+    Pods(Range),
+    Node(NodePort),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,39 +62,148 @@ pub(super) enum Connections {
     Redirected,
 }
 
+type Template = (Hook, &'static [Side], Connections, &'static str);
+
+const FROM: &[Side] = &[Side::Source];
+const TO: &[Side] = &[Side::Destination];
+const BETWEEN: &[Side] = &[Side::Source, Side::Destination];
+
 /// No rule accepts a connection from outside to a pod's own address.
-static ALL: [Accept; 6] = [
-    Accept::new(Hook::Input, Side::Source, Connections::Redirected, "corten: pods to services on the node"),
-    Accept::new(Hook::Input, Side::Source, Connections::All, "corten: pods to the node"),
-    Accept::new(Hook::Forward, Side::Source, Connections::All, "corten: from pods"),
-    Accept::new(Hook::Forward, Side::Destination, Connections::Established, "corten: replies to pods"),
-    Accept::new(Hook::Forward, Side::Destination, Connections::Redirected, "corten: services to pods"),
-    Accept::new(Hook::Output, Side::Destination, Connections::All, "corten: the node to pods"),
+const LINK_RULES: &[Template] = &[
+    (Hook::Input, FROM, Connections::Redirected, "pods to services on the node"),
+    (Hook::Input, FROM, Connections::All, "pods to the node"),
+    (Hook::Forward, FROM, Connections::All, "from pods"),
+    (Hook::Forward, TO, Connections::Established, "replies to pods"),
+    (Hook::Forward, TO, Connections::Redirected, "services to pods"),
+    (Hook::Output, TO, Connections::All, "the node to pods"),
 ];
+const ROUTED_RULES: &[Template] = &[
+    (Hook::Input, BETWEEN, Connections::All, "remote pods to the node"),
+    (Hook::Input, FROM, Connections::Established, "replies of remote pods to the node"),
+    (Hook::Forward, BETWEEN, Connections::All, "from remote pods"),
+    (Hook::Forward, FROM, Connections::Established, "replies of remote pods"),
+    (Hook::Forward, TO, Connections::Redirected, "services to remote pods"),
+    (Hook::Output, TO, Connections::All, "the node to remote pods"),
+];
+const NODE_RULES: &[Template] =
+    &[(Hook::Input, FROM, Connections::All, "from node"), (Hook::Output, TO, Connections::All, "to node")];
+
+impl Needs {
+    /// The rules for one class of traffic in a chain that blocks it; `None` if they are not known yet.
+    pub(super) fn rules(&self, chain: &Chain, traffic: Traffic) -> Option<Vec<Accept>> {
+        let selectors = match (traffic, &self.peers) {
+            (Traffic::Links, _) => vec![Selector::Links],
+            (_, None) => return None,
+            (Traffic::Routed, Some(peers)) => Vec::from_iter(peers.is_routed.then_some(Selector::Pods(self.pods))),
+            (Traffic::Nodes, Some(peers)) => {
+                let ports = if chain.hook == Some(Hook::Input) { &peers.inbound } else { &peers.outbound };
+                ports.iter().copied().map(Selector::Node).collect()
+            }
+        };
+        Some(selectors.into_iter().flat_map(Selector::rules).filter(|rule| Some(rule.hook) == chain.hook).collect())
+    }
+
+    /// All of corten's rules for a chain, each with the index to insert it before, ascending. `None` if the chain needs
+    /// no change.
+    pub(super) fn plan(&self, chains: &Chains, chain: &Chain) -> Option<Vec<(usize, Accept)>> {
+        chain.hook?;
+        let (mut rules, mut changed) = (Accept::present(chain), false);
+        for traffic in [Traffic::Links, Traffic::Routed, Traffic::Nodes] {
+            let Some(wanted) = self.rules(chain, traffic) else { continue };
+            let is_other = |accept: &Accept| accept.selector.traffic() != traffic;
+            let (comments, count): (BTreeSet<String>, _) = (wanted.iter().map(Accept::comment).collect(), rules.len());
+            rules.retain(|(_, accept)| is_other(accept) || comments.contains(&accept.comment()));
+            changed |= rules.len() < count;
+            let Some(deny) = model::blocked_at(chains, chain, self.pods, traffic) else { continue };
+            // The model does not evaluate ports, so the rules for nodes are checked by their position.
+            let effective = rules.iter().filter(|(index, accept)| !is_other(accept) && *index < deny);
+            if wanted.is_empty() || (traffic == Traffic::Nodes && effective.count() == wanted.len()) {
+                continue;
+            }
+            rules.retain(|(_, accept)| is_other(accept));
+            rules.extend(wanted.into_iter().map(|accept| (if accept.goes_first() { 0 } else { deny }, accept)));
+            changed = true;
+        }
+        rules.sort_by_key(|(index, accept)| (*index, !accept.goes_first()));
+        changed.then_some(rules)
+    }
+}
+
+impl Selector {
+    /// The addresses that it selects; `None` if it selects by interface.
+    pub(super) fn range(self) -> Option<Range> {
+        match self {
+            Self::Links => None,
+            Self::Pods(range) => Some(range),
+            Self::Node(node) => Some((node.address, 32)),
+        }
+    }
+
+    fn traffic(self) -> Traffic {
+        match self {
+            Self::Links => Traffic::Links,
+            Self::Pods(_) => Traffic::Routed,
+            Self::Node(_) => Traffic::Nodes,
+        }
+    }
+
+    fn rules(self) -> impl Iterator<Item = Accept> {
+        let templates = match self {
+            Self::Links => LINK_RULES,
+            Self::Pods(_) => ROUTED_RULES,
+            Self::Node(_) => NODE_RULES,
+        };
+        templates.iter().map(move |&(hook, sides, connections, label)| Accept {
+            hook,
+            selector: self,
+            sides,
+            connections,
+            label,
+        })
+    }
+
+    /// Parses the last word of a comment.
+    fn parse(word: &str) -> Option<Self> {
+        let (address, suffix) = word.split_once('/')?;
+        let Some((address, port)) = address.split_once(':') else {
+            return Some(Self::Pods((address.parse().ok()?, suffix.parse().ok()?)));
+        };
+        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| protocol_name(*it) == suffix)?;
+        Some(Self::Node(NodePort { address: address.parse().ok()?, protocol, port: port.parse().ok()? }))
+    }
+}
 
 impl Accept {
-    const fn new(hook: Hook, pod: Side, connections: Connections, comment: &'static str) -> Self {
-        Self { hook, pod, connections, comment }
-    }
-
-    /// The rules for a chain whose default deny is at `blocked_at`, each with the index to insert it before, ascending.
-    pub(super) fn plan(chain: &Chain, blocked_at: usize) -> Vec<(usize, &'static Self)> {
-        let rules = ALL.iter().filter(|accept| Some(accept.hook) == chain.hook);
-        rules.map(|accept| (if accept.goes_first() { 0 } else { blocked_at }, accept)).collect()
-    }
-
     /// Returns the rules for an input chain that does not start with the rule for Services on the node: that rule,
     /// followed by corten's existing rules in the chain.
-    pub(super) fn plan_services(chain: &Chain) -> Option<Vec<(usize, &'static Self)>> {
-        let first = ALL.iter().find(|accept| accept.goes_first() && Some(accept.hook) == chain.hook)?;
-        let present = chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::from_rule(rule)?)));
+    pub(super) fn plan_services(chain: &Chain) -> Option<Vec<(usize, Self)>> {
+        let first = Selector::Links.rules().find(|accept| accept.goes_first() && Some(accept.hook) == chain.hook)?;
+        let present = Self::present(chain).into_iter();
         let is_done = present.clone().any(|(index, accept)| index == 0 && accept.goes_first());
         (!is_done).then(|| [(0, first)].into_iter().chain(present.filter(|(_, accept)| !accept.goes_first())).collect())
     }
 
+    /// Corten's rules in a chain, with their indexes.
+    fn present(chain: &Chain) -> Vec<(usize, Self)> {
+        chain.rules.iter().enumerate().filter_map(|(index, rule)| Some((index, Self::from_rule(rule)?))).collect()
+    }
+
     /// Recognizes a rule that was added earlier.
-    pub(super) fn from_rule(rule: &Rule) -> Option<&'static Self> {
-        ALL.iter().find(|accept| accept.comment == rule.comment)
+    pub(super) fn from_rule(rule: &Rule) -> Option<Self> {
+        let last_word = rule.comment.strip_prefix("corten: ")?.rsplit(' ').next()?;
+        Selector::parse(last_word).unwrap_or(Selector::Links).rules().find(|accept| accept.comment() == rule.comment)
+    }
+
+    /// Identifies the rule, also for later versions.
+    pub(super) fn comment(&self) -> String {
+        let label = self.label;
+        match self.selector {
+            Selector::Links => format!("corten: {label}"),
+            Selector::Pods((network, length)) => format!("corten: {label} {network}/{length}"),
+            Selector::Node(NodePort { address, protocol, port }) => {
+                format!("corten: {label} {address}:{port}/{}", protocol_name(protocol))
+            }
+        }
     }
 
     /// Closing a port to the world, as in `ufw deny 6443`, must not cut pods off from the `kubernetes` Service.
@@ -64,23 +213,44 @@ impl Accept {
 
     /// The rule in the syntax of iptables.
     pub(super) fn iptables(&self) -> String {
-        let option = if self.pod == Side::Source { "-i" } else { "-o" };
-        let state = match self.connections {
-            Connections::All => "",
-            Connections::Established => " -m conntrack --ctstate RELATED,ESTABLISHED",
-            Connections::Redirected => " -m conntrack --ctstate DNAT",
+        let ends = self.sides.iter().map(|side| match (self.selector.range(), side) {
+            (None, Side::Source) => format!("-i {PREFIX}+"),
+            (None, Side::Destination) => format!("-o {PREFIX}+"),
+            (Some((network, length)), Side::Source) => format!("-s {network}/{length}"),
+            (Some((network, length)), Side::Destination) => format!("-d {network}/{length}"),
+        });
+        let details = match (self.selector, self.connections) {
+            (Selector::Node(node), _) => format!(" -p {} --dport {}", protocol_name(node.protocol), node.port),
+            (_, Connections::All) => String::new(),
+            (_, Connections::Established) => " -m conntrack --ctstate RELATED,ESTABLISHED".to_owned(),
+            (_, Connections::Redirected) => " -m conntrack --ctstate DNAT".to_owned(),
         };
-        format!("{option} {PREFIX}+{state} -j ACCEPT")
+        format!("{}{details} -j ACCEPT", ends.collect::<Vec<_>>().join(" "))
     }
 
     /// The rule in the syntax of nft.
     pub(super) fn nft(&self) -> String {
-        let key = if self.pod == Side::Source { "iifname" } else { "oifname" };
-        let state = match self.connections {
-            Connections::All => "",
-            Connections::Established => " ct state established,related",
-            Connections::Redirected => " ct status dnat",
+        let ends = self.sides.iter().map(|side| match (self.selector.range(), side) {
+            (None, Side::Source) => format!("iifname \"{PREFIX}*\""),
+            (None, Side::Destination) => format!("oifname \"{PREFIX}*\""),
+            (Some((network, length)), Side::Source) => format!("ip saddr {network}/{length}"),
+            (Some((network, length)), Side::Destination) => format!("ip daddr {network}/{length}"),
+        });
+        let details = match (self.selector, self.connections) {
+            (Selector::Node(node), _) => format!(" {} dport {}", protocol_name(node.protocol), node.port),
+            (_, Connections::All) => String::new(),
+            (_, Connections::Established) => " ct state established,related".to_owned(),
+            (_, Connections::Redirected) => " ct status dnat".to_owned(),
         };
-        format!("{key} \"{PREFIX}*\"{state} accept")
+        format!("{}{details} accept", ends.collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// The name of a protocol in firewall rules.
+pub(super) fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+        Protocol::Sctp => "sctp",
     }
 }

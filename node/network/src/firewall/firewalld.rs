@@ -1,15 +1,22 @@
-//! firewalld 2.2 and later, which locks its table against other programs: pod links join its trusted zone.
+//! firewalld 2.2 and later, which locks its table against other programs: pod links join its trusted zone, and
+//! other nodes get rich rules.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::accept::{NodePort, PeerAccess, protocol_name};
+use super::model::Chains;
 use super::program;
+use crate::Range;
 use crate::links::PREFIX;
 
 pub(super) const TABLE: &str = "firewalld";
 const ZONE: &str = "--zone=trusted";
+/// Start of corten's rich rules. The priority identifies them, and puts them after the administrator's rules.
+const RICH_RULE: &str = r#"rule priority="32067" family="ipv4" source address=""#;
 
 /// Adds pod links to the trusted zone, in the runtime configuration only.
 pub(super) fn trust() -> io::Result<()> {
@@ -31,6 +38,90 @@ pub(super) fn untrust() -> io::Result<()> {
 /// The equivalent of [`trust`] for a shell.
 pub(super) fn command(permanent: bool) -> String {
     format!("firewall-cmd{} {ZONE} --add-interface={PREFIX}+", if permanent { " --permanent" } else { "" })
+}
+
+/// The permanent equivalent, for a shell, of trusting the pods of other nodes.
+pub(super) fn source_command((network, length): Range) -> String {
+    format!("firewall-cmd --permanent {ZONE} --add-source={network}/{length}")
+}
+
+/// Opens ports to other nodes in every active zone, and trusts the pod range if it is `routed` over the uplink. Removes
+/// what an earlier call added beyond that. Changes the runtime configuration only.
+pub(super) fn sync_peers(chains: &Chains, peers: &PeerAccess, routed: Option<Range>) -> io::Result<()> {
+    // Rich rules with a positive priority are in these chains. A single node never has to run the client.
+    let has_rich_rules = chains.iter().any(|(name, chain)| name.ends_with("_post") && !chain.rules.is_empty());
+    let client = match client() {
+        Ok(client) if has_rich_rules || !peers.inbound.is_empty() || routed.is_some() => client,
+        Err(error) if !peers.inbound.is_empty() => return Err(error),
+        _ => return Ok(()),
+    };
+    for zone in zones(&program::run(&client, &["--list-all-zones"], "")?) {
+        for option in zone.changes(peers, routed) {
+            let name = format!("--zone={}", zone.name);
+            let arguments: Vec<&str> = [&name].into_iter().chain(&option).map(String::as_str).collect();
+            program::run(&client, &arguments, "")?;
+            tracing::info!("changed the firewall for other nodes: firewall-cmd {}", arguments.join(" "));
+        }
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct Zone {
+    name: String,
+    is_active: bool,
+    sources: BTreeSet<String>,
+    /// Only corten's.
+    rich_rules: BTreeSet<String>,
+}
+
+/// Parses the output of `--list-all-zones`.
+fn zones(listing: &str) -> Vec<Zone> {
+    let mut zones: Vec<Zone> = Vec::new();
+    for line in listing.lines().filter(|line| !line.is_empty()) {
+        if !line.starts_with(char::is_whitespace) {
+            let (name, notes) = line.split_once(' ').unwrap_or((line, ""));
+            let is_active = notes.contains("active") || notes.contains("default");
+            zones.push(Zone { name: name.to_owned(), is_active, ..Zone::default() });
+        } else if let Some(zone) = zones.last_mut() {
+            let line = line.trim();
+            zone.sources.extend(line.strip_prefix("sources:").unwrap_or_default().split_whitespace().map(Into::into));
+            zone.rich_rules.extend(line.starts_with(RICH_RULE).then(|| line.to_owned()));
+        }
+    }
+    zones
+}
+
+impl Zone {
+    /// The options of the firewall-cmd calls that bring the zone up to date, in order.
+    fn changes(&self, peers: &PeerAccess, routed: Option<Range>) -> Vec<Vec<String>> {
+        const SOURCE_RULE_END: &str = "\" accept";
+        let (mut rules, mut sources) = (BTreeSet::new(), (Vec::new(), Vec::new()));
+        if self.name == "trusted" {
+            // A rich rule records each source that corten added, so that the administrator's sources stay.
+            let recorded =
+                |rule: &String| Some(rule.strip_prefix(RICH_RULE)?.strip_suffix(SOURCE_RULE_END)?.to_owned());
+            let ours: Vec<String> = self.rich_rules.iter().filter_map(recorded).collect();
+            let wanted = routed.map(|(network, length)| format!("{network}/{length}"));
+            let missing = wanted.iter().filter(|source| !self.sources.contains(*source));
+            let kept = ours.iter().filter(|source| wanted.as_ref() == Some(source));
+            rules.extend(missing.clone().chain(kept).map(|source| format!("{RICH_RULE}{source}{SOURCE_RULE_END}")));
+            let stale = ours.iter().filter(|source| wanted.as_ref() != Some(source) && self.sources.contains(*source));
+            sources = (missing.cloned().collect(), stale.cloned().collect());
+        } else if self.is_active {
+            rules.extend(peers.inbound.iter().map(|NodePort { address, protocol, port }| {
+                format!(r#"{RICH_RULE}{address}" port port="{port}" protocol="{}" accept"#, protocol_name(*protocol))
+            }));
+        }
+        let calls = [
+            ("add-rich-rule", rules.difference(&self.rich_rules).cloned().collect()),
+            ("add-source", sources.0),
+            ("remove-source", sources.1),
+            ("remove-rich-rule", self.rich_rules.difference(&rules).cloned().collect()),
+        ];
+        let calls = calls.into_iter().filter(|(_, values)| !values.is_empty());
+        calls.map(|(option, values)| values.iter().map(|value| format!("--{option}={value}")).collect()).collect()
+    }
 }
 
 /// Finds firewall-cmd, provided that it would reach the firewalld of this network namespace. The system bus is a file,

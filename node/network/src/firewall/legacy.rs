@@ -110,11 +110,11 @@ fn extension_name(extension: &[u8]) -> Option<String> {
 }
 
 /// Replaces our rules in a chain, in one transaction.
-pub(super) fn write(name: &str, chain: &Chain, rules: &[(usize, &Accept)]) -> io::Result<()> {
-    let spec = |accept: &Accept| format!("{} -m comment --comment \"{}\"", accept.iptables(), accept.comment);
+pub(super) fn write(name: &str, chain: &Chain, rules: &[(usize, Accept)]) -> io::Result<()> {
+    let spec = |accept: &Accept| format!("{} -m comment --comment \"{}\"", accept.iptables(), accept.comment());
     let mut script = format!("*{TABLE}\n");
     for accept in chain.rules.iter().filter_map(Accept::from_rule) {
-        script += &format!("-D {name} {}\n", spec(accept));
+        script += &format!("-D {name} {}\n", spec(&accept));
     }
     for (before, accept) in rules.iter().rev() {
         let number = 1 + chain.rules[..*before].iter().filter(|rule| Accept::from_rule(rule).is_none()).count();

@@ -1,4 +1,4 @@
-//! Lets pod traffic through the host's firewall.
+//! Lets the traffic of pods and between nodes through the host's firewall.
 //!
 //! An accept in our table cannot override a drop in another, so the accept rules go into each chain that would drop.
 //! Their comments identify them; no other state is kept.
@@ -11,6 +11,7 @@ mod nft;
 mod program;
 mod xtables;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,9 @@ use std::time::Duration;
 use corten_base::try_blocking;
 use tokio::sync::watch;
 
-use self::accept::Accept;
-use self::model::{Chains, Condition};
+use self::accept::{Accept, Needs};
+pub(crate) use self::accept::{NodePort, PeerAccess};
+use self::model::{Chains, Condition, Traffic};
 use crate::netlink::{Events, Socket};
 use crate::nftables::{DELETE_RULE, IP};
 use crate::problems::{Problems, Source};
@@ -30,7 +32,7 @@ const LEGACY_POLL: Duration = Duration::from_secs(1);
 const MIN_RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 
-/// Connects the firewall loop with the connectivity probe.
+/// Connects the firewall loop with the connectivity probe and the overlay.
 #[derive(Default)]
 pub(crate) struct Signals {
     /// Changes after each successful reconcile.
@@ -38,6 +40,8 @@ pub(crate) struct Signals {
     /// Set once the probe could not reach DNS or the API server. The cause is usually a deny rule that the model cannot
     /// evaluate, such as one for a port.
     pub(crate) services_blocked: watch::Sender<bool>,
+    /// `None` until the nodes are known. The rules for them stay as they are meanwhile.
+    pub(crate) peers: watch::Sender<Option<Arc<PeerAccess>>>,
 }
 
 /// Reconciles now and after every change of the firewall. Returns only if it cannot subscribe to changes.
@@ -48,7 +52,9 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
         tracing::warn!(%error, "cannot remove the firewall rules of an earlier run");
     }
     let (mut retry, mut services_blocked) = (MIN_RETRY, signals.services_blocked.subscribe());
+    let mut peers = signals.peers.subscribe();
     loop {
+        let needs = Needs { pods, peers: peers.borrow_and_update().clone() };
         if manage && *services_blocked.borrow_and_update() {
             let socket = Arc::clone(&socket);
             // The probe reports the consequence.
@@ -58,7 +64,7 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
         }
         let (socket, legacy_before) = (Arc::clone(&socket), try_blocking(legacy::read).await.ok().flatten());
         let result =
-            try_blocking(move || if manage { repair(&socket, pods) } else { inspect(&socket, pods, false) }).await;
+            try_blocking(move || if manage { repair(&socket, &needs) } else { inspect(&socket, &needs, false) }).await;
         let failed = result.as_ref().map_or(true, |found| manage && !found.is_empty());
         // A first failure is usually a race with a firewall that is still loading.
         if !failed || retry > MIN_RETRY {
@@ -73,6 +79,7 @@ pub(crate) async fn run(config: &Config, services_port: u32, signals: &Signals, 
         signals.reconciled.send_replace(());
         tokio::select! {
             _ = services_blocked.changed() => {}
+            _ = peers.changed() => {}
             // Tables, chains and rules; not the set elements that tools such as fail2ban keep changing.
             () = events.changed(|message| message.kind <= DELETE_RULE) => {}
             () = legacy_changed(legacy_before) => {}
@@ -92,7 +99,7 @@ async fn legacy_changed(before: Option<Table>) {
 /// Reports the tables that block pods and would not be repaired. Changes nothing.
 pub(crate) fn diagnose(pods: Range, manage: bool) -> Vec<Problem> {
     Socket::netfilter()
-        .and_then(|socket| inspect(&socket, pods, manage))
+        .and_then(|socket| inspect(&socket, &Needs { pods, peers: None }, manage))
         .unwrap_or_else(|error| vec![unreadable(&error)])
 }
 
@@ -105,6 +112,9 @@ pub(crate) fn purge() -> io::Result<()> {
             if table.is_firewalld() && conditions.any(|(condition, _)| matches!(condition, Condition::PodLink(_))) {
                 firewalld::untrust()?;
             }
+            if table.is_firewalld() {
+                firewalld::sync_peers(&table.chains, &PeerAccess::default(), None)?;
+            }
             continue;
         }
         for (name, chain) in &table.chains {
@@ -116,29 +126,38 @@ pub(crate) fn purge() -> io::Result<()> {
     Ok(())
 }
 
-fn inspect(socket: &Socket, pods: Range, manage: bool) -> io::Result<Vec<Problem>> {
-    let problems = blocking_tables(socket, pods)?.filter_map(|table| {
+fn inspect(socket: &Socket, needs: &Needs, manage: bool) -> io::Result<Vec<Problem>> {
+    let tables = read(socket)?;
+    let problems = tables.iter().filter(|table| table.blocks(needs)).filter_map(|table| {
         let why = if manage {
             table.check_writable().err()?.to_string()
         } else {
             "--disable-firewall-rules is set".to_owned()
         };
-        Some(table.problem(pods, &why))
+        Some(table.problem(needs, &why))
     });
     Ok(problems.collect())
 }
 
-fn repair(socket: &Socket, pods: Range) -> io::Result<Vec<Problem>> {
+fn repair(socket: &Socket, needs: &Needs) -> io::Result<Vec<Problem>> {
     let (mut problems, mut changed) = (Vec::new(), false);
-    for table in blocking_tables(socket, pods)? {
-        match table.allow(socket, pods) {
-            Ok(()) => changed = true,
-            Err(error) => problems.push(table.problem(pods, &format!("adding rules failed: {error}"))),
+    for table in read(socket)? {
+        match table.allow(socket, needs) {
+            Ok(wrote) => changed |= wrote,
+            Err(error) if table.blocks(needs) => {
+                problems.push(table.problem(needs, &format!("adding rules failed: {error}")));
+            }
+            Err(error) => problems.push(Problem {
+                reason: "FirewallBlocksNodes",
+                message: format!("cannot update the rules for other nodes in table {}: {error}", table.label()),
+                remedy: "open the overlay and kubelet ports to the other nodes, and set --disable-firewall-rules"
+                    .to_owned(),
+            }),
         }
     }
     if changed && problems.is_empty() {
-        problems
-            .extend(blocking_tables(socket, pods)?.map(|table| table.problem(pods, "the added rules had no effect")));
+        let blocking = read(socket)?.into_iter().filter(|table| table.blocks(needs));
+        problems.extend(blocking.map(|table| table.problem(needs, "the added rules had no effect")));
     }
     Ok(problems)
 }
@@ -149,7 +168,7 @@ fn allow_services(socket: &Socket) -> io::Result<()> {
         for (name, chain) in table.chains.iter().filter(|(_, chain)| model::can_deny(&table.chains, chain)) {
             if let Some(rules) = Accept::plan_services(chain) {
                 table.write(socket, name, &rules)?;
-                log_added(&table.command(name, rules[0].1));
+                log_added(&table.command(name, &rules[0].1));
             }
         }
     }
@@ -169,10 +188,6 @@ pub(crate) fn foreign_tables() -> io::Result<Vec<String>> {
 
 fn read(socket: &Socket) -> io::Result<Vec<Table>> {
     Ok(nft::read(socket)?.into_iter().chain(legacy::read()?).collect())
-}
-
-fn blocking_tables(socket: &Socket, pods: Range) -> io::Result<impl Iterator<Item = Table>> {
-    Ok(read(socket)?.into_iter().filter(move |table| table.plan(pods).next().is_some()))
 }
 
 fn unreadable(error: &io::Error) -> Problem {
@@ -202,11 +217,20 @@ enum Backend {
 }
 
 impl Table {
-    /// The chains that block pods, each with the rules to insert.
-    fn plan(&self, pods: Range) -> impl Iterator<Item = (&str, Vec<(usize, &'static Accept)>)> {
+    /// The chains that block pods, each with the rules that would unblock them. The ports of nodes are left out: the
+    /// model cannot tell whether the administrator has opened them.
+    fn missing(&self, needs: &Needs) -> impl Iterator<Item = (&str, Vec<Accept>)> {
         self.chains.iter().filter_map(move |(name, chain)| {
-            Some((name.as_str(), Accept::plan(chain, model::blocked_at(&self.chains, chain, pods)?)))
+            let rules = [Traffic::Links, Traffic::Routed]
+                .into_iter()
+                .filter(|traffic| model::blocked_at(&self.chains, chain, needs.pods, *traffic).is_some())
+                .flat_map(|traffic| needs.rules(chain, traffic).unwrap_or_default());
+            Some((name.as_str(), rules.collect::<Vec<_>>())).filter(|(_, rules)| !rules.is_empty())
         })
+    }
+
+    fn blocks(&self, needs: &Needs) -> bool {
+        self.missing(needs).next().is_some()
     }
 
     fn is_firewalld(&self) -> bool {
@@ -222,19 +246,42 @@ impl Table {
         }
     }
 
-    fn allow(&self, socket: &Socket, pods: Range) -> io::Result<()> {
-        self.check_writable()?;
+    /// Adds the missing rules and removes those for former nodes. Returns whether it changed anything.
+    fn allow(&self, socket: &Socket, needs: &Needs) -> io::Result<bool> {
         if self.backend == Backend::Locked {
-            return firewalld::trust().map(|()| log_added(&firewalld::command(false)));
+            return self.allow_locked(needs);
         }
-        for (chain, rules) in self.plan(pods) {
-            self.write(socket, chain, &rules)?;
-            rules.iter().for_each(|(_, accept)| log_added(&self.command(chain, accept)));
+        let mut changed = false;
+        for (name, chain) in &self.chains {
+            let Some(rules) = needs.plan(&self.chains, chain) else { continue };
+            self.write(socket, name, &rules)?;
+            let present: BTreeSet<&str> = chain.rules.iter().map(|rule| rule.comment.as_str()).collect();
+            let added = rules.iter().filter(|(_, accept)| !present.contains(accept.comment().as_str()));
+            added.for_each(|(_, accept)| log_added(&self.command(name, accept)));
+            changed = true;
         }
-        Ok(())
+        Ok(changed)
     }
 
-    fn write(&self, socket: &Socket, chain: &str, rules: &[(usize, &Accept)]) -> io::Result<()> {
+    fn allow_locked(&self, needs: &Needs) -> io::Result<bool> {
+        if self.blocks(needs) {
+            self.check_writable()?;
+        }
+        if !self.is_firewalld() {
+            return Ok(false);
+        }
+        let blocks_links = self.blocks(&Needs { pods: needs.pods, peers: None });
+        if blocks_links {
+            firewalld::trust()?;
+            log_added(&firewalld::command(false));
+        }
+        if let Some(peers) = &needs.peers {
+            firewalld::sync_peers(&self.chains, peers, peers.is_routed.then_some(needs.pods))?;
+        }
+        Ok(self.blocks(needs))
+    }
+
+    fn write(&self, socket: &Socket, chain: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
         match self.backend {
             Backend::Legacy => legacy::write(chain, &self.chains[chain], rules),
             _ => nft::write(socket, self, chain, rules),
@@ -262,10 +309,12 @@ impl Table {
         }
     }
 
-    fn problem(&self, pods: Range, why: &str) -> Problem {
-        let chains: Vec<&str> = self.plan(pods).map(|(chain, _)| chain).collect();
+    fn problem(&self, needs: &Needs, why: &str) -> Problem {
+        let chains: Vec<&str> = self.missing(needs).map(|(chain, _)| chain).collect();
         let commands =
-            self.plan(pods).flat_map(|(chain, rules)| rules.into_iter().map(|(_, accept)| self.command(chain, accept)));
+            self.missing(needs).flat_map(|(chain, rules)| rules.into_iter().map(|accept| self.command(chain, &accept)));
+        let is_routed = needs.peers.as_ref().is_some_and(|peers| peers.is_routed);
+        let source = if is_routed { firewalld::source_command(needs.pods) + "; " } else { String::new() };
         let commands = commands.collect::<Vec<_>>().join("; ");
         Problem {
             reason: "FirewallBlocksPods",
@@ -275,7 +324,7 @@ impl Table {
                 chains.join(", ")
             ),
             remedy: match self.backend {
-                _ if self.is_firewalld() => format!("run: {}; firewall-cmd --reload", firewalld::command(true)),
+                _ if self.is_firewalld() => format!("run: {}; {source}firewall-cmd --reload", firewalld::command(true)),
                 Backend::Locked => format!("configure that program with the equivalent of: {commands}"),
                 _ => format!("add these rules, also to the firewall's saved configuration: {commands}"),
             },

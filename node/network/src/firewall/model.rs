@@ -95,16 +95,35 @@ pub(super) enum Action {
     Goto(String),
 }
 
-/// If a base chain blocks pod traffic, the index at which accept rules belong: before the default deny and the rule
-/// that logs for it, after everything else.
-pub(super) fn blocked_at(chains: &Chains, chain: &Chain, pods: Range) -> Option<usize> {
-    use Peer::{Host, Outside, Pod};
-    let flows: &[_] = match chain.hook? {
-        Hook::Input => &[(Pod, Host, NEW)],
-        Hook::Forward => {
+/// A class of traffic that has its own accept rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Traffic {
+    /// On corten's links: those of pods, and the tunnel.
+    Links,
+    /// To and from the pods of other nodes, routed over the uplink.
+    Routed,
+    /// To and from the ports of nodes.
+    Nodes,
+}
+
+/// If a base chain blocks a class of traffic, the index at which accept rules belong: before the default deny and the
+/// rule that logs for it, after everything else.
+pub(super) fn blocked_at(chains: &Chains, chain: &Chain, pods: Range, traffic: Traffic) -> Option<usize> {
+    use Peer::{Host, HostGateway, Outside, Pod, RemotePod};
+    let flows: &[_] = match (traffic, chain.hook?) {
+        (Traffic::Links, Hook::Input) => &[(Pod, Host, NEW)],
+        (Traffic::Links, Hook::Forward) => {
             &[(Pod, Pod, NEW), (Pod, Outside, NEW), (Outside, Pod, NEW | DNAT), (Outside, Pod, ESTABLISHED)]
         }
-        Hook::Output => &[(Host, Pod, NEW)],
+        (Traffic::Links, Hook::Output) => &[(Host, Pod, NEW)],
+        (Traffic::Routed, Hook::Input) => &[(RemotePod, HostGateway, NEW), (RemotePod, Host, ESTABLISHED)],
+        (Traffic::Routed, Hook::Forward) => {
+            &[(RemotePod, Pod, NEW), (Outside, RemotePod, NEW | DNAT), (RemotePod, Outside, ESTABLISHED)]
+        }
+        (Traffic::Routed, Hook::Output) => &[(Host, RemotePod, NEW)],
+        (Traffic::Nodes, Hook::Input) => &[(Outside, Host, NEW)],
+        (Traffic::Nodes, Hook::Forward) => &[],
+        (Traffic::Nodes, Hook::Output) => &[(Host, Outside, NEW)],
     };
     let packets = flows.iter().flat_map(|&(from, to, state)| {
         [libc::IPPROTO_TCP as u8, libc::IPPROTO_UDP as u8].map(|protocol| Packet { from, to, state, protocol, pods })
@@ -134,7 +153,11 @@ pub(super) fn can_deny(chains: &Chains, chain: &Chain) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Peer {
     Pod,
+    /// Has a pod address, but is not behind one of corten's links.
+    RemotePod,
     Host,
+    /// The host, at the gateway address of its pod CIDR.
+    HostGateway,
     Outside,
 }
 
@@ -183,16 +206,17 @@ impl Packet {
     }
 
     fn matches(&self, rule: &Rule) -> bool {
-        let is_pod = |side| Peer::Pod == if side == Side::Source { self.from } else { self.to };
+        let peer = |side| if side == Side::Source { self.from } else { self.to };
+        let has_pod_address = |side| matches!(peer(side), Peer::Pod | Peer::RemotePod | Peer::HostGateway);
         rule.conditions.iter().all(|&(condition, negated)| {
             let holds = match condition {
-                Condition::PodLink(side) => is_pod(side),
+                Condition::PodLink(side) => peer(side) == Peer::Pod,
                 Condition::Address(side, range) => {
-                    range.1 == 0 || (is_pod(side) && range.1 <= self.pods.1 && in_range(range, self.pods.0))
+                    range.1 == 0 || (has_pod_address(side) && range.1 <= self.pods.1 && in_range(range, self.pods.0))
                 }
                 Condition::State(states) => self.state & states != 0,
                 Condition::Protocol(protocol) => self.protocol == protocol,
-                Condition::ToHost => self.to == Peer::Host,
+                Condition::ToHost => matches!(self.to, Peer::Host | Peer::HostGateway),
                 Condition::RateLimit => rule.action == Action::Log,
                 Condition::Unrelated => false,
                 Condition::Unknown => return false,

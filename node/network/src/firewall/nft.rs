@@ -2,11 +2,12 @@
 
 use std::io;
 
-use super::accept::{Accept, Connections};
+use super::accept::{Accept, Connections, NodePort, Selector, protocol_name};
 use super::model::{Action, Chain, Chains, Condition, DNAT, ESTABLISHED, Hook, RELATED, Rule, Side};
 use super::{Backend, Table, xtables};
+use crate::links::PREFIX;
 use crate::netlink::{Message, Socket, attribute, attributes, text, u32_at};
-use crate::nftables::expressions::{self, Meta, STATUS_DNAT, Verdict};
+use crate::nftables::expressions::{self, Meta, REGISTER, STATUS_DNAT, Verdict};
 use crate::nftables::{self, DELETE_RULE, GET_CHAIN, GET_RULE, GET_TABLE, INET, IP, NEW_RULE};
 
 /// Reads the foreign tables that see IPv4 packets.
@@ -21,7 +22,8 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
             (IP, "filter" | "mangle" | "raw" | "security") => Backend::IptablesNft,
             _ => Backend::Nftables,
         };
-        if [IP, INET].contains(&family) && flags & DORMANT == 0 && !crate::services::is_about_our_tables(&message) {
+        let is_ours = name == PREFIX || name.strip_prefix(PREFIX).is_some_and(|rest| rest.starts_with('-'));
+        if [IP, INET].contains(&family) && flags & DORMANT == 0 && !is_ours {
             tables.push(Table { backend, family, name, chains: Chains::new() });
         }
     }
@@ -54,18 +56,26 @@ pub(super) fn read(socket: &Socket) -> io::Result<Vec<Table>> {
 }
 
 /// Replaces our rules in a chain, in one transaction.
-pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize, &Accept)]) -> io::Result<()> {
+pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize, Accept)]) -> io::Result<()> {
     let (mut batch, id, existing) = (nftables::begin(), (table.family, &*table.name), &table.chains[name].rules);
     for (before, accept) in rules {
         let next = existing.get(*before);
         let flags = libc::NLM_F_CREATE | if next.is_none() { libc::NLM_F_APPEND } else { 0 };
         nftables::push(&mut batch, id, NEW_RULE, flags, |a| {
             a.text(2, name);
-            a.nest(4, |a| write_rule(&mut expressions::Rule(a), accept, table.backend));
+            a.nest(4, |a| write_rule(&mut expressions::Rule(a), accept, table));
+            if let (Selector::Node(node), Backend::IptablesNft) = (accept.selector, table.backend) {
+                // The port match of iptables checks the rule's protocol (NFTA_RULE_COMPAT).
+                a.nest(5, |a| {
+                    a.number_be(1, node.protocol as u32);
+                    a.number_be(2, 0);
+                });
+            }
             if let Some(next) = next {
                 a.put(6, &next.handle.to_be_bytes());
             }
-            a.put(7, &[&[0, accept.comment.len() as u8 + 1], accept.comment.as_bytes(), &[0]].concat());
+            let comment = accept.comment();
+            a.put(7, &[&[0, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat());
         });
     }
     for rule in existing.iter().filter(|rule| Accept::from_rule(rule).is_some()) {
@@ -77,8 +87,33 @@ pub(super) fn write(socket: &Socket, table: &Table, name: &str, rules: &[(usize,
     socket.commit(&nftables::end(batch))
 }
 
-fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, backend: Backend) {
-    rule.is_pod_link(if accept.pod == Side::Source { Meta::InputName } else { Meta::OutputName });
+fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Table) {
+    let backend = table.backend;
+    if table.family == INET && accept.selector != Selector::Links {
+        rule.expression("meta", |a| {
+            a.number_be(1, REGISTER);
+            a.number_be(2, libc::NFT_META_NFPROTO as u32);
+        });
+        rule.compare(REGISTER, true, &[IP]);
+    }
+    for side in accept.sides {
+        match (accept.selector.range(), side) {
+            (None, Side::Source) => rule.is_pod_link(Meta::InputName),
+            (None, Side::Destination) => rule.is_pod_link(Meta::OutputName),
+            (Some(range), Side::Source) => rule.source_in(range, true),
+            (Some(range), Side::Destination) => rule.destination_in(range, true),
+        }
+    }
+    if let Selector::Node(NodePort { protocol, port, .. }) = accept.selector {
+        rule.meta(Meta::Protocol, REGISTER);
+        rule.compare(REGISTER, true, &[protocol as u8]);
+        if backend == Backend::IptablesNft {
+            rule.xtables_match(protocol_name(protocol), 0, &xtables::destination_port(port));
+        } else {
+            rule.destination_port(REGISTER);
+            rule.compare(REGISTER, true, &port.to_be_bytes());
+        }
+    }
     let states = if accept.connections == Connections::Redirected { DNAT } else { ESTABLISHED | RELATED };
     match accept.connections {
         Connections::All => {}

@@ -9,7 +9,8 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 const TIMEOUT: Timespec = Timespec { tv_sec: 15, tv_nsec: 0 };
-const MAX_OUTPUT_BYTES: u64 = 4096;
+const MAX_OUTPUT_BYTES: u64 = 4 << 20;
+const MAX_ERROR_CHARS: usize = 4096;
 
 /// Searches PATH and the system directories, which PATH may lack.
 pub(super) fn find(name: &str) -> io::Result<PathBuf> {
@@ -42,10 +43,11 @@ pub(super) fn run(program: &Path, arguments: &[&str], input: &str) -> io::Result
     let mut bytes = Vec::new();
     output.rewind()?;
     output.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes).trim().replace('\n', " ");
+    let text = String::from_utf8_lossy(&bytes).trim().to_owned();
     if status.success() {
         Ok(text)
     } else {
+        let text: String = text.replace('\n', " ").chars().take(MAX_ERROR_CHARS).collect();
         Err(io::Error::other(format!("{} failed ({status}): {text}", program.display())))
     }
 }

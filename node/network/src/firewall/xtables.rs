@@ -44,6 +44,13 @@ pub(super) fn read_target(name: &str) -> Action {
     }
 }
 
+/// The data of `-m tcp --dport` and `-m udp --dport`: the range of source ports, that of destination ports, and flags.
+pub(super) fn destination_port(port: u16) -> Vec<u8> {
+    let mut data = [0, u16::MAX, port, port].map(u16::to_ne_bytes).concat();
+    data.resize(12_usize.next_multiple_of(align_of::<u64>()), 0);
+    data
+}
+
 /// The data of `-m conntrack --ctstate`.
 pub(super) fn conntrack(states: u16) -> Vec<u8> {
     let mut data = vec![0; 164_usize.next_multiple_of(align_of::<u64>())];

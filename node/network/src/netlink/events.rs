@@ -30,15 +30,19 @@ impl Events {
     /// Subscribes to nftables changes, except those made through the socket with port ID `ignored`. The kernel drops
     /// these, so a large transaction of ours cannot overflow the queue and pass for a foreign change.
     pub(crate) fn nftables(ignored: u32) -> io::Result<Self> {
+        Self::nftables_except(&[ignored])
+    }
+
+    /// Like [`Self::nftables`], for several sockets.
+    pub(crate) fn nftables_except(ignored: &[u32]) -> io::Result<Self> {
         const PORT_ID_OFFSET: u32 = 12;
         let events = Self::open(Some(NETFILTER), &[libc::NFNLGRP_NFTABLES as u32])?;
         let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-        let mut filter = [
-            step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PORT_ID_OFFSET),
-            step(libc::BPF_JMP | libc::BPF_JEQ, 1, ignored.to_be()),
-            step(libc::BPF_RET, 0, 0),
-            step(libc::BPF_RET, 0, u32::MAX),
-        ];
+        let mut filter = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PORT_ID_OFFSET)];
+        for port_id in ignored {
+            filter.extend([step(libc::BPF_JMP | libc::BPF_JEQ, 1, port_id.to_be()), step(libc::BPF_RET, 0, 0)]);
+        }
+        filter.push(step(libc::BPF_RET, 0, u32::MAX));
         crate::sys::attach_filter(events.socket.as_fd(), &mut filter)?;
         Ok(events)
     }

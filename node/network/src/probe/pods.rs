@@ -10,7 +10,7 @@ use hickory_proto::rr::{Name, RecordType};
 
 use crate::links::{self, in_namespace};
 use crate::netlink::Socket;
-use crate::{Config, dns, host, routing, sys};
+use crate::{Config, dns, host, ipam, routing, sys};
 
 /// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.
 const LINKS: [&str; 2] = ["corten-probe0", "corten-probe1"];
@@ -58,14 +58,14 @@ struct TestPod {
 }
 
 impl TestPod {
-    /// No real pod gets either of the first two addresses of a range.
+    /// Uses the first or the last address of the cluster CIDR. No node assigns these, to a pod or to itself.
     fn new(config: &Config, index: u8) -> io::Result<Self> {
-        let address = Ipv4Addr::from(u32::from(config.cluster_range.0) + u32::from(index));
+        let address = [config.cluster_range.0, ipam::last_address(config.cluster_range)][usize::from(index)];
         let current = || File::open("/proc/thread-self/ns/net");
         let namespace = in_namespace(&current()?, || sys::unshare_network().and_then(|()| current()))?;
         let socket = Socket::route()?;
-        let source = host::assigned_node_ip(&socket, config.node_ip)?;
-        links::create(&socket, LINKS[usize::from(index)], "connectivity probe", address, &namespace, source)?;
+        let uplink = host::Uplink::find(&socket, config)?;
+        links::create(&socket, LINKS[usize::from(index)], "connectivity probe", address, &namespace, uplink)?;
         Ok(Self { namespace, address })
     }
 }

@@ -8,10 +8,17 @@ use crate::common::echo::{request_tcp, serve_tcp};
 use crate::common::shell::{Daemon, sh, unshare_mounts};
 use crate::common::{Machine, NODE, Namespace, OUTSIDE, config, until};
 
-/// Runs a test on a node that has the firewall programs, which `cargo xtask test` unpacks. Its /run is empty, so the
-/// machine's own system bus is out of reach.
+/// Runs a test on a node that has the firewall programs.
 fn with_firewalls<F: Future<Output = ()>>(test: impl FnOnce(Namespace) -> F + Send + 'static) {
     let Some(machine) = Machine::new() else { return };
+    install_firewalls(&machine);
+    let outside = machine.outside.clone();
+    machine.run(move || test(outside));
+}
+
+/// Gives a node the firewall programs, which `cargo xtask test` unpacks. Its /run is empty, so the machine's own system
+/// bus is out of reach.
+pub(crate) fn install_firewalls(machine: &Machine) {
     let tree = std::env::var_os("CORTEN_FIREWALLS").expect("CORTEN_FIREWALLS is set by `cargo xtask test`");
     machine.node.run(move || {
         unshare_mounts();
@@ -24,8 +31,6 @@ fn with_firewalls<F: Future<Output = ()>>(test: impl FnOnce(Namespace) -> F + Se
             for p in iptables ip6tables; do for s in '' -save -restore; do ln -sf xtables-nft-multi /usr/sbin/$p$s; done; done
             cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf /etc/ufw; : >/etc/ufw/sysctl.conf");
     });
-    let outside = machine.outside.clone();
-    machine.run(move || test(outside));
 }
 
 /// Returns the problems of a firewall that blocks pods, whether or not Corten could repair them.
@@ -267,7 +272,7 @@ fn ufw_enabled_later_and_reloaded() {
     });
 }
 
-async fn start_firewalld(locks_table: &str) -> [Daemon; 2] {
+pub(crate) async fn start_firewalld(locks_table: &str) -> [Daemon; 2] {
     let bus = r#"<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default">
         <allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>"#;
     std::fs::write("/run/bus.conf", bus).expect("write");

@@ -1,0 +1,135 @@
+//! Reachability checks: test packets to the gateway address of each Ready peer, along the path of pod traffic.
+//!
+//! A peer is checked when it appears, becomes Ready or changes, and again only while the check fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_base::Backoff;
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::kernel::PathMtus;
+use super::ping::{self, TIMEOUT};
+
+/// Failed attempts before a peer is reported. They take about ten seconds, in which a starting peer sets up its side.
+const MAX_FAILURES: u32 = 4;
+const MIN_RETRY: Duration = Duration::from_millis(250);
+const MAX_RETRY: Duration = Duration::from_secs(30);
+/// Limits the number of open sockets.
+const MAX_CONCURRENT: usize = 32;
+/// The discard port. A refused connection is a response too, so nothing needs to listen.
+const TCP_PORT: u16 = 9;
+
+/// A peer to check. A change of any field restarts the check.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) address: Ipv4Addr,
+    pub(super) gateway: Ipv4Addr,
+    /// The MTU of local pods.
+    pub(super) mtu: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// With the path MTU.
+    Reachable(u32),
+    Unreachable,
+}
+
+type Outcomes = BTreeMap<Target, Outcome>;
+
+/// The running checks and their results.
+pub(super) struct Checks {
+    tasks: BTreeMap<Target, DropGuard>,
+    sender: watch::Sender<Outcomes>,
+    outcomes: watch::Receiver<Outcomes>,
+    permits: Arc<Semaphore>,
+}
+
+impl Default for Checks {
+    fn default() -> Self {
+        let (sender, outcomes) = watch::channel(Outcomes::new());
+        Self { tasks: BTreeMap::new(), sender, outcomes, permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
+    }
+}
+
+impl Checks {
+    /// Starts the checks of new targets, and forgets all others.
+    pub(super) fn set_targets(&mut self, targets: &[Target]) {
+        let targets: BTreeSet<&Target> = targets.iter().collect();
+        self.tasks.retain(|target, _| targets.contains(target));
+        self.sender.send_if_modified(|outcomes| {
+            outcomes.retain(|target, _| targets.contains(target));
+            false
+        });
+        for target in targets {
+            self.tasks.entry(target.clone()).or_insert_with(|| {
+                let cancel = CancellationToken::new();
+                let task = check(target.clone(), self.sender.clone(), Arc::clone(&self.permits));
+                tokio::spawn(cancel.clone().run_until_cancelled_owned(task));
+                cancel.drop_guard()
+            });
+        }
+    }
+
+    pub(super) fn path_mtus(&self) -> PathMtus {
+        let outcomes = self.outcomes.borrow();
+        let measured = outcomes.iter().filter_map(|(target, outcome)| match outcome {
+            Outcome::Reachable(mtu) => Some((target.clone(), *mtu)),
+            Outcome::Unreachable => None,
+        });
+        measured.collect()
+    }
+
+    pub(super) fn unreachable(&self) -> Vec<&Target> {
+        let outcomes = self.outcomes.borrow();
+        self.tasks.keys().filter(|target| outcomes.get(target) == Some(&Outcome::Unreachable)).collect()
+    }
+
+    /// Returns when a check has a new result. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        let _ = self.outcomes.changed().await; // `self` has a sender
+    }
+}
+
+async fn check(target: Target, outcomes: watch::Sender<Outcomes>, permits: Arc<Semaphore>) {
+    let publish = |outcome| outcomes.send_modify(|all| _ = all.insert(target.clone(), outcome));
+    let (mut backoff, mut failures) = (Backoff::new(MIN_RETRY, 2, MAX_RETRY), 0_u32);
+    let mtu = loop {
+        let permit = permits.acquire().await;
+        if let Some(mtu) = attempt(&target).await {
+            break mtu;
+        }
+        drop(permit);
+        failures = failures.saturating_add(1);
+        if failures == MAX_FAILURES {
+            publish(Outcome::Unreachable);
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    };
+    if mtu < target.mtu {
+        tracing::info!(node = target.name, mtu, "limiting the size of packets to a node with a smaller path MTU");
+    }
+    publish(Outcome::Reachable(mtu));
+}
+
+/// Returns the path MTU if the peer responds.
+async fn attempt(target: &Target) -> Option<u32> {
+    let measure = || ping::path_mtu(target.gateway, target.mtu);
+    if let Ok(mtu) = measure().await {
+        return Some(mtu);
+    }
+    // Some hosts ignore echo requests.
+    let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect((target.gateway, TCP_PORT))).await.ok()?;
+    if connected.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused) {
+        return None;
+    }
+    // Others have only just set up their side.
+    Some(measure().await.unwrap_or(target.mtu))
+}

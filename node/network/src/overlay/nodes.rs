@@ -1,0 +1,93 @@
+//! Node objects, reduced to the fields that the overlay needs. Pure.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use corten_api::api::core::v1::Node;
+use corten_base::Timestamp;
+
+use crate::{Range, ipam};
+
+/// Label of simulated nodes, which have no network.
+const HOLLOW_LABEL: &str = "corten.dev/hollow";
+
+/// The nodes of the cluster.
+#[derive(Default)]
+pub(super) struct Nodes {
+    /// This node as last seen with a pod CIDR. It outlasts the Node object, as the node's pods do.
+    pub(super) local: Option<Local>,
+    /// The other nodes that have a pod CIDR and an address, by name.
+    pub(super) others: BTreeMap<String, Peer>,
+}
+
+/// This node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Local {
+    pub(super) range: Range,
+    pub(super) kubelet_port: Option<u16>,
+}
+
+/// Another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Peer {
+    pub(super) name: String,
+    pub(super) address: Ipv4Addr,
+    pub(super) range: Range,
+    pub(super) kubelet_port: Option<u16>,
+    pub(super) is_ready: bool,
+    pub(super) created: Option<Timestamp>,
+}
+
+impl Nodes {
+    /// Applies a watch event. Returns whether anything relevant changed, which a heartbeat does not.
+    pub(super) fn update(&mut self, local_name: &str, before: Option<&Node>, after: Option<&Node>) -> bool {
+        let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_deref()) else { return false };
+        if name == local_name {
+            let local = after.and_then(|node| Some(Local { range: range(node)?, kubelet_port: kubelet_port(node) }));
+            return local.is_some() && std::mem::replace(&mut self.local, local) != local;
+        }
+        match after.and_then(|node| peer(name, node)) {
+            Some(peer) => self.others.insert(name.to_owned(), peer.clone()) != Some(peer),
+            None => self.others.remove(name).is_some(),
+        }
+    }
+}
+
+fn peer(name: &str, node: &Node) -> Option<Peer> {
+    if node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_LABEL)) {
+        return None;
+    }
+    let status = node.status.as_ref()?;
+    let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
+    let address = internal.filter_map(|address| address.address.parse().ok()).find(|address| is_unicast(*address))?;
+    Some(Peer {
+        name: name.to_owned(),
+        address,
+        range: range(node)?,
+        kubelet_port: kubelet_port(node),
+        is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
+        created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
+    })
+}
+
+/// Whether an address can be that of another machine.
+pub(super) fn is_unicast(address: Ipv4Addr) -> bool {
+    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+}
+
+/// The IPv4 pod CIDR, without host bits. `None` also if it is too small to hold a pod.
+fn range(node: &Node) -> Option<Range> {
+    let spec = node.spec.as_ref()?;
+    spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).find_map(|cidr| {
+        let (address, length) = cidr.split_once('/')?;
+        let length: u8 = length.parse().ok().filter(|length| *length <= 32)?;
+        let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
+        let range = (Ipv4Addr::from(u32::from(address.parse::<Ipv4Addr>().ok()?) & mask), length);
+        ipam::gateway(range).map(|_| range)
+    })
+}
+
+fn kubelet_port(node: &Node) -> Option<u16> {
+    let port = node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+    u16::try_from(port).ok().filter(|port| *port > 0)
+}

@@ -1,0 +1,144 @@
+//! Decides from the nodes which of them get a route, and which ports they need. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::nodes::{Local, Nodes, Peer, is_unicast};
+use super::{Overlay, problems};
+use crate::firewall::{NodePort, PeerAccess};
+use crate::{Config, Problem, Protocol, Range, in_range, ipam};
+
+pub(super) struct Plan {
+    pub(super) desired: Desired,
+    /// `None` leaves the firewall as it is.
+    pub(super) access: Option<PeerAccess>,
+    pub(super) problems: Vec<Problem>,
+}
+
+/// The desired state of the kernel.
+#[derive(Debug)]
+pub(super) enum Desired {
+    /// There is no node to connect to.
+    Alone,
+    /// This node has no pod CIDR yet, so the state stays as it is.
+    Unknown,
+    Connected(Mesh),
+}
+
+/// This node and the nodes that get a route.
+#[derive(Debug)]
+pub(super) struct Mesh {
+    pub(super) address: Ipv4Addr,
+    pub(super) range: Range,
+    pub(super) peers: Vec<Peer>,
+}
+
+/// The gateway address of a pod CIDR from [`Nodes`], all of which have one.
+pub(super) fn gateway(range: Range) -> Ipv4Addr {
+    ipam::gateway(range).unwrap_or(range.0)
+}
+
+pub(super) fn plan(config: &Config, nodes: &Nodes) -> Plan {
+    // A Node with this machine's address is left over from a rename.
+    let others: Vec<&Peer> = nodes.others.values().filter(|peer| peer.address != config.node_ip).collect();
+    let alone = |problems| Plan { desired: Desired::Alone, access: Some(PeerAccess::default()), problems };
+    if others.is_empty() {
+        return alone(Vec::new());
+    }
+    let address = match config.node_ip {
+        IpAddr::V4(address) if is_unicast(address) => address,
+        address => return alone(vec![problems::local_address(address)]),
+    };
+    let Some(local) = nodes.local else {
+        return Plan { desired: Desired::Unknown, access: None, problems: Vec::new() };
+    };
+    let (peers, problems) = select(config.cluster_range, (&config.node_name, local.range), others.clone());
+    let access = Some(access(config, local, &others, &peers));
+    let range = local.range;
+    let desired = if peers.is_empty() { Desired::Alone } else { Desired::Connected(Mesh { address, range, peers }) };
+    Plan { desired, access, problems }
+}
+
+/// Returns the nodes that can be routed, and the problems of the others. Of two overlapping pod CIDRs, this node's wins,
+/// and otherwise that of the older node, so that a new node cannot take over the traffic of running pods.
+fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<Peer>, Vec<Problem>) {
+    others.sort_by_key(|peer| (peer.created, &peer.name));
+    let mut taken = BTreeMap::from([(local.1.0, local)]);
+    let (mut peers, mut outside, mut overlapping, mut misplaced) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let is_inside = |range: Range| range.1 >= cluster.1 && in_range(cluster, range.0);
+    if !is_inside(local.1) {
+        return (peers, Vec::from_iter(problems::outside_cluster(cluster, &[local])));
+    }
+    for peer in others {
+        let this = (peer.name.as_str(), peer.range);
+        // The taken ranges are disjoint, so only the last one that starts before the end of this one can overlap it.
+        let previous = taken.range(..=ipam::last_address(peer.range)).next_back().map(|(_, owner)| *owner);
+        if !is_inside(peer.range) {
+            outside.push(this);
+        } else if let Some(owner) = previous.filter(|(_, range)| ipam::last_address(*range) >= peer.range.0) {
+            overlapping.push([this, owner]);
+        } else if in_range(cluster, peer.address) {
+            misplaced.push(peer);
+        } else {
+            taken.insert(peer.range.0, this);
+            peers.push(peer.clone());
+        }
+    }
+    let problems = [
+        problems::outside_cluster(cluster, &outside),
+        problems::overlapping(&overlapping),
+        problems::address_in_cluster(cluster, &misplaced),
+    ];
+    (peers, problems.into_iter().flatten().collect())
+}
+
+/// The overlay port comes first, because each of its packets passes the firewall's rules.
+fn access(config: &Config, local: Local, others: &[&Peer], routed: &[Peer]) -> PeerAccess {
+    let tunnelled = routed.iter().filter(|_| config.overlay == Overlay::Vxlan);
+    let overlay: BTreeSet<_> = tunnelled.map(|peer| (peer.address, config.overlay_port)).collect();
+    let with_kubelet = |port: &dyn Fn(&Peer) -> Option<u16>| {
+        let kubelet: BTreeSet<_> = others.iter().filter_map(|peer| Some((peer.address, port(peer)?))).collect();
+        let all = overlay.iter().map(|it| (Protocol::Udp, it)).chain(kubelet.iter().map(|it| (Protocol::Tcp, it)));
+        all.map(|(protocol, &(address, port))| NodePort { address, protocol, port }).collect()
+    };
+    PeerAccess {
+        is_routed: config.overlay == Overlay::HostGw && !routed.is_empty(),
+        inbound: with_kubelet(&|_| local.kubelet_port),
+        outbound: with_kubelet(&|peer| peer.kubelet_port),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const CLUSTER: Range = (Ipv4Addr::new(10, 42, 0, 0), 16);
+
+    proptest! {
+        #[test]
+        fn a_node_is_routed_unless_an_earlier_routed_range_overlaps(
+            ranges in proptest::collection::vec((0u8..16, 21u8..26), 1..12),
+        ) {
+            let peer = |(index, (third, length)): (usize, (u8, u8))| Peer {
+                name: format!("{index:02}"),
+                address: Ipv4Addr::new(192, 168, 0, index as u8),
+                range: ((u32::from_be_bytes([10, 42, third, 0]) & u32::MAX << (32 - length)).into(), length),
+                kubelet_port: None,
+                is_ready: true,
+                created: None,
+            };
+            let all: Vec<Peer> = ranges.into_iter().enumerate().map(peer).collect();
+            let mut expected = vec![all[0].clone()];
+            for peer in &all[1..] {
+                if !expected.iter().any(|it| in_range(it.range, peer.range.0) || in_range(peer.range, it.range.0)) {
+                    expected.push(peer.clone());
+                }
+            }
+            let (routed, problems) = select(CLUSTER, ("local", all[0].range), all[1..].iter().rev().collect());
+            prop_assert_eq!(&routed, &expected[1..]);
+            prop_assert_eq!(problems.len(), usize::from(expected.len() < all.len()));
+        }
+    }
+}

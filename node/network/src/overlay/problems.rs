@@ -1,0 +1,168 @@
+//! The overlay's problem reports. Each covers all affected nodes and names the first few. Pure.
+
+use std::io;
+use std::net::IpAddr;
+
+use super::Overlay;
+use super::check::Target;
+use super::nodes::Peer;
+use crate::{Config, Problem, Range};
+
+const MAX_LISTED: usize = 5;
+const REJOIN: &str = "delete the node with `kubectl delete node` and join it again, so that it gets a free pod CIDR";
+
+pub(super) fn local_address(address: IpAddr) -> Problem {
+    Problem {
+        reason: "NodeAddressUnusable",
+        message: format!("other nodes cannot send pod traffic to this node's address {address}"),
+        remedy: "set --node-ip to an IPv4 address that the other nodes can reach".to_owned(),
+    }
+}
+
+pub(super) fn address_in_cluster(cluster: Range, peers: &[&Peer]) -> Option<Problem> {
+    let (nodes, cluster) = (list(peers, |peer| format!("{} ({})", peer.name, peer.address))?, cidr(cluster));
+    Some(Problem {
+        reason: "NodeAddressUnusable",
+        message: format!("no route to the pods of nodes whose address is inside the cluster CIDR {cluster}: {nodes}"),
+        remedy: "give those nodes another --node-ip, or create the cluster with another --cluster-cidr".to_owned(),
+    })
+}
+
+pub(super) fn outside_cluster(cluster: Range, nodes: &[(&str, Range)]) -> Option<Problem> {
+    let (nodes, cluster) = (list(nodes, with_range)?, cidr(cluster));
+    Some(Problem {
+        reason: "PodCIDROutsideCluster",
+        message: format!("pod CIDRs outside the cluster CIDR {cluster} are not routed between nodes: {nodes}"),
+        remedy: REJOIN.to_owned(),
+    })
+}
+
+/// Each pair has the node without a route first.
+pub(super) fn overlapping(pairs: &[[(&str, Range); 2]]) -> Option<Problem> {
+    let pairs = list(pairs, |[node, owner]| format!("{} overlaps {}", with_range(node), with_range(owner)))?;
+    Some(Problem {
+        reason: "PodCIDROverlap",
+        message: format!("no route to the pods of nodes whose pod CIDR is already in use: {pairs}"),
+        remedy: REJOIN.to_owned(),
+    })
+}
+
+pub(super) fn local_network(peers: &[&Peer]) -> Option<Problem> {
+    let nodes = list(peers, |peer| with_range(&(&peer.name, peer.range)))?;
+    Some(Problem {
+        reason: "PodCIDROverlap",
+        message: format!("no route to the pods of nodes whose pod CIDR is a local network of this machine: {nodes}"),
+        remedy: "remove that network, or create the cluster with another --cluster-cidr".to_owned(),
+    })
+}
+
+pub(super) fn not_on_link(peers: &[&Peer]) -> Option<Problem> {
+    let nodes = list(peers, |peer| format!("{} ({})", peer.name, peer.address))?;
+    Some(Problem {
+        reason: "PeerNotOnLink",
+        message: format!("host-gw cannot route to the pods of nodes that are not on a local network: {nodes}"),
+        remedy: "put all nodes on one subnet, or restart the server with --overlay vxlan".to_owned(),
+    })
+}
+
+pub(super) fn unreachable(config: &Config, targets: &[&Target]) -> Option<Problem> {
+    let nodes = list(targets, |target| format!("{} ({})", target.name, target.address))?;
+    let remedy = match config.overlay {
+        Overlay::Vxlan => format!(
+            "allow UDP port {} between the nodes in both directions, in host firewalls and security groups; \
+             the nodes must reach each other's addresses without NAT",
+            config.overlay_port
+        ),
+        Overlay::HostGw => format!(
+            "allow packets from and to {} between the nodes, in host firewalls and in the network's source address \
+             checks, or restart the server with --overlay vxlan",
+            cidr(config.cluster_range)
+        ),
+    };
+    let message = format!("test packets to the pod network of these Ready nodes get no response: {nodes}");
+    Some(Problem { reason: "PeerUnreachable", message, remedy })
+}
+
+/// Describes a failure to set up the overlay's link.
+pub(super) fn link_failed(mode: Overlay, port: u16, error: &io::Error) -> Problem {
+    match (mode, error.raw_os_error()) {
+        // The latter comes from another VXLAN link with the same port and network identifier.
+        (Overlay::Vxlan, Some(libc::EADDRINUSE | libc::EEXIST)) => Problem {
+            reason: "OverlayPortInUse",
+            message: format!("another program or tunnel uses the overlay's UDP port {port}"),
+            remedy: format!(
+                "stop it (`ss -ulnp sport = {port}` and `ip -d link show type vxlan` list the candidates), \
+                 or restart the server with another --overlay-port"
+            ),
+        },
+        (Overlay::Vxlan, Some(libc::EOPNOTSUPP)) => Problem {
+            reason: "VXLANUnavailable",
+            message: "the kernel has no VXLAN support".to_owned(),
+            remedy: "run `modprobe vxlan` (after a kernel upgrade, reboot first), \
+                     or restart the server with --overlay host-gw"
+                .to_owned(),
+        },
+        _ => routes_failed(error),
+    }
+}
+
+pub(super) fn routes_failed(error: &io::Error) -> Problem {
+    Problem {
+        reason: "OverlayFailed",
+        message: format!("cannot update the link and routes to the pods of other nodes: {error}"),
+        remedy: format!(
+            "configure the host's network manager to leave interfaces named {}* alone",
+            crate::links::PREFIX
+        ),
+    }
+}
+
+pub(super) fn table_failed(error: &io::Error) -> Problem {
+    Problem {
+        reason: "OverlayFailed",
+        message: format!("the kernel refuses the nftables rules for the overlay: {error}"),
+        remedy: "run `modprobe -a nf_tables nft_chain_nat nft_ct nft_nat`; after a kernel upgrade, reboot first"
+            .to_owned(),
+    }
+}
+
+/// Describes the first items and counts the rest. `None` if there are none.
+fn list<T>(items: &[T], describe: impl Fn(&T) -> String) -> Option<String> {
+    let listed = items.iter().take(MAX_LISTED).map(describe).collect::<Vec<_>>().join(", ");
+    match items.len() {
+        0 => None,
+        1..=MAX_LISTED => Some(listed),
+        count => Some(format!("{listed} and {} more", count - MAX_LISTED)),
+    }
+}
+
+fn with_range((name, range): &(&str, Range)) -> String {
+    format!("{name} ({})", cidr(*range))
+}
+
+fn cidr((network, length): Range) -> String {
+    format!("{network}/{length}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kernel responds to an unknown kind of link with `EOPNOTSUPP`.
+    #[test]
+    fn link_errors_name_their_cause() {
+        let reason = |mode, errno| link_failed(mode, 4789, &io::Error::from_raw_os_error(errno)).reason;
+        assert_eq!(reason(Overlay::Vxlan, libc::EOPNOTSUPP), "VXLANUnavailable");
+        assert_eq!(reason(Overlay::Vxlan, libc::EEXIST), "OverlayPortInUse");
+        assert_eq!(reason(Overlay::HostGw, libc::EOPNOTSUPP), "OverlayFailed");
+    }
+
+    #[test]
+    fn long_lists_are_cut_off() {
+        let listed = |count| list(&Vec::from_iter(1..=count), u32::to_string);
+        assert_eq!(
+            [0, 5, 900].map(listed),
+            [None, Some("1, 2, 3, 4, 5".into()), Some("1, 2, 3, 4, 5 and 895 more".into())]
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! The kernel's entries for each peer: a route, and with VXLAN a neighbour and a forwarding database (FDB) entry.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+
+use rustix::io::Errno;
+
+use crate::netlink::{Batch, Message, Socket, attribute, first_error, u16_at, u32_at};
+use crate::routing::{self, ACK, METRIC_MTU, Mac, REPLACE, ROUTE_PROTOCOL, Route};
+use crate::{Range, in_range};
+
+/// Messages per request; their acknowledgements have to fit the socket's buffer.
+const BATCH_SIZE: usize = 64;
+/// `RTNH_F_ONLINK`: the gateway needs no route of its own.
+const ON_LINK: u32 = 4;
+
+/// The variants are in the order in which they are added, so that a route never leads to a missing entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Entry {
+    /// The node to which frames for a MAC address are sent.
+    Forwarding {
+        link: u32,
+        mac: Mac,
+        node: Ipv4Addr,
+    },
+    Neighbour {
+        link: u32,
+        gateway: Ipv4Addr,
+        mac: Mac,
+    },
+    Route {
+        to: Range,
+        link: u32,
+        gateway: Ipv4Addr,
+        source: Option<Ipv4Addr>,
+        mtu: Option<u32>,
+    },
+}
+
+/// Reads the entries. Of corten's routes, only the overlay's have a gateway.
+pub(super) fn read(socket: &Socket, routes: &[Route], tunnel: Option<u32>) -> io::Result<BTreeSet<Entry>> {
+    let ours = routes.iter().filter(|route| route.protocol == ROUTE_PROTOCOL);
+    let mut entries: BTreeSet<Entry> = ours
+        .filter_map(|&Route { to, link, gateway, source, mtu, .. }| {
+            Some(Entry::Route { to, link, gateway: gateway?, source, mtu })
+        })
+        .collect();
+    let Some(tunnel) = tunnel else { return Ok(entries) };
+    for family in [libc::AF_INET, libc::AF_BRIDGE] {
+        socket.for_each(libc::RTM_GETNEIGH, &neighbour_header(family, 0), |message| {
+            entries.extend(read_neighbour(&message, tunnel));
+        })?;
+    }
+    Ok(entries)
+}
+
+fn read_neighbour(message: &Message, tunnel: u32) -> Option<Entry> {
+    let (link, address) = routing::read_neighbour(message).filter(|(link, _)| *link == tunnel)?;
+    let mac = attribute(message.body.get(12..)?, libc::NDA_LLADDR)?.try_into().ok()?;
+    if i32::from(message.body[0]) == libc::AF_BRIDGE {
+        return Some(Entry::Forwarding { link, mac, node: address });
+    }
+    (u16_at(&message.body, 8) & libc::NUD_PERMANENT != 0).then_some(Entry::Neighbour { link, gateway: address, mac })
+}
+
+/// Whether a notification is about a neighbour or FDB entry of a link.
+pub(super) fn is_neighbour_on(message: &Message, link: Option<u32>) -> bool {
+    Some(u32_at(&message.body, 4)) == link
+}
+
+/// Whether a netconf notification is about a link.
+pub(super) fn is_setting_of(message: &Message, link: Option<u32>) -> bool {
+    const INDEX: u16 = 1; // NETCONFA_IFINDEX
+    link.is_some() && attribute(message.body.get(4..).unwrap_or_default(), INDEX).map(|it| u32_at(it, 0)) == link
+}
+
+/// The link on which an address is reachable without a gateway. `direct` has the routes with link scope.
+pub(super) fn on_link(direct: &[Route], address: Ipv4Addr) -> Option<u32> {
+    // The first of the longest prefixes has the lowest metric.
+    let matching = direct.iter().filter(|route| in_range(route.to, address));
+    matching.min_by_key(|route| std::cmp::Reverse(route.to.1)).map(|route| route.link)
+}
+
+/// Writes the differences. An entry that changes is replaced in place, so traffic has no gap. An entry that fails does
+/// not hold up the others.
+pub(super) fn write(socket: &Socket, present: &BTreeSet<Entry>, desired: &BTreeSet<Entry>) -> io::Result<()> {
+    let added: Vec<&Entry> = desired.difference(present).collect();
+    let replaced: BTreeSet<Entry> = added.iter().map(|entry| entry.key()).collect();
+    let stale = present.difference(desired).filter(|entry| !replaced.contains(&entry.key()));
+    let mut changes: Vec<(&Entry, bool)> = stale.map(|entry| (entry, false)).collect();
+    changes.reverse();
+    changes.extend(added.into_iter().map(|entry| (entry, true)));
+    let mut results = Vec::new();
+    for chunk in changes.chunks(BATCH_SIZE) {
+        let mut batch = Batch::default();
+        chunk.iter().for_each(|(entry, add)| entry.encode(&mut batch, *add));
+        results.extend(socket.call(&batch)?);
+    }
+    first_error(results, &[Errno::NOENT, Errno::SRCH])
+}
+
+impl Entry {
+    /// The entry without the fields that a replacement can change.
+    fn key(self) -> Self {
+        const NONE: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+        match self {
+            Self::Forwarding { link, mac, .. } => Self::Forwarding { link, mac, node: NONE },
+            Self::Neighbour { link, gateway, .. } => Self::Neighbour { link, gateway, mac: [0; 6] },
+            Self::Route { to, .. } => Self::Route { to, link: 0, gateway: NONE, source: None, mtu: None },
+        }
+    }
+
+    fn encode(self, batch: &mut Batch, add: bool) {
+        let flags = if add { REPLACE } else { ACK };
+        let mut neighbour = |family, link, address: Ipv4Addr, mac: Mac| {
+            let mut header = neighbour_header(family, link);
+            header[8..10].copy_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
+            header[10] = if family == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
+            batch.push(if add { libc::RTM_NEWNEIGH } else { libc::RTM_DELNEIGH }, flags, &header, |a| {
+                a.put(libc::NDA_DST, &address.octets());
+                a.put(libc::NDA_LLADDR, &mac);
+            });
+        };
+        match self {
+            Self::Forwarding { link, mac, node } => neighbour(libc::AF_BRIDGE, link, node, mac),
+            Self::Neighbour { link, gateway, mac } => neighbour(libc::AF_INET, link, gateway, mac),
+            Self::Route { to, link, gateway, source, mtu } => {
+                let mut header = routing::route_header(to.1, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
+                header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
+                batch.push(if add { libc::RTM_NEWROUTE } else { libc::RTM_DELROUTE }, flags, &header, |a| {
+                    a.put(libc::RTA_DST, &to.0.octets());
+                    a.number(libc::RTA_OIF, link);
+                    a.put(libc::RTA_GATEWAY, &gateway.octets());
+                    if let Some(source) = source {
+                        a.put(libc::RTA_PREFSRC, &source.octets());
+                    }
+                    if let Some(mtu) = mtu {
+                        a.nest(libc::RTA_METRICS, |a| a.number(METRIC_MTU, mtu));
+                    }
+                });
+            }
+        }
+    }
+}
+
+/// Encodes the `ndmsg` header.
+fn neighbour_header(family: i32, link: u32) -> [u8; 12] {
+    let mut header = [0; 12];
+    header[0] = family as u8;
+    header[4..8].copy_from_slice(&link.to_ne_bytes());
+    header
+}

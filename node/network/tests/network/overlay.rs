@@ -1,1 +1,0 @@
-//! Pod traffic between nodes.

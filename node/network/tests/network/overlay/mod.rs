@@ -1,0 +1,9 @@
+//! The pod network between nodes: several `Network`s in namespaces on a bridge.
+
+mod firewalls;
+mod lan;
+mod membership;
+mod mtu;
+mod problems;
+mod repair;
+mod traffic;

@@ -1,0 +1,136 @@
+//! The paths between nodes, and the packets that the overlay accepts.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
+
+use corten_network::{Overlay, VXLAN_PORT};
+
+use super::lan::{CLIENT, Host, Lan, PORT, WEB, get, in_both_modes, run, wait};
+use crate::common::Namespace;
+use crate::common::api::{service, slice};
+use crate::common::echo::{request_udp, serve_tcp, serve_udp};
+
+in_both_modes!(pods_nodes_and_services_reach_remote_pods);
+fn pods_nodes_and_services_reach_remote_pods(lan: &Lan) {
+    let hosts = [1, 2, 3].map(|number| lan.join(number));
+    for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 0)] {
+        lan.check_paths(&hosts[from], &hosts[to]);
+    }
+    let [a, b, _] = &hosts;
+    b.namespace().run(|| serve_tcp("host", 9000));
+    let pod = &a.pods[0];
+    assert_eq!(get(&pod.namespace, (b.address(), 9000)), format!("host {}", a.address()));
+    assert_eq!(get(&pod.namespace, (b.gateway(), 9000)), format!("host {}", pod.address));
+    assert_eq!(get(&pod.namespace, (Ipv4Addr::new(10, 42, 1, 77), PORT)), "No route to host (os error 113)");
+
+    // A client that routes the Service range through a node.
+    lan.check_paths(a, b);
+    run(&lan.switch, &format!("ip route add 10.43.0.0/16 via {}", a.address()));
+    assert_eq!(get(&lan.switch, WEB), format!("n2-0 {}", a.gateway()));
+
+    // The first packet of a masqueraded flow carries the mark, and must arrive: nothing retransmits it.
+    b.pods[0].namespace.run(|| serve_udp("udp", PORT));
+    let spec =
+        serde_json::json!({ "type": "NodePort", "ports": [{ "port": 53, "protocol": "UDP", "nodePort": 30053 }] });
+    lan.api.apply(service("udp", "10.43.0.21", 53, spec));
+    lan.api.apply(slice("udp", "UDP", PORT, &[(&b.pods[0].address.to_string(), true)]));
+    let node_port = (a.address(), 30053);
+    let query = || lan.switch.run(move || request_udp(&UdpSocket::bind((CLIENT, 0))?, node_port)).ok();
+    wait("the UDP Service has its endpoint", || query().is_some());
+    assert_eq!(query(), Some(format!("udp {}", a.gateway())));
+
+    for host in &hosts {
+        let flows = host.sh("cat /proc/net/nf_conntrack");
+        assert!(flows.contains("dport=8080") && !flows.contains("dport=4789"), "only inner flows are tracked: {flows}");
+        host.wait_for_problems(&[]);
+    }
+}
+
+/// A VXLAN payload with a UDP packet for the first pod of a host, which seems to come from another pod.
+fn encapsulated(to: &Host, text: &str) -> Vec<u8> {
+    let length = 8 + text.len() as u8;
+    let mut ip =
+        [[0x45, 0, 0, 20 + length], [0; 4], [64, 17, 0, 0], [10, 42, 1, 9], to.pods[0].address.octets()].concat();
+    let sum: u32 = ip.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
+    ip[10..12].copy_from_slice(&(!((sum & 0xffff) + (sum >> 16)) as u16).to_be_bytes());
+    let ethernet = [&[0x0a, 0x59][..], &to.gateway().octets(), &[2, 0, 0, 0, 0, 1, 8, 0]].concat();
+    [&[8, 0, 0, 0, 0, 0, 67, 0][..], &ethernet, &ip, &[0, 7, 0, 7, 0, length, 0, 0], text.as_bytes()].concat()
+}
+
+#[test]
+fn overlay_packets_are_accepted_only_from_nodes() {
+    let Some(lan) = Lan::new(Overlay::Vxlan) else { return };
+    let (a, b) = (lan.join(1), lan.join(2));
+    a.wait_for(&b);
+    let inbox = a.pods[0].namespace.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 7))).expect("bind");
+    inbox.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+    let send = |from: &Namespace, source: Ipv4Addr, text: &str| {
+        let (packet, to) = (encapsulated(&a, text), (a.address(), VXLAN_PORT));
+        from.run(move || UdpSocket::bind((source, 0))?.send_to(&packet, to)).expect("send");
+    };
+    let dropped = || {
+        let counters = [&a, &b].map(|host| host.sh("nft list table ip corten-overlay")).concat();
+        counters.split("packets ").skip(1).filter(|rest| !rest.starts_with("0 ")).count()
+    };
+    send(&lan.switch, CLIENT, "from outside");
+    send(&b.pods[0].namespace, b.pods[0].address, "from a remote pod, masqueraded");
+    a.sh("echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter");
+    run(&a.pods[0].namespace, &format!("ip address add {}/32 dev lo", b.address()));
+    send(&a.pods[0].namespace, b.address(), "from a local pod with a node's address");
+    wait("each packet is dropped by a rule of its own", || dropped() == 3);
+    send(b.namespace(), b.address(), "from a node");
+    let mut buffer = [0; 64];
+    let length = inbox.recv(&mut buffer).expect("a packet");
+    assert_eq!(String::from_utf8_lossy(&buffer[..length]), "from a node");
+}
+
+/// Sends `bytes` over one TCP connection, and returns the rate in Gbit/s.
+pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, bytes: usize) -> f64 {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    let listener = to.run(move || TcpListener::bind((address, 0))).expect("bind");
+    let target = listener.local_addr().expect("an address");
+    let mut sender = from.run(move || TcpStream::connect_timeout(&target, TIMEOUT)).expect("connect");
+    let (mut receiver, _) = listener.accept().expect("accept");
+    sender.set_write_timeout(Some(TIMEOUT)).and(receiver.set_read_timeout(Some(TIMEOUT))).expect("timeouts");
+    let (start, chunk) = (Instant::now(), vec![0; 1 << 17]);
+    let mut buffer = chunk.clone();
+    let count = bytes / chunk.len();
+    let writer = std::thread::spawn(move || (0..count).try_for_each(|_| sender.write_all(&chunk)));
+    (0..count).try_for_each(|_| receiver.read_exact(&mut buffer)).expect("receive");
+    writer.join().expect("the writer").expect("send");
+    bytes as f64 * 8e-9 / start.elapsed().as_secs_f64()
+}
+
+// Segmentation offload is what keeps the overlay fast: one large packet passes all rules and links.
+in_both_modes!(bulk_transfers_stay_unsegmented);
+fn bulk_transfers_stay_unsegmented(lan: &Lan) {
+    const BYTES: usize = 16 << 20;
+    let (a, b) = (lan.join(1), lan.join(2));
+    a.wait_for(&b);
+    transfer(&a.pods[0].namespace, &b.pods[0].namespace, b.pods[0].address, BYTES);
+    let received = run(&b.pods[0].namespace, "tr : ' ' </proc/net/dev | awk '$1 == \"eth0\" { print $3 }'");
+    let packets: usize = received.trim().parse().expect("a count");
+    assert!(BYTES / packets > 2 * 1500, "{packets} packets");
+}
+
+#[test]
+#[ignore = "a measurement; run it with --ignored --nocapture"]
+fn throughput() {
+    const BYTES: usize = 512 << 20;
+    for mode in [Overlay::Vxlan, Overlay::HostGw] {
+        let Some(lan) = Lan::new(mode) else { return };
+        let (a, b) = (lan.join(1), lan.join(2));
+        a.wait_for(&b);
+        let bare = || transfer(a.namespace(), b.namespace(), b.address(), BYTES);
+        let pods = || transfer(&a.pods[0].namespace, &b.pods[0].namespace, b.pods[0].address, BYTES);
+        let rounds: Vec<(f64, f64)> = (0..21).map(|_| (bare(), pods())).collect();
+        let median = |value: fn(&(f64, f64)) -> f64| {
+            let mut values: Vec<f64> = rounds.iter().map(value).collect();
+            values.sort_by(f64::total_cmp);
+            values[values.len() / 2]
+        };
+        let (bare, pods, ratio) = (median(|it| it.0), median(|it| it.1), median(|it| it.1 / it.0));
+        println!("{mode:?}: node to node {bare:.1} Gbit/s, pod to pod {pods:.1} Gbit/s, ratio {ratio:.2}");
+    }
+}
