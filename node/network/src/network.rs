@@ -157,8 +157,8 @@ impl Network {
         .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
     }
 
-    /// Reconciles service rules, DNS, routes, the overlay and the firewall until `cancel` fires. All of them stay in place
-    /// afterwards.
+    /// Reconciles service rules, DNS, routes, the overlay and the firewall until `cancel` fires. All of them stay
+    /// in place afterwards.
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {
         let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, informers))).await;
         result.unwrap_or(Ok(())).map_err(|error| Error::cannot("watch the kernel's network state", error))

@@ -89,7 +89,7 @@ pub(crate) async fn run(state: &Arc<State>, informers: &Informers, services_port
         let result;
         (result, kernel) = blocking(move || (kernel.reconcile(&shared_config, &desired, &path_mtus), kernel)).await?;
         let retry = result.is_err().then(|| backoff.next_delay());
-        let applied = result.inspect(|_| backoff.reset()).unwrap_or_else(|problem| Applied::failed(problem));
+        let applied = result.inspect(|_| backoff.reset()).unwrap_or_else(Applied::failed);
         checks.set_targets(&applied.targets);
         problems.extend(applied.problems.iter().cloned());
         problems.extend(problems::unreachable(config, &checks.unreachable()));

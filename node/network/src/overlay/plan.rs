@@ -59,8 +59,8 @@ pub(super) fn plan(config: &Config, nodes: &Nodes) -> Plan {
     Plan { desired, access, problems }
 }
 
-/// Returns the nodes that can be routed, and the problems of the others. Of two overlapping pod CIDRs, this node's wins,
-/// and otherwise that of the older node, so that a new node cannot take over the traffic of running pods.
+/// Returns the nodes that can be routed, and the problems of the others. Of two overlapping pod CIDRs, this node's
+/// wins, and otherwise that of the older node, so that a new node cannot take over the traffic of running pods.
 fn select(cluster: Range, local: (&str, Range), mut others: Vec<&Peer>) -> (Vec<Peer>, Vec<Problem>) {
     others.sort_by_key(|peer| (peer.created, &peer.name));
     let mut taken = BTreeMap::from([(local.1.0, local)]);

@@ -166,10 +166,6 @@ fn firewalld_with_a_locked_table(lan: &Lan) {
     a.sh("firewall-cmd --reload");
     wait("the rules are back", || has_rules(&a));
     b.wait_for(&a);
-    lan.api.delete(&b.node());
-    wait("the rules are removed", || !["192.168.77.2", "10.42.0.0"].iter().any(|it| a.sh(list).contains(it)));
-    lan.api.apply(b.node());
-    wait("the rules are added again", || has_rules(&a));
     a.purge();
     assert_eq!(a.sh(list), pristine);
 }

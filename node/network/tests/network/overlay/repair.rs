@@ -63,7 +63,6 @@ fn restarts_cause_no_gap_and_purge_leaves_nothing(lan: &Lan) {
     let index = "ip -oneline link | grep -Eo '^[0-9]+: corten-(vxlan|gw)'";
     let before = (a.overlay_state(), a.sh(index));
 
-    // To the first node's gateway address, which a connectivity probe must not take over on either node.
     let (client, target, done) = (a.namespace().clone(), b.pods[0].address, Arc::new(AtomicBool::new(false)));
     let (pod, stop) = (b.pods[0].namespace.clone(), Arc::clone(&done));
     let requests = std::thread::spawn(move || {

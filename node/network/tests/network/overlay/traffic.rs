@@ -40,11 +40,24 @@ fn pods_nodes_and_services_reach_remote_pods(lan: &Lan) {
     wait("the UDP Service has its endpoint", || query().is_some());
     assert_eq!(query(), Some(format!("udp {}", a.gateway())));
 
-    for host in &hosts {
-        let flows = host.sh("cat /proc/net/nf_conntrack");
-        assert!(flows.contains("dport=8080") && !flows.contains("dport=4789"), "only inner flows are tracked: {flows}");
-        host.wait_for_problems(&[]);
+    hosts.iter().for_each(|host| drop(host.wait_for_problems(&[])));
+}
+
+#[test]
+fn encapsulated_packets_are_neither_tracked_nor_marked() {
+    let Some(lan) = Lan::new(Overlay::Vxlan) else { return };
+    let (a, b) = (lan.join(1), lan.join(2));
+    a.wait_for(&b);
+    for hook in ["input", "postrouting"] {
+        a.sh(&format!(
+            "nft 'table ip seen {{ chain {hook} {{ type filter hook {hook} priority 200;
+                udp dport 4789 ct state untracked meta mark 0 counter accept; udp dport 4789 counter; }}; }}'"
+        ));
     }
+    lan.check_paths(&a, &b);
+    let counters = a.sh("nft list table ip seen");
+    let has_matched: Vec<bool> = counters.split("packets ").skip(1).map(|rest| !rest.starts_with("0 ")).collect();
+    assert_eq!(has_matched, [true, false, true, false], "{counters}");
 }
 
 /// A VXLAN payload with a UDP packet for the first pod of a host, which seems to come from another pod.
@@ -117,20 +130,24 @@ fn bulk_transfers_stay_unsegmented(lan: &Lan) {
 #[test]
 #[ignore = "a measurement; run it with --ignored --nocapture"]
 fn throughput() {
-    const BYTES: usize = 512 << 20;
     for mode in [Overlay::Vxlan, Overlay::HostGw] {
         let Some(lan) = Lan::new(mode) else { return };
         let (a, b) = (lan.join(1), lan.join(2));
         a.wait_for(&b);
-        let bare = || transfer(a.namespace(), b.namespace(), b.address(), BYTES);
-        let pods = || transfer(&a.pods[0].namespace, &b.pods[0].namespace, b.pods[0].address, BYTES);
-        let rounds: Vec<(f64, f64)> = (0..21).map(|_| (bare(), pods())).collect();
-        let median = |value: fn(&(f64, f64)) -> f64| {
-            let mut values: Vec<f64> = rounds.iter().map(value).collect();
-            values.sort_by(f64::total_cmp);
-            values[values.len() / 2]
+        let measure = |link: &str, bytes| {
+            let bare = || transfer(a.namespace(), b.namespace(), b.address(), bytes);
+            let pods = || transfer(&a.pods[0].namespace, &b.pods[0].namespace, b.pods[0].address, bytes);
+            let rounds: Vec<(f64, f64)> = (0..21).map(|_| (bare(), pods())).collect();
+            let median = |value: fn(&(f64, f64)) -> f64| {
+                let mut values: Vec<f64> = rounds.iter().map(value).collect();
+                values.sort_by(f64::total_cmp);
+                values[values.len() / 2]
+            };
+            let (bare, pods, ratio) = (median(|it| it.0), median(|it| it.1), median(|it| it.1 / it.0));
+            println!("{mode:?}, {link}: node to node {bare:.2} Gbit/s, pod to pod {pods:.2} Gbit/s, ratio {ratio:.2}");
         };
-        let (bare, pods, ratio) = (median(|it| it.0), median(|it| it.1), median(|it| it.1 / it.0));
-        println!("{mode:?}: node to node {bare:.1} Gbit/s, pod to pod {pods:.1} Gbit/s, ratio {ratio:.2}");
+        measure("unlimited", 128 << 20);
+        a.sh("tc qdisc add dev uplink root tbf rate 1gbit burst 256k latency 50ms");
+        measure("1 Gbit/s", 16 << 20);
     }
 }
