@@ -129,7 +129,7 @@ fn bulk_transfers_stay_unsegmented(lan: &Lan) {
 
 #[test]
 #[ignore = "a measurement; run it with --ignored --nocapture"]
-fn throughput() {
+fn overlay_throughput() {
     for mode in [Overlay::Vxlan, Overlay::HostGw] {
         let Some(lan) = Lan::new(mode) else { return };
         let (a, b) = (lan.join(1), lan.join(2));
