@@ -14,10 +14,11 @@ fn overhead(lan: &Lan) -> u32 {
 
 /// The distinct MTUs of the tunnel and of both ends of the pod links.
 fn mtus(host: &Host) -> Vec<u32> {
-    let list = |names: &str| format!("ip -oneline link | awk '$2 ~ /^({names})/ {{ print $5 }}'");
+    // `ip` warns about the links of probe pods that are being removed.
+    let list = |names: &str| format!("ip -oneline link 2>/dev/null | awk '$2 ~ /^({names})/ {{ print $5 }}'");
     let pod_ends: String = host.pods.iter().map(|pod| run(&pod.namespace, &list("eth0"))).collect();
     let all = host.sh(&list("corten[a-z2-7]|corten-vxlan")) + &pod_ends;
-    Vec::from_iter(all.lines().map(|mtu| mtu.parse().expect("a number")).collect::<std::collections::BTreeSet<_>>())
+    Vec::from_iter(all.lines().map(|mtu| mtu.parse().expect(mtu)).collect::<std::collections::BTreeSet<_>>())
 }
 
 fn set_uplink_mtu(lan: &Lan, host: &Host, mtu: u32) {
@@ -68,7 +69,7 @@ fn pods_of_the_previous_release_send_large_packets(lan: &Lan) {
         set_uplink_mtu(lan, &host, 1400);
         let mut host = host.joined();
         host.stop();
-        host.sh("ip link set $(ip -oneline link | grep -Eo 'corten[a-z2-7]{9}') mtu 1500");
+        host.sh("ip link set $(ip -oneline link 2>/dev/null | grep -Eo 'corten[a-z2-7]{9}') mtu 1500");
         run(&host.pods[0].namespace, "ip link set eth0 mtu 1500");
         host
     });

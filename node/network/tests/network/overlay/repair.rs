@@ -14,7 +14,7 @@ fn damage_is_repaired(lan: &Lan) {
     a.wait_for(&b);
     let state = || {
         let rest = "nft --stateless list table ip corten-overlay 2>&1 || true
-            ip -oneline link | grep -Eo 'corten-(vxlan|gw).* mtu [0-9]+' || true
+            ip -oneline link 2>/dev/null | grep -Eo 'corten-(vxlan|gw).* mtu [0-9]+' || true
             cat /proc/sys/net/ipv4/conf/corten-vxlan/forwarding 2>&1 || true";
         a.overlay_state() + &a.sh(rest)
     };
@@ -60,7 +60,7 @@ fn restarts_cause_no_gap_and_purge_leaves_nothing(lan: &Lan) {
     let pristine = a.block_on(dump_network_state());
     let (mut a, b) = (a.joined(), lan.join(2));
     a.wait_for(&b);
-    let index = "ip -oneline link | grep -Eo '^[0-9]+: corten-(vxlan|gw)'";
+    let index = "ip -oneline link 2>/dev/null | grep -Eo '^[0-9]+: corten-(vxlan|gw)'";
     let before = (a.overlay_state(), a.sh(index));
 
     let (client, target, done) = (a.namespace().clone(), b.pods[0].address, Arc::new(AtomicBool::new(false)));
