@@ -37,34 +37,43 @@ pub(crate) struct ServiceHealth {
     local_endpoints: usize,
 }
 
-/// Returns the desired health-check listeners, by port.
-pub(crate) fn plan(cache: &ServiceCache, node: &str) -> BTreeMap<u16, ServiceHealth> {
-    let services = cache.services().filter(|(_, service)| !service.foreign);
-    let ports = services.filter_map(|(key, service)| {
-        let endpoints = cache.slices(key).flat_map(|slice| &slice.endpoints);
-        let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node));
-        // An endpoint is in more than one slice if its ports have different names.
-        let local = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
-        Some((service.health_port?, ServiceHealth { service: key.clone(), local_endpoints: local }))
-    });
-    ports.collect()
+/// Returns the health-check port of a Service and its state; `None` if it has none.
+fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(u16, ServiceHealth)> {
+    let port = cache.get(key).filter(|service| !service.foreign)?.health_port?;
+    let endpoints = cache.slices(key).flat_map(|slice| &slice.endpoints);
+    let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node.as_deref() == Some(node));
+    // An endpoint is in more than one slice if its ports have different names.
+    let local = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
+    Some((port, ServiceHealth { service: key.clone(), local_endpoints: local }))
 }
 
 /// The running health-check listeners. Dropping this closes them.
 #[derive(Default)]
-pub(crate) struct HealthCheckListeners(BTreeMap<u16, (watch::Sender<ServiceHealth>, AbortOnDropHandle<()>)>);
+pub(crate) struct HealthCheckListeners {
+    ports: BTreeMap<Key, u16>,
+    listeners: BTreeMap<u16, (watch::Sender<ServiceHealth>, AbortOnDropHandle<()>)>,
+}
 
 impl HealthCheckListeners {
-    /// Opens, updates and closes listeners to match `desired`.
-    pub(crate) fn sync(&mut self, desired: BTreeMap<u16, ServiceHealth>) {
-        self.0.retain(|port, _| desired.contains_key(port));
-        for (port, health) in desired {
-            if let Some((existing, _)) = self.0.get(&port) {
+    /// Opens, updates and closes the listeners of the `changed` Services.
+    pub(crate) fn update(&mut self, cache: &ServiceCache, changed: &BTreeSet<Key>, node: &str) {
+        let before: Vec<u16> = changed.iter().filter_map(|key| self.ports.remove(key)).collect();
+        for (port, health) in changed.iter().filter_map(|key| plan(cache, key, node)) {
+            self.ports.insert(health.service.clone(), port);
+            if let Some((existing, _)) = self.listeners.get(&port) {
                 existing.send_replace(health);
             } else {
                 let (sender, health) = watch::channel(health);
                 let serving = AbortOnDropHandle::new(tokio::spawn(serve(port, health)));
-                self.0.insert(port, (sender, serving));
+                self.listeners.insert(port, (sender, serving));
+            }
+        }
+        // A port that passed to another Service keeps its listener.
+        for port in before {
+            let is_used =
+                |health: &watch::Sender<ServiceHealth>| self.ports.get(&health.borrow().service) == Some(&port);
+            if !self.listeners.get(&port).is_some_and(|(health, _)| is_used(health)) {
+                self.listeners.remove(&port);
             }
         }
     }
@@ -150,8 +159,9 @@ mod tests {
             service("empty", 31001),
             service("unasked", 0),
         ]);
-        let found: Vec<String> = plan(&cache, "here")
+        let found: Vec<String> = ["web", "empty", "unasked", "absent"]
             .into_iter()
+            .filter_map(|name| plan(&cache, &Key::new("a", name), "here"))
             .map(|(port, health)| {
                 format!("{port} {} {} {}", health.service, health.local_endpoints, response(&health).status().as_u16())
             })

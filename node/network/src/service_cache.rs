@@ -16,6 +16,10 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 /// Node label for the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
+/// Node label that excludes it from load balancers.
+const EXCLUDE_FROM_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Condition with which the load balancer controller marks an address from its pool. The message is the address.
+const POOL_ADDRESS: &str = "corten.dev/LoadBalancerPoolAddress";
 /// Default timeout of `ClientIP` session affinity.
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
@@ -30,6 +34,12 @@ pub(crate) struct ServiceCache {
     zone: String,
     /// Services that changed since the DNS server was last updated.
     changed: BTreeSet<Key>,
+    /// Services that changed since the rules were last planned.
+    unplanned: BTreeSet<Key>,
+    /// The Services that have a pool address.
+    pooled: BTreeSet<Key>,
+    /// The nodes that may announce pool addresses, and whether each is Ready.
+    balancer_nodes: BTreeMap<String, bool>,
 }
 
 /// A Service with its EndpointSlices, as sent to the DNS server's cache.
@@ -44,12 +54,16 @@ pub(crate) struct Entry {
 /// A service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Service {
+    /// Creation time, in seconds since the epoch.
+    pub(crate) created: i64,
     pub(crate) cluster_ip: Option<Ipv4Addr>,
     /// Target of an ExternalName Service.
     pub(crate) external_name: Option<String>,
     pub(crate) external_ips: Vec<Ipv4Addr>,
     /// Load balancer ingress IPs that traffic is delivered to unchanged (`ipMode: VIP`).
     pub(crate) balancer_ips: Vec<Ipv4Addr>,
+    /// The one of `balancer_ips` that is from the built-in controller's pool, and that a node must announce.
+    pub(crate) pool_address: Option<Ipv4Addr>,
     /// `loadBalancerSourceRanges`; `None` if unrestricted.
     pub(crate) clients: Option<Vec<Range>>,
     pub(crate) ports: Vec<Port>,
@@ -135,9 +149,17 @@ impl ServiceCache {
     /// Applies a Service add, update or delete.
     pub(crate) fn set_service(&mut self, before: Option<&ApiService>, after: Option<&ApiService>) {
         if let Some(key) = after.or(before).map(Key::from_object) {
-            self.changed.insert(key.clone());
-            self.replace_service(key, after.map(Service::from_api));
+            let service = after.map(Service::from_api);
+            let is_pooled = service.as_ref().is_some_and(|service| service.pool_address.is_some());
+            _ = if is_pooled { self.pooled.insert(key.clone()) } else { self.pooled.remove(&key) };
+            self.mark_changed(key.clone());
+            self.replace_service(key, service);
         }
+    }
+
+    fn mark_changed(&mut self, key: Key) {
+        self.changed.insert(key.clone());
+        self.unplanned.insert(key);
     }
 
     fn replace_service(&mut self, key: Key, service: Option<Service>) {
@@ -153,7 +175,12 @@ impl ServiceCache {
         }
     }
 
-    /// Returns the services that changed since the last call.
+    /// Returns the Services whose rules, health checks or announcements may have changed since the last call.
+    pub(crate) fn take_unplanned(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.unplanned)
+    }
+
+    /// Returns the Services whose DNS records may have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<Key> {
         std::mem::take(&mut self.changed)
     }
@@ -179,7 +206,7 @@ impl ServiceCache {
 
     /// Applies an EndpointSlice add, update or delete.
     pub(crate) fn set_slice(&mut self, before: Option<&EndpointSlice>, after: Option<&EndpointSlice>) {
-        self.changed.extend([before, after].into_iter().flatten().filter_map(owner).map(|(key, _)| key));
+        [before, after].into_iter().flatten().filter_map(owner).for_each(|(key, _)| self.mark_changed(key));
         if let Some((key, name)) = before.and_then(owner)
             && let Some(slices) = self.slices.get_mut(&key)
         {
@@ -196,14 +223,31 @@ impl ServiceCache {
         }
     }
 
-    /// Updates the zone from this node's labels. Returns whether it changed.
-    pub(crate) fn set_node(&mut self, node: &Node) -> bool {
-        let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
-        let is_new = self.zone != zone;
-        if is_new {
-            zone.clone_into(&mut self.zone);
+    /// Applies a Node add, update or delete. Returns whether Services have to be planned again.
+    pub(crate) fn set_node(&mut self, before: Option<&Node>, after: Option<&Node>, this_node: &str) -> bool {
+        let Some(name) = after.or(before).and_then(|node| node.metadata.name.as_ref()) else { return false };
+        let mut is_affected = false;
+        let readiness = after.and_then(balancer_readiness);
+        if self.balancer_nodes.get(name) != readiness.as_ref() {
+            self.balancer_nodes.remove(name);
+            self.balancer_nodes.extend(readiness.map(|is_ready| (name.clone(), is_ready)));
+            self.unplanned.extend(self.pooled.iter().cloned());
+            is_affected = !self.pooled.is_empty();
         }
-        is_new
+        if let Some(node) = after.filter(|_| name == this_node) {
+            let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).map_or("", String::as_str);
+            if self.zone != zone {
+                zone.clone_into(&mut self.zone);
+                self.unplanned.extend(self.services.keys().cloned());
+                is_affected = true;
+            }
+        }
+        is_affected
+    }
+
+    /// The nodes that may announce pool addresses, and whether each is Ready.
+    pub(crate) fn balancer_nodes(&self) -> &BTreeMap<String, bool> {
+        &self.balancer_nodes
     }
 
     /// The zone of this node; empty if it has none.
@@ -211,9 +255,9 @@ impl ServiceCache {
         &self.zone
     }
 
-    /// All services.
-    pub(crate) fn services(&self) -> impl Iterator<Item = (&Key, &Service)> {
-        self.services.iter()
+    /// Looks up a Service by key.
+    pub(crate) fn get(&self, key: &Key) -> Option<&Service> {
+        self.services.get(key)
     }
 
     /// Looks up a Service by name.
@@ -247,6 +291,24 @@ fn owner(slice: &EndpointSlice) -> Option<(Key, String)> {
     let service = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
     let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
     Some((Key::new(namespace, service), slice.metadata.name.clone().unwrap_or_default()))
+}
+
+/// Whether a node is Ready; `None` if it is excluded from load balancers.
+fn balancer_readiness(node: &Node) -> Option<bool> {
+    let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDE_FROM_BALANCERS));
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    (!is_excluded && node.metadata.deletion_timestamp.is_none()).then_some(is_ready)
+}
+
+/// The ingress address that the built-in controller took from its pool. Only the status can name it, because users who
+/// may edit a Service may not edit that.
+fn pool_address(service: &ApiService, ingress: &[Ipv4Addr]) -> Option<Ipv4Addr> {
+    let spec = service.spec.as_ref()?;
+    let is_ours = spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none();
+    let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
+    let condition = conditions.find(|condition| condition.type_ == POOL_ADDRESS && condition.status == "True")?;
+    condition.message.parse().ok().filter(|address| is_ours && ingress.contains(address))
 }
 
 /// Parses external IPs. Skips unspecified, loopback, link-local and multicast addresses, whose rules would capture the
@@ -291,11 +353,14 @@ impl Service {
             client_ip.and_then(|client_ip| client_ip.timeout_seconds).unwrap_or(DEFAULT_AFFINITY_SECONDS)
         });
         let external_name = spec.external_name.clone().filter(|_| is_external_name);
+        let balancer_ips = parse_external_ips(balancer.filter_map(|ingress| ingress.ip.as_ref()));
         Self {
+            created: service.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
             cluster_ip: spec.cluster_ip.as_deref().filter(|_| !is_external_name).and_then(|ip| ip.parse().ok()),
             external_name: external_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase()),
             external_ips: parse_external_ips(spec.external_ips.iter().flatten()),
-            balancer_ips: parse_external_ips(balancer.filter_map(|ingress| ingress.ip.as_ref())),
+            pool_address: pool_address(service, &balancer_ips),
+            balancer_ips,
             clients: spec.load_balancer_source_ranges.as_deref().and_then(parse_source_ranges),
             ports: spec.ports.iter().flatten().filter_map(Port::from_api).collect(),
             affinity: affinity.and_then(|seconds| u32::try_from(seconds).ok()),
@@ -362,7 +427,7 @@ impl Endpoint {
     }
 }
 
-/// Builds a cache from Service, Node and EndpointSlice objects, for tests.
+/// Builds a cache from Service, Node and EndpointSlice objects, for tests. This node is named `here`.
 #[cfg(test)]
 pub(crate) fn cache_of(objects: &[serde_json::Value]) -> ServiceCache {
     let mut cache = ServiceCache::default();
@@ -373,7 +438,7 @@ pub(crate) fn cache_of(objects: &[serde_json::Value]) -> ServiceCache {
                 cache.set_service(None, Some(&serde_json::from_value(object).expect("a service")));
             }
             Some("Node") => {
-                cache.set_node(&serde_json::from_value(object).expect("a node"));
+                cache.set_node(None, Some(&serde_json::from_value(object).expect("a node")), "here");
             }
             _ => cache.set_slice(None, Some(&serde_json::from_value(object).expect("a slice"))),
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use super::RuleConfig;
+use super::planner::{Planner, Update};
 use super::tables::{Element, Frontend, SetId, Tables, Target};
 use crate::netlink::{Batch, Socket, attribute, first_error};
 use crate::service_cache::Protocol;
@@ -29,12 +30,11 @@ struct Tuple {
 }
 
 /// The endpoints of each UDP frontend; none for an excluded address.
-#[derive(Default, PartialEq, Eq)]
 struct Redirects(BTreeMap<Frontend, BTreeSet<Target>>);
 
 impl Redirects {
     fn from_tables(tables: &Tables) -> Self {
-        let mut all = Self::default();
+        let mut all = Self(BTreeMap::new());
         for (frontend, target) in tables.slots().filter(|(frontend, _)| frontend.protocol == Protocol::Udp) {
             all.0.entry(frontend).or_default().insert(target);
         }
@@ -46,20 +46,39 @@ impl Redirects {
         all
     }
 
-    fn targets(&self, frontend: Frontend, is_local: bool) -> Option<&BTreeSet<Target>> {
-        let any = || self.0.get(&frontend.on_any_address()).filter(|_| is_local);
-        self.0.get(&frontend).or_else(any).filter(|targets| !targets.is_empty())
+    /// Whether every flow that these redirects allow is still valid with `new`: at most, endpoints were added.
+    fn stay_valid_with(&self, new: &Self) -> bool {
+        let is_kept =
+            |(old, new): (&BTreeSet<Target>, &BTreeSet<Target>)| old.is_empty() == new.is_empty() && old.is_subset(new);
+        self.0.keys().eq(new.0.keys()) && self.0.values().zip(new.0.values()).all(is_kept)
     }
 }
 
-/// Deletes the entries that the new rules would not have created. `old` is `None` if the earlier rules are unknown.
-pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, ranges: &RuleConfig) -> io::Result<()> {
-    let (old, new) = (old.map(Redirects::from_tables), Redirects::from_tables(new));
-    if old.as_ref() == Some(&new) {
+/// The endpoints that apply to a destination, given those of each frontend.
+fn targets(
+    of: impl Fn(Frontend) -> Option<BTreeSet<Target>>,
+    frontend: Frontend,
+    is_local: bool,
+) -> Option<BTreeSet<Target>> {
+    let any = || is_local.then(|| of(frontend.on_any_address()))?;
+    of(frontend).or_else(any).filter(|targets| !targets.is_empty())
+}
+
+/// Deletes the entries that the new rules would not have created. Unless the whole table `was_replaced`, it reads the
+/// entries only if the update can have made some stale.
+pub(super) fn delete_stale(
+    socket: &Socket,
+    update: &Update,
+    was_replaced: bool,
+    new: &Planner,
+    ranges: &RuleConfig,
+) -> io::Result<()> {
+    let old = Redirects::from_tables(&update.old);
+    if !was_replaced && old.stay_valid_with(&Redirects::from_tables(&update.new)) {
         return Ok(());
     }
     let local = routing::addresses(&Socket::route()?)?.into_iter().map(|(_, address)| address).collect();
-    let change = Change { old: old.unwrap_or_default(), new, local, ranges: *ranges };
+    let change = Change { old, new, local, ranges: *ranges };
     let mut stale = Vec::new();
     socket.for_each(GET, &HEADER, |message| {
         let tuple = |kind| attribute(message.body.get(4..)?, kind);
@@ -81,27 +100,29 @@ pub(super) fn delete_stale(socket: &Socket, old: Option<&Tables>, new: &Tables, 
     })
 }
 
-struct Change {
+struct Change<'a> {
+    /// Only the changed frontends.
     old: Redirects,
-    new: Redirects,
+    new: &'a Planner,
     local: BTreeSet<Ipv4Addr>,
     ranges: RuleConfig,
 }
 
-impl Change {
+impl Change<'_> {
     fn is_stale(&self, original: &Tuple, reply: &Tuple) -> bool {
         let (address, port) = original.destination;
         let frontend = Frontend { address, protocol: Protocol::Udp, port };
         let target = Target { address: reply.source.0, port: reply.source.1 };
         let is_local = address.is_loopback() || self.local.contains(&address);
         let is_pod = |address| in_range(self.ranges.cluster, address);
-        match self.new.targets(frontend, is_local) {
+        let old = |frontend| self.old.0.get(&frontend).cloned();
+        match targets(|frontend| self.new.targets(frontend), frontend, is_local) {
             Some(targets) => !targets.contains(&target),
             // Redirected without a rule; other programs' DNAT entries stay.
             None if original.destination != reply.source => {
                 is_pod(target.address)
                     || in_range(self.ranges.services, address)
-                    || self.old.targets(frontend, is_local).is_some_and(|targets| targets.contains(&target))
+                    || targets(old, frontend, is_local).is_some_and(|targets| targets.contains(&target))
             }
             // Left the cluster without masquerading, while the table was missing.
             None => is_pod(reply.destination.0) && !is_pod(address) && !is_local,

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use super::masquerade::{self, MASQUERADE_MARK, interface_name};
 use super::tables::{Changes, Element, Frontend, SetId, Tables, Target, TrafficClass};
 use crate::Range;
 use crate::netlink::{Attributes, Batch};
@@ -27,8 +28,6 @@ pub(crate) const DRY_RUN: Table = Table { name: "corten-dry-run", priority_offse
 
 /// Name of the session affinity map, from client to endpoint tag.
 const AFFINITY_MAP: &str = "sticky";
-/// Packet mark bit that requests masquerading; the same as kube-proxy's.
-const MASQUERADE_MARK: u32 = 0x4000;
 /// Maximum set elements per message, because an attribute's length has 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
@@ -46,13 +45,15 @@ const NUMBER: u32 = 19;
 /// Flags of a set of concatenated intervals (`NFT_SET_INTERVAL | NFT_SET_CONCAT`).
 const INTERVAL_SET_FLAGS: u32 = 0x4 | 0x80;
 
-/// Chain names. The first five chains are rewritten when the list of maps changes.
+/// Chain names. The first six chains are rewritten when the list of maps changes.
 const SERVICES: &str = "services";
 const EXTERNAL: &str = "external";
 const EXTERNAL_LOCAL: &str = "external-local";
 const NODE_PORTS: &str = "node-ports";
 const NODE_PORTS_LOCAL: &str = "node-ports-local";
+const NODE_PORTS_LOOPBACK: &str = "node-ports-loopback";
 const REFUSE: &str = "refuse";
+const SEND_REFUSAL: &str = "send-refusal";
 const LOOPBACK_GUARD: &str = "loopback-guard";
 
 /// The cluster addresses and kernel features that the rules depend on.
@@ -97,7 +98,16 @@ impl Transaction {
     /// Creates the table, which must not exist, with its chains and the sets and rules that do not depend on Services.
     pub(crate) fn create_skeleton(&mut self, ranges: &RuleConfig) {
         self.push(NEW_TABLE, CREATE | libc::NLM_F_EXCL, |_| {});
-        for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, REFUSE] {
+        for chain in [
+            SERVICES,
+            EXTERNAL,
+            EXTERNAL_LOCAL,
+            NODE_PORTS,
+            NODE_PORTS_LOCAL,
+            NODE_PORTS_LOOPBACK,
+            REFUSE,
+            SEND_REFUSAL,
+        ] {
             self.chain(chain, None);
         }
         for (chain, kind, hook, priority) in [
@@ -132,7 +142,7 @@ impl Transaction {
         for chain in ["input", "forward", "output"] {
             self.rule(chain, |rule| rule.verdict(Verdict::Jump(REFUSE)));
         }
-        self.masquerade_rules(ranges);
+        masquerade::write_rules(self, ranges);
         self.reject_rules(ranges);
         self.service_rules(&[], ranges);
     }
@@ -163,7 +173,7 @@ impl Transaction {
         changes.removed.iter().for_each(|(id, elements)| self.elements(DELETE_ELEMENT, *id, elements));
         changes.added.iter().for_each(|(id, elements)| self.elements(NEW_ELEMENT, *id, elements));
         if changes.rewrite_rules {
-            for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL] {
+            for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, NODE_PORTS_LOOPBACK] {
                 self.push(DELETE_RULE, 0, |a| a.text(2, chain));
             }
             self.service_rules(&new.dispatch_sets(), ranges);
@@ -185,6 +195,11 @@ impl Transaction {
             rule.verdict(Verdict::Jump(NODE_PORTS));
         });
         self.guard_rules(ranges);
+        self.rule(NODE_PORTS, |rule| {
+            rule.source_in(LOOPBACK, true);
+            rule.verdict(Verdict::Jump(NODE_PORTS_LOOPBACK));
+        });
+        self.dispatch(NODE_PORTS_LOOPBACK, sets, TrafficClass::Loopback, true);
         for (chain, local, any_address) in [(EXTERNAL, EXTERNAL_LOCAL, false), (NODE_PORTS, NODE_PORTS_LOCAL, true)] {
             // Traffic from pods and from the node itself counts as internal, and may reach any endpoint.
             self.rule(chain, |rule| {
@@ -228,7 +243,7 @@ impl Transaction {
     /// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
     fn dispatch(&mut self, chain: &str, sets: &[SetId], selected: TrafficClass, any_address: bool) {
         let mark = |rule: &mut Rule<'_, '_>| {
-            if selected == TrafficClass::External {
+            if matches!(selected, TrafficClass::External | TrafficClass::Loopback) {
                 rule.change_mark(MASQUERADE_MARK, true, REGISTER + 8);
             }
         };
@@ -281,37 +296,18 @@ impl Transaction {
         }
     }
 
-    fn masquerade_rules(&mut self, ranges: &RuleConfig) {
-        const MULTICAST: Range = (Ipv4Addr::new(224, 0, 0, 0), 4);
-        self.rule("postrouting", |rule| {
-            rule.has_mark(MASQUERADE_MARK);
-            rule.change_mark(MASQUERADE_MARK, false, REGISTER);
-            rule.masquerade();
-        });
-        // Hairpin: a pod that reaches itself through a Service would drop packets with its own source address.
-        self.rule("postrouting", |rule| {
-            rule.has_dnat_status();
-            rule.source_address(REGISTER);
-            rule.destination_address(REGISTER + 1);
-            rule.in_set(&SetId::Hairpin.to_string(), REGISTER);
-            rule.masquerade();
-        });
-        // Hosts outside the cluster have no route to pod IPs.
-        self.rule("postrouting", |rule| {
-            rule.source_in(ranges.cluster, true);
-            rule.destination_in(ranges.cluster, false);
-            rule.destination_in(MULTICAST, false);
-            rule.masquerade();
-        });
-    }
-
     /// Rejects Service traffic that was not redirected. It has no endpoint, and should fail fast instead of timing out.
     fn reject_rules(&mut self, ranges: &RuleConfig) {
         self.rule(REFUSE, |rule| {
             rule.has_dnat_status();
             rule.verdict(Verdict::Return);
         });
-        let matchers: [&dyn Fn(&mut Rule<'_, '_>); 3] = [
+        let matchers: [&dyn Fn(&mut Rule<'_, '_>); 4] = [
+            // Other ports of an announced load balancer address.
+            &|rule| {
+                rule.meta(Meta::OutputName, REGISTER);
+                rule.compare(REGISTER, true, &interface_name(super::SERVICE_LINK));
+            },
             &|rule| {
                 rule.destination_in(ranges.services, true);
                 rule.destination_in((ranges.dns_address, 32), false);
@@ -331,13 +327,11 @@ impl Transaction {
         for matcher in matchers {
             self.rule(REFUSE, |rule| {
                 matcher(rule);
-                rule.reject_with_tcp_reset();
-            });
-            self.rule(REFUSE, |rule| {
-                matcher(rule);
-                rule.reject_with_icmp();
+                rule.verdict(Verdict::Jump(SEND_REFUSAL));
             });
         }
+        self.rule(SEND_REFUSAL, |rule| rule.reject_with_tcp_reset());
+        self.rule(SEND_REFUSAL, |rule| rule.reject_with_icmp());
     }
 
     /// Adds a message. The first attribute of every message type is the table name.
@@ -359,7 +353,7 @@ impl Transaction {
         });
     }
 
-    fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
+    pub(super) fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
         self.push(NEW_RULE, APPEND, |a| {
             a.text(2, chain);
             a.nest(4, |a| fill(&mut Rule(a)));

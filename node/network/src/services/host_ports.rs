@@ -3,11 +3,11 @@
 //! They behave like node ports with one endpoint each, so they share the same maps. The source address of external
 //! clients is preserved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::plan::add_slots;
-use super::tables::{Element, Frontend, SetId, Tables, Target, TrafficClass};
+use super::claim::{Claim, Kind};
+use super::tables::{Frontend, Target};
 use crate::service_cache::Protocol;
 
 /// A host port that is forwarded to a pod.
@@ -26,28 +26,23 @@ pub struct HostPort {
 /// Each pod's IP and host ports, by pod UID.
 pub(crate) type HostPorts = BTreeMap<String, (Ipv4Addr, Vec<HostPort>)>;
 
-/// Adds the host ports to the tables. A Service that uses the same port takes precedence.
-pub(crate) fn add(tables: &mut Tables, pods: &HostPorts) {
-    for (address, ports) in pods.values() {
-        for port in ports {
-            let target = Target { address: *address, port: port.target };
-            let host_ip = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-            let frontend = Frontend { address: host_ip, protocol: port.protocol, port: port.port };
-            if tables.handles(frontend) {
-                continue;
-            }
-            tables.add(SetId::Hairpin, Element::Pair(*address), None);
-            for class in [TrafficClass::External, TrafficClass::ExternalLocal] {
-                add_slots(tables, class, frontend, &BTreeSet::from([target]), None);
-            }
-        }
-    }
+/// Returns the claims of a pod. A Service that uses the same port takes precedence.
+pub(super) fn claims(pod: Ipv4Addr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
+    let claim = |port: &HostPort| {
+        let targets = vec![Target { address: pod, port: port.target }];
+        let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let frontend = Frontend { address, protocol: port.protocol, port: port.port };
+        (frontend, Claim { local: Some(targets.clone()), ..Claim::new(Kind::HostPort, targets) })
+    };
+    ports.iter().map(claim).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::expect;
+
+    use super::super::planner::{Owner, Planner};
+    use super::*;
 
     #[test]
     fn one_port_on_different_addresses_maps_to_different_pods() {
@@ -57,12 +52,15 @@ mod tests {
             port: 8080,
             target: 80,
         };
-        let mut pods = HostPorts::new();
-        pods.insert("a".to_owned(), (Ipv4Addr::new(10, 42, 0, 2), vec![port(Some("127.0.0.1"), Protocol::Tcp)]));
-        pods.insert("b".to_owned(), (Ipv4Addr::new(10, 42, 0, 3), vec![port(Some("192.0.2.1"), Protocol::Tcp)]));
-        pods.insert("c".to_owned(), (Ipv4Addr::new(10, 42, 0, 4), vec![port(None, Protocol::Udp)]));
-        let mut tables = Tables::default();
-        add(&mut tables, &pods);
+        let mut planner = Planner::default();
+        for (pod, port) in [
+            (2, port(Some("127.0.0.1"), Protocol::Tcp)),
+            (3, port(Some("192.0.2.1"), Protocol::Tcp)),
+            (4, port(None, Protocol::Udp)),
+        ] {
+            planner.set_claims(Owner::Pod(pod.to_string()), claims(Ipv4Addr::new(10, 42, 0, pod), &[port]));
+        }
+        let tables = planner.update(false, |_| [].into()).new;
         expect![[r#"
             external-1
               node udp 8080 #0 -> 10.42.0.4:80
@@ -83,12 +81,14 @@ mod tests {
     #[test]
     fn a_service_takes_precedence_over_a_host_port() {
         let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port: 30080 };
-        let mut tables = Tables::default();
-        let target = |last| Target { address: Ipv4Addr::new(10, 42, 0, last), port: 80 };
-        add_slots(&mut tables, TrafficClass::External, frontend, &BTreeSet::from([target(8), target(9)]), None);
-        let before = tables.clone();
+        let mut planner = Planner::default();
+        let target = Target { address: Ipv4Addr::new(10, 42, 0, 8), port: 80 };
+        let service = Owner::Service(corten_client::Key::new("a", "web"));
+        planner.set_claims(service, vec![(frontend, Claim::new(Kind::NodePort, vec![target]))]);
+        let before = planner.update(false, |_| [].into()).new;
         let port = HostPort { address: None, protocol: Protocol::Tcp, port: 30080, target: 80 };
-        add(&mut tables, &HostPorts::from([("a".to_owned(), (Ipv4Addr::new(10, 42, 0, 2), vec![port]))]));
-        assert_eq!(tables.to_string().replace("  10.42.0.2\n", "").replace("hairpin\n", ""), before.to_string());
+        planner.set_claims(Owner::Pod("a".to_owned()), claims(Ipv4Addr::new(10, 42, 0, 2), &[port]));
+        planner.update(false, |_| [].into());
+        assert_eq!(planner.tables(), before);
     }
 }

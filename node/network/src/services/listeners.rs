@@ -5,14 +5,12 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use corten_base::blocking;
-
 use super::tables::Frontend;
 use crate::netlink::{Socket, attribute};
 use crate::service_cache::Protocol;
 
 /// The kernel has no notification for a new listener.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BY_FAMILY: u16 = 20;
 const LISTENING: u32 = 1 << 10;
 const UNCONNECTED: u32 = 1 << 7;
@@ -20,37 +18,11 @@ const UNCONNECTED: u32 = 1 << 7;
 /// Ports, with their protocols.
 pub(crate) type Ports = BTreeSet<(Protocol, u16)>;
 
-/// A snapshot of the listeners on some ports.
-pub(crate) struct Listeners {
-    ports: Ports,
-    pub(super) found: BTreeSet<Frontend>,
-}
-
-impl Listeners {
-    pub(super) fn find(ports: Ports) -> Self {
-        Self { found: listening_on(&ports), ports }
-    }
-
-    /// Returns when the snapshot is outdated. Costs nothing without ports.
-    pub(crate) async fn changed(&self) {
-        if self.ports.is_empty() {
-            return std::future::pending().await;
-        }
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let ports = self.ports.clone();
-            if blocking(move || listening_on(&ports)).await.is_ok_and(|found| found != self.found) {
-                return;
-            }
-        }
-    }
-}
-
 /// Returns the sockets that accept IPv4 traffic on one of these ports. Empty on a kernel without sock_diag.
-fn listening_on(ports: &Ports) -> BTreeSet<Frontend> {
+pub(super) fn listening_on(ports: &Ports) -> BTreeSet<Frontend> {
     let mut found = BTreeSet::new();
     for (protocol, states) in [(Protocol::Tcp, LISTENING), (Protocol::Udp, UNCONNECTED)] {
-        if ports.iter().all(|(candidate, _)| *candidate != protocol) {
+        if ports.range((protocol, 0)..=(protocol, u16::MAX)).next().is_none() {
             continue;
         }
         for family in [libc::AF_INET, libc::AF_INET6] {

@@ -1,62 +1,50 @@
 //! Serves ports on all of the node's addresses, including loopback, without hiding the host's own listeners. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use super::listeners::Ports;
-use super::tables::{Element, Frontend, SetId, Tables};
-use crate::service_cache::ServiceCache;
+use super::claim::{Claim, Kind};
+use super::tables::Frontend;
 
-/// The load balancer frontends on the node's primary address.
-pub(super) fn balancers(cache: &ServiceCache, address: Ipv4Addr) -> BTreeSet<Frontend> {
-    let services = cache.services().filter(|(_, service)| !service.foreign && service.balancer_ips.contains(&address));
-    let ports = services.flat_map(|(_, service)| &service.ports);
-    ports.map(|port| Frontend { address, protocol: port.protocol, port: port.port }).collect()
+/// The claims that can apply to one port on every address of the node.
+pub(super) struct LocalPort<'a> {
+    /// The claim for any address: a node port or a host port.
+    any: Option<&'a Arc<Claim>>,
+    /// The load balancer on the node's primary address.
+    balancer: Option<(Ipv4Addr, &'a Arc<Claim>)>,
 }
 
-/// The ports whose listeners [`add`] needs to know.
-pub(super) fn ports(tables: &Tables, balancers: &BTreeSet<Frontend>) -> Ports {
-    let frontends = tables.slots().map(|(frontend, _)| frontend);
-    let local = frontends.filter(|frontend| frontend.address.is_unspecified() || balancers.contains(frontend));
-    local.map(|frontend| (frontend.protocol, frontend.port)).collect()
-}
+impl<'a> LocalPort<'a> {
+    /// Takes the winning claims for any address and for the primary one.
+    pub(super) fn new(any: Option<&'a Arc<Claim>>, primary: Option<(Ipv4Addr, &'a Arc<Claim>)>) -> Self {
+        // Without endpoints the kernel refuses connections by itself.
+        let balancer = primary.filter(|(_, claim)| claim.kind == Kind::LoadBalancer && !claim.targets.is_empty());
+        Self { any, balancer }
+    }
 
-/// Extends load balancers to the node's other addresses, and excludes the addresses that host programs serve.
-pub(super) fn add(tables: &mut Tables, balancers: &BTreeSet<Frontend>, listeners: &BTreeSet<Frontend>) {
-    let extended: BTreeMap<Frontend, Frontend> = balancers
-        .iter()
-        .map(|balancer| (balancer.on_any_address(), *balancer))
-        .filter(|(any, _)| !tables.handles(*any) && !listeners.contains(any))
-        .collect();
-    for listener in listeners {
-        if listener.address.is_unspecified() {
-            let localhost = Frontend { address: Ipv4Addr::LOCALHOST, ..*listener };
-            tables.add(SetId::Excluded, Element::Frontend(localhost), None);
-        } else if listener.address.is_loopback() || extended.contains_key(&listener.on_any_address()) {
-            tables.add(SetId::Excluded, Element::Frontend(*listener), None);
+    /// Whether the rules depend on the host's listeners on this port.
+    pub(super) fn needs_listeners(&self) -> bool {
+        self.balancer.is_some() || self.any.is_some_and(|claim| !claim.targets.is_empty())
+    }
+
+    /// The claim in effect for any address. A load balancer extends to the node's other addresses if the port is free.
+    pub(super) fn on_any_address(&self, frontend: Frontend, listeners: &BTreeSet<Frontend>) -> Option<&'a Arc<Claim>> {
+        let is_free = !listeners.contains(&frontend.on_any_address());
+        self.any.or(self.balancer.filter(|_| is_free).map(|(_, claim)| claim))
+    }
+
+    /// Whether the claim for any address must not apply to this frontend.
+    pub(super) fn excludes(&self, frontend: Frontend, listeners: &BTreeSet<Frontend>) -> bool {
+        let claim = self.on_any_address(frontend, listeners);
+        let extended_from = self.balancer.filter(|_| self.any.is_none() && claim.is_some()).map(|(address, _)| address);
+        let is_only_remote = claim.is_some_and(|claim| claim.loopback.as_ref().is_some_and(Vec::is_empty));
+        match frontend.address {
+            Ipv4Addr::UNSPECIFIED => false,
+            Ipv4Addr::LOCALHOST if is_only_remote || listeners.contains(&frontend.on_any_address()) => true,
+            // The primary address has its own entry; a packet that passed it is meant for a host program.
+            address if extended_from == Some(address) => true,
+            address => listeners.contains(&frontend) && (address.is_loopback() || extended_from.is_some()),
         }
     }
-    if extended.is_empty() {
-        return;
-    }
-    // Without endpoints the kernel refuses connections by itself.
-    for (_, elements) in tables.0.iter_mut().filter(|(id, _)| !matches!(id, SetId::Refused | SetId::Excluded)) {
-        let copies = elements.iter().filter_map(|(element, target)| {
-            let mut copy = *element;
-            let frontend =
-                copy.frontend_mut().filter(|frontend| extended.get(&frontend.on_any_address()) == Some(frontend))?;
-            *frontend = frontend.on_any_address();
-            Some((copy, *target))
-        });
-        elements.extend(copies.collect::<Vec<_>>());
-    }
-    // The primary address has its own entry; a packet that passed it is meant for a host program.
-    extended.into_values().for_each(|balancer| tables.add(SetId::Excluded, Element::Frontend(balancer), None));
-}
-
-/// The endpoints that are reachable through a loopback address.
-pub(super) fn loopback_targets(tables: &Tables) -> BTreeSet<Ipv4Addr> {
-    let slots =
-        tables.slots().filter(|(frontend, _)| frontend.address.is_unspecified() || frontend.address.is_loopback());
-    slots.map(|(_, target)| target.address).collect()
 }

@@ -3,52 +3,72 @@
 //! The table holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
 //! Service change adds and deletes a few map elements in one transaction.
 
+mod announce;
+mod claim;
 mod conntrack;
 mod encode;
 pub(crate) mod host_ports;
-pub(crate) mod listeners;
+mod listeners;
 mod local;
+mod masquerade;
 mod plan;
+mod planner;
 mod reconcile;
 mod tables;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
+
+use corten_client::Key;
 
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
-use self::listeners::Listeners;
 use self::plan::Node;
+use self::planner::{Owner, Planner, Update};
 pub(crate) use self::reconcile::run;
 use self::tables::Tables;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
 use crate::{Config, Problem, Range, nftables};
 
+/// The link that carries the routes for Service addresses. A packet that reaches it has no endpoint.
+const SERVICE_LINK: &str = "corten-dns";
+
 /// Keeps the nftables table in sync with the service cache.
 pub(crate) struct ServiceProxy {
     node: Node,
-    node_ip: IpAddr,
+    planner: Planner,
+    /// The host ports and the DNS port that the planner has.
+    host_ports: HostPorts,
+    dns_port: Option<u16>,
     ranges: RuleConfig,
     /// Kept open: a transaction takes effect within microseconds, but closing the socket that sent it waits for the
     /// kernel to free what the transaction removed, which takes some 14 ms.
     socket: Socket,
-    /// The contents of the kernel's table, if they are known.
-    programmed: Option<Tables>,
+    /// Whether the kernel's table is known to match the planner's last update.
+    is_programmed: bool,
+    has_set_loopback_targets: bool,
 }
 
 impl ServiceProxy {
     /// Changes nothing yet: the rules of an earlier process stay until the first update replaces them.
     pub(crate) fn new(config: &Config) -> io::Result<Self> {
         let node = Node { name: config.node_name.clone(), dns_address: config.dns_address };
+        let address = match config.node_ip {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        };
         Ok(Self {
             node,
-            node_ip: config.node_ip,
+            planner: Planner::new(address),
+            host_ports: HostPorts::new(),
+            dns_port: None,
             ranges: ranges(config),
             socket: Socket::netfilter()?,
-            programmed: None,
+            is_programmed: false,
+            has_set_loopback_targets: false,
         })
     }
 
@@ -57,50 +77,66 @@ impl ServiceProxy {
         self.socket.port_id()
     }
 
-    /// The desired contents of the table, and the host listeners that they depend on.
-    pub(crate) fn plan(&self, cache: &ServiceCache, pods: &HostPorts, dns_port: Option<u16>) -> (Tables, Listeners) {
-        let mut tables = plan::plan(cache, &self.node);
-        if let Some(port) = dns_port {
-            plan::redirect_dns(&mut tables, self.node.dns_address, port);
+    /// Plans these Services again.
+    fn set_services(&mut self, cache: &ServiceCache, changed: &BTreeSet<Key>) {
+        for key in changed {
+            self.planner.set_claims(Owner::Service(key.clone()), plan::claims(cache, key, &self.node));
         }
-        host_ports::add(&mut tables, pods);
-        let balancers = match self.node_ip {
-            IpAddr::V4(address) => local::balancers(cache, address),
-            IpAddr::V6(_) => BTreeSet::new(),
-        };
-        let listeners = Listeners::find(local::ports(&tables, &balancers));
-        local::add(&mut tables, &balancers, &listeners.found);
-        (tables, listeners)
+    }
+
+    fn set_host_ports(&mut self, pods: &HostPorts) {
+        if *pods == self.host_ports {
+            return;
+        }
+        for uid in self.host_ports.keys().filter(|uid| !pods.contains_key(*uid)) {
+            self.planner.set_claims(Owner::Pod(uid.clone()), Vec::new());
+        }
+        for (uid, (address, ports)) in pods.iter().filter(|(uid, pod)| self.host_ports.get(*uid) != Some(pod)) {
+            self.planner.set_claims(Owner::Pod(uid.clone()), host_ports::claims(*address, ports));
+        }
+        self.host_ports.clone_from(pods);
+    }
+
+    fn set_dns_port(&mut self, port: Option<u16>) {
+        if std::mem::replace(&mut self.dns_port, port) != port {
+            let claims = port.map(|port| plan::dns_claims(self.node.dns_address, port));
+            self.planner.set_claims(Owner::Dns, claims.unwrap_or_default());
+        }
+    }
+
+    /// Whether the table depends on the host's listeners, which then have to be polled.
+    fn needs_listeners(&self) -> bool {
+        self.planner.needs_listeners()
     }
 
     /// Makes the next update replace the whole table.
-    pub(crate) fn invalidate(&mut self) {
-        self.programmed = None;
+    fn invalidate(&mut self) {
+        self.is_programmed = false;
     }
 
-    /// Writes the table. Blocks, for well under a millisecond if little has changed.
-    pub(crate) fn program(&mut self, tables: Tables) -> io::Result<()> {
+    /// Writes the planned changes. Blocks, for well under a millisecond if little has changed.
+    fn program(&mut self, refresh_listeners: bool) -> io::Result<()> {
+        let update = self.planner.update(refresh_listeners, listeners::listening_on);
         // After a failure the kernel's state is unknown, and the whole table is replaced.
-        let old = self.programmed.take().filter(|old| {
-            let intermediate = old.intermediate(&tables);
-            commit_changes(&self.socket, old, &intermediate, &self.ranges)
-                .and_then(|()| commit_changes(&self.socket, &intermediate, &tables, &self.ranges))
+        let is_updated = std::mem::take(&mut self.is_programmed)
+            && self
+                .commit(&update)
                 .inspect_err(|error| tracing::warn!(%error, "cannot update the service rules; replacing them"))
-                .is_ok()
-        });
-        if old.is_none() {
-            self.replace(&tables)?;
+                .is_ok();
+        if !is_updated {
+            self.replace(&self.planner.tables())?;
         }
-        if let Err(error) = conntrack::delete_stale(&self.socket, old.as_ref(), &tables, &self.ranges) {
+        self.is_programmed = true;
+        if let Err(error) = conntrack::delete_stale(&self.socket, &update, !is_updated, &self.planner, &self.ranges) {
             tracing::warn!(%error, "cannot delete stale UDP conntrack entries");
         }
-        self.programmed = Some(tables);
         Ok(())
     }
 
-    /// The endpoints that the table makes reachable through a loopback address.
-    pub(crate) fn loopback_targets(&self) -> BTreeSet<Ipv4Addr> {
-        self.programmed.as_ref().map(local::loopback_targets).unwrap_or_default()
+    fn commit(&self, Update { old, new }: &Update) -> io::Result<()> {
+        let intermediate = old.intermediate(new);
+        commit_changes(&self.socket, old, &intermediate, &self.ranges)?;
+        commit_changes(&self.socket, &intermediate, new, &self.ranges)
     }
 
     /// Replaces the whole table. A packet in flight during the replacement may see neither the old nor the new rules
@@ -122,8 +158,9 @@ pub(crate) fn is_about_our_tables(message: &Message) -> bool {
 pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
     let ranges = RuleConfig { cluster, services: cluster, dns_address: cluster.0, has_socket_match: false };
     let port = crate::HostPort { address: None, protocol: crate::Protocol::Tcp, port: 1, target: 1 };
-    let mut tables = Tables::default();
-    host_ports::add(&mut tables, &HostPorts::from([(String::new(), (cluster.0, vec![port]))]));
+    let mut planner = Planner::default();
+    planner.set_claims(Owner::Pod(String::new()), host_ports::claims(cluster.0, &[port]));
+    let tables = planner.update(false, |_| BTreeSet::new()).new;
     let mut transaction = encode::Transaction::new(encode::DRY_RUN);
     transaction.create_skeleton(&ranges);
     transaction.apply(&Tables::default().changes_to(&tables), &tables, &ranges);
@@ -187,8 +224,9 @@ fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConf
     }
 }
 
-/// Removes the table, and any stand-in table left by a killed process.
+/// Removes the announcements, the table, and any stand-in table left by a killed process.
 pub(crate) fn purge() -> io::Result<()> {
+    announce::purge()?;
     let socket = Socket::netfilter()?;
     delete(&socket, STAND_IN)?;
     delete(&socket, TABLE)

@@ -1,4 +1,4 @@
-//! Computes the contents of the nftables sets and maps from Services and endpoints. Pure.
+//! Computes the claims of a Service from its endpoints. Pure.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/networking/virtual-ips/>
 
@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 
 use corten_client::Key;
 
-use super::tables::{Element, Frontend, SetId, Tables, Target, TrafficClass};
-use crate::Range;
+use super::claim::{Claim, Kind};
+use super::tables::{Frontend, Target};
 use crate::service_cache::{Endpoint, Port, Protocol, Service, ServiceCache};
 
 /// The node properties that the plan depends on.
@@ -19,91 +19,57 @@ pub(crate) struct Node {
     pub(crate) dns_address: Ipv4Addr,
 }
 
-/// Returns the desired contents of all sets and maps.
-pub(crate) fn plan(cache: &ServiceCache, node: &Node) -> Tables {
-    let mut tables = Tables::default();
-    for (key, service) in cache.services() {
-        if service.foreign || service.cluster_ip.is_none_or(|address| address == node.dns_address) {
-            continue; // headless, without an address yet, another proxy's, or the DNS
-        }
-        for port in &service.ports {
-            plan_port(&mut tables, &Targets::for_port(cache, key, port, node), service, port);
-        }
+/// Returns the claims of a Service; none if it does not exist.
+pub(super) fn claims(cache: &ServiceCache, key: &Key, node: &Node) -> Vec<(Frontend, Claim)> {
+    let Some(service) = cache.get(key) else { return Vec::new() };
+    if service.foreign || service.cluster_ip.is_none_or(|address| address == node.dns_address) {
+        return Vec::new(); // headless, without an address yet, another proxy's, or the DNS
     }
-    tables
+    service
+        .ports
+        .iter()
+        .flat_map(|port| port_claims(&Targets::for_port(cache, key, port, node), service, port))
+        .collect()
 }
 
-/// Sends DNS queries to the port on which the server listens.
-pub(super) fn redirect_dns(tables: &mut Tables, address: Ipv4Addr, port: u16) {
-    for protocol in [Protocol::Udp, Protocol::Tcp] {
-        let frontend = Frontend { address, protocol, port: crate::dns::PORT };
-        add_slots(tables, TrafficClass::Internal, frontend, &BTreeSet::from([Target { address, port }]), None);
-    }
+/// Returns the claims that send DNS queries to the port on which the server listens.
+pub(super) fn dns_claims(address: Ipv4Addr, port: u16) -> Vec<(Frontend, Claim)> {
+    let claim = Claim::new(Kind::Dns, vec![Target { address, port }]);
+    let frontend = |protocol| Frontend { address, protocol, port: crate::dns::PORT };
+    vec![(frontend(Protocol::Udp), claim.clone()), (frontend(Protocol::Tcp), claim)]
 }
 
-fn plan_port(tables: &mut Tables, targets: &Targets, service: &Service, port: &Port) {
-    let frontend = |address, port_number| Frontend { address, protocol: port.protocol, port: port_number };
-    let affinity = service.affinity;
-    for target in targets.cluster.union(&targets.local) {
-        tables.add(SetId::Hairpin, Element::Pair(target.address), None);
-    }
+fn port_claims(targets: &Targets, service: &Service, port: &Port) -> Vec<(Frontend, Claim)> {
+    let frontend = |address, number| Frontend { address, protocol: port.protocol, port: number };
+    let claim = |kind, targets: &[Target]| Claim {
+        created: service.created,
+        affinity: service.affinity,
+        ..Claim::new(kind, targets.to_vec())
+    };
+    let external = |kind| Claim {
+        local: service.external_local.then(|| targets.local.clone()),
+        loopback: targets.loopback.clone(),
+        clients: service.clients.clone().filter(|_| kind == Kind::LoadBalancer),
+        ..claim(kind, &targets.cluster)
+    };
     let internal = if service.internal_local { &targets.local } else { &targets.cluster };
-    // Without endpoints nothing is added: traffic to the service CIDR that is not redirected is rejected.
-    let cluster_ip = service.cluster_ip.map(|address| frontend(address, port.port));
-    cluster_ip.iter().for_each(|frontend| add_slots(tables, TrafficClass::Internal, *frontend, internal, affinity));
-
-    let node_port = port.node_port.map(|number| frontend(Ipv4Addr::UNSPECIFIED, number));
-    let balancer = service.balancer_ips.iter().map(|address| frontend(*address, port.port));
-    if let Some(clients) = &service.clients {
-        balancer.clone().for_each(|frontend| restrict_sources(tables, frontend, clients));
+    let mut claims = Vec::new();
+    claims.extend(service.cluster_ip.map(|address| (frontend(address, port.port), claim(Kind::ClusterIp, internal))));
+    claims.extend(port.node_port.map(|number| (frontend(Ipv4Addr::UNSPECIFIED, number), external(Kind::NodePort))));
+    for (kind, addresses) in [(Kind::LoadBalancer, &service.balancer_ips), (Kind::ExternalIp, &service.external_ips)] {
+        claims.extend(addresses.iter().map(|address| (frontend(*address, port.port), external(kind))));
     }
-    let external = service.external_ips.iter().map(|address| frontend(*address, port.port));
-    for frontend in external.chain(balancer).chain(node_port) {
-        if targets.cluster.is_empty() {
-            tables.add(SetId::Refused, Element::Frontend(frontend), None);
-            continue;
-        }
-        add_slots(tables, TrafficClass::External, frontend, &targets.cluster, affinity);
-        if service.external_local && targets.local.is_empty() {
-            tables.add(SetId::Dropped, Element::Frontend(frontend), None);
-        } else if service.external_local {
-            add_slots(tables, TrafficClass::ExternalLocal, frontend, &targets.local, affinity);
-        }
-    }
-}
-
-/// Restricts a frontend to the given source ranges.
-fn restrict_sources(tables: &mut Tables, frontend: Frontend, clients: &[Range]) {
-    let guarded = tables.0.entry(SetId::Guarded).or_default();
-    // The kernel rejects overlapping intervals, which two Services with the same frontend could produce.
-    if guarded.insert(Element::Frontend(frontend), None).is_none() {
-        clients.iter().for_each(|range| tables.add(SetId::Allowed, Element::Clients(*range, frontend), None));
-    }
-}
-
-pub(super) fn add_slots(
-    tables: &mut Tables,
-    class: TrafficClass,
-    frontend: Frontend,
-    targets: &BTreeSet<Target>,
-    affinity: Option<u32>,
-) {
-    let count = targets.len() as u32;
-    for (slot, target) in (0..).zip(targets) {
-        let set = SetId::Slots { class, count, affinity };
-        tables.add(set, Element::Slot(frontend, slot), Some(*target));
-        if let Some(affinity) = affinity {
-            tables.add(SetId::Sticky { class, affinity }, Element::Sticky(frontend, target.tag()), Some(*target));
-        }
-    }
+    claims
 }
 
 /// The usable endpoints of one Service port.
 struct Targets {
     /// Endpoints on all nodes, filtered by topology hints.
-    cluster: BTreeSet<Target>,
+    cluster: Vec<Target>,
     /// Endpoints on this node.
-    local: BTreeSet<Target>,
+    local: Vec<Target>,
+    /// Endpoints that are not known to be on another node; `None` if all of `cluster` qualify.
+    loopback: Option<Vec<Target>>,
 }
 
 impl Targets {
@@ -119,7 +85,10 @@ impl Targets {
         let topology_filter = topology_filter(&all, &node.name, cache.zone());
         let matches_topology =
             |endpoint: &Endpoint| topology_filter.is_none_or(|(hints, name)| hints_contain(hints(endpoint), name));
-        Self { cluster: usable(&all, matches_topology), local: usable(&all, is_local) }
+        let cluster = usable(&all, matches_topology);
+        let nearby = usable(&all, |endpoint| endpoint.node.is_none() || is_local(endpoint));
+        let has_remote = cluster.iter().any(|target| nearby.binary_search(target).is_err());
+        Self { cluster, local: usable(&all, is_local), loopback: has_remote.then_some(nearby) }
     }
 }
 
@@ -142,13 +111,14 @@ fn hints_contain(hints: &[String], name: &str) -> bool {
 }
 
 /// Returns the ready endpoints that pass `include` or, if there are none, those that are terminating but still serving.
-fn usable(endpoints: &[(&Endpoint, u16)], include: impl Fn(&Endpoint) -> bool) -> BTreeSet<Target> {
+/// The result is sorted.
+fn usable(endpoints: &[(&Endpoint, u16)], include: impl Fn(&Endpoint) -> bool) -> Vec<Target> {
     let choose = |has_state: fn(&Endpoint) -> bool| -> BTreeSet<Target> {
         let chosen = endpoints.iter().filter(|(endpoint, _)| include(endpoint) && has_state(endpoint));
         chosen.map(|(endpoint, port)| Target { address: endpoint.address, port: *port }).collect()
     };
     let ready = choose(|endpoint| endpoint.ready);
-    if ready.is_empty() { choose(|endpoint| endpoint.last_resort) } else { ready }
+    Vec::from_iter(if ready.is_empty() { choose(|endpoint| endpoint.last_resort) } else { ready })
 }
 
 #[cfg(test)]

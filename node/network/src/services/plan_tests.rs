@@ -3,12 +3,22 @@
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
+use super::super::planner::{Owner, Planner};
+use super::super::tables::{Element, SetId, Tables};
 use super::*;
 use crate::service_cache::{Protocol, cache_of};
 
-fn check(objects: &[Value], want: Expect) {
+fn plan(objects: &[Value]) -> Tables {
     let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-    want.assert_eq(&plan(&cache_of(objects), &node).to_string());
+    let (mut cache, mut planner) = (cache_of(objects), Planner::new(Some(Ipv4Addr::new(198, 51, 100, 1))));
+    for key in cache.take_unplanned() {
+        planner.set_claims(Owner::Service(key.clone()), claims(&cache, &key, &node));
+    }
+    planner.update(false, |_| BTreeSet::new()).new
+}
+
+fn check(objects: &[Value], want: Expect) {
+    want.assert_eq(&plan(objects).to_string());
 }
 
 fn service(spec: Value) -> Value {
@@ -91,6 +101,8 @@ fn node_ports_and_external_ips_use_external_maps() {
               192.0.2.1 tcp 80 #0 -> 10.42.1.9:8080
             hairpin
               10.42.1.9
+            excluded
+              127.0.0.1 tcp 30080
         "#]],
     );
     check(
@@ -139,8 +151,7 @@ fn load_balancer_source_ranges_are_enforced() {
         "#]],
     );
     for (ranges, guarded) in [(&[][..], false), (&["10.0.0.0/8", "0.0.0.0/0"], false), (&["fd00::/8"], true)] {
-        let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-        let tables = plan(&cache_of(&[balanced(ranges)]), &node);
+        let tables = plan(&[balanced(ranges)]);
         assert_eq!(tables.0.contains_key(&SetId::Guarded), guarded, "{ranges:?}");
         assert!(!tables.0.contains_key(&SetId::Allowed), "{ranges:?}");
     }
@@ -160,6 +171,8 @@ fn local_traffic_policies_use_local_endpoints() {
               node tcp 30080 #1 -> 10.42.1.9:8080
             external-local-1
               node tcp 30080 #0 -> 10.42.0.7:8080
+            loopback-1
+              node tcp 30080 #0 -> 10.42.0.7:8080
             hairpin
               10.42.0.7
               10.42.1.9
@@ -174,6 +187,8 @@ fn local_traffic_policies_use_local_endpoints() {
               10.42.1.9
             dropped
               node tcp 30080
+            excluded
+              127.0.0.1 tcp 30080
         "#]],
     );
 }
@@ -201,8 +216,7 @@ fn topology_hints_select_endpoints() {
         }
         // An endpoint that is not ready has no hints, and is ignored.
         endpoints.push(json!({ "addresses": ["10.42.0.4"], "conditions": { "ready": false } }));
-        let here = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
-        let tables = plan(&cache_of(&[node.clone(), service.clone(), slice]), &here);
+        let tables = plan(&[node.clone(), service.clone(), slice]);
         let slots = tables.0.iter().filter(|(id, _)| matches!(id, SetId::Slots { .. }));
         let reached = slots.flat_map(|(_, elements)| elements.values().flatten());
         let reached: Vec<String> = reached.map(|target| target.address.octets()[3].to_string()).collect();
@@ -227,6 +241,8 @@ fn external_local_policy_ignores_topology_hints() {
             external-1
               node tcp 30080 #0 -> 10.42.1.9:8080
             external-local-1
+              node tcp 30080 #0 -> 10.42.0.7:8080
+            loopback-1
               node tcp 30080 #0 -> 10.42.0.7:8080
             hairpin
               10.42.0.7
@@ -295,9 +311,8 @@ fn some_services_have_no_rules() {
 
 /// Returns the tables of one Service with these endpoints.
 fn tables_with_endpoints(endpoints: &[&str]) -> Tables {
-    let node = Node { name: "here".to_owned(), dns_address: Ipv4Addr::new(10, 43, 0, 10) };
     let service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
-    plan(&cache_of(&[service, slice("web-1", endpoints)]), &node)
+    plan(&[service, slice("web-1", endpoints)])
 }
 
 #[test]
@@ -343,4 +358,39 @@ fn endpoint_changes_are_incremental() {
 
     let fewer = before.changes_to(&tables_with_endpoints(&["10.42.0.7 here ready"]));
     assert!(fewer.rewrite_rules && fewer.new_sets.len() == 1 && fewer.deleted_sets.len() == 1);
+}
+
+#[test]
+fn one_service_gets_a_contested_frontend() {
+    let rival = |name: &str, second: u8, address: u8, spec: Value, ingress: Value| {
+        let mut service = service(json!({ "clusterIP": format!("10.43.0.{address}"), "externalIPs": spec,
+            "ports": [{ "name": "http", "port": 80 }] }));
+        service["metadata"]["name"] = json!(name);
+        service["metadata"]["creationTimestamp"] = json!(format!("2026-01-01T00:00:{second:02}Z"));
+        service["status"] = json!({ "loadBalancer": { "ingress": ingress } });
+        let mut slice = slice(name, &[&format!("10.42.0.{address} here ready")]);
+        slice["metadata"]["labels"]["kubernetes.io/service-name"] = json!(name);
+        [service, slice]
+    };
+    let objects = [
+        rival("a-young", 2, 1, json!(["192.0.2.1"]), json!([])),
+        rival("old", 1, 2, json!(["192.0.2.1", "192.0.2.2", "10.43.0.3"]), json!([])),
+        rival("assigned", 3, 3, json!([]), json!([{ "ip": "192.0.2.2" }])),
+    ];
+    check(
+        objects.as_flattened(),
+        expect![[r#"
+        internal-1
+          10.43.0.1 tcp 80 #0 -> 10.42.0.1:8080
+          10.43.0.2 tcp 80 #0 -> 10.42.0.2:8080
+          10.43.0.3 tcp 80 #0 -> 10.42.0.3:8080
+        external-1
+          192.0.2.1 tcp 80 #0 -> 10.42.0.2:8080
+          192.0.2.2 tcp 80 #0 -> 10.42.0.3:8080
+        hairpin
+          10.42.0.1
+          10.42.0.2
+          10.42.0.3
+    "#]],
+    );
 }

@@ -1,5 +1,6 @@
-//! The loop that keeps the service rules and DNS records in sync with the API.
+//! The loop that keeps the service rules, health checks, announcements and DNS records in sync with the API.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,11 +8,14 @@ use std::sync::atomic::Ordering;
 use corten_api::api::core::v1::{Node as ApiNode, Service};
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_base::blocking;
-use corten_client::Informers;
+use corten_client::{Informers, Key};
 use parking_lot::RwLock;
+use tokio::time::{Instant, sleep_until};
 
+use super::announce::{self, Candidacies};
+use super::listeners::POLL_INTERVAL;
 use crate::dns;
-use crate::health::{self, HealthCheckListeners};
+use crate::health::HealthCheckListeners;
 use crate::netlink::Events;
 use crate::problems::Source;
 use crate::reconcile::{RETRY_DELAY, State};
@@ -37,19 +41,18 @@ pub(crate) async fn run(
         for_slices.0.write().set_slice(before, after);
         for_slices.1.services_changed();
     });
-    let name = state.config.node_name.clone();
-    nodes.on_change(move |_, after| {
-        if let Some(this_node) = after.filter(|node| node.metadata.name.as_ref() == Some(&name))
-            && for_nodes.0.write().set_node(this_node)
-        {
-            for_nodes.1.changed.notify_one();
+    nodes.on_change(move |before, after| {
+        let (cache, state) = &for_nodes;
+        if cache.write().set_node(before, after, &state.config.node_name) {
+            state.changed.notify_one();
         }
     });
     tokio::join!(services.synced(), slices.synced(), nodes.synced());
-    state.problems.report(Source::LoadBalancer, None);
     let dns = dns::Supervisor::open(state, cache).await;
+    let (candidacies, addresses) = Candidacies::new();
     tokio::select! {
-        result = reconcile_service_rules(state, table, cache) => result,
+        result = reconcile_service_rules(state, table, cache, candidacies) => result,
+        never = announce::run(state, addresses) => match never {},
         never = dns.run() => match never {},
     }
 }
@@ -58,23 +61,32 @@ async fn reconcile_service_rules(
     state: &Arc<State>,
     mut table: ServiceProxy,
     cache: &Arc<RwLock<ServiceCache>>,
+    mut candidacies: Candidacies,
 ) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
     let mut health_checks = HealthCheckListeners::default();
+    // The Services whose rules have been planned, but not yet their health checks and announcements.
+    let mut changed = BTreeSet::new();
+    let mut next_poll = Instant::now() + POLL_INTERVAL;
     loop {
+        let refresh_listeners = Instant::now() >= next_poll;
+        if refresh_listeners {
+            next_poll = Instant::now() + POLL_INTERVAL;
+        }
         let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
-        let result;
-        (result, table) = blocking(move || (sync_rules(&shared, &mut table, &shared_cache), table)).await?;
-        let listeners = match result {
-            Ok(listeners) => listeners,
-            Err(error) => {
-                state.problems.report(Source::Rules, [services::problem(&error)]);
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            }
-        };
-        // A load balancer sends traffic as soon as its health check passes, so the rules come first.
-        health_checks.sync(health::plan(&cache.read(), &state.config.node_name));
+        let sync = move || (sync_rules(&shared, &mut table, &shared_cache, refresh_listeners), table);
+        let (planned, result);
+        ((planned, result), table) = blocking(sync).await?;
+        changed.extend(planned);
+        if let Err(error) = result {
+            state.problems.report(Source::Rules, [services::problem(&error)]);
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
+        // Traffic arrives as soon as a health check passes or an address is announced, so the rules come first.
+        health_checks.update(&cache.read(), &changed, &state.config.node_name);
+        candidacies.update(&cache.read(), &changed, &state.config.node_name);
+        changed.clear();
         state.problems.report(Source::Rules, None);
         tokio::select! {
             biased;
@@ -83,25 +95,47 @@ async fn reconcile_service_rules(
                 table.invalidate();
             }
             () = state.changed.notified() => {}
-            () = listeners.changed() => {}
+            () = sleep_until(next_poll), if table.needs_listeners() => {}
         }
     }
 }
 
+/// Plans the changed Services, which it returns, and writes the table.
 fn sync_rules(
     state: &State,
     table: &mut ServiceProxy,
     cache: &RwLock<ServiceCache>,
-) -> io::Result<services::listeners::Listeners> {
-    let host_ports = state.host_ports.lock().clone();
-    let dns_port = Some(state.dns_port.load(Ordering::Acquire)).filter(|port| *port != 0);
-    let (tables, listeners) = table.plan(&cache.read(), &host_ports, dns_port);
-    let result = table.program(tables);
+    refresh_listeners: bool,
+) -> (BTreeSet<Key>, io::Result<()>) {
+    let changed = cache.write().take_unplanned();
+    table.set_services(&cache.read(), &changed);
+    table.set_host_ports(&state.host_ports.lock());
+    table.set_dns_port(Some(state.dns_port.load(Ordering::Acquire)).filter(|port| *port != 0));
+    let result = table.program(refresh_listeners);
     // After the table, which has the rules that make `route_localnet` safe.
-    let targets = table.loopback_targets();
-    if let Err(error) = state.update_host(|desired| desired.loopback_targets.replace(targets.clone()) != Some(targets))
-    {
+    if result.is_ok() {
+        update_loopback_targets(state, table);
+    }
+    (changed, result)
+}
+
+fn update_loopback_targets(state: &State, table: &mut ServiceProxy) {
+    let is_first = !std::mem::replace(&mut table.has_set_loopback_targets, true);
+    let changes = table.planner.take_loopback_changes();
+    if changes.is_empty() && !is_first {
+        return;
+    }
+    let result = state.update_host(|desired| {
+        let targets = desired.loopback_targets.get_or_insert_default();
+        if is_first {
+            targets.clear();
+        }
+        for (address, is_target) in changes {
+            _ = if is_target { targets.insert(address) } else { targets.remove(&address) };
+        }
+        true
+    });
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot configure pod links for traffic from localhost");
     }
-    result.map(|()| listeners)
 }

@@ -51,6 +51,8 @@ pub(crate) enum TrafficClass {
     /// Traffic from outside the cluster with `externalTrafficPolicy: Local`. It goes to local endpoints and keeps its
     /// source address.
     ExternalLocal,
+    /// Traffic from a loopback address to a port that also has endpoints on other nodes. It goes to local endpoints.
+    Loopback,
 }
 
 /// The address, protocol and port that clients connect to.
@@ -96,41 +98,20 @@ pub(crate) enum Element {
     Clients(Range, Frontend),
 }
 
-impl Element {
-    pub(crate) fn frontend_mut(&mut self) -> Option<&mut Frontend> {
-        match self {
-            Self::Slot(frontend, _)
-            | Self::Sticky(frontend, _)
-            | Self::Frontend(frontend)
-            | Self::Clients(_, frontend) => Some(frontend),
-            Self::Pair(_) => None,
-        }
-    }
-}
-
 /// The elements of a set. Those of a map have a target as their value.
 pub(crate) type Elements = BTreeMap<Element, Option<Target>>;
 
 /// An element to add or remove.
 pub(crate) type Change = (Element, Option<Target>);
 
-/// All sets that depend on services.
+/// The sets that depend on Services, or the part of them that an update affects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tables(pub(crate) BTreeMap<SetId, Elements>);
 
 impl Tables {
-    /// Adds an element. If two Services claim the same key, the first one wins.
+    /// Adds an element. The first value for a key stays.
     pub(crate) fn add(&mut self, set: SetId, element: Element, target: Option<Target>) {
         self.0.entry(set).or_default().entry(element).or_insert(target);
-    }
-
-    /// Whether external traffic to this frontend is already redirected, rejected or dropped.
-    pub(crate) fn handles(&self, frontend: Frontend) -> bool {
-        self.0.iter().any(|(id, elements)| match id {
-            SetId::Slots { class: TrafficClass::External, .. } => elements.contains_key(&Element::Slot(frontend, 0)),
-            SetId::Refused | SetId::Dropped => elements.contains_key(&Element::Frontend(frontend)),
-            _ => false,
-        })
     }
 
     /// Returns the maps that have dispatch rules: those per endpoint count or affinity timeout.
@@ -226,6 +207,7 @@ impl fmt::Display for TrafficClass {
             Self::Internal => "internal",
             Self::External => "external",
             Self::ExternalLocal => "external-local",
+            Self::Loopback => "loopback",
         })
     }
 }

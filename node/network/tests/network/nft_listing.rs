@@ -83,6 +83,8 @@ fn nft_lists_every_kind_of_rule() {
         for part in [
             "10.43.0.51 . tcp . 80 . 0x00000000 : 192.168.77.1 . 8081",
             "map @sticky",
+            "meta oifkind \"veth\"",
+            "ct original ip daddr 10.43.0.0/16",
             "map @external-local-2",
             "192.0.2.0/24 . 192.168.77.52 . tcp . 80",
             "198.51.100.7 . 192.168.77.52 . tcp . 80",

@@ -1,5 +1,8 @@
 //! Tests of the service rules against the real kernel.
 
+mod across_nodes;
+pub(crate) mod lan;
+
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -296,38 +299,38 @@ fn no_connection_is_refused_while_processes_take_over() {
 }
 
 #[test]
-fn a_thousand_services_follow_changes() {
+fn thousands_of_services_follow_changes() {
     let Some(machine) = Machine::new() else { return };
     machine.run(|| async {
         let mut cluster = Cluster::start().await;
-        let start = Instant::now();
-        for n in 0..1000_u16 {
-            let [high, low] = n.to_be_bytes();
-            let name = format!("service-{n}");
-            cluster.api.apply(service(&name, &format!("10.43.{}.{low}", high + 1), 80, json!({})));
-            cluster.set_endpoints(&name, "TCP", &[(0, true), (1, true)]);
+        let mut created = 0;
+        for count in [100, 5000_u16] {
+            let address = |n: u16| Ipv4Addr::new(10, 43, n.to_be_bytes()[0] + 1, n.to_be_bytes()[1]);
+            for n in created..count {
+                cluster.api.apply(service(&format!("service-{n}"), &address(n).to_string(), 80, json!({})));
+                cluster.set_endpoints(&format!("service-{n}"), "TCP", &[(0, true), (1, true)]);
+                if n % 100 == 99 {
+                    until("the Services so far respond", || request_tcp((address(n), 80)).is_ok()).await;
+                }
+            }
+            created = count;
+            let mut times = Vec::new();
+            for (pod, name) in [(2, "c"), (0, "a")].repeat(50) {
+                let start = Instant::now();
+                cluster.set_endpoints("service-99", "TCP", &[(pod, true)]);
+                while first_word(request_tcp((address(99), 80))) != name {
+                    assert!(start.elapsed() < Duration::from_secs(30), "the change does not show");
+                }
+                times.push(start.elapsed());
+            }
+            times.sort();
+            println!("{count} Services, from the API to a connection: median {:?}, max {:?}", times[50], times[99]);
         }
-        let last = (Ipv4Addr::new(10, 43, 4, 231), 80);
-        until("all are there", || request_tcp(last).is_ok()).await;
-        println!("1,000 services x 2 endpoints, created one by one: {:?}", start.elapsed());
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        let mut times = Vec::new();
-        for n in 0..20 {
-            let (pod, name) = if n % 2 == 0 { (2, "c") } else { (0, "a") };
-            let start = Instant::now();
-            cluster.set_endpoints("service-999", "TCP", &[(pod, true)]);
-            until("the change shows", || first_word(request_tcp(last)) == name).await;
-            times.push(start.elapsed());
-        }
-        times.sort();
-        println!("one change, from the API to a connection: median {:?}, max {:?}", times[10], times[19]);
-        cluster.cancel.cancel();
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        cluster.set_endpoints("service-999", "TCP", &[(1, true)]);
-        let start = Instant::now();
+        cluster.stop().await;
+        cluster.set_endpoints("service-0", "TCP", &[(2, true)]);
         cluster.run();
-        until("all is replaced", || first_word(request_tcp(last)) == "b").await;
-        println!("all lists read and all rules replaced after a restart: {:?}", start.elapsed());
+        let took = until("all is replaced", || first_word(request_tcp((Ipv4Addr::new(10, 43, 1, 0), 80))) == "c").await;
+        println!("all lists read and all rules replaced after a restart: {took:?}");
     });
 }
 

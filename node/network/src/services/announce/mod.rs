@@ -1,0 +1,215 @@
+//! Announces the pool addresses of LoadBalancer Services by ARP, from exactly one node each.
+//!
+//! `candidates` selects the nodes from the API, `election` picks one of them over the link, `arp` is the wire format
+//! and `kernel` the state that outlives the process. A node that is a candidate for no address has no socket or timer.
+
+mod arp;
+mod candidates;
+mod election;
+mod kernel;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::net::Ipv4Addr;
+
+use corten_base::try_blocking;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use self::arp::{ArpSocket, BROADCAST, Packet};
+use self::candidates::Addresses;
+pub(super) use self::candidates::Candidacies;
+use self::election::{Election, Event, Signal};
+use self::kernel::{Announced, Host, Uplink};
+use crate::netlink::{Events, Message, Socket};
+use crate::problems::Source;
+use crate::reconcile::{RETRY_DELAY, State};
+use crate::{Config, Problem, routing};
+
+type Updates = watch::Receiver<Option<Addresses>>;
+
+/// Takes part in the election for each address in `updates`.
+pub(super) async fn run(state: &State, mut updates: Updates) -> Infallible {
+    // Nothing is announced before the rules are written, and their failure is reported separately.
+    state.problems.report(Source::LoadBalancer, None);
+    let _ = updates.wait_for(Option::is_some).await;
+    loop {
+        let is_idle = updates.borrow_and_update().as_ref().is_none_or(Addresses::is_empty);
+        let result = if is_idle { try_blocking(purge).await } else { announce(state, &mut updates).await };
+        state.problems.report(Source::LoadBalancer, result.as_ref().err().map(failure));
+        if result.is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        } else if is_idle {
+            changed(&mut updates).await;
+        }
+    }
+}
+
+/// Removes the routes and proxy entries of all addresses.
+pub(super) fn purge() -> io::Result<()> {
+    kernel::reconcile(&Socket::route()?, &Announced::new())
+}
+
+async fn changed(updates: &mut Updates) {
+    if updates.changed().await.is_err() {
+        std::future::pending::<()>().await; // the service loop has ended, and this one is about to be dropped
+    }
+}
+
+/// Returns once this node is a candidate for no address.
+async fn announce(state: &State, updates: &mut Updates) -> io::Result<()> {
+    let mut events = Events::route(&[libc::RTNLGRP_LINK, libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE])?;
+    let mut speaker = Speaker { socket: ArpSocket::open()?, elections: BTreeMap::new(), unusable: None };
+    let mut resumed = try_blocking(|| kernel::routed(&Socket::route()?)).await?;
+    loop {
+        let host = try_blocking(|| Host::read(&Socket::route()?)).await?;
+        let addresses = updates.borrow_and_update().clone().unwrap_or_default();
+        speaker.set_addresses(&addresses, &std::mem::take(&mut resumed), &host, &state.config);
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        let is_relevant = |message: &Message| match message.kind {
+            libc::RTM_NEWROUTE => false,
+            libc::RTM_DELROUTE => routing::read_route(message).is_some_and(|route| addresses.contains_key(&route.to.0)),
+            _ => true,
+        };
+        let mut written = None;
+        loop {
+            speaker.tick();
+            let announced = speaker.announced();
+            if written.as_ref() != Some(&announced) {
+                written = Some(announced.clone());
+                try_blocking(move || kernel::reconcile(&Socket::route()?, &announced)).await?;
+            }
+            state.problems.report(Source::LoadBalancer, speaker.problems());
+            let deadline = speaker.elections.values().filter_map(|(election, _)| election.deadline()).min();
+            tokio::select! {
+                () = changed(updates) => break,
+                () = events.changed(is_relevant) => break,
+                result = speaker.serve_until_event() => result?,
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+            }
+        }
+    }
+}
+
+/// The elections of this node, and their socket.
+struct Speaker {
+    socket: ArpSocket,
+    elections: BTreeMap<Ipv4Addr, (Election, Uplink)>,
+    /// The first address that this node cannot announce, and why.
+    unusable: Option<(Ipv4Addr, String)>,
+}
+
+impl Speaker {
+    /// Joins and leaves elections. A node leaves while its link is down, so that it probes when the link returns.
+    fn set_addresses(&mut self, addresses: &Addresses, resumed: &BTreeSet<Ipv4Addr>, host: &Host, config: &Config) {
+        let (mut before, now) = (std::mem::take(&mut self.elections), Instant::now());
+        self.unusable = None;
+        for (&address, &candidacy) in addresses {
+            let uplink = host.uplink(address, config).unwrap_or_else(|why| {
+                self.unusable.get_or_insert((address, why));
+                None
+            });
+            let Some(uplink) = uplink else { continue };
+            let is_same_link = before.get(&address).is_some_and(|(_, old)| *old == uplink);
+            let mut election = match is_same_link.then(|| before.remove(&address)).flatten() {
+                Some((election, _)) => election,
+                None => Election::new(candidacy, uplink.mac, resumed.contains(&address), now),
+            };
+            election.set_candidacy(candidacy, now);
+            self.elections.insert(address, (election, uplink));
+        }
+        for (address, (election, uplink)) in before.iter().filter(|(_, (election, _))| election.answers()) {
+            signal(&self.socket, Signal::Release, *address, election, uplink);
+        }
+    }
+
+    fn tick(&mut self) {
+        let now = Instant::now();
+        for (address, (election, uplink)) in &mut self.elections {
+            let was_announcer = election.is_announcer();
+            if let Some(due) = election.tick(now) {
+                signal(&self.socket, due, *address, election, uplink);
+            }
+            if election.is_announcer() && !was_announcer {
+                tracing::info!(%address, "announcing a load balancer address");
+            }
+        }
+    }
+
+    /// The desired kernel state. The kernel answers only if no other node can take over: it would keep answering after
+    /// this process has ended, with rules that no longer follow the endpoints.
+    fn announced(&self) -> Announced {
+        let answered = self.elections.iter().filter(|(_, (election, _))| election.answers());
+        answered
+            .map(|(address, (election, uplink))| (*address, election.candidacy().is_alone.then_some(uplink.index)))
+            .collect()
+    }
+
+    /// Answers clients, and returns after a packet that concerns an election. Cancel safe.
+    async fn serve_until_event(&mut self) -> io::Result<()> {
+        loop {
+            let (link, packet) = self.socket.receive().await?;
+            let (mac, signal) = (packet.sender.0, packet.signal());
+            let (address, event) = match signal {
+                Some((signal, priority)) => (packet.target.1, Event::Node(signal, (priority, mac))),
+                None => (packet.sender.1, Event::Foreign(mac)),
+            };
+            let is_from_link = |uplink: &Uplink| uplink.index == link && uplink.mac != mac;
+            if let Some((election, _)) = self.elections.get_mut(&address).filter(|(_, uplink)| is_from_link(uplink)) {
+                election.receive(event, Instant::now());
+                return Ok(());
+            }
+            if let Some((election, uplink)) = self.elections.get(&packet.target.1)
+                && packet.is_request
+                && election.answers()
+                && is_from_link(uplink)
+            {
+                let reply = Packet { is_request: false, sender: (uplink.mac, packet.target.1), target: packet.sender };
+                send(&self.socket, uplink, mac, &reply);
+            }
+        }
+    }
+
+    fn problems(&self) -> impl Iterator<Item = Problem> {
+        let unusable = self.unusable.as_ref().map(|(address, why)| Problem {
+            reason: "LoadBalancerAddressUnusable",
+            message: format!("cannot announce the load balancer address {address}: {why}"),
+            remedy: "set --load-balancer-pool to unused addresses of the nodes' Ethernet network".to_owned(),
+        });
+        let conflict = self.elections.iter().find_map(|(address, (election, _))| Some((address, election.conflict()?)));
+        let conflict = conflict.map(|(address, mac)| Problem {
+            reason: "LoadBalancerAddressInUse",
+            message: format!(
+                "the load balancer address {address} is in use by {}, which is not a running node",
+                mac.map(|byte| format!("{byte:02x}")).join(":")
+            ),
+            remedy: "remove the address from that device or from --load-balancer-pool; if the device is a stopped \
+                     node, start corten there or run `corten down`"
+                .to_owned(),
+        });
+        unusable.into_iter().chain(conflict)
+    }
+}
+
+fn signal(socket: &ArpSocket, signal: Signal, address: Ipv4Addr, election: &Election, uplink: &Uplink) {
+    let packet = Packet::from_signal(signal, election.candidacy().priority, address, (uplink.mac, uplink.address));
+    send(socket, uplink, BROADCAST, &packet);
+}
+
+/// Sends a packet. A failure counts as a lost packet, which the protocol tolerates.
+fn send(socket: &ArpSocket, uplink: &Uplink, to: routing::Mac, packet: &Packet) {
+    if let Err(error) = socket.send(uplink.index, to, packet) {
+        tracing::debug!(%error, "cannot send an ARP packet");
+    }
+}
+
+fn failure(error: &io::Error) -> Problem {
+    Problem {
+        reason: "LoadBalancerAnnouncementFailed",
+        message: format!("cannot announce load balancer addresses: {error}"),
+        remedy: "run corten as root, with CAP_NET_RAW and CAP_NET_ADMIN, on a kernel with packet sockets".to_owned(),
+    }
+}

@@ -1,0 +1,84 @@
+//! The source NAT rules, which make replies return the way the request came. Traffic between pods keeps its addresses.
+
+use std::net::Ipv4Addr;
+
+use super::encode::{RuleConfig, Transaction};
+use crate::Range;
+use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+
+/// Packet mark bit that requests masquerading; the same as kube-proxy's.
+pub(super) const MASQUERADE_MARK: u32 = 0x4000;
+const MULTICAST: Range = (Ipv4Addr::new(224, 0, 0, 0), 4);
+const CHAIN: &str = "postrouting";
+
+pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
+    // VXLAN copies the mark to the outer packet, which must not be masqueraded too.
+    transaction.rule(CHAIN, |rule| {
+        rule.has_mark(MASQUERADE_MARK);
+        rule.change_mark(MASQUERADE_MARK, false, REGISTER);
+        rule.masquerade();
+    });
+    // Hairpin: a pod that reaches itself through a Service would drop packets with its own source address.
+    transaction.rule(CHAIN, |rule| {
+        rule.has_dnat_status();
+        rule.source_address(REGISTER);
+        rule.destination_address(REGISTER + 1);
+        rule.in_set(&super::tables::SetId::Hairpin.to_string(), REGISTER);
+        rule.masquerade();
+    });
+    // Hosts outside the cluster have no route to pod IPs. Nodes do, but it may be through the overlay.
+    transaction.rule(CHAIN, |rule| {
+        rule.source_in(ranges.cluster, true);
+        rule.destination_in(ranges.cluster, false);
+        rule.destination_in(MULTICAST, false);
+        rule.masquerade();
+    });
+    // The remaining rules are for clients other than pods that reach an endpoint on another machine through a cluster
+    // IP. That endpoint would reply to the client directly: outside the overlay, or without passing this node.
+    transaction.rule(CHAIN, |rule| {
+        rule.is_pod_link(Meta::OutputName);
+        output_is_veth(rule);
+        rule.verdict(Verdict::Return);
+    });
+    transaction.rule(CHAIN, |rule| {
+        rule.has_dnat_status();
+        rule.source_in(ranges.cluster, false);
+        rule.destination_in(ranges.cluster, true);
+        rule.masquerade();
+    });
+    transaction.rule(CHAIN, |rule| {
+        rule.has_dnat_status();
+        rule.source_in(ranges.cluster, false);
+        original_destination_in(rule, ranges.services);
+        rule.meta(Meta::OutputName, REGISTER);
+        rule.compare(REGISTER, false, &interface_name("lo"));
+        rule.masquerade();
+    });
+}
+
+/// Pads an interface name or kind to the length that the kernel compares.
+pub(super) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
+    std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
+}
+
+/// Ends the rule unless the output interface is a veth, unlike the overlay's.
+fn output_is_veth(rule: &mut Rule<'_, '_>) {
+    const OUTPUT_KIND: u32 = 27; // NFT_META_OIFKIND
+    rule.expression("meta", |a| {
+        a.number_be(1, REGISTER);
+        a.number_be(2, OUTPUT_KIND);
+    });
+    rule.compare(REGISTER, true, &interface_name("veth"));
+}
+
+/// Ends the rule unless the destination before DNAT is in a range.
+fn original_destination_in(rule: &mut Rule<'_, '_>, range: Range) {
+    const DESTINATION: u32 = 20; // NFT_CT_DST_IP
+    const ORIGINAL: u8 = 0;
+    rule.expression("ct", |a| {
+        a.number_be(1, REGISTER);
+        a.number_be(2, DESTINATION);
+        a.put(3, &[ORIGINAL]);
+    });
+    rule.compare_range(range, true);
+}

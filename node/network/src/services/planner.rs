@@ -1,0 +1,244 @@
+//! Maintains the desired contents of the table incrementally. Pure.
+//!
+//! Services, pods and the DNS server claim frontends. An update resolves only the frontends whose claims or listeners
+//! changed, so its cost does not depend on the number of Services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use corten_client::Key;
+
+use super::claim::{Claim, Kind};
+use super::listeners::Ports;
+use super::local::LocalPort;
+use super::tables::{Element, Frontend, SetId, Tables, Target};
+
+/// The source of a claim.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    Dns,
+    Service(Key),
+    /// By UID.
+    Pod(String),
+}
+
+/// The effect of an update: the affected part of the table, before and after. A map that also has unaffected elements
+/// is present in both, if only as an empty one, so the two can be compared like whole tables.
+#[derive(Debug, Default)]
+pub(super) struct Update {
+    pub(super) old: Tables,
+    pub(super) new: Tables,
+}
+
+/// The claims, and the table contents that result from them.
+#[derive(Default)]
+pub(super) struct Planner {
+    /// The node's primary address.
+    address: Option<Ipv4Addr>,
+    claimed: BTreeMap<Arc<Owner>, Vec<Frontend>>,
+    claims: BTreeMap<Frontend, Vec<(Arc<Owner>, Arc<Claim>)>>,
+    /// The ports whose host listeners matter, and those listeners.
+    ports: Ports,
+    listeners: BTreeSet<Frontend>,
+    /// Frontends whose claims changed since the last update.
+    dirty: BTreeSet<Frontend>,
+    entries: BTreeMap<Frontend, Entry>,
+    /// The number of elements of each map.
+    sizes: BTreeMap<SetId, usize>,
+    hairpin: Counts,
+    loopback: Counts,
+}
+
+/// The resolved state of a frontend.
+#[derive(Default, PartialEq)]
+struct Entry {
+    claim: Option<Arc<Claim>>,
+    is_excluded: bool,
+}
+
+impl Planner {
+    pub(super) fn new(address: Option<Ipv4Addr>) -> Self {
+        Self { address, ..Self::default() }
+    }
+
+    /// Replaces the claims of one owner. They take effect with the next update.
+    pub(super) fn set_claims(&mut self, owner: Owner, claims: Vec<(Frontend, Claim)>) {
+        let owner = Arc::new(owner);
+        for frontend in self.claimed.remove(&owner).into_iter().flatten() {
+            let rivals = self.claims.entry(frontend).or_default();
+            rivals.retain(|(other, _)| *other != owner);
+            if rivals.is_empty() {
+                self.claims.remove(&frontend);
+            }
+            self.dirty.insert(frontend);
+        }
+        if !claims.is_empty() {
+            self.claimed.insert(Arc::clone(&owner), claims.iter().map(|(frontend, _)| *frontend).collect());
+        }
+        for (frontend, claim) in claims {
+            let rivals = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
+            rivals.push((Arc::clone(&owner), Arc::new(claim)));
+            self.dirty.insert(frontend);
+        }
+    }
+
+    /// Resolves the changed frontends. Calls `find_listeners` only if a port is new or `refresh_listeners` is set.
+    pub(super) fn update(
+        &mut self,
+        refresh_listeners: bool,
+        find_listeners: impl FnOnce(&Ports) -> BTreeSet<Frontend>,
+    ) -> Update {
+        self.update_local_ports(refresh_listeners, find_listeners);
+        let mut update = Update::default();
+        for frontend in std::mem::take(&mut self.dirty) {
+            let (old, new) = (self.entries.remove(&frontend).unwrap_or_default(), self.resolve(frontend));
+            if old != new {
+                old.write(frontend, &mut update.old);
+                new.write(frontend, &mut update.new);
+                self.count(frontend, &old, -1);
+                self.count(frontend, &new, 1);
+            }
+            if new != Entry::default() {
+                self.entries.insert(frontend, new);
+            }
+        }
+        for (address, is_used) in self.hairpin.take_changes() {
+            let tables = if is_used { &mut update.new } else { &mut update.old };
+            tables.add(SetId::Hairpin, Element::Pair(address), None);
+        }
+        self.add_unaffected_maps(&mut update);
+        update
+    }
+
+    /// The whole table, as of the last update.
+    pub(super) fn tables(&self) -> Tables {
+        let mut tables = Tables::default();
+        self.entries.iter().for_each(|(frontend, entry)| entry.write(*frontend, &mut tables));
+        self.hairpin.counts.keys().for_each(|address| tables.add(SetId::Hairpin, Element::Pair(*address), None));
+        tables
+    }
+
+    /// The endpoints of a frontend: empty if it is excluded, `None` if no element redirects or excludes it.
+    pub(super) fn targets(&self, frontend: Frontend) -> Option<BTreeSet<Target>> {
+        let entry = self.entries.get(&frontend)?;
+        let targets: BTreeSet<Target> = entry.claim.iter().flat_map(|claim| claim.all_targets()).copied().collect();
+        (entry.is_excluded || !targets.is_empty()).then_some(targets)
+    }
+
+    /// Whether the table depends on the host's listeners.
+    pub(super) fn needs_listeners(&self) -> bool {
+        !self.ports.is_empty()
+    }
+
+    /// The endpoints that became reachable (true) or unreachable through a loopback address since the last call.
+    pub(super) fn take_loopback_changes(&mut self) -> Vec<(Ipv4Addr, bool)> {
+        self.loopback.take_changes()
+    }
+
+    /// Tracks the listeners of ports on the node's own addresses. The frontends of such a port depend on each other, so
+    /// a change of one marks all as dirty.
+    fn update_local_ports(&mut self, mut refresh: bool, find_listeners: impl FnOnce(&Ports) -> BTreeSet<Frontend>) {
+        let is_local =
+            |frontend: &&Frontend| frontend.address.is_unspecified() || Some(frontend.address) == self.address;
+        let mut changed: BTreeSet<Frontend> = self.dirty.iter().filter(is_local).map(|f| f.on_any_address()).collect();
+        for frontend in &changed {
+            if self.local_port(*frontend).needs_listeners() {
+                refresh |= self.ports.insert((frontend.protocol, frontend.port));
+            } else {
+                self.ports.remove(&(frontend.protocol, frontend.port));
+            }
+        }
+        if !refresh && changed.is_empty() {
+            return;
+        }
+        let mut listeners = if refresh { find_listeners(&self.ports) } else { self.listeners.clone() };
+        listeners.retain(|listener| self.ports.contains(&(listener.protocol, listener.port)));
+        changed.extend(listeners.symmetric_difference(&self.listeners).map(|listener| listener.on_any_address()));
+        let affected = listeners.union(&self.listeners).filter(|listener| changed.contains(&listener.on_any_address()));
+        self.dirty.extend(affected);
+        for frontend in changed {
+            let addresses = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST].into_iter().chain(self.address);
+            self.dirty.extend(addresses.map(|address| Frontend { address, ..frontend }));
+        }
+        self.listeners = listeners;
+    }
+
+    fn winner(&self, frontend: Frontend) -> Option<&Arc<Claim>> {
+        let rivals = self.claims.get(&frontend)?.iter();
+        rivals.min_by_key(|(owner, claim)| (claim.kind, claim.created, owner)).map(|(_, claim)| claim)
+    }
+
+    fn local_port(&self, frontend: Frontend) -> LocalPort<'_> {
+        let primary = self.address.and_then(|address| Some((address, self.winner(Frontend { address, ..frontend })?)));
+        LocalPort::new(self.winner(frontend.on_any_address()), primary)
+    }
+
+    fn resolve(&self, frontend: Frontend) -> Entry {
+        let port = self.local_port(frontend);
+        let claim = match frontend.address {
+            Ipv4Addr::UNSPECIFIED => port.on_any_address(frontend, &self.listeners),
+            _ => self.winner(frontend),
+        };
+        Entry { claim: claim.cloned(), is_excluded: port.excludes(frontend, &self.listeners) }
+    }
+
+    fn count(&mut self, frontend: Frontend, entry: &Entry, change: isize) {
+        let Some(claim) = entry.claim.as_ref().filter(|claim| claim.kind != Kind::Dns) else { return };
+        claim.all_targets().for_each(|target| self.hairpin.add(target.address, change));
+        if frontend.address.is_unspecified() || frontend.address.is_loopback() {
+            claim.loopback_targets().iter().for_each(|target| self.loopback.add(target.address, change));
+        }
+    }
+
+    fn add_unaffected_maps(&mut self, Update { old, new }: &mut Update) {
+        self.sizes.retain(|id, size| {
+            *size -= old.0.get(id).map_or(0, BTreeMap::len);
+            *size > 0
+        });
+        for id in self.sizes.keys() {
+            old.0.entry(*id).or_default();
+            new.0.entry(*id).or_default();
+        }
+        new.dispatch_sets().into_iter().for_each(|id| *self.sizes.entry(id).or_default() += new.0[&id].len());
+    }
+}
+
+impl Entry {
+    fn write(&self, frontend: Frontend, tables: &mut Tables) {
+        self.claim.iter().for_each(|claim| claim.write(frontend, tables));
+        if self.is_excluded {
+            tables.add(SetId::Excluded, Element::Frontend(frontend), None);
+        }
+    }
+}
+
+/// Reference counts of addresses.
+#[derive(Default)]
+struct Counts {
+    counts: BTreeMap<Ipv4Addr, isize>,
+    /// Whether each recently counted address was in use before.
+    was_used: BTreeMap<Ipv4Addr, bool>,
+}
+
+impl Counts {
+    fn add(&mut self, address: Ipv4Addr, change: isize) {
+        let count = self.counts.entry(address).or_default();
+        self.was_used.entry(address).or_insert(*count > 0);
+        *count += change;
+        if *count == 0 {
+            self.counts.remove(&address);
+        }
+    }
+
+    /// The addresses that came into use (true) or went out of use since the last call.
+    fn take_changes(&mut self) -> Vec<(Ipv4Addr, bool)> {
+        let counted = std::mem::take(&mut self.was_used).into_iter();
+        let changed = counted.filter(|(address, was_used)| self.counts.contains_key(address) != *was_used);
+        changed.map(|(address, was_used)| (address, !was_used)).collect()
+    }
+}
+
+#[cfg(test)]
+#[path = "planner_tests.rs"]
+mod tests;
