@@ -62,6 +62,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use certificate_requests::{CertificateOrder, Signer};
 use context::Context;
+pub use load_balancers::parse_address_range;
 
 /// Controller configuration.
 #[derive(Clone, Debug)]

@@ -1,11 +1,12 @@
-//! Service load balancer: gives LoadBalancer Services the addresses of nodes, so that they are reachable without a
-//! cloud provider.
+//! Service load balancer: gives LoadBalancer Services the addresses of nodes (`plan`) or an address from a pool
+//! (`pool`), so that they are reachable without a cloud provider.
 //!
-//! Behaviour: controllers/service of k8s.io/cloud-provider v1.36. Clients connect directly to nodes, so a node must be
-//! Ready and each of its ports can be used only once. Invariant: a Service never gets a port that the node itself, a
-//! pod or an older Service uses at that address.
+//! Behaviour: controllers/service of k8s.io/cloud-provider v1.36. Without a pool, clients connect directly to nodes, so
+//! a node must be Ready and each of its ports can be used only once. Invariant: a Service never gets a port that the
+//! node itself, a pod or an older Service uses at that address.
 
 mod plan;
+mod pool;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use serde_json::json;
 use self::plan::{
     Outcome, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_target, plan, pod_ports,
 };
+pub use self::pool::parse_address_range;
 use crate::context::{Context, Error, ignore_not_found};
 use crate::managed_slices::SERVICE_NAME;
 use crate::statuses;
@@ -30,6 +32,8 @@ use crate::statuses;
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// Condition that explains why a Service has no address. Events say the same, but they expire.
 const PENDING: &str = "corten.dev/LoadBalancerPending";
+/// Condition that makes the nodes announce an address from the pool. They parse its message, which is the address.
+const POOL_ADDRESS: &str = "corten.dev/LoadBalancerPoolAddress";
 /// The API server's Service.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
@@ -64,7 +68,8 @@ impl Caches {
         });
         let queue = cx.queue.clone();
         self.nodes.on_change(move |old, new| {
-            if old.and_then(node_target) != new.and_then(node_target) {
+            let [before, after] = [old, new].map(|node| node.into_iter().flat_map(pool::node_addresses));
+            if old.and_then(node_target) != new.and_then(node_target) || before.ne(after) {
                 queue.add(Key::default());
             }
         });
@@ -123,7 +128,12 @@ fn is_relevant(service: &Service) -> bool {
         let node_ports = spec.ports.iter().flatten().any(|port| port.node_port.is_some());
         is_load_balancer(spec) || node_ports || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())
     });
-    has_ports || has_finalizer(service)
+    has_ports || has_finalizer(service) || has_pool_address(service)
+}
+
+fn has_pool_address(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == POOL_ADDRESS)
 }
 
 fn has_finalizer(service: &Service) -> bool {
@@ -154,24 +164,28 @@ enum Step {
 }
 
 /// Returns the next step. `outcome` is `None` if the Service does not, or no longer, need this load balancer.
-fn step(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> Option<Step> {
+fn step(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Timestamp) -> Option<Step> {
     let (is_protected, is_terminating) = (has_finalizer(service), service.metadata.deletion_timestamp.is_some());
     if outcome.is_some() && !is_protected {
         return Some(Step::AddFinalizer);
+    }
+    // Even if a user removed the finalizer or set a class: the Service could later reclaim an address left in its status.
+    if outcome.is_none() && has_pool_address(service) {
+        return Some(Step::SetStatus(status(service, None, has_pool, now)));
     }
     // A Service of another class belongs to that controller, which may use the same finalizer.
     let is_balanced = service.spec.as_ref().is_some_and(is_load_balancer);
     if !is_protected || (outcome.is_none() && is_balanced && !is_terminating) {
         return None;
     }
-    let status = status(service, outcome, now);
+    let status = status(service, outcome, has_pool, now);
     if service.status.as_ref() != Some(&status) {
         return Some(Step::SetStatus(status));
     }
     outcome.is_none().then_some(Step::RemoveFinalizer)
 }
 
-fn status(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> ServiceStatus {
+fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Timestamp) -> ServiceStatus {
     let to_ingress = |ip: &String| LoadBalancerIngress {
         ip: Some(ip.clone()),
         ip_mode: Some("VIP".to_owned()),
@@ -179,17 +193,23 @@ fn status(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> Servi
     };
     let addresses = outcome.and_then(|outcome| outcome.as_ref().ok());
     let ingress = addresses.map(|addresses| addresses.iter().map(to_ingress).collect());
-    let refusal = outcome.and_then(|outcome| outcome.as_ref().err());
+    let desired = match outcome {
+        Some(Err(refusal)) => Some((PENDING, refusal.reason, refusal.message.clone())),
+        Some(Ok(addresses)) if has_pool => Some((POOL_ADDRESS, "Assigned", addresses.concat())),
+        _ => None,
+    };
     let before = service.status.clone().and_then(|status| status.conditions).unwrap_or_default();
-    let (pending, mut conditions): (Vec<_>, Vec<_>) = before.into_iter().partition(|pending| pending.type_ == PENDING);
-    conditions.extend(refusal.map(|refusal| {
-        let is_same =
-            |condition: &Condition| condition.reason == refusal.reason && condition.message == refusal.message;
-        pending.into_iter().find(is_same).unwrap_or_else(|| Condition {
-            type_: PENDING.to_owned(),
+    let (ours, mut conditions): (Vec<_>, Vec<_>) =
+        before.into_iter().partition(|condition| [PENDING, POOL_ADDRESS].contains(&&*condition.type_));
+    conditions.extend(desired.map(|(type_, reason, message)| {
+        let is_same = |old: &Condition| {
+            old.type_ == type_ && old.status == "True" && old.reason == reason && old.message == message
+        };
+        ours.into_iter().find(is_same).unwrap_or_else(|| Condition {
+            type_: type_.to_owned(),
             status: "True".to_owned(),
-            reason: refusal.reason.to_owned(),
-            message: refusal.message.clone(),
+            reason: reason.to_owned(),
+            message,
             observed_generation: None,
             last_transition_time: Time(now),
         })
@@ -202,7 +222,8 @@ fn status(service: &Service, outcome: Option<&Outcome>, now: Timestamp) -> Servi
 
 async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let view = caches.view();
-    let outcomes = plan(&view);
+    let ranges = &cx.config.load_balancer_pool;
+    let outcomes = if ranges.is_empty() { plan(&view) } else { pool::plan(&view, ranges) };
     let (mut writes, mut failed) = (Writes::default(), None);
     for service in &view.services {
         let outcome = outcomes.get(&Key::from_object(&**service));
@@ -224,7 +245,8 @@ async fn advance(
     writes: &mut Writes,
 ) -> Result<(), Error> {
     let clock = &cx.config.clock;
-    let Some(step) = step(service, outcome, clock.now()) else { return Ok(()) };
+    let has_pool = !cx.config.load_balancer_pool.is_empty();
+    let Some(step) = step(service, outcome, has_pool, clock.now()) else { return Ok(()) };
     let record_event = |reason, message: &str| cx.recorder.normal(clock, reference(service), reason, message);
     match step {
         Step::AddFinalizer => {
@@ -281,7 +303,7 @@ mod tests {
         let mut taken = Vec::new();
         while taken.len() < 9 {
             let object: Service = serde_json::from_value(service.clone()).expect("a service");
-            match step(&object, outcome, Timestamp::UNIX_EPOCH) {
+            match step(&object, outcome, false, Timestamp::UNIX_EPOCH) {
                 None => break,
                 Some(Step::AddFinalizer) => {
                     service["metadata"]["finalizers"] = json!([FINALIZER]);
@@ -305,6 +327,35 @@ mod tests {
             }
         }
         taken
+    }
+
+    #[test]
+    fn only_a_pool_address_has_the_condition_that_nodes_announce() {
+        let given: Outcome = Ok(vec!["192.0.2.240".to_owned()]);
+        let refused: Outcome = Err(plan::PendingReason { reason: "No", message: "why".to_owned() });
+        let mut service = Service::default();
+        for (outcome, has_pool, expected) in [
+            (Some(&refused), true, &[(PENDING, "why")][..]),
+            (Some(&given), true, &[(POOL_ADDRESS, "192.0.2.240")]),
+            (Some(&given), false, &[]),
+            (Some(&given), true, &[(POOL_ADDRESS, "192.0.2.240")]),
+            (None, true, &[]),
+        ] {
+            let new = status(&service, outcome, has_pool, Timestamp::UNIX_EPOCH);
+            let conditions = new.conditions.iter().flatten().map(|condition| (&*condition.type_, &*condition.message));
+            assert_eq!(conditions.collect::<Vec<_>>(), expected);
+            service.status = Some(new.clone());
+            assert_eq!(status(&service, outcome, has_pool, Timestamp::MAX), new, "a second reconcile writes nothing");
+        }
+    }
+
+    #[test]
+    fn a_pool_address_is_withdrawn_without_the_finalizer() {
+        let given: Outcome = Ok(vec!["192.0.2.240".to_owned()]);
+        let status = status(&Service::default(), Some(&given), true, Timestamp::UNIX_EPOCH);
+        for spec in [json!({"type": "ClusterIP"}), json!({"type": "LoadBalancer", "loadBalancerClass": "a/b"})] {
+            assert_eq!(steps(json!({"metadata": {}, "spec": spec, "status": status}), None), ["take back"]);
+        }
     }
 
     #[test]

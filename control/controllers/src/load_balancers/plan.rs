@@ -18,6 +18,8 @@ const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balan
 const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Always reserved: nodes do not publish their SSH port, and taking it over would lock administrators out.
 const SSH: Port<'static> = ("TCP", 22);
+/// Always reserved: nodes send the overlay's packets to this port of each other's addresses.
+const VXLAN: Port<'static> = ("UDP", 4789);
 
 /// Protocol and number.
 type Port<'a> = (&'a str, i32);
@@ -80,13 +82,23 @@ pub(super) fn is_local(service: &Service) -> bool {
 pub(super) fn plan(view: &View) -> BTreeMap<Key, Outcome> {
     let targets: Vec<NodeTarget<'_>> = view.nodes.iter().filter_map(|node| node_target(node)).collect();
     let mut taken = UsedPorts::initial(view, &targets);
-    let mut waiting: Vec<&Service> =
+    let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
+    oldest_first(view).into_iter().map(assign_one).collect()
+}
+
+/// Returns the Services that need a load balancer, oldest first.
+pub(super) fn oldest_first(view: &View) -> Vec<&Service> {
+    let mut services: Vec<&Service> =
         view.services.iter().map(|service| &**service).filter(|s| needs_load_balancer(s)).collect();
-    waiting.sort_by_key(|service| {
+    services.sort_by_cached_key(|service| {
         (service.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::from_object(*service))
     });
-    let assign_one = |service| (Key::from_object(service), assign(service, view, &targets, &mut taken));
-    waiting.into_iter().map(assign_one).collect()
+    services
+}
+
+/// Returns `spec.loadBalancerIP`.
+pub(super) fn requested_ip(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty())
 }
 
 /// Assigns the addresses of the eligible nodes on which all of the Service's ports are free.
@@ -141,8 +153,7 @@ fn eligible_targets<'a>(
             return Err(PendingReason::no_nodes("externalTrafficPolicy is Local, and none has a ready endpoint"));
         }
     }
-    let requested = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref()).filter(|ip| !ip.is_empty());
-    if let Some(requested) = requested {
+    if let Some(requested) = requested_ip(service) {
         eligible.retain(|target| target.address == requested);
         if eligible.is_empty() {
             let message = format!("spec.loadBalancerIP {requested} is not the address of a node that can serve it");
@@ -241,6 +252,7 @@ impl<'a> UsedPorts<'a> {
     fn initial(view: &'a View, targets: &[NodeTarget<'a>]) -> Self {
         let mut taken = Self::default();
         taken.reserve(None, SSH, PortOwner::Node("ssh"));
+        taken.reserve(None, VXLAN, PortOwner::Node("VXLAN overlay"));
         view.api_ports.iter().for_each(|port| taken.reserve(None, ("TCP", *port), PortOwner::Node("API server")));
         for target in targets {
             let kubelet = target.kubelet_port.into_iter();

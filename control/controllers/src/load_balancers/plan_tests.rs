@@ -3,6 +3,7 @@
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
+use super::super::pool::{self, parse_address_range};
 use super::*;
 
 fn node(number: u8, change: Value) -> Value {
@@ -40,6 +41,15 @@ fn merge(value: &mut Value, change: Value) {
 }
 
 fn check(objects: &[Value], expected: Expect) {
+    expected.assert_eq(&describe(plan(&view(objects))));
+}
+
+fn check_pool(ranges: &str, objects: &[Value], expected: Expect) {
+    let ranges: Vec<_> = ranges.split(',').map(|range| parse_address_range(range).expect("a range")).collect();
+    expected.assert_eq(&describe(pool::plan(&view(objects), &ranges)));
+}
+
+fn view(objects: &[Value]) -> View {
     let mut view = View { api_ports: BTreeSet::from([6443]), ..View::default() };
     view.backends.insert(Key::new("a", "local"), BTreeSet::from(["node-2".to_owned()]));
     for object in objects {
@@ -53,11 +63,15 @@ fn check(objects: &[Value], expected: Expect) {
             }
         }
     }
+    view
+}
+
+fn describe(outcomes: BTreeMap<Key, Outcome>) -> String {
     let line = |(key, outcome): (Key, Outcome)| match outcome {
         Ok(addresses) => format!("{key} {}\n", addresses.join(",")),
         Err(pending) => format!("{key} {}: {}\n", pending.reason, pending.message),
     };
-    expected.assert_eq(&plan(&view).into_iter().map(line).collect::<String>());
+    outcomes.into_iter().map(line).collect()
 }
 
 #[test]
@@ -184,4 +198,129 @@ fn loopback_ports_and_ports_of_terminal_pods_are_free() {
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         assert_eq!(pod_ports(&pod).len(), count, "{pod:?}");
     }
+}
+
+#[test]
+fn addresses_follow_nodes_that_join_leave_or_fail() {
+    let down = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    let web = service(
+        "web",
+        1,
+        80,
+        json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}, {"ip": "10.0.0.3"}]}}}),
+    );
+    let overlay = service("overlay", 2, 0, json!({"spec": {"ports": [{"port": 4789, "protocol": "UDP"}]}}));
+    check(
+        &[node(1, json!({})), node(2, down), node(4, json!({})), web, overlay],
+        expect![[r#"
+        a/overlay SyncLoadBalancerFailed: Error syncing load balancer: failed to ensure load balancer: no node has port 4789/UDP free: at 10.0.0.1 it is taken by the node's VXLAN overlay
+        a/web 10.0.0.1,10.0.0.4
+    "#]],
+    );
+}
+
+/// Builds a LoadBalancer Service that has `ip` in its status.
+fn holder(name: &str, second: u8, ip: &str, mut change: Value) -> Value {
+    change["status"] = json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+    service(name, second, 80, change)
+}
+
+fn request(ip: &str) -> Value {
+    json!({"spec": {"loadBalancerIP": ip}})
+}
+
+#[test]
+fn pool_addresses_are_stable_and_unique() {
+    check_pool(
+        "192.0.2.1-192.0.2.4,192.0.2.3,192.0.2.8/31",
+        &[
+            service("new", 0, 80, json!({})),
+            holder("kept", 5, "192.0.2.1", json!({})),
+            holder("kept-duplicate", 6, "192.0.2.1", json!({})),
+            holder("from-node-addresses", 7, "10.0.0.1", json!({})),
+            holder("from-old-pool", 8, "192.0.2.77", json!({})),
+            service("requests", 9, 80, request("192.0.2.2")),
+            service("too-late", 10, 80, json!({})),
+        ],
+        expect![[r#"
+            a/from-node-addresses 192.0.2.8
+            a/from-old-pool 192.0.2.9
+            a/kept 192.0.2.1
+            a/kept-duplicate 192.0.2.4
+            a/new 192.0.2.3
+            a/requests 192.0.2.2
+            a/too-late LoadBalancerPoolExhausted: the pool 192.0.2.1-192.0.2.4,192.0.2.3-192.0.2.3,192.0.2.8-192.0.2.9 has no free address; delete a LoadBalancer Service or extend --load-balancer-pool
+        "#]],
+    );
+}
+
+#[test]
+fn pool_addresses_in_use_are_not_assigned() {
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    check_pool(
+        "9.255.255.255-10.0.0.9",
+        &[
+            node(1, json!({})),
+            holder("deleted", 1, "10.0.0.2", deleted),
+            holder("retyped", 1, "10.0.0.3", json!({"spec": {"type": "ClusterIP"}})),
+            holder("foreign", 1, "10.0.0.4", json!({"spec": {"loadBalancerClass": "a/b"}})),
+            service("external", 1, 80, json!({"spec": {"type": "ClusterIP", "externalIPs": ["10.0.0.5", "10.0.0.9"]}})),
+            holder("kept", 2, "10.0.0.9", json!({})),
+            holder("on-node-address", 2, "10.0.0.1", json!({})),
+            service("wants-kept", 1, 80, request("10.0.0.9")),
+            service("wants-node", 3, 80, request("10.0.0.1")),
+            service("wants-outside", 3, 80, request("192.0.2.1")),
+        ],
+        expect![[r#"
+            a/kept 10.0.0.9
+            a/on-node-address 10.0.0.6
+            a/wants-kept LoadBalancerIPUnavailable: spec.loadBalancerIP 10.0.0.9 is in use by service a/kept; choose another address or remove the field
+            a/wants-node LoadBalancerIPUnavailable: spec.loadBalancerIP 10.0.0.1 is in use by node node-1; choose another address or remove the field
+            a/wants-outside LoadBalancerIPUnavailable: spec.loadBalancerIP 192.0.2.1 is not in the pool 9.255.255.255-10.0.0.9; choose another address or remove the field
+        "#]],
+    );
+}
+
+/// Both statuses are cleared first, so that no address is ever in two.
+#[test]
+fn services_can_swap_pool_addresses() {
+    let (first, second) = ("192.0.2.1", "192.0.2.2");
+    check_pool(
+        "192.0.2.0/30",
+        &[holder("a", 1, first, request(second)), holder("b", 2, second, request(first))],
+        expect![[r#"
+            a/a LoadBalancerIPUnavailable: spec.loadBalancerIP 192.0.2.2 is in use by service a/b; choose another address or remove the field
+            a/b LoadBalancerIPUnavailable: spec.loadBalancerIP 192.0.2.1 is in use by service a/a; choose another address or remove the field
+        "#]],
+    );
+    check_pool(
+        "192.0.2.0/30",
+        &[service("a", 1, 80, request(second)), service("b", 2, 80, request(first))],
+        expect![[r#"
+            a/a 192.0.2.2
+            a/b 192.0.2.1
+        "#]],
+    );
+}
+
+#[test]
+fn address_ranges_are_parsed() {
+    let inputs = "192.0.2.7| 192.0.2.240 - 192.0.2.250|192.0.2.128/28|192.0.2.9/32||192.0.2.240-250|192.0.2.9-192.0.2.1|\
+        192.0.2.130/28|192.0.2.0/33|fd00::1|0.0.0.0/0|126.0.0.1-128.0.0.1|224.0.0.5";
+    let lines: String = inputs.split('|').map(|text| format!("{:?}\n", parse_address_range(text))).collect();
+    expect![[r#"
+        Ok(192.0.2.7..=192.0.2.7)
+        Ok(192.0.2.240..=192.0.2.250)
+        Ok(192.0.2.128..=192.0.2.143)
+        Ok(192.0.2.9..=192.0.2.9)
+        Err("\"\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
+        Err("\"250\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
+        Err("192.0.2.9 comes after 192.0.2.1; use 192.0.2.1-192.0.2.9")
+        Err("192.0.2.130/28 does not start at its network address; use 192.0.2.128/28 or FIRST-LAST")
+        Err("\"192.0.2.0/33\" is not an IPv4 CIDR; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
+        Err("\"fd00::1\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
+        Err("0.0.0.0/0 contains unspecified addresses; use free addresses of the nodes' network")
+        Err("126.0.0.1-128.0.0.1 contains loopback addresses; use free addresses of the nodes' network")
+        Err("224.0.0.5 contains multicast or reserved addresses; use free addresses of the nodes' network")
+    "#]].assert_eq(&lines);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten_api::api::core::v1::Service;
+use corten_api::api::core::v1::{Node, Service};
 use corten_testkit::Cluster;
 use kube::ResourceExt;
 use kube::api::DeleteParams;
@@ -65,6 +65,11 @@ async fn a_service_gets_the_addresses_of_nodes_and_loses_them() -> Result<()> {
     wait_for_ingress(&cluster, "first", &[]).await?;
 
     cluster.kill_node("node-1");
+    wait_for_ingress(&cluster, "second", &nodes[1..]).await?;
+    cluster.add_node(3).await?;
+    wait_for_ingress(&cluster, "second", &[nodes[1], "172.30.0.3"]).await?;
+    cluster.kill_node("node-3");
+    kube::Api::<Node>::all(cluster.client()).delete("node-3", &DeleteParams::default()).await?;
     wait_for_ingress(&cluster, "second", &nodes[1..]).await?;
     cluster.api::<Service>("default").delete("second", &DeleteParams::default()).await?;
     cluster
