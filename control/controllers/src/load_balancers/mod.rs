@@ -169,7 +169,7 @@ fn step(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Times
     if outcome.is_some() && !is_protected {
         return Some(Step::AddFinalizer);
     }
-    // Even if a user removed the finalizer or set a class: the Service could later reclaim an address left in its status.
+    // Even if a user removed the finalizer or set a class: the Service could reclaim an address left in its status.
     if outcome.is_none() && has_pool_address(service) {
         return Some(Step::SetStatus(status(service, None, has_pool, now)));
     }

@@ -37,7 +37,7 @@ pub(super) struct Planner {
     /// The node's primary address.
     address: Option<Ipv4Addr>,
     claimed: BTreeMap<Arc<Owner>, Vec<Frontend>>,
-    claims: BTreeMap<Frontend, Vec<(Arc<Owner>, Arc<Claim>)>>,
+    claims: BTreeMap<Frontend, Rivals>,
     /// The ports whose host listeners matter, and those listeners.
     ports: Ports,
     listeners: BTreeSet<Frontend>,
@@ -49,6 +49,9 @@ pub(super) struct Planner {
     hairpin: Counts,
     loopback: Counts,
 }
+
+/// The claims for one frontend.
+type Rivals = Vec<(Arc<Owner>, Arc<Claim>)>;
 
 /// The resolved state of a frontend.
 #[derive(Default, PartialEq)]

@@ -72,8 +72,9 @@ fn change() -> impl Strategy<Value = Change> {
         port,
         target: 1,
     });
+    let object = (prop_oneof![service(), slice()], prop::bool::weighted(0.8));
     prop_oneof![
-        10 => (prop_oneof![service(), slice()], prop::bool::weighted(0.8)).prop_map(|(object, keep)| Change::Object(object, keep)),
+        10 => object.prop_map(|(object, keep)| Change::Object(object, keep)),
         1 => prop::sample::select(vec!["y", "z"]).prop_map(Change::Zone),
         1 => (0..2_u8, prop::collection::vec(host_port, 0..2)).prop_map(|(pod, ports)| Change::Pod(pod, ports)),
         2 => prop::collection::btree_set(frontend(), 0..3).prop_map(Change::Listeners),
@@ -115,7 +116,9 @@ fn commit(kernel: &mut Tables, old: &Tables, new: &Tables) {
 
 proptest! {
     #[test]
-    fn incremental_updates_equal_a_full_plan(batches in prop::collection::vec(prop::collection::vec(change(), 1..4), 1..20)) {
+    fn incremental_updates_equal_a_full_plan(
+        batches in prop::collection::vec(prop::collection::vec(change(), 1..4), 1..20),
+    ) {
         let (mut cache, mut planner) = (ServiceCache::default(), Planner::new(Some(NODE)));
         let (mut objects, mut pods, mut listeners) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         let (mut kernel, mut loopback) = (Tables::default(), BTreeSet::new());

@@ -46,11 +46,15 @@ fn wait_for_announcer(lan: &Lan, server: &str) -> usize {
 
 /// Makes the client resolve the address again, and returns the nodes that replied.
 fn repliers(lan: &Lan, server: &str) -> Vec<usize> {
-    run(&lan.client, format!(
-        "nft 'table arp watch; delete table arp watch; table arp watch {{ set seen {{ type ether_addr; flags dynamic; }};
+    run(
+        &lan.client,
+        format!(
+            "nft 'table arp watch; delete table arp watch
+            table arp watch {{ set seen {{ type ether_addr; flags dynamic; }};
             chain c {{ type filter hook input priority 0;
                 arp operation reply arp saddr ip {ADDRESS} add @seen {{ arp saddr ether }}; }}; }}'"
-    ));
+        ),
+    );
     let mut found = Vec::new();
     // An announcement can fill the cache before the client asks.
     wait("a node replies", || {

@@ -53,7 +53,8 @@ fn settle(lan: &Lan, round: &mut u8) {
 fn every_client_reaches_remote_endpoints(transport: Transport) {
     let Some(lan) = Lan::new(2, transport) else { return };
     let (node, pod, mut round) = (&lan.nodes[0], &lan.nodes[0].pods[0], 0);
-    node.sh("nft 'table ip watch { chain c { type filter hook output priority 0; udp dport 8472 meta mark != 0 counter; }; }'");
+    node.sh("nft 'table ip watch { chain c { type filter hook output priority 0;
+        udp dport 8472 meta mark != 0 counter; }; }'");
     lan.api.apply(web(&lan, json!({})));
     for server in ["a1", "n1", "b0", "n0"] {
         lan.set_endpoints("web", "TCP", &[server]);

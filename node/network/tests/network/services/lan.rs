@@ -56,7 +56,7 @@ impl Lan {
             let own = node.number;
             if transport == Transport::Vxlan {
                 node.sh(format!(
-                    "ip link add tunnel address 02:00:00:00:01:0{own} up type vxlan id 7 dstport 8472 dev uplink nolearning
+                    "ip link add tunnel address 02:00:00:00:01:0{own} up type vxlan id 7 dstport 8472 dev uplink
                     ip address add 10.42.{own}.0/32 dev tunnel"
                 ));
             }
