@@ -289,6 +289,46 @@ impl Rule<'_, '_> {
         self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 
+    /// Ends the rule if the route to the source address leads through the input interface.
+    pub(crate) fn fails_reverse_path_check(&mut self) {
+        self.expression("fib", |a| {
+            a.number_be(1, REGISTER);
+            a.number_be(2, 1); // NFT_FIB_RESULT_OIF
+            a.number_be(3, 1 | 8); // NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF
+        });
+        self.compare(REGISTER, true, &[0; 4]);
+    }
+
+    /// Ends the rule unless the connection had this destination before DNAT.
+    pub(crate) fn original_destination_is(&mut self, address: Ipv4Addr, protocol: u8, port: u16) {
+        self.conntrack_original(libc::NFT_CT_DST_IP, REGISTER);
+        self.compare(REGISTER, true, &address.octets());
+        self.meta(Meta::Protocol, REGISTER); // `nft` infers the type of the port from it
+        self.compare(REGISTER, true, &[protocol]);
+        self.conntrack_original(libc::NFT_CT_PROTO_DST, REGISTER);
+        self.compare(REGISTER, true, &port.to_be_bytes());
+    }
+
+    /// Loads a field of the connection's original direction.
+    fn conntrack_original(&mut self, key: i32, to: u32) {
+        self.expression("ct", |a| {
+            a.number_be(1, to);
+            a.number_be(2, key as u32);
+            a.put(3, &[0]); // IP_CT_DIR_ORIGINAL
+        });
+    }
+
+    /// Clears the bits of a loaded port that are not in `bits`.
+    pub(crate) fn mask_port(&mut self, register: u32, bits: u16) {
+        self.expression("bitwise", |a| {
+            a.number_be(1, register);
+            a.number_be(2, register);
+            a.number_be(3, 2);
+            a.nest(4, |a| a.put(VALUE, &bits.to_be_bytes()));
+            a.nest(5, |a| a.put(VALUE, &[0; 2]));
+        });
+    }
+
     /// Ends the rule unless DNAT was applied to the connection.
     pub(crate) fn has_dnat_status(&mut self) {
         self.conntrack_has(libc::NFT_CT_STATUS, STATUS_DNAT);

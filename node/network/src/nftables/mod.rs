@@ -12,6 +12,7 @@ pub(crate) const GET_TABLE: u16 = SUBSYSTEM | 1;
 pub(crate) const DELETE_TABLE: u16 = SUBSYSTEM | 2;
 pub(crate) const NEW_CHAIN: u16 = SUBSYSTEM | 3;
 pub(crate) const GET_CHAIN: u16 = SUBSYSTEM | 4;
+pub(crate) const DELETE_CHAIN: u16 = SUBSYSTEM | 5;
 pub(crate) const NEW_RULE: u16 = SUBSYSTEM | 6;
 pub(crate) const GET_RULE: u16 = SUBSYSTEM | 7;
 pub(crate) const DELETE_RULE: u16 = SUBSYSTEM | 8;

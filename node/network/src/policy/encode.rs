@@ -1,0 +1,336 @@
+//! Encodes the policy table as netlink messages.
+//!
+//! Both directions are filtered in the prerouting hook, after DNAT. It sees every packet that a pod sends and every
+//! packet that is forwarded to one, but not those that the node itself sends.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use super::blocks::{address_mask, port_mask};
+use super::plan::{Chain, Changes, Element};
+use super::profile::Shape;
+use super::spec::Direction;
+use crate::netlink::{Attributes, Batch};
+use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use crate::nftables::{
+    self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
+    NEW_SET, NEW_TABLE,
+};
+use crate::{Protocol, dns, links};
+
+/// The main table.
+pub(super) const TABLE: &str = "corten-policy";
+/// Temporary copy of the main table, for packets that miss it while it is being replaced.
+pub(super) const STAND_IN: &str = "corten-policy-stand-in";
+
+/// Base chain that drops packets with a forged source, before conntrack sees them.
+const SOURCE_CHECK: &str = "source-check";
+/// Base chain that applies the policies.
+const FILTER: &str = "filter";
+const DNS: &str = "dns";
+
+/// Maximum set elements per message, because an attribute's length has 16 bits.
+const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
+const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+const CREATE: i32 = libc::NLM_F_CREATE;
+
+// Data types of keys, as numbered by `nft`.
+const ADDRESS: u32 = 7;
+const PROTOCOL: u32 = 12;
+const PORT: u32 = 13;
+
+/// A set or map.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Set {
+    Grants(Chain, Shape),
+    Dispatch(Direction),
+    Isolated(Direction),
+    Hairpin,
+    Dns,
+}
+
+/// A transaction on one table.
+pub(super) struct Transaction {
+    table: &'static str,
+    batch: Batch,
+    /// The number of rules that it adds.
+    rules: usize,
+}
+
+/// Returns the number of rules in a table whose profiles have these shapes.
+pub(super) fn rule_count(profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
+    let mut transaction = Transaction::new(TABLE);
+    transaction.create_skeleton(Ipv4Addr::UNSPECIFIED);
+    profiles.for_each(|shapes| transaction.create_profile(Chain { direction: Direction::Ingress, number: 0 }, &shapes));
+    transaction.rules
+}
+
+impl Transaction {
+    pub(super) fn new(table: &'static str) -> Self {
+        Self { table, batch: nftables::begin(), rules: 0 }
+    }
+
+    /// Returns the batch that commits the transaction.
+    pub(super) fn finish(self) -> Batch {
+        nftables::end(self.batch)
+    }
+
+    /// Deletes the table and its contents, if it exists.
+    pub(super) fn delete_table(&mut self) {
+        self.push(NEW_TABLE, CREATE, |_| {}); // deleting a missing table would fail
+        self.push(DELETE_TABLE, 0, |_| {});
+    }
+
+    /// Creates the table with the chains, sets and rules that do not depend on policies.
+    pub(super) fn create_skeleton(&mut self, dns_address: Ipv4Addr) {
+        self.push(NEW_TABLE, CREATE, |_| {});
+        // The stand-in comes second, so that it sees the packets that have just missed the main table.
+        let offset = i32::from(self.table == STAND_IN);
+        self.chain(SOURCE_CHECK, Some(-300 + offset));
+        self.chain(FILTER, Some(offset));
+        self.set(Set::Hairpin);
+        Direction::BOTH.into_iter().for_each(|direction| self.create_dispatch(direction));
+        self.rule(SOURCE_CHECK, |rule| {
+            from_pod_link(rule);
+            rule.fails_reverse_path_check();
+            rule.verdict(Verdict::Drop);
+        });
+        self.rule(FILTER, |rule| {
+            rule.has_state(ESTABLISHED_OR_RELATED);
+            rule.verdict(Verdict::Accept);
+        });
+        // The reverse path check lets broadcasts from these addresses pass, for DHCP.
+        self.rule(FILTER, |rule| {
+            rule.source_in((Ipv4Addr::UNSPECIFIED, 8), true);
+            from_pod_link(rule);
+            rule.verdict(Verdict::Drop);
+        });
+        self.rule(FILTER, |rule| {
+            rule.source_address(REGISTER);
+            rule.destination_address(REGISTER + 1);
+            rule.in_set(&Set::Hairpin.to_string(), REGISTER);
+            rule.verdict(Verdict::Accept);
+        });
+        self.create_dns_chain(dns_address);
+        for direction in [Direction::Egress, Direction::Ingress] {
+            self.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
+        }
+    }
+
+    pub(super) fn apply(&mut self, changes: &Changes) {
+        changes.created.iter().for_each(|(chain, shapes)| self.create_profile(*chain, shapes));
+        self.elements(DELETE_ELEMENT, &changes.removed);
+        self.elements(NEW_ELEMENT, &changes.added);
+        for (chain, shapes) in &changes.deleted {
+            self.push(DELETE_RULE, 0, |a| a.text(2, &chain.to_string()));
+            self.push(DELETE_CHAIN, 0, |a| a.text(3, &chain.to_string()));
+            for shape in shapes {
+                self.push(DELETE_SET, 0, |a| a.text(2, &Set::Grants(*chain, *shape).to_string()));
+            }
+        }
+    }
+
+    /// Decides on DNS queries, which were redirected to another port. The server's address is not among the grants for
+    /// pods, because every wildcard listener of the node answers there too.
+    fn create_dns_chain(&mut self, address: Ipv4Addr) {
+        self.set(Set::Dns);
+        self.chain(DNS, None);
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            self.rule(FILTER, |rule| {
+                rule.original_destination_is(address, protocol as u8, dns::PORT);
+                rule.verdict(Verdict::Jump(DNS));
+            });
+        }
+        self.rule(DNS, |rule| {
+            rule.source_address(REGISTER);
+            rule.meta(Meta::Protocol, REGISTER + 1);
+            rule.in_set(&Set::Dns.to_string(), REGISTER);
+            rule.verdict(Verdict::Accept);
+        });
+        self.rule(DNS, |rule| drop_if_isolated(rule, Direction::Egress));
+    }
+
+    /// Creates the chain that sends a connection to the profile of its local pod.
+    fn create_dispatch(&mut self, direction: Direction) {
+        self.set(Set::Dispatch(direction));
+        self.set(Set::Isolated(direction));
+        self.chain(direction.name(), None);
+        self.rule(direction.name(), |rule| {
+            load_pod_address(rule, direction);
+            rule.look_up(&Set::Dispatch(direction).to_string(), REGISTER, libc::NFT_REG_VERDICT as u32);
+        });
+        // A lookup that coincides with the replacement of its element may find neither version.
+        self.rule(direction.name(), |rule| drop_if_isolated(rule, direction));
+    }
+
+    /// Creates a chain that returns for an allowed connection and drops any other.
+    fn create_profile(&mut self, chain: Chain, shapes: &BTreeSet<Shape>) {
+        let name = chain.to_string();
+        self.chain(&name, None);
+        for shape in shapes {
+            let set = Set::Grants(chain, *shape);
+            self.set(set);
+            self.rule(&name, |rule| {
+                match chain.direction {
+                    Direction::Ingress => rule.source_address(REGISTER),
+                    Direction::Egress => rule.destination_address(REGISTER),
+                }
+                if let Some(prefix @ ..32) = shape.network {
+                    rule.bitwise(REGISTER, address_mask(prefix).to_be_bytes(), [0; 4]);
+                }
+                if let Some(prefix) = shape.port {
+                    rule.meta(Meta::Protocol, REGISTER + 1);
+                    rule.destination_port(REGISTER + 2);
+                    if prefix < 16 {
+                        rule.mask_port(REGISTER + 2, port_mask(prefix));
+                    }
+                }
+                rule.in_set(&set.to_string(), REGISTER);
+                rule.verdict(Verdict::Return);
+            });
+        }
+        self.rule(&name, |rule| {
+            rule.count();
+            rule.verdict(Verdict::Drop);
+        });
+    }
+
+    fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
+        nftables::push(&mut self.batch, (nftables::IP, self.table), kind, flags, fill);
+    }
+
+    /// Creates a chain: with a priority, a base chain in the prerouting hook.
+    fn chain(&mut self, name: &str, priority: Option<i32>) {
+        self.push(NEW_CHAIN, CREATE, |a| {
+            a.text(3, name);
+            if let Some(priority) = priority {
+                a.nest(4, |a| {
+                    a.number_be(1, libc::NF_INET_PRE_ROUTING as u32);
+                    a.number_be(2, priority as u32);
+                });
+                a.number_be(5, libc::NF_ACCEPT as u32);
+                a.text(7, "filter");
+            }
+        });
+    }
+
+    fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
+        self.rules += 1;
+        self.push(NEW_RULE, CREATE | libc::NLM_F_APPEND, |a| {
+            a.text(2, chain);
+            a.nest(4, |a| fill(&mut Rule(a)));
+        });
+    }
+
+    fn set(&mut self, set: Set) {
+        let key: &[u32] = match set {
+            Set::Grants(_, Shape { port: Some(_), .. }) => &[ADDRESS, PROTOCOL, PORT],
+            Set::Grants(..) | Set::Dispatch(_) | Set::Isolated(_) => &[ADDRESS],
+            Set::Hairpin => &[ADDRESS, ADDRESS],
+            Set::Dns => &[ADDRESS, PROTOCOL],
+        };
+        // The kernel requires a set ID, although the rules use names.
+        let identifier = self.batch.len();
+        self.push(NEW_SET, CREATE, |a| {
+            a.text(2, &set.to_string());
+            a.number_be(4, key.iter().fold(0, |all, one| all << 6 | one));
+            a.number_be(5, key.len() as u32 * 4);
+            if matches!(set, Set::Dispatch(_)) {
+                a.number_be(3, libc::NFT_SET_MAP as u32);
+                a.number_be(6, libc::NFT_DATA_VERDICT);
+            }
+            a.number_be(10, identifier);
+        });
+    }
+
+    fn elements(&mut self, kind: u16, elements: &[Element]) {
+        let by_set = elements.chunk_by(|a, b| Set::of(a) == Set::of(b));
+        for chunk in by_set.flat_map(|elements| elements.chunks(MAX_ELEMENTS_PER_MESSAGE)) {
+            self.push(kind, if kind == NEW_ELEMENT { CREATE } else { 0 }, |a| {
+                a.text(2, &Set::of(&chunk[0]).to_string());
+                a.nest(3, |a| chunk.iter().for_each(|element| a.nest(1, |a| put_element(a, kind, element))));
+            });
+        }
+    }
+}
+
+fn put_element(a: &mut Attributes<'_>, kind: u16, element: &Element) {
+    // Each field is padded to four bytes.
+    let (key, fields) = match *element {
+        Element::Grant(_, grant) => {
+            let [high, low] = grant.port.to_be_bytes();
+            let key = [grant.address.octets(), [grant.protocol, 0, 0, 0], [high, low, 0, 0]];
+            (key, if grant.shape.port.is_some() { 3 } else { 1 })
+        }
+        Element::Dispatch(_, address) | Element::Isolated(_, address) => ([address.octets(); 3], 1),
+        Element::Hairpin(address) => ([address.octets(); 3], 2),
+        Element::Dns(address, protocol) => ([address.octets(), [protocol as u8, 0, 0, 0], [0; 4]], 2),
+    };
+    a.nest(1, |a| a.put(1, key[..fields].as_flattened()));
+    if let (NEW_ELEMENT, Element::Dispatch(chain, _)) = (kind, element) {
+        a.nest(2, |a| {
+            a.nest(2, |a| {
+                a.number_be(1, libc::NFT_GOTO as u32);
+                a.text(2, &chain.to_string());
+            });
+        });
+    }
+}
+
+/// Ends the rule unless a pod sent the packet. Corten's other links have a dash after the prefix.
+fn from_pod_link(rule: &mut Rule<'_, '_>) {
+    rule.is_pod_link(Meta::InputName);
+    rule.meta(Meta::InputName, REGISTER);
+    rule.compare(REGISTER, false, format!("{}-", links::PREFIX).as_bytes());
+}
+
+fn load_pod_address(rule: &mut Rule<'_, '_>, direction: Direction) {
+    match direction {
+        Direction::Ingress => rule.destination_address(REGISTER),
+        Direction::Egress => rule.source_address(REGISTER),
+    }
+}
+
+fn drop_if_isolated(rule: &mut Rule<'_, '_>, direction: Direction) {
+    load_pod_address(rule, direction);
+    rule.in_set(&Set::Isolated(direction).to_string(), REGISTER);
+    rule.count();
+    rule.verdict(Verdict::Drop);
+}
+
+impl Set {
+    fn of(element: &Element) -> Self {
+        match *element {
+            Element::Grant(chain, grant) => Self::Grants(chain, grant.shape),
+            Element::Dispatch(chain, _) => Self::Dispatch(chain.direction),
+            Element::Isolated(direction, _) => Self::Isolated(direction),
+            Element::Hairpin(_) => Self::Hairpin,
+            Element::Dns(..) => Self::Dns,
+        }
+    }
+}
+
+impl fmt::Display for Set {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Grants(chain, shape) => {
+                match shape.network {
+                    Some(prefix) => write!(f, "{chain}-net{prefix}")?,
+                    None => write!(f, "{chain}-pods")?,
+                }
+                shape.port.map_or(Ok(()), |prefix| write!(f, "-port{prefix}"))
+            }
+            Self::Dispatch(direction) => write!(f, "{direction}-profiles"),
+            Self::Isolated(direction) => write!(f, "{direction}-isolated"),
+            Self::Hairpin => f.write_str("hairpin"),
+            Self::Dns => f.write_str("dns-clients"),
+        }
+    }
+}
+
+impl fmt::Display for Chain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.direction, self.number)
+    }
+}
