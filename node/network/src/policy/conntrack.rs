@@ -33,7 +33,7 @@ pub(super) fn delete(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> io::Res
         let mut batch = Batch::default();
         for tuple in tuples {
             batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &HEADER, |a| {
-                a.nest_after(ORIGINAL, tuple, |_| {})
+                a.nest_after(ORIGINAL, tuple, |_| {});
             });
         }
         first_error(socket.call(&batch)?, &[rustix::io::Errno::NOENT])

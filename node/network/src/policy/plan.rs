@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use super::cache::{Origin, View};
+use super::cache::{Origin, Peer, View};
 use super::profile::{Grant, Profile, Selection, SelectionKey, Shape};
-use super::spec::Direction;
+use super::spec::{Direction, Policy};
 use crate::Protocol;
 
 /// The chain of a profile.
@@ -44,6 +45,8 @@ pub(super) struct Changes {
 #[derive(Default)]
 pub(super) struct Plan {
     view: View,
+    /// The policies that select each local pod.
+    selecting: BTreeMap<Ipv4Addr, Vec<Arc<Policy>>>,
     profiles: BTreeMap<SelectionKey, (Chain, Profile)>,
     /// All elements other than grants.
     bindings: BTreeSet<Element>,
@@ -65,7 +68,10 @@ impl Plan {
         let modified = new.peers.iter().filter(|(address, peer)| old.peers.get(address) != Some(peer));
         let changed: Vec<Ipv4Addr> = gone.chain(modified.map(|(address, _)| address)).copied().collect();
         let has_local_change = old.local != new.local || changed.iter().any(|address| new.local.contains_key(address));
-        let retired = if has_local_change || old.policies != new.policies || old.dns != new.dns {
+        let has_same_policies = old.policies == new.policies;
+        self.selecting
+            .retain(|at, _| has_same_policies && new.local.contains_key(at) && old.peers.get(at) == new.peers.get(at));
+        let retired = if has_local_change || !has_same_policies || old.dns != new.dns {
             self.select(&mut changes)
         } else {
             Vec::new()
@@ -115,7 +121,12 @@ impl Plan {
         let (mut unused, mut bindings) = (std::mem::take(&mut self.profiles), BTreeSet::new());
         self.too_large.clear();
         let view = &self.view;
-        for (address, selection) in view.local.keys().flat_map(|at| selections(view, *at).map(|found| (*at, found))) {
+        for address in view.local.keys() {
+            let matching = |peer: &Peer| view.policies.selecting(&peer.pod).cloned().collect();
+            self.selecting.entry(*address).or_insert_with(|| view.peers.get(address).map(matching).unwrap_or_default());
+        }
+        let by_pod = self.selecting.iter();
+        for (address, selection) in by_pod.flat_map(|(at, all)| selections(view, *at, all).map(|found| (*at, found))) {
             let (chain, profile) = self.profiles.entry(selection.key()).or_insert_with_key(|key| {
                 unused.remove(key).unwrap_or_else(|| {
                     self.last_chain += 1;
@@ -143,10 +154,10 @@ impl Plan {
 }
 
 /// The policies of a local pod, for each direction in which it is isolated.
-fn selections(view: &View, address: Ipv4Addr) -> impl Iterator<Item = Selection> {
+fn selections(view: &View, address: Ipv4Addr, selecting: &[Arc<Policy>]) -> impl Iterator<Item = Selection> {
     Direction::BOTH.into_iter().filter_map(move |direction| match view.peers.get(&address) {
         Some(peer) => {
-            let policies = view.policies.selecting(&peer.pod).filter(|policy| policy.rules(direction).is_some());
+            let policies = selecting.iter().filter(|policy| policy.rules(direction).is_some());
             let selection = Selection::new(direction, policies.cloned().collect(), &peer.pod.ports);
             (!selection.policies.is_empty()).then_some(selection)
         }

@@ -25,8 +25,9 @@ async fn guard_web(world: &mut World) {
         world.local(pod(name, name)).await;
     }
     world.api.apply(web_accepts_clients());
+    let is_written = |tables: String| tables.contains("corten-policy") && !tables.contains("policy-stand-in");
+    until("the table is written", || is_written(sh("nft list tables"))).await;
     world.expect(ENFORCED).await;
-    until("the stand-in is gone", || !sh("nft list tables").contains("policy-stand-in")).await;
 }
 
 #[test]

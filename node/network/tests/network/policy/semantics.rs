@@ -176,6 +176,7 @@ fn sctp_is_matched_by_port() {
         world.local(pod("client", "client")).await;
         let ingress = json!([{ "ports": [{ "protocol": "SCTP", "port": 81 }] }]);
         world.api.apply(policy("web", app("web"), json!({ "ingress": ingress })));
+        until("the table exists", has_table).await;
         world.expect("web:81 \n client .").await;
         let open = || socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP)).expect("a raw socket");
         let (server, client) = (world.host("web").run(open), world.host("client").run(open));
