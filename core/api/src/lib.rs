@@ -21,6 +21,7 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod sysctl;
+pub mod well_known;
 
 pub use corten_typed::Typed;
 pub use k8s_openapi;

@@ -18,7 +18,7 @@ const NODES_PER_CLIENT: u32 = 16;
 /// Address of the first node, in the IPv4 range reserved for network benchmarks (RFC 2544).
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// Label of hollow nodes.
-pub const LABEL: &str = "corten.dev/hollow";
+pub const LABEL: &str = corten_api::well_known::HOLLOW_NODE_LABEL;
 
 /// Configuration of a fleet.
 pub struct FleetConfig {

@@ -11,7 +11,7 @@ use crate::routing::{self, Link, ROUTE_PROTOCOL, Route, Setting, Via};
 use crate::{Config, Problem, Range, in_range, links};
 
 /// Dummy link that holds the cluster DNS address and the route for the service CIDR.
-const SERVICE_LINK: &str = "corten-dns";
+pub(crate) const SERVICE_LINK: &str = "corten-dns";
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Assumed while the link to other machines is unknown.
 const ETHERNET_MTU: u32 = 1500;

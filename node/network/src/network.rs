@@ -157,6 +157,11 @@ impl Network {
         .map_err(|error| Error::cannot("add the route for the pod CIDR", error))
     }
 
+    /// Makes [`Self::attach`] wait until [`Self::run`] has applied the network policies. Call it before the first attach.
+    pub fn expect_run(&self) {
+        self.state.policy.expect_run();
+    }
+
     /// Reconciles service rules, DNS, routes, the overlay and the firewall until `cancel` fires. All of them stay
     /// in place afterwards.
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
+use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use corten_client::Key;
@@ -18,8 +19,6 @@ const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Node label that excludes it from load balancers.
 const EXCLUDE_FROM_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Condition with which the load balancer controller marks an address from its pool. The message is the address.
-const POOL_ADDRESS: &str = "corten.dev/LoadBalancerPoolAddress";
 /// Default timeout of `ClientIP` session affinity.
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::ArgAction;
+use corten_controllers::parse_address_range;
 use corten_network::{Overlay, VXLAN_PORT};
 use corten_scheduler::Profile;
 use ipnet::Ipv4Net;
@@ -246,9 +247,6 @@ impl Configuration {
     }
 }
 
-fn parse_address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, std::net::AddrParseError> {
-    text.parse().map(|address| address..=address)
-}
 
 fn scheduler_profiles(file: Option<&Path>) -> anyhow::Result<Vec<Profile>> {
     let Some(file) = file else { return Ok(vec![Profile::default()]) };

@@ -11,6 +11,7 @@ mod pool;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use corten_api::meta::{Condition, Time};
@@ -32,8 +33,6 @@ use crate::statuses;
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// Condition that explains why a Service has no address. Events say the same, but they expire.
 const PENDING: &str = "corten.dev/LoadBalancerPending";
-/// Condition that makes the nodes announce an address from the pool. They parse its message, which is the address.
-const POOL_ADDRESS: &str = "corten.dev/LoadBalancerPoolAddress";
 /// The API server's Service.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 

@@ -1,6 +1,6 @@
 //! NetworkPolicy strategy.
 //!
-//! Rules and wording: pkg/apis/networking/validation of Kubernetes v1.36. Nothing enforces them on nodes yet.
+//! Rules and wording: pkg/apis/networking/validation of Kubernetes v1.36.
 
 use corten_api::IntOrString;
 use corten_api::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};

@@ -39,7 +39,7 @@ impl Events {
         let events = Self::open(Some(NETFILTER), &[libc::NFNLGRP_NFTABLES as u32])?;
         let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
         let mut filter = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PORT_ID_OFFSET)];
-        for port_id in ignored {
+        for port_id in ignored.iter().chain([&super::socket::UNREPORTED_PORT_ID]) {
             filter.extend([step(libc::BPF_JMP | libc::BPF_JEQ, 1, port_id.to_be()), step(libc::BPF_RET, 0, 0)]);
         }
         filter.push(step(libc::BPF_RET, 0, u32::MAX));

@@ -15,18 +15,32 @@ use super::message::{Batch, Message, messages, u32_at};
 
 const DUMP: i32 = libc::NLM_F_REQUEST | libc::NLM_F_DUMP;
 
+/// Outside the range of process IDs and of the negative IDs that the kernel assigns.
+pub(super) const UNREPORTED_PORT_ID: u32 = 0x636f_7274;
+
 /// A netlink socket.
 pub(crate) struct Socket(OwnedFd);
 
 impl Socket {
     /// Opens an rtnetlink socket, for links, addresses, routes and neighbours.
     pub(crate) fn route() -> io::Result<Self> {
-        Self::open(None) // NETLINK_ROUTE is protocol 0
+        Self::open(None, 0) // NETLINK_ROUTE is protocol 0
     }
 
     /// Opens a netfilter socket, for nftables and conntrack.
     pub(crate) fn netfilter() -> io::Result<Self> {
-        let socket = Self::open(Some(NETFILTER))?;
+        Self::netfilter_with_port_id(0)
+    }
+
+    /// Like [`Self::netfilter`], for transactions that no [`super::Events`] of this network namespace should report.
+    pub(crate) fn netfilter_unreported() -> io::Result<Self> {
+        // A predecessor may still be closing its socket. Then the notifications only cost extra reconciles.
+        Self::netfilter_with_port_id(UNREPORTED_PORT_ID).or_else(|_| Self::netfilter())
+    }
+
+    /// The kernel chooses the port ID if it is 0.
+    fn netfilter_with_port_id(port_id: u32) -> io::Result<Self> {
+        let socket = Self::open(Some(NETFILTER), port_id)?;
         // A transaction must fit in one send. Without the privilege to force the buffer sizes, the defaults apply.
         let _ = set_socket_send_buffer_size_force(&socket.0, 64 << 20);
         let _ = set_socket_recv_buffer_size_force(&socket.0, 8 << 20);
@@ -35,7 +49,7 @@ impl Socket {
 
     /// Opens a sock_diag socket, for listing sockets.
     pub(crate) fn diagnostics() -> io::Result<Self> {
-        Self::open(Some(SOCK_DIAG))
+        Self::open(Some(SOCK_DIAG), 0)
     }
 
     /// The ID that notifications carry for changes made through this socket.
@@ -43,11 +57,11 @@ impl Socket {
         Ok(SocketAddrNetlink::try_from(rustix::net::getsockname(&self.0)?)?.pid())
     }
 
-    fn open(protocol: Option<Protocol>) -> io::Result<Self> {
+    fn open(protocol: Option<Protocol>, port_id: u32) -> io::Result<Self> {
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         // The kernel always responds. The timeout turns a bug in this crate into an error instead of a hang.
         set_socket_timeout(&fd, Timeout::Recv, Some(Duration::from_secs(10)))?;
-        rustix::net::bind(&fd, &SocketAddrNetlink::new(0, 0))?;
+        rustix::net::bind(&fd, &SocketAddrNetlink::new(port_id, 0))?;
         Ok(Self(fd))
     }
 

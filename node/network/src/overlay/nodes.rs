@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_api::api::core::v1::Node;
 use corten_base::Timestamp;
 
 use crate::{Range, ipam};
 
-/// Label of simulated nodes, which have no network.
-const HOLLOW_LABEL: &str = "corten.dev/hollow";
 
 /// The nodes of the cluster.
 #[derive(Default)]
@@ -54,7 +53,7 @@ impl Nodes {
 }
 
 fn peer(name: &str, node: &Node) -> Option<Peer> {
-    if node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_LABEL)) {
+    if node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_NODE_LABEL)) {
         return None;
     }
     let status = node.status.as_ref()?;

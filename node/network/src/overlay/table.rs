@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use super::Overlay;
 use super::link::VNI;
 use super::plan::{Mesh, gateway};
+use crate::services::MASQUERADE_MARK;
 use crate::netlink::{Attributes, Batch, Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
@@ -18,8 +19,6 @@ use crate::{Config, Range};
 const TABLE: (u8, &str) = (IP, "corten-overlay");
 /// The set of the other nodes' addresses.
 const PEERS: &str = "peers";
-/// Packet mark bit with which the service rules request masquerading.
-const MASQUERADE_MARK: u32 = 0x4000;
 /// An attribute's length has 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 1000;
 const CREATE: i32 = libc::NLM_F_CREATE;

@@ -7,7 +7,7 @@ use crate::Range;
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 
 /// Packet mark bit that requests masquerading; the same as kube-proxy's.
-pub(super) const MASQUERADE_MARK: u32 = 0x4000;
+pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
 const MULTICAST: Range = (Ipv4Addr::new(224, 0, 0, 0), 4);
 const CHAIN: &str = "postrouting";
 

@@ -27,14 +27,14 @@ use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
+pub(crate) use self::masquerade::MASQUERADE_MARK;
 pub(crate) use self::reconcile::run;
 use self::tables::Tables;
+use crate::host::SERVICE_LINK;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
 use crate::{Config, Problem, Range, nftables};
 
-/// The link that carries the routes for Service addresses. A packet that reaches it has no endpoint.
-const SERVICE_LINK: &str = "corten-dns";
 
 /// Keeps the nftables table in sync with the service cache.
 pub(crate) struct ServiceProxy {

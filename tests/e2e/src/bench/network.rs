@@ -20,10 +20,11 @@ const JOIN: Figure = Figure::at_most(0, "corten join to node Ready", "ms", 1000.
 const MEMORY: Figure = Figure::at_most(1, "idle memory of a worker and its corten-dns (PSS)", "MiB", 35.0);
 const BARE: Figure = Figure::without_goal(2, "one TCP stream between the nodes", "Gbit/s");
 const OVERLAY: Figure = Figure::at_least(3, "one TCP stream between their pods, of that", "%", 90.0);
-const WRITE: Figure = Figure::without_goal(4, "update of an EndpointSlice among 5,000 Services", "ms");
-const APPLIED: Figure = Figure::at_most(5, "from its request to the first redirected connection", "ms", 5.0);
-const RATE: Figure = Figure::without_goal(6, "connections between pods without policies", "/s");
-const POLICY_RATE: Figure = Figure::at_least(7, "with 1,000 policies that select both pods, of that", "%", 90.0);
+const SHAPED: Figure = Figure::at_least(4, "the same ratio on a link limited to 1 Gbit/s", "%", 90.0);
+const WRITE: Figure = Figure::without_goal(5, "update of an EndpointSlice among 5,000 Services", "ms");
+const APPLIED: Figure = Figure::at_most(6, "from its request to the first redirected connection", "ms", 5.0);
+const RATE: Figure = Figure::without_goal(7, "connections between pods without policies", "/s");
+const POLICY_RATE: Figure = Figure::at_least(8, "with 1,000 policies that select both pods, of that", "%", 90.0);
 
 const SERVICES: usize = 5000;
 const POLICIES: usize = 1000;
@@ -67,23 +68,23 @@ impl Peer {
 }
 
 /// Runs the benchmark `runs` times, each on new machines. Returns a Markdown table.
-pub fn network(runs: usize) -> Result<String> {
+pub fn network(runs: usize, overlay: &str) -> Result<String> {
     let mut figures = Figures::default();
     for run in 1..=runs {
         let mut lan = Lan::new(2).context("the benchmark cannot run here")?;
         lan.hosts[1].copy_program()?;
         lan.server().enter(|| {
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(&lan, &mut figures))
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(&lan, overlay, &mut figures))
         })?;
         eprintln!("run {run} of {runs} is done");
     }
     Ok(figures.table())
 }
 
-async fn measure(lan: &Lan, figures: &mut Figures) -> Result<()> {
+async fn measure(lan: &Lan, overlay: &str, figures: &mut Figures) -> Result<()> {
     let (server, worker) = (lan.server(), &lan.hosts[1]);
     server.import("v1")?;
-    server.start()?;
+    server.up().args(["--detach", "--overlay", overlay]).run()?;
     let join = worker.join(&server.url()).args(["--token", server.token(["create"]).run()?.trim()]);
     let start = Instant::now();
     join.run()?;
@@ -96,14 +97,22 @@ async fn measure(lan: &Lan, figures: &mut Figures) -> Result<()> {
         (Peer::start(worker.pid()?, worker.address(), 0)?, Peer::start(server.pid()?, server.address(), 0)?);
     let client = Peer::pod(server, "client", worker.node_name(), 0)?;
     let backends = [Peer::pod(server, "a", server.node_name(), 1)?, Peer::pod(server, "b", server.node_name(), 2)?];
-    let (mut bare, mut ratios) = (Vec::new(), Vec::new());
-    for _ in 0..SAMPLES {
-        let link = from_node.measure(&to_node, traffic::throughput)?;
-        ratios.push(client.measure(&backends[0], traffic::throughput)? / link * 100.0);
-        bare.push(link);
-    }
-    figures.add(BARE, percentile(&bare, 50));
-    figures.add(OVERLAY, percentile(&ratios, 50));
+    let compare = || {
+        let (mut bare, mut ratios) = (Vec::new(), Vec::new());
+        for _ in 0..SAMPLES {
+            let link = from_node.measure(&to_node, traffic::throughput)?;
+            ratios.push(client.measure(&backends[0], traffic::throughput)? / link * 100.0);
+            bare.push(link);
+        }
+        anyhow::Ok((percentile(&bare, 50), percentile(&ratios, 50)))
+    };
+    let (bare, ratio) = compare()?;
+    figures.add(BARE, bare);
+    figures.add(OVERLAY, ratio);
+    let tc = |command: &str| worker.inside(["tc", "qdisc"]).args(command.split(' ')).run();
+    tc("add dev eth0 root tbf rate 1gbit burst 256k latency 50ms")?;
+    figures.add(SHAPED, compare()?.1);
+    tc("del dev eth0 root")?;
 
     let api = wait_for_api(server).await?;
     policies(&api, &client, &backends[0], figures).await?;

@@ -76,6 +76,9 @@ enum Benchmark {
         /// Number of runs; medians are printed
         #[arg(long, default_value_t = 3)]
         runs: usize,
+        /// How pod traffic travels between the nodes
+        #[arg(long, default_value = "vxlan", value_parser = ["vxlan", "host-gw"])]
+        overlay: String,
     },
     /// Subprocess that `runtime` uses to time runc and crun
     #[command(hide = true)]
@@ -90,7 +93,7 @@ fn main() -> ExitCode {
         Benchmark::Api { runs, pods, protocol } => bench::api(runs, pods, protocol),
         Benchmark::Runtime { runs } => bench::runtime(runs),
         Benchmark::Node { runs, pods } => bench::node(runs, pods),
-        Benchmark::Network { runs } => bench::network(runs),
+        Benchmark::Network { runs, overlay } => bench::network(runs, &overlay),
         Benchmark::Lives(lives) => bench::lifecycles(&lives).map(|()| String::new()),
     };
     match table {

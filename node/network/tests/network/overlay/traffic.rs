@@ -106,13 +106,12 @@ pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, byte
     let mut sender = from.run(move || TcpStream::connect_timeout(&target, TIMEOUT)).expect("connect");
     let (mut receiver, _) = listener.accept().expect("accept");
     sender.set_write_timeout(Some(TIMEOUT)).and(receiver.set_read_timeout(Some(TIMEOUT))).expect("timeouts");
-    let (start, chunk) = (Instant::now(), vec![0; 1 << 17]);
+    let chunk = vec![0; 1 << 17];
     let mut buffer = chunk.clone();
     let count = bytes / chunk.len();
     let writer = std::thread::spawn(move || (0..count).try_for_each(|_| sender.write_all(&chunk)));
     (0..count).try_for_each(|_| receiver.read_exact(&mut buffer)).expect("receive");
     writer.join().expect("the writer").expect("send");
-    bytes as f64 * 8e-9 / start.elapsed().as_secs_f64()
 }
 
 // Segmentation offload is what keeps the overlay fast: one large packet passes all rules and links.
@@ -127,27 +126,3 @@ fn bulk_transfers_stay_unsegmented(lan: &Lan) {
     assert!(BYTES / packets > 2 * 1500, "{packets} packets");
 }
 
-#[test]
-#[ignore = "a measurement; run it with --ignored --nocapture"]
-fn overlay_throughput() {
-    for mode in [Overlay::Vxlan, Overlay::HostGw] {
-        let Some(lan) = Lan::new(mode) else { return };
-        let (a, b) = (lan.join(1), lan.join(2));
-        a.wait_for(&b);
-        let measure = |link: &str, bytes| {
-            let bare = || transfer(a.namespace(), b.namespace(), b.address(), bytes);
-            let pods = || transfer(&a.pods[0].namespace, &b.pods[0].namespace, b.pods[0].address, bytes);
-            let rounds: Vec<(f64, f64)> = (0..21).map(|_| (bare(), pods())).collect();
-            let median = |value: fn(&(f64, f64)) -> f64| {
-                let mut values: Vec<f64> = rounds.iter().map(value).collect();
-                values.sort_by(f64::total_cmp);
-                values[values.len() / 2]
-            };
-            let (bare, pods, ratio) = (median(|it| it.0), median(|it| it.1), median(|it| it.1 / it.0));
-            println!("{mode:?}, {link}: node to node {bare:.2} Gbit/s, pod to pod {pods:.2} Gbit/s, ratio {ratio:.2}");
-        };
-        measure("unlimited", 128 << 20);
-        a.sh("tc qdisc add dev uplink root tbf rate 1gbit burst 256k latency 50ms");
-        measure("1 Gbit/s", 16 << 20);
-    }
-}

@@ -2,5 +2,4 @@
 
 mod fixture;
 mod lifecycle;
-mod rate;
 mod semantics;
