@@ -55,8 +55,8 @@ pub use node::machine::{Machine, Processor};
 pub use pod_logs::remove_pod_logs;
 pub use pods::pull_records::pulled_images;
 pub use pods::sysctls::sysctl_pattern;
-pub use serve::RedeemToken;
 pub use serve::spdy::client::remote_session;
+pub use serve::{RedeemToken, SHARED_IMAGES_PATH};
 pub use shutdown::ShutdownGracePeriod;
 pub use static_pods::{Manifests, Reader};
 

@@ -127,6 +127,33 @@ pub struct Image {
     pub pinned: bool,
 }
 
+/// Outcome of [`Images::pull_shared`].
+#[derive(Clone, Debug)]
+pub enum SharedPull {
+    /// This node shares no images: it is the only one, or has an external runtime.
+    Disabled,
+    /// No node provides the image. The text is added to the error of a failed pull.
+    Missing(String),
+    /// The most recent import is now on this node.
+    Found {
+        /// The image.
+        image: Box<Image>,
+        /// The node that provided it, which may be this one.
+        node: String,
+    },
+}
+
+/// The HTTP response to another node's request for an image.
+#[derive(Debug)]
+pub struct SharedResponse {
+    /// Status code.
+    pub status: u16,
+    /// Headers other than `Content-Length`, with lowercase names.
+    pub headers: Vec<(&'static str, String)>,
+    /// A file positioned at the first byte to send, and the number of bytes up to its end.
+    pub body: Option<(std::fs::File, u64)>,
+}
+
 /// The image service.
 #[async_trait]
 pub trait Images: Send + Sync + 'static {
@@ -141,6 +168,18 @@ pub trait Images: Send + Sync + 'static {
     /// Removes data that belongs to no image, such as layers of a failed pull. External runtimes do this themselves.
     async fn sweep(&self) -> Result<(), PortError> {
         Ok(())
+    }
+    /// Gets the most recent import of a reference among the cluster's nodes. Error reasons as for [`Self::pull`].
+    async fn pull_shared(&self, _reference: &str) -> Result<SharedPull, PortError> {
+        Ok(SharedPull::Disabled)
+    }
+    /// Whether the node with this name may read this node's imported images.
+    async fn is_peer(&self, _node: &str) -> bool {
+        false
+    }
+    /// Responds to a peer's GET or HEAD request. `target` is the path and query below [`crate::SHARED_IMAGES_PATH`].
+    async fn serve_shared(&self, _target: &str, _range: Option<&str>) -> Result<SharedResponse, PortError> {
+        Ok(SharedResponse { status: 404, headers: Vec::new(), body: None })
     }
 }
 

@@ -1,11 +1,11 @@
-//! Images: a content store of blobs, references and unpacked layers, plus import and pull.
+//! Images: a content store of blobs, references and unpacked layers, plus import, pull and sharing between nodes.
 //!
 //! The store consists of plain files that are only added by rename, so any number of processes can use it concurrently:
 //! `corten image import` works next to a running node without contacting it.
 //!
 //! ```text
 //! <root>/blobs/sha256/<hex>      manifests, configs, compressed layers, as they were received
-//! <root>/refs/<escaped name>     JSON: the manifest and config that a name refers to, and its origin
+//! <root>/refs/<escaped name>     JSON: the manifest and config that a name refers to, its origin and import time
 //! <root>/layers/chain-<hex>      one layer's files by chain ID, whiteouts in overlayfs' form
 //! <root>/layers/<hex of diffID>  the same from release 0.1.0; kept for running containers until the next boot
 //! <root>/empty/                  the lower directory of images without layers
@@ -30,6 +30,7 @@ mod pull;
 mod reference;
 mod registry;
 mod remove;
+mod share;
 mod store;
 mod temporary;
 mod unpack;
@@ -39,6 +40,7 @@ pub use pull::{Progress, PullOptions};
 pub use reference::ImageRef;
 pub use registry::{Registries, system_ca_certificates};
 pub use remove::Removed;
+pub use share::{Peer, PeerClient, PeerPull, PeerResponse};
 pub use store::{Image, ImageStore, Origin};
 
 use std::path::PathBuf;

@@ -96,6 +96,18 @@ fn candidates(entries: Vec<Descriptor>, rejected: &mut BTreeSet<String>) -> Vec<
 }
 
 impl Platform {
+    /// Parses the displayed form, `os/architecture/variant`.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut parts = text.splitn(3, '/').map(str::to_owned);
+        let mut next = || parts.next().unwrap_or_default();
+        Self { os: next(), architecture: next(), variant: next() }
+    }
+
+    /// Whether an image for this platform runs on this machine. An image without an architecture is assumed to.
+    pub(crate) fn runs_here(&self) -> bool {
+        self.architecture.is_empty() || self.rank(architecture()).is_some()
+    }
+
     /// Preference on a machine of architecture `host`, 0 being the best; `None` if it does not run there.
     fn rank(&self, host: &str) -> Option<usize> {
         if !self.os.is_empty() && !self.os.eq_ignore_ascii_case("linux") {

@@ -1,5 +1,6 @@
 //! Pulls an image: resolves its name, selects a manifest, downloads the missing blobs, unpacks and names it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -9,7 +10,9 @@ use crate::download::{Download, DownloadError};
 use crate::manifest::{Descriptor, Manifest};
 use crate::platform::{self, DocumentRequest, Selected};
 use crate::registry::{Client, Failover, Resolved};
-use crate::{Error, Image, ImageRef, ImageStore, Origin, Registries, Result};
+use crate::share::Offer;
+use crate::store::Source;
+use crate::{Error, Image, ImageRef, ImageStore, Registries, Result};
 
 /// Shared by running pulls, so that their blobs are not swept.
 pub(crate) const LOCK: &str = "pull.lock";
@@ -61,7 +64,7 @@ pub enum Progress<'a> {
 impl ImageStore {
     /// Pulls and unpacks an image. The registry is always asked, so success proves that the credentials give access.
     pub async fn pull(&self, reference: &ImageRef, options: PullOptions<'_>) -> Result<Image> {
-        let mut pull = Pull { store: self, reference, options: &options, clients: Vec::new() };
+        let mut pull = Pull { store: self, reference, options: &options, clients: Vec::new(), copy: None };
         let endpoints = options.registries.endpoints(reference, options.login.as_ref());
         for endpoint in endpoints.map_err(|why| pull.error(why))? {
             let client = Client::new(endpoint, options.stall_timeout).map_err(|why| pull.error(why))?;
@@ -69,6 +72,22 @@ impl ImageStore {
         }
         Box::pin(pull.run()).await
     }
+
+    /// Pulls an imported image from other nodes that all offer it.
+    pub(crate) async fn copy(&self, reference: &ImageRef, offer: Offer, clients: Vec<Client>) -> Result<Image> {
+        let options = PullOptions::default();
+        let mut pull = Pull { store: self, reference, options: &options, clients, copy: None };
+        pull.copy = Some(PeerCopy { offer, reusable: pull.with_store(|store| store.shared_blobs()).await? });
+        Box::pin(pull.run()).await
+    }
+}
+
+/// A pull from other nodes.
+struct PeerCopy {
+    offer: Offer,
+    /// The blobs of imported images. Others are downloaded even if the store has them: the copy is served in turn, so a
+    /// node could otherwise obtain a private layer by naming its digest.
+    reusable: BTreeSet<String>,
 }
 
 struct Pull<'a> {
@@ -76,6 +95,7 @@ struct Pull<'a> {
     reference: &'a ImageRef,
     options: &'a PullOptions<'a>,
     clients: Vec<Client>,
+    copy: Option<PeerCopy>,
 }
 
 impl Pull<'_> {
@@ -83,10 +103,11 @@ impl Pull<'_> {
         self.reference.digest().map(digest_hex).transpose()?;
         let _lock = self.with_store(|store| store.lock_shared(LOCK)).await?;
         let root = self.resolve().await?;
-        // Indexes are not stored, but the manifest that was selected from one is named after it.
+        // A registry's indexes are not stored, but the manifest that was selected from one is named after it.
         let by_digest = self.reference.with_digest(&root.digest);
         let name = by_digest.clone();
         let known = self.with_store(move |store| store.selected_manifest(&name)).await?;
+        let known = known.filter(|_| self.copy.is_none());
         let start = Descriptor { digest: known.unwrap_or_else(|| root.digest.clone()), ..Descriptor::default() };
         let Selected { digest, manifest, content } =
             platform::select(&self.reference.to_string(), vec![start], |request| self.load(request, &root)).await?;
@@ -94,15 +115,22 @@ impl Pull<'_> {
         if digest != root.digest {
             names.insert(0, (by_digest.parse()?, digest.clone()));
         }
+        let source = self.copy.as_ref().map_or(Source::Registry, |copy| Source::Peer(copy.offer.time));
+        let mut documents = vec![(digest, content)];
+        if self.copy.is_some() {
+            documents.extend(root.content.map(|content| (root.digest, content)));
+        }
         for _ in 0..MAX_ROUNDS {
             self.download_all(&manifest).await?;
             (self.options.progress)(Progress::Unpacking);
-            let (names, digest, content) = (names.clone(), digest.clone(), content.clone());
+            let (names, documents) = (names.clone(), documents.clone());
             let tagged = self.with_store(move |store| {
-                if !store.blobs.contains(&digest) {
-                    store.blobs.write(&mut content.as_slice())?;
+                for (digest, content) in documents {
+                    if !store.blobs.contains(&digest) {
+                        store.blobs.write(&mut content.as_slice())?;
+                    }
                 }
-                store.tag(&names, Origin::Pulled)
+                store.tag(&names, source)
             });
             if let Some(image) = tagged.await?.and_then(|mut images| images.pop()) {
                 return Ok(image);
@@ -112,6 +140,9 @@ impl Pull<'_> {
     }
 
     async fn resolve(&self) -> Result<Resolved> {
+        if let Some(PeerCopy { offer: Offer { digest, .. }, .. }) = &self.copy {
+            return Ok(Resolved { digest: digest.clone(), content: Some(self.manifest(digest).await?) });
+        }
         let mut endpoints = Failover::new(&self.clients);
         loop {
             let client =
@@ -139,7 +170,7 @@ impl Pull<'_> {
 
     async fn manifest(&self, digest: &str) -> Result<Vec<u8>> {
         digest_hex(digest)?;
-        if let Some(content) = self.stored_document(digest).await? {
+        if let Some(content) = self.stored_document(digest).await?.filter(|_| self.may_reuse(digest)) {
             return Ok(content);
         }
         let mut endpoints = Failover::new(&self.clients);
@@ -171,10 +202,10 @@ impl Pull<'_> {
 
     async fn download(&self, blob: &Descriptor) -> Result<()> {
         let _guard = self.store.downloads.lock(&blob.digest).await;
-        if self.store.blobs.path(&blob.digest)?.exists() {
+        if self.store.blobs.path(&blob.digest)?.exists() && self.may_reuse(&blob.digest) {
             return Ok(());
         }
-        let urls = blob.urls.iter().take(MAX_EXTERNAL_URLS);
+        let urls = blob.urls.iter().filter(|_| self.copy.is_none()).take(MAX_EXTERNAL_URLS);
         let external: Vec<_> = urls.filter_map(|url| Client::external(url, self.options.stall_timeout)).collect();
         let mut endpoints = Failover::new(self.clients.iter().chain(&external));
         let temporary = self.store.scratch.temp_path();
@@ -187,6 +218,10 @@ impl Pull<'_> {
                 Err(DownloadError::Disk(error)) => return Err(Error::io("write", temporary.path())(error)),
             }
         }
+    }
+
+    fn may_reuse(&self, digest: &str) -> bool {
+        self.copy.as_ref().is_none_or(|copy| copy.reusable.contains(digest))
     }
 
     fn report(&self, blob: &Descriptor, received: u64) {

@@ -135,9 +135,8 @@ impl ImageStore {
     pub(crate) fn parts(&self, targets: &[Target]) -> Result<BTreeSet<PathBuf>> {
         let mut parts = BTreeSet::new();
         for target in targets {
-            parts.extend(
-                [&target.manifest, &target.config].into_iter().filter_map(|digest| self.blobs.path(digest).ok()),
-            );
+            let documents = [target.manifest.as_str(), &target.config].into_iter().chain(target.index());
+            parts.extend(documents.filter_map(|digest| self.blobs.path(digest).ok()));
             if let Some(manifest) = none_if_damaged(self.manifest(&target.manifest))? {
                 parts.extend(manifest.layers.iter().filter_map(|layer| self.blobs.path(&layer.digest).ok()));
             }

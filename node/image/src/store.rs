@@ -7,12 +7,13 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_base::KeyedMutex;
+use corten_base::{Clock, KeyedMutex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::blobs::Blobs;
 use crate::manifest::{self, Config, Manifest};
+use crate::share::Import;
 use crate::temporary::ScratchDir;
 use crate::unsynced::UnsyncedLayers;
 use crate::{Error, ImageRef, Result};
@@ -53,13 +54,38 @@ pub struct Image {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Origin {
-    /// From a registry.
+    /// From a registry, or received from another node and since replaced by a newer import.
     Pulled,
     /// Stored by release 0.1.0, which did not record it.
     #[default]
     Unknown,
-    /// From an archive or directory, so there may be no way to get it again.
+    /// From an archive or directory, on this node or another, so there may be no way to get it again.
     Imported,
+}
+
+/// The source of an image that is being named.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    Registry,
+    Import,
+    /// Another node, with the time of the import.
+    Peer(u64),
+}
+
+impl Source {
+    /// Returns the import record of a name that previously had the record `previous`.
+    fn import(self, manifest: &str, previous: Option<&Import>) -> Option<Import> {
+        let (time, is_copy) = match self {
+            Self::Registry => return None,
+            Self::Peer(time) => (time, true),
+            Self::Import => {
+                let now = u64::try_from(Clock::system().now().as_microsecond()).unwrap_or(0);
+                // An import outranks the image that it replaces, even if a clock is wrong.
+                (now.max(previous.map_or(0, |previous| previous.time.saturating_add(1))), false)
+            }
+        };
+        Some(Import { time, manifest: manifest.to_owned(), is_copy })
+    }
 }
 
 /// Content of a reference file.
@@ -69,7 +95,10 @@ pub(crate) struct Target {
     pub(crate) manifest: String,
     pub(crate) config: String,
     #[serde(default)]
-    origin: Origin,
+    pub(crate) origin: Origin,
+    /// Read it through [`Self::import`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) import: Option<Import>,
 }
 
 impl Target {
@@ -195,7 +224,8 @@ impl ImageStore {
     /// Unpacks images and points the names at their manifests, all or none. An image that loses a name stays available
     /// by digest. Returns `None` if a blob is missing, which happens when another image that shared it was removed
     /// concurrently.
-    pub(crate) fn tag(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Image>>> {
+    pub(crate) fn tag(&self, named: &[(ImageRef, String)], source: Source) -> Result<Option<Vec<Image>>> {
+        let origin = if matches!(source, Source::Registry) { Origin::Pulled } else { Origin::Imported };
         let lock = self.lock()?;
         let Some(targets) = self.complete_targets(named, origin)? else { return Ok(None) };
         // Do not hold the lock while unpacking. Concurrent removals are detected below.
@@ -211,18 +241,34 @@ impl ImageStore {
             self.discard_leftovers(self.parts(&targets).unwrap_or_default());
             return Err(error);
         }
-        let images = targets.iter().map(|target| self.describe(target)).collect::<Result<Vec<_>>>()?;
-        for ((name, _), target) in named.iter().zip(&targets) {
-            let before = self.targets()?.into_iter().find(|existing| existing.name == target.name);
-            // Do not keep a damaged image, which would only cause warnings.
-            if let Some(before) =
-                before.filter(|previous| previous.manifest != target.manifest && self.describe(previous).is_ok())
-            {
-                self.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
+        let mut images = targets.iter().map(|target| self.describe(target)).collect::<Result<Vec<_>>>()?;
+        for (((name, _), target), image) in named.iter().zip(targets).zip(&mut images) {
+            if let Some(newer) = self.move_name(name, target, source)? {
+                *image = self.describe(&newer)?;
             }
-            self.write(target)?;
         }
         Ok(Some(images))
+    }
+
+    /// Points a name at `target`, unless that is a copy and the name has a newer import, which is then returned.
+    fn move_name(&self, name: &ImageRef, mut target: Target, source: Source) -> Result<Option<Target>> {
+        let before = self.targets()?.into_iter().find(|existing| existing.name == target.name);
+        // Do not keep a damaged image, which would only cause warnings.
+        let before = before.filter(|before| self.describe(before).is_ok());
+        let previous = before.as_ref().and_then(Target::import);
+        target.import = source.import(&target.manifest, previous.as_ref());
+        let imports = previous.as_ref().zip(target.import.as_ref());
+        if imports.is_some_and(|(previous, new)| new.is_copy && previous.offer() > new.offer()) {
+            return Ok(before);
+        }
+        if let Some(mut before) = before.filter(|before| before.manifest != target.manifest) {
+            // The importing node keeps every version, so a replaced copy may be collected.
+            if before.config != target.config && imports.is_some_and(|(previous, _)| previous.is_copy) {
+                (before.origin, before.import) = (Origin::Pulled, None);
+            }
+            self.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
+        }
+        self.write(&target).map(|()| None)
     }
 
     /// Builds the references for these names. Returns `None` if any blob is missing.
@@ -237,7 +283,7 @@ impl ImageStore {
                 return Ok(None);
             }
             let config = manifest.config.digest;
-            targets.push(Target { name: name.to_string(), manifest: digest.clone(), config, origin });
+            targets.push(Target { name: name.to_string(), manifest: digest.clone(), config, origin, import: None });
         }
         Ok(Some(targets))
     }
@@ -247,7 +293,11 @@ impl ImageStore {
         let path = self.reference_path(&target.name);
         let existing: Option<Target> = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let mut target = target.clone();
-        if existing.as_ref().is_some_and(|old| old.config == target.config && old.origin == Origin::Imported) {
+        if let Some(old) = existing.as_ref().filter(|old| old.config == target.config).and_then(Target::import) {
+            target.import = Some(match target.import() {
+                Some(new) => Import { is_copy: new.is_copy && old.is_copy, ..new },
+                None => old,
+            });
             target.origin = Origin::Imported;
         }
         if existing.as_ref() == Some(&target) {

@@ -1,6 +1,7 @@
 //! The node role: container runtime, image store, pod network, agent and CRI server.
 
 mod config;
+mod peers;
 mod ports;
 pub(crate) mod resolver;
 
@@ -21,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use crate::sockets;
 pub use config::{BuiltinRuntime, NodeConfig, NodeConnection, RuntimeConfig};
+use peers::Peers;
 use ports::Containers;
 
 /// A node whose container runtime and network are being opened in the background. That needs no control plane.
@@ -56,6 +58,9 @@ impl OpeningNode {
             if let RuntimeConfig::External { cri, .. } = &config.runtime {
                 let socket = sockets::bind(&cri.cni_socket)?;
                 tasks.spawn("cni", corten_cri::cni::serve(socket, agent_network.clone(), tasks.cancelled()));
+            }
+            if let Some(images) = &containers.builtin_images {
+                images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
             }
             let agent = Agent::new(corten_agent::Config {
                 node_name: config.network.node_name.clone(),

@@ -9,7 +9,7 @@ use corten_api::api::core::v1::{Container, Pod};
 
 use crate::pods::credentials::{Credential, PullSecrets, pull_secrets};
 use crate::pods::events::Events;
-use crate::pods::puller::ImagePuller;
+use crate::pods::puller::{ImagePuller, Pulled};
 use crate::ports::{Image, PortError};
 use crate::sources::Sources;
 
@@ -171,10 +171,11 @@ async fn pull(
     events.normal(container, "Pulling", format!("Pulling image \"{reference}\""));
     let start = tokio::time::Instant::now();
     match puller.pull(reference, &secrets.credentials).await {
-        Ok(image) => {
+        Ok(Pulled { image, node }) => {
             let took = start.elapsed();
-            let message =
+            let mut message =
                 format!("Successfully pulled image \"{reference}\" in {took:.3?}. Image size: {} bytes.", image.size);
+            message.extend(node.map(|node| format!(" Source: imported image on node {node}.")));
             events.normal(container, "Pulled", message);
             Ok(image)
         }

@@ -1,6 +1,6 @@
 //! Credential verification for cached images. An image pulled with credentials may be used only by pods that have
 //! credentials the registry accepted, or the same Secret even if its content has changed. Images that were not pulled,
-//! such as imported ones, are available to all pods.
+//! such as those imported on this node or another, are available to all pods.
 //!
 //! Behaviour: KEP-2535 as of Kubernetes v1.36, with the policy `NeverVerifyPreloadedImages`.
 

@@ -9,11 +9,19 @@ use parking_lot::Mutex;
 
 use super::credentials::Credential;
 use super::pull_records::PullRecords;
-use crate::ports::{Image, Images, PortError};
+use crate::ports::{Image, Images, PortError, SharedPull};
 
 /// Image reference, and user names with passwords.
 type Key = (String, Vec<(String, String)>);
-type Pull = BoxFuture<'static, Result<Image, PortError>>;
+type Pull = BoxFuture<'static, Result<Pulled, PortError>>;
+
+/// The result of a pull.
+#[derive(Clone, Debug)]
+pub(super) struct Pulled {
+    pub(super) image: Image,
+    /// The node that provided it as an imported image; `None` if it came from a registry.
+    pub(super) node: Option<String>,
+}
 
 /// The image service and the pulls in progress.
 pub(crate) struct ImagePuller {
@@ -29,7 +37,7 @@ impl ImagePuller {
 
     /// Starts a pull, or joins one in progress. A pull is cancelled when its last waiter leaves, unless it uses
     /// credentials: the image might arrive anyway, with no record of who may use it.
-    pub(super) async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PortError> {
+    pub(super) async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Pulled, PortError> {
         self.join(reference, credentials).await
     }
 
@@ -52,8 +60,36 @@ impl ImagePuller {
     }
 }
 
-/// Tries each credential in turn, as upstream: the registry may accept only some of those that match it.
+/// Prefers an image that was imported on any node to the registry's.
 async fn pull(
+    images: &dyn Images,
+    records: &Arc<PullRecords>,
+    reference: &str,
+    credentials: &[Credential],
+) -> Result<Pulled, PortError> {
+    let note = match images.pull_shared(reference).await? {
+        // As with a local import, nothing is recorded, and the record of an earlier pull of the same image still holds.
+        SharedPull::Found { image, node } if records.allows(reference, &image.id, credentials) => {
+            return Ok(Pulled { image: *image, node: Some(node) });
+        }
+        SharedPull::Found { node, .. } => Some(format!(
+            "node {node} has it as an imported image, but this node has also pulled that image, with other credentials \
+             or under another name"
+        )),
+        SharedPull::Missing(note) => Some(note),
+        SharedPull::Disabled => None,
+    };
+    match pull_from_registry(images, records, reference, credentials).await {
+        Ok(image) => Ok(Pulled { image, node: None }),
+        Err(mut error) => {
+            error.message.extend(note.map(|note| format!("; {note}")));
+            Err(error)
+        }
+    }
+}
+
+/// Tries each credential in turn, as upstream: the registry may accept only some of those that match it.
+async fn pull_from_registry(
     images: &dyn Images,
     records: &Arc<PullRecords>,
     reference: &str,

@@ -49,6 +49,11 @@ impl User {
         groups.push("system:authenticated".to_owned());
         Some(Self { name, groups, ..Self::default() })
     }
+
+    /// Returns the node's name if this is a node's identity.
+    pub(crate) fn node_name(&self) -> Option<&str> {
+        self.name.strip_prefix("system:node:").filter(|_| self.groups.iter().any(|group| group == "system:nodes"))
+    }
 }
 
 /// Authenticates and authorizes requests through the API server.

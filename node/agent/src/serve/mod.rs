@@ -1,4 +1,4 @@
-//! The kubelet API: the node's HTTPS server, called by the API server.
+//! The kubelet API: the node's HTTPS server, called by the API server, and by other nodes for images.
 //!
 //! Paths and parameters follow the kubelet (pkg/kubelet/server/server.go). Streaming endpoints support WebSocket
 //! (`v5.channel.k8s.io`, `v4.channel.k8s.io`, `channel.k8s.io`, tunnelled SPDY) and SPDY/3.1. Logs are also available
@@ -8,6 +8,7 @@ mod auth;
 mod endpoints;
 mod exec;
 pub(crate) mod fds;
+mod images;
 mod log_websocket;
 mod logs;
 mod messages;
@@ -39,6 +40,7 @@ use crate::config::Config;
 use crate::lookup::{ContainerView, Lookup, PodView};
 use crate::stats::Stats;
 use auth::{User, WebhookAuth};
+pub use images::SHARED_IMAGES_PATH;
 
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 type HttpResponse = Response<Body>;
@@ -53,13 +55,14 @@ pub(crate) struct Node {
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
     auth: Arc<WebhookAuth>,
+    image_limits: Arc<images::Limits>,
 }
 
 impl Node {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup, stats: Arc<Stats>) -> Self {
         let clock = config.clock.clone();
         let auth = Arc::new(WebhookAuth::new(config.client.clone(), config.node_name.clone(), clock.clone()));
-        Self { lookup, clock, config, stats, auth }
+        Self { lookup, clock, config, stats, auth, image_limits: Arc::default() }
     }
 }
 
@@ -79,6 +82,9 @@ pub(crate) async fn serve(
             let service = hyper::service::service_fn(move |request| {
                 let (node, user, slot) = (node.clone(), user.clone(), Arc::clone(&slot));
                 async move {
+                    if let Some(target) = images::target(&request) {
+                        return Ok(images::handle(&node, user.as_ref(), &slot, target, &request).await);
+                    }
                     Ok::<_, Infallible>(match node.auth.check(user.as_ref(), &request).await {
                         Ok(()) => {
                             slot.mark_authenticated();

@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 use crate::blobs::Written;
 use crate::manifest::{self, Descriptor, Document, nullable};
 use crate::platform::{self, DocumentRequest};
-use crate::{Error, Image, ImageRef, ImageStore, Origin, Result, compression};
+use crate::store::Source;
+use crate::{Error, Image, ImageRef, ImageStore, Result, compression};
 use files::Files;
 
 /// Annotations that name an image in an OCI layout, the full name first.
@@ -92,7 +93,7 @@ impl ImageStore {
             }
             names.push((reference, manifest));
         }
-        let images = self.tag(&[names.clone(), index_names].concat(), Origin::Imported)?;
+        let images = self.tag(&[names.clone(), index_names].concat(), Source::Import)?;
         let images = images
             .ok_or_else(|| Error::invalid(&files.source, "a blob was removed during the import; import it again"))?;
         Ok(names.into_iter().map(|(name, _)| name).zip(images).collect())

@@ -15,6 +15,7 @@ use super::config::Endpoint;
 use super::failure::{Failure, read_body};
 use super::proxy;
 use super::tls::Tls;
+use crate::ImageRef;
 use crate::blobs::{digest_hex, digest_of};
 use crate::manifest::{MAX_DOCUMENT_BYTES, SCHEMA_1};
 
@@ -31,13 +32,21 @@ const MANIFEST_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+js
 /// Connections and tokens for one repository at one endpoint, for the duration of a pull.
 pub(crate) struct Client {
     endpoint: Endpoint,
-    /// The endpoint's URL is that of a single blob.
-    is_external: bool,
+    kind: Kind,
     transport: Transport,
     /// By server, so that a redirect never takes a token elsewhere.
     authorizations: Mutex<HashMap<Origin, HeaderValue>>,
     has_responded: AtomicBool,
     has_worked: AtomicBool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Registry,
+    /// The endpoint's URL is that of a single blob.
+    External,
+    /// Another node. Its redirects and challenges are not followed.
+    Peer,
 }
 
 /// The manifest or index that a tag points to.
@@ -49,26 +58,39 @@ pub(crate) struct Resolved {
 
 impl Client {
     pub(crate) fn new(endpoint: Endpoint, stall_timeout: Duration) -> Result<Self, String> {
-        Ok(Self {
-            transport: Transport::new(&endpoint.tls, stall_timeout)?,
+        let transport = Transport::new(&endpoint.tls, stall_timeout)?;
+        Ok(Self::with_transport(endpoint, Kind::Registry, transport))
+    }
+
+    /// A client for an image on the node with this API root.
+    pub(crate) fn peer(url: Url, image: &ImageRef, transport: Transport) -> Self {
+        let (repository, namespace) = (image.repository().to_owned(), Some(image.registry().to_owned()));
+        let tls = Tls::default();
+        let endpoint = Endpoint { url, repository, namespace, credential: None, tls, is_tls_fallback: false };
+        Self::with_transport(endpoint, Kind::Peer, transport)
+    }
+
+    fn with_transport(endpoint: Endpoint, kind: Kind, transport: Transport) -> Self {
+        Self {
+            transport,
             endpoint,
-            is_external: false,
+            kind,
             authorizations: Mutex::default(),
             has_responded: AtomicBool::new(false),
             has_worked: AtomicBool::new(false),
-        })
+        }
     }
 
     /// An anonymous client for one of the `urls` of a layer that is stored outside the registry.
     pub(crate) fn external(url: &str, stall_timeout: Duration) -> Option<Self> {
         let (url, repository, tls) = (url.parse().ok()?, String::new(), Tls::default());
         let endpoint = Endpoint { url, repository, namespace: None, credential: None, tls, is_tls_fallback: false };
-        Some(Self { is_external: true, ..Self::new(endpoint, stall_timeout).ok()? })
+        Some(Self { kind: Kind::External, ..Self::new(endpoint, stall_timeout).ok()? })
     }
 
     /// Resolves a tag, or confirms access to a digest. Uses HEAD, which Docker Hub does not count as a pull.
     pub(crate) async fn resolve(&self, version: &str) -> Result<Resolved, Failure> {
-        let response = self.request(Method::HEAD, "manifests", version, manifest_headers()).await?;
+        let response = self.head_manifest(version).await?;
         // Some servers reject HEAD, and only a GET explains a 403.
         if !matches!(response.status().as_u16(), 400 | 403 | 405 | 501) {
             let response = self.require_success(response).await?;
@@ -80,6 +102,11 @@ impl Client {
         }
         let content = self.manifest(version).await?;
         Ok(Resolved { digest: digest_of(&content), content: Some(content) })
+    }
+
+    /// Sends HEAD for a manifest, and returns the response whatever its status.
+    pub(crate) async fn head_manifest(&self, version: &str) -> Result<Response, Failure> {
+        self.request(Method::HEAD, "manifests", version, manifest_headers()).await
     }
 
     /// Downloads a manifest or index, and verifies it if `version` is a digest.
@@ -131,7 +158,7 @@ impl Client {
     fn url(&self, collection: &str, name: &str) -> Url {
         let Endpoint { url: root, repository, namespace, .. } = &self.endpoint;
         let mut url = root.clone();
-        if !self.is_external {
+        if self.kind != Kind::External {
             url.set_path(&format!("{}/{repository}/{collection}/{name}", root.path()));
         }
         if let Some(namespace) = namespace {
@@ -148,6 +175,9 @@ impl Client {
         headers: HeaderMap,
     ) -> Result<Response, Failure> {
         let mut url = self.url(collection, name);
+        if self.kind == Kind::Peer {
+            return self.transport.send(method, &url, headers, None).await;
+        }
         let (mut redirects, mut challenges) = (0, 0);
         while redirects <= MAX_REDIRECTS {
             let sent = self.authorizations.lock().await.get(&url.origin()).cloned();
@@ -203,7 +233,8 @@ impl fmt::Display for Client {
 }
 
 /// Sends single HTTP requests, through a proxy where the environment says so.
-pub(super) struct Transport {
+#[derive(Clone)]
+pub(crate) struct Transport {
     proxied: reqwest::Client,
     direct: reqwest::Client,
 }
@@ -211,17 +242,14 @@ pub(super) struct Transport {
 impl Transport {
     fn new(tls: &Tls, stall_timeout: Duration) -> Result<Self, String> {
         let tls = tls.client_config().map_err(|error| format!("cannot configure TLS: {error}"))?;
-        let build = |builder: reqwest::ClientBuilder| {
-            builder
-                .tls_backend_preconfigured(tls.clone())
-                .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
-                .redirect(reqwest::redirect::Policy::none())
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(stall_timeout)
-                .build()
-                .map_err(|error| format!("cannot create an HTTP client: {error}"))
-        };
-        Ok(Self { proxied: build(reqwest::Client::builder())?, direct: build(reqwest::Client::builder().no_proxy())? })
+        let proxied = build(reqwest::Client::builder(), &tls, stall_timeout)?;
+        Ok(Self { proxied, ..Self::direct(&tls, stall_timeout)? })
+    }
+
+    /// A transport that never uses a proxy.
+    pub(crate) fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
+        let direct = build(reqwest::Client::builder().no_proxy(), tls, stall_timeout)?;
+        Ok(Self { proxied: direct.clone(), direct })
     }
 
     pub(super) async fn send(
@@ -238,6 +266,21 @@ impl Transport {
         }
         request.send().await.map_err(|error| Failure::transport(error, url))
     }
+}
+
+fn build(
+    builder: reqwest::ClientBuilder,
+    tls: &rustls::ClientConfig,
+    stall_timeout: Duration,
+) -> Result<reqwest::Client, String> {
+    builder
+        .tls_backend_preconfigured(tls.clone())
+        .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(stall_timeout)
+        .build()
+        .map_err(|error| format!("cannot create an HTTP client: {error}"))
 }
 
 /// The target of a redirect response.

@@ -11,7 +11,7 @@ mod failure;
 mod proxy;
 mod tls;
 
-pub(crate) use client::{Client, Resolved};
+pub(crate) use client::{Client, Resolved, Transport};
 pub use config::Registries;
 pub(crate) use failover::Failover;
 pub(crate) use failure::{Failure, Retry};

@@ -26,6 +26,7 @@ mod scheduling;
 mod schemathesis;
 mod server;
 mod services;
+mod shared_images;
 mod storm;
 mod upgrade;
 mod volumes;

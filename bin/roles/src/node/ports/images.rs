@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use corten_agent::ports::{self, Image, PodState, PortError};
-use corten_image::{Error, ImageRef, ImageStore, Origin, PullOptions};
+use corten_agent::ports::{self, Image, PodState, PortError, SharedPull, SharedResponse};
+use corten_image::{Error, ImageRef, ImageStore, Origin, PeerPull, PeerResponse, PullOptions};
 
 use crate::node::config::LoadRegistries;
+use crate::node::peers::Peers;
 
 /// Implements the `Images` port.
 pub(crate) struct Images {
@@ -17,6 +18,19 @@ pub(crate) struct Images {
     pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
     pub(crate) agent_dir: PathBuf,
     pub(crate) load_registries: Arc<LoadRegistries>,
+    /// Set once the node has its connection to the control plane.
+    pub(crate) peers: OnceLock<Peers>,
+}
+
+impl Images {
+    /// Starts to share imported images. Only the first call has an effect.
+    pub(crate) fn share_with(&self, peers: Peers) {
+        self.peers.get_or_init(|| peers);
+    }
+}
+
+fn pull_failed(error: PortError) -> PortError {
+    PortError { reason: "ErrImagePull", ..error }
 }
 
 fn port_error(error: Error) -> PortError {
@@ -80,7 +94,6 @@ impl ports::Images for Images {
 
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
         let reference: ImageRef = reference.parse().map_err(port_error)?;
-        let pull_failed = |error| PortError { reason: "ErrImagePull", ..error };
         // Loaded for every pull, so that edits and renewed certificates need no restart.
         let load = Arc::clone(&self.load_registries);
         let registries = store_call(move || load()).await.map_err(pull_failed)?;
@@ -124,5 +137,37 @@ impl ports::Images for Images {
         }
         let store = self.store.clone();
         store_call(move || store.sweep()).await
+    }
+
+    async fn pull_shared(&self, reference: &str) -> Result<SharedPull, PortError> {
+        let Some(peers) = self.peers.get() else { return Ok(SharedPull::Disabled) };
+        let reference: ImageRef = reference.parse().map_err(port_error)?;
+        let ready = peers.ready().await;
+        if ready.is_none() {
+            // A copy stays usable after the last other node is deleted.
+            let (store, reference) = (self.store.clone(), reference.clone());
+            if !store_call(move || store.has_copy(&reference)).await.map_err(pull_failed)? {
+                return Ok(SharedPull::Disabled);
+            }
+        }
+        let pulled = Box::pin(peers.client.pull(&self.store, &reference, ready.unwrap_or_default())).await;
+        let found = |stored, node| SharedPull::Found { image: Box::new(image(stored)), node };
+        Ok(match pulled.map_err(port_error).map_err(pull_failed)? {
+            PeerPull::Local(stored) => found(stored, peers.own_name.clone()),
+            PeerPull::Copied(stored, node) => found(stored, node),
+            PeerPull::Missing(note) => SharedPull::Missing(note),
+        })
+    }
+
+    async fn is_peer(&self, node: &str) -> bool {
+        let Some(peers) = self.peers.get() else { return false };
+        peers.contains(node).await
+    }
+
+    async fn serve_shared(&self, target: &str, range: Option<&str>) -> Result<SharedResponse, PortError> {
+        let (store, target, range) = (self.store.clone(), target.to_owned(), range.map(str::to_owned));
+        let response = store_call(move || store.respond(&target, range.as_deref())).await?;
+        let PeerResponse { status, headers, body } = response;
+        Ok(SharedResponse { status, headers, body })
     }
 }

@@ -6,7 +6,7 @@ mod network;
 mod runtime;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_agent::{Versions, ports};
 use corten_image::ImageStore;
@@ -27,6 +27,8 @@ pub(crate) struct Containers {
     /// Runtime for pods created through the CRI socket, if that is supported.
     pub(crate) cri_runtime: Option<Arc<dyn ports::Runtime>>,
     pub(crate) images: Arc<dyn ports::Images>,
+    /// The same as `images`; `None` with an external runtime.
+    pub(crate) builtin_images: Option<Arc<Images>>,
     pub(crate) versions: Versions,
     /// A directory on the image file system.
     pub(crate) image_dir: PathBuf,
@@ -52,11 +54,15 @@ async fn open_builtin(config: &NodeConfig, builtin: &BuiltinRuntime, limits: Res
         None => None,
     };
     let (agent_dir, load_registries) = (config.agent_dir.clone(), Arc::clone(&builtin.load_registries));
+    let runtime = Arc::new(Runtime::new(Arc::clone(&engine), store.clone()));
+    let peers = OnceLock::new();
+    let images = Arc::new(Images { store, cri_runtime: cri_runtime.clone(), agent_dir, load_registries, peers });
     Ok(Containers {
-        runtime: Arc::new(Runtime::new(Arc::clone(&engine), store.clone())),
+        runtime,
         engine: Some(engine),
-        cri_runtime: cri_runtime.clone(),
-        images: Arc::new(Images { store, cri_runtime, agent_dir, load_registries }),
+        cri_runtime,
+        images: Arc::clone(&images) as _,
+        builtin_images: Some(images),
         versions: Versions::default(),
         image_dir: builtin.images_dir.clone(),
     })
@@ -81,5 +87,5 @@ async fn open_external(
         corten_cri::open(config, Arc::new(Machine(cgroups))).await?;
     tracing::info!(version, socket = %socket.display(), "using an external container runtime");
     let versions = Versions { runtime: version, ..Versions::default() };
-    Ok(Containers { runtime, engine: None, cri_runtime: None, images, versions, image_dir })
+    Ok(Containers { runtime, engine: None, cri_runtime: None, images, builtin_images: None, versions, image_dir })
 }

@@ -3,11 +3,11 @@
 mod cluster;
 mod commands;
 mod containerd;
-mod content;
+pub(crate) mod content;
 mod distribution;
 mod layers;
 mod pulls;
-mod server;
+pub(crate) mod server;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,7 +18,7 @@ use corten_testkit::{Program, Sandbox};
 use crate::common::check;
 
 /// `corten image …` on the sandbox's store, without the machine's proxy.
-fn image(sandbox: &Sandbox, args: &[&str]) -> Program {
+pub(crate) fn image(sandbox: &Sandbox, args: &[&str]) -> Program {
     sandbox.corten_image(args).args([OsStr::new("--data-dir"), sandbox.data_dir().as_os_str()]).env("NO_PROXY", "*")
 }
 
@@ -40,7 +40,7 @@ fn shell(sandbox: &Sandbox, script: &str) -> Result<String> {
     Program::new(["sh", "-ec", &format!("cd \"$0\"\n{script}")]).args([sandbox.dir()]).run()
 }
 
-fn contains(output: &str, expected: &[&str]) -> Result<()> {
+pub(crate) fn contains(output: &str, expected: &[&str]) -> Result<()> {
     for text in expected {
         ensure!(output.contains(text), "expected {text:?} in:\n{output}");
     }

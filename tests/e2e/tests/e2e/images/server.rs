@@ -47,7 +47,16 @@ impl Server {
         sandbox: &Sandbox,
         handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
     ) -> Result<Self> {
-        let listener = sandbox.enter(|| Ok(TcpListener::bind("127.0.0.1:0")?))?;
+        Self::start_at(sandbox, "127.0.0.1", handler)
+    }
+
+    /// Listens on one of the sandbox's addresses.
+    pub(crate) fn start_at(
+        sandbox: &Sandbox,
+        address: &str,
+        handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
+    ) -> Result<Self> {
+        let listener = sandbox.enter(|| Ok(TcpListener::bind((address, 0))?))?;
         let server = Self { host: listener.local_addr()?.to_string(), log: Arc::default() };
         let (log, handler) = (Arc::clone(&server.log), Arc::new(handler));
         thread::spawn(move || {

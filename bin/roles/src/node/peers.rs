@@ -1,0 +1,102 @@
+//! The other nodes with which this one shares imported images.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_agent::SHARED_IMAGES_PATH;
+use corten_api::api::core::v1::Node;
+use corten_client::Informer;
+use corten_image::{Peer, PeerClient};
+
+/// The label of simulated nodes, `corten_hollow::LABEL`.
+const HOLLOW_LABEL: &str = "corten.dev/hollow";
+/// Start of the runtime version of a node that has an image store.
+const BUILTIN_RUNTIME: &str = "corten://";
+/// Time to wait for the list of nodes after a start. A worker may be unable to reach its server.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The cluster's nodes, and the client for their images.
+pub(crate) struct Peers {
+    pub(crate) own_name: String,
+    pub(crate) client: PeerClient,
+    nodes: Informer<Node>,
+}
+
+impl Peers {
+    pub(crate) fn new(own_name: String, nodes: Informer<Node>, tls: Arc<rustls::ClientConfig>) -> Self {
+        Self { own_name, client: PeerClient::new(tls), nodes }
+    }
+
+    /// Whether a Node with this name exists. A deleted node keeps a valid certificate.
+    pub(crate) async fn contains(&self, name: &str) -> bool {
+        self.is_synced().await && self.nodes.get("", name).is_some()
+    }
+
+    /// Returns the Ready peers; `None` if the cluster has no peer in any state.
+    pub(crate) async fn ready(&self) -> Option<Vec<Peer>> {
+        if !self.is_synced().await {
+            return Some(Vec::new());
+        }
+        let peers = self.nodes.find(|node| is_peer(node, &self.own_name));
+        (!peers.is_empty()).then(|| peers.iter().filter_map(|node| ready_peer(node)).collect())
+    }
+
+    async fn is_synced(&self) -> bool {
+        tokio::time::timeout(SYNC_TIMEOUT, self.nodes.synced()).await.is_ok()
+    }
+}
+
+/// Whether a node is another real machine with the built-in runtime.
+fn is_peer(node: &Node, own_name: &str) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    node.metadata.name.as_deref() != Some(own_name)
+        && !node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_LABEL))
+        && info.is_some_and(|info| info.container_runtime_version.starts_with(BUILTIN_RUNTIME))
+}
+
+fn ready_peer(node: &Node) -> Option<Peer> {
+    let status = node.status.as_ref()?;
+    status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
+    let internal = status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?;
+    let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+    let address = SocketAddr::new(internal.address.parse().ok()?, port.try_into().ok()?);
+    Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::api::core::v1::{
+        DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus, NodeSystemInfo,
+    };
+
+    use super::*;
+
+    fn node(name: &str, runtime: &str, ready: &str) -> Node {
+        let condition = NodeCondition { type_: "Ready".into(), status: ready.into(), ..NodeCondition::default() };
+        let status = NodeStatus {
+            addresses: Some(vec![NodeAddress { type_: "InternalIP".into(), address: "192.0.2.1".into() }]),
+            conditions: Some(vec![condition]),
+            daemon_endpoints: Some(NodeDaemonEndpoints { kubelet_endpoint: Some(DaemonEndpoint { port: 10250 }) }),
+            node_info: Some(NodeSystemInfo { container_runtime_version: runtime.into(), ..NodeSystemInfo::default() }),
+            ..NodeStatus::default()
+        };
+        let mut node = Node { status: Some(status), ..Node::default() };
+        node.metadata.name = Some(name.into());
+        node
+    }
+
+    #[test]
+    fn only_ready_machines_with_an_image_store_are_asked() {
+        let runtime = corten_agent::Versions::default().runtime;
+        let mut hollow = node("hollow", &runtime, "True");
+        hollow.metadata.labels = Some([(HOLLOW_LABEL.into(), "true".into())].into());
+        for other in [hollow, node("own", &runtime, "True"), node("external", "containerd://2.0.0", "True")] {
+            assert!(!is_peer(&other, "own"), "{:?}", other.metadata.name);
+        }
+        let (ready, dead) = (node("ready", &runtime, "True"), node("dead", &runtime, "Unknown"));
+        assert!(is_peer(&ready, "own") && is_peer(&dead, "own"));
+        assert_eq!(ready_peer(&dead), None);
+        assert_eq!(ready_peer(&ready).expect("a peer").url, "https://192.0.2.1:10250/corten/images");
+    }
+}
