@@ -142,18 +142,24 @@ impl PeerClient {
         lookups.sort_by_key(|lookup| lookup.has_failed_recently);
         let mut lookups = ask_all(lookups, reference, TIMEOUT).await;
         let is_new_timeout = |lookup: &Lookup| lookup.reply == Reply::TimedOut && !lookup.has_failed_recently;
+        // Recorded before the second request, which may end in another error, such as a failed ARP lookup.
+        for lookup in lookups.iter().filter(|lookup| is_new_timeout(lookup)) {
+            tracing::warn!(node = lookup.node, image = %reference, "image lookup timed out");
+            self.failures().insert(lookup.node.clone(), Instant::now());
+        }
         if is_imported || lookups.iter().any(|lookup| lookup.offer().is_some()) {
             let slow = lookups.extract_if(.., |lookup| is_new_timeout(lookup)).collect();
             lookups.extend(ask_all(slow, reference, RETRY_TIMEOUT).await);
         }
         for lookup in &lookups {
-            if is_new_timeout(lookup) {
-                tracing::warn!(node = lookup.node, image = %reference, "a node did not respond to an image lookup");
-                self.failures().insert(lookup.node.clone(), Instant::now());
-            } else if matches!(lookup.reply, Reply::Offer(_) | Reply::Absent) {
-                self.failures().remove(&lookup.node);
-            } else if !lookup.has_failed_recently {
-                tracing::debug!(node = lookup.node, image = %reference, reply = ?lookup.reply, "image lookup failed");
+            match &lookup.reply {
+                Reply::Offer(_) | Reply::Absent => {
+                    self.failures().remove(&lookup.node);
+                }
+                Reply::Problem(why) => {
+                    tracing::debug!(node = lookup.node, image = %reference, why, "image lookup failed")
+                }
+                Reply::TimedOut => {}
             }
         }
         Ok(lookups)

@@ -188,6 +188,7 @@ fn a_private_image_needs_its_secret_on_every_node() {
         let config = json!({"config": {"Env": ["TESTBOX_VERSION=private"]}});
         let id = content.image_with("v1", std::slice::from_ref(&layer), &config).id;
         let manifest = content.tags["v1"].clone();
+        let layout = content.layout(server, "v1")?;
         let registry = Server::start_at(&lan.outside, lan.outside.address(), move |request| {
             match request.header("authorization") {
                 "Basic amFuZTpzZWNyZXQ=" => content.respond(request),
@@ -229,6 +230,12 @@ fn a_private_image_needs_its_secret_on_every_node() {
                 }
             }
         }
+
+        // As with a local import of the same image, the record of the pull still holds.
+        image(server, &["import", &layout, "--name", &private]).run()?;
+        create(lan, "also-pulled", first, &private, None, json!({}))?;
+        expect_events(lan, "also-pulled", &["401 unauthorized", "this node has also pulled that image"])?;
+        server.kubectl(["delete", "pod", "also-pulled"]).run()?;
 
         // An import takes the name from the registry. A pod's secret does not make the copy private.
         import_as(server, "v2", &private)?;
