@@ -45,6 +45,7 @@ pub(crate) fn node(settings: &Settings, clock: &Clock, random: &Random) -> anyho
     Ok(NodeConfig {
         network: network_config(settings),
         runtime: runtime_config(settings, clock)?,
+        share_images: !settings.disable_image_sharing,
         cri_socket: settings.cri_socket.clone(),
         port: settings.node_port,
         agent_dir: settings.agent_dir(),

@@ -109,6 +109,9 @@ pub(crate) struct Settings {
     /// Whether the host's firewall is left unchanged.
     #[serde(default)]
     pub(crate) disable_firewall_rules: bool,
+    /// Whether imported images are neither sent to nor taken from other nodes.
+    #[serde(default)]
+    pub(crate) disable_image_sharing: bool,
     /// Directory of container logs. Absent in the settings of releases that kept logs in the data directory.
     #[serde(default)]
     pub(crate) pod_logs_dir: Option<PathBuf>,
@@ -350,6 +353,7 @@ impl Settings {
             cri_socket: None,
             private_registry: None,
             disable_firewall_rules: false,
+            disable_image_sharing: false,
             pod_logs_dir: None,
             tls_sans: Vec::new(),
             flags: None,

@@ -55,7 +55,7 @@ impl NodeDialer for Dialer {
 }
 
 /// Returns the kubelet endpoint from the node's status.
-fn endpoint(node: &Node) -> Option<(IpAddr, u16)> {
+pub(crate) fn endpoint(node: &Node) -> Option<(IpAddr, u16)> {
     let status = node.status.as_ref()?;
     let internal = status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?;
     let port = status.daemon_endpoints.as_ref().and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());

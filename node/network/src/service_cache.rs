@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_api::api::core::v1::{Node, Service as ApiService, ServicePort as ApiPort};
 use corten_api::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
+use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 

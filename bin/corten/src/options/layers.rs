@@ -10,7 +10,7 @@ use crate::cluster_config::Membership;
 use crate::settings::{DATA_DIR, Settings};
 
 /// Flags that apply to later starts too, because omitting one would move the cluster or cut off its clients.
-pub(super) const SAVED: [&str; 17] = [
+pub(super) const SAVED: [&str; 18] = [
     "config",
     "node-name",
     "node-ip",
@@ -28,6 +28,7 @@ pub(super) const SAVED: [&str; 17] = [
     "pod-manifest-path",
     "private-registry",
     "disable-firewall-rules",
+    "disable-image-sharing",
 ];
 /// Flags that concern one invocation and are never recorded.
 const TRANSIENT: [&str; 3] = ["detach", "forget", "data-dir"];

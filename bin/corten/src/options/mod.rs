@@ -134,6 +134,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
     #[arg(hide_default_value = true, hide_possible_values = true)]
     disable_firewall_rules: bool,
+    /// Do not exchange imported images with other nodes
+    #[arg(long, value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
+    #[arg(hide_default_value = true, hide_possible_values = true)]
+    disable_image_sharing: bool,
     /// Directory for container logs; links to them are kept in the sibling directory `containers`
     #[arg(long, value_name = "DIR", default_value = "/var/log/pods")]
     pod_logs_dir: PathBuf,
@@ -188,6 +192,7 @@ impl Configuration {
             cri_socket: options.cri_socket.clone(),
             private_registry: options.private_registry.clone(),
             disable_firewall_rules: options.disable_firewall_rules,
+            disable_image_sharing: options.disable_image_sharing,
             pod_logs_dir: Some(options.pod_logs_dir.clone()),
             foreign_runtime: options.container_runtime_endpoint.clone().map(|socket| ExternalRuntime {
                 image_socket: options.image_service_endpoint.clone().unwrap_or_else(|| socket.clone()),
@@ -246,7 +251,6 @@ impl Configuration {
         self.previous.as_ref().filter(|_| !forgotten).map(|saved| saved.node_name.clone())
     }
 }
-
 
 fn scheduler_profiles(file: Option<&Path>) -> anyhow::Result<Vec<Profile>> {
     let Some(file) = file else { return Ok(vec![Profile::default()]) };

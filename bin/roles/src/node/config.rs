@@ -20,6 +20,8 @@ pub struct NodeConfig {
     pub network: corten_network::Config,
     /// The container runtime.
     pub runtime: RuntimeConfig,
+    /// Whether imported images are exchanged with other nodes.
+    pub share_images: bool,
     /// Socket of the built-in CRI server, if enabled.
     pub cri_socket: Option<PathBuf>,
     /// Port of the kubelet API.

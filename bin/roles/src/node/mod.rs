@@ -54,12 +54,13 @@ impl OpeningNode {
             let config = &*self.config;
             let containers = join(self.containers).await.context("cannot start the container runtime")?;
             let network = join(self.network).await.context("cannot set up the node's network")?;
+            network.expect_run();
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
             if let RuntimeConfig::External { cri, .. } = &config.runtime {
                 let socket = sockets::bind(&cri.cni_socket)?;
                 tasks.spawn("cni", corten_cri::cni::serve(socket, agent_network.clone(), tasks.cancelled()));
             }
-            if let Some(images) = &containers.builtin_images {
+            if let Some(images) = containers.builtin_images.as_ref().filter(|_| config.share_images) {
                 images.share_with(Peers::new(config.network.node_name.clone(), informers.get(), pki.peer_tls()?));
             }
             let agent = Agent::new(corten_agent::Config {

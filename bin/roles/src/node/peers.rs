@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use corten_agent::SHARED_IMAGES_PATH;
 use corten_api::api::core::v1::Node;
+use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_client::Informer;
 use corten_image::{Peer, PeerClient};
 
-/// The label of simulated nodes, `corten_hollow::LABEL`.
-const HOLLOW_LABEL: &str = "corten.dev/hollow";
 /// Start of the runtime version of a node that has an image store.
 const BUILTIN_RUNTIME: &str = "corten://";
 /// Time to wait for the list of nodes after a start. A worker may be unable to reach its server.
@@ -51,16 +50,14 @@ impl Peers {
 fn is_peer(node: &Node, own_name: &str) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     node.metadata.name.as_deref() != Some(own_name)
-        && !node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_LABEL))
+        && !node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HOLLOW_NODE_LABEL))
         && info.is_some_and(|info| info.container_runtime_version.starts_with(BUILTIN_RUNTIME))
 }
 
 fn ready_peer(node: &Node) -> Option<Peer> {
     let status = node.status.as_ref()?;
     status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-    let internal = status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?;
-    let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
-    let address = SocketAddr::new(internal.address.parse().ok()?, port.try_into().ok()?);
+    let address = SocketAddr::from(crate::dialer::endpoint(node)?);
     Some(Peer { name: node.metadata.name.clone()?, url: format!("https://{address}{SHARED_IMAGES_PATH}") })
 }
 
@@ -90,7 +87,7 @@ mod tests {
     fn only_ready_machines_with_an_image_store_are_asked() {
         let runtime = corten_agent::Versions::default().runtime;
         let mut hollow = node("hollow", &runtime, "True");
-        hollow.metadata.labels = Some([(HOLLOW_LABEL.into(), "true".into())].into());
+        hollow.metadata.labels = Some([(HOLLOW_NODE_LABEL.into(), "true".into())].into());
         for other in [hollow, node("own", &runtime, "True"), node("external", "containerd://2.0.0", "True")] {
             assert!(!is_peer(&other, "own"), "{:?}", other.metadata.name);
         }

@@ -11,10 +11,10 @@ mod pool;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServiceStatus};
 use corten_api::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use corten_api::meta::{Condition, Time};
+use corten_api::well_known::POOL_ADDRESS_CONDITION as POOL_ADDRESS;
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes, reference};
 use kube::ResourceExt;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_api::api::core::v1::Node;
+use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_base::Timestamp;
 
 use crate::{Range, ipam};
-
 
 /// The nodes of the cluster.
 #[derive(Default)]

@@ -7,13 +7,13 @@ use std::net::Ipv4Addr;
 use super::Overlay;
 use super::link::VNI;
 use super::plan::{Mesh, gateway};
-use crate::services::MASQUERADE_MARK;
 use crate::netlink::{Attributes, Batch, Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
     self, DELETE_ELEMENT, DELETE_RULE, DELETE_TABLE, GET_TABLE, IP, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET,
     NEW_TABLE,
 };
+use crate::services::MASQUERADE_MARK;
 use crate::{Config, Range};
 
 const TABLE: (u8, &str) = (IP, "corten-overlay");

@@ -33,7 +33,12 @@ pub(super) enum KernelState {
 impl Table {
     /// Changes nothing yet: the rules of an earlier process stay until the first sync replaces them.
     pub(super) fn new(dns_address: Ipv4Addr) -> io::Result<Self> {
-        Ok(Self { socket: Socket::netfilter_unreported()?, dns_address, plan: Plan::default(), kernel: KernelState::Outdated })
+        Ok(Self {
+            socket: Socket::netfilter_unreported()?,
+            dns_address,
+            plan: Plan::default(),
+            kernel: KernelState::Outdated,
+        })
     }
 
     /// Identifies our own changes among the kernel's notifications.

@@ -25,16 +25,15 @@ use corten_client::Key;
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE, Table};
 use self::host_ports::HostPorts;
+pub(crate) use self::masquerade::MASQUERADE_MARK;
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
-pub(crate) use self::masquerade::MASQUERADE_MARK;
 pub(crate) use self::reconcile::run;
 use self::tables::Tables;
 use crate::host::SERVICE_LINK;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
 use crate::{Config, Problem, Range, nftables};
-
 
 /// Keeps the nftables table in sync with the service cache.
 pub(crate) struct ServiceProxy {

@@ -74,7 +74,11 @@ pub fn network(runs: usize, overlay: &str) -> Result<String> {
         let mut lan = Lan::new(2).context("the benchmark cannot run here")?;
         lan.hosts[1].copy_program()?;
         lan.server().enter(|| {
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(&lan, overlay, &mut figures))
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(
+                &lan,
+                overlay,
+                &mut figures,
+            ))
         })?;
         eprintln!("run {run} of {runs} is done");
     }

@@ -218,6 +218,8 @@ fn a_worker_joins_without_any_pod_being_recreated() {
         server.kill()?;
         upgrade.start_new()?;
         join(&server.token(["create"]).run()?).run()?;
+        // The release did not record which images were imported, so they are shared only after a new import.
+        server.import("v1")?;
         let placement = r#"--overrides={"spec": {"nodeName": "node-2"}}"#;
         kubectl(server, &["run", "remote", "--image=localhost/testbox:v1", placement])?;
         let ready = ["wait", "--for=condition=Ready", "pod/remote", "--timeout=60s", "-o=jsonpath={.status.podIP}"];

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corten_network::{Overlay, VXLAN_PORT};
 
@@ -98,8 +98,8 @@ fn overlay_packets_are_accepted_only_from_nodes() {
     assert_eq!(String::from_utf8_lossy(&buffer[..length]), "from a node");
 }
 
-/// Sends `bytes` over one TCP connection, and returns the rate in Gbit/s.
-pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, bytes: usize) -> f64 {
+/// Sends `bytes` over one TCP connection.
+pub(super) fn transfer(from: &Namespace, to: &Namespace, address: Ipv4Addr, bytes: usize) {
     const TIMEOUT: Duration = Duration::from_secs(60);
     let listener = to.run(move || TcpListener::bind((address, 0))).expect("bind");
     let target = listener.local_addr().expect("an address");
@@ -125,4 +125,3 @@ fn bulk_transfers_stay_unsegmented(lan: &Lan) {
     let packets: usize = received.trim().parse().expect("a count");
     assert!(BYTES / packets > 2 * 1500, "{packets} packets");
 }
-

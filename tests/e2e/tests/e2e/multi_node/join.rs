@@ -162,3 +162,17 @@ fn a_deleted_node_stays_deleted_until_it_restarts_or_rejoins() {
         Ok(())
     });
 }
+
+#[test]
+fn a_node_can_refuse_the_images_of_other_nodes() {
+    check(3, |lan| {
+        lan.hosts[1].import("v1")?;
+        lan.start(&["--disable-image-sharing"])?;
+        let server = lan.server();
+        super::create_namespace(server, "demo")?;
+        run_pods(server, [pod("shared", "node-3", "web")])?;
+        apply(server, &[pod("refused", "node-1", "web")])?;
+        let reason = "--for=jsonpath={.status.containerStatuses[0].state.waiting.reason}=ImagePullBackOff";
+        kubectl(server, &["wait", reason, "--timeout=60s", "pod/refused"]).map(drop)
+    });
+}
