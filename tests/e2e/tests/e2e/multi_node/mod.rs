@@ -78,9 +78,9 @@ fn exec(server: &Sandbox, pod: &str, args: &[&str]) -> Result<String> {
     Ok(kubectl(server, &[&["exec", pod, "--", "/testbox"], args].concat())?.trim().to_owned())
 }
 
-/// Returns the address in a response of `/client`.
+/// Returns the address in a response of `/client`, which may be IPv4-mapped.
 fn client_address(response: &str) -> &str {
-    response.trim().split(':').next().unwrap_or_default()
+    response.trim().trim_start_matches("[::ffff:").split([':', ']']).next().unwrap_or_default()
 }
 
 fn node_names(server: &Sandbox) -> Result<String> {

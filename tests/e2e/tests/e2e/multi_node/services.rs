@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{TIMEOUT, get, kubectl};
-use corten_testkit::{Lan, eventually};
+use corten_e2e::cluster::{TIMEOUT, get, kubectl, processes};
+use corten_testkit::{Lan, Program, Sandbox, eventually};
 use serde_json::json;
 
-use super::{apply, check, client_address, exec, pod, run_pods, service, start};
+use super::{apply, check, client_address, container, exec, pod, run_pods, service, start};
 
 /// Waits until the responses come from exactly these pods.
 fn served_by(expected: &[&str], fetch: impl Fn() -> Result<String>) -> Result<()> {
@@ -62,15 +62,13 @@ fn cluster_ips_and_node_ports_reach_endpoints_on_other_nodes() {
         served_by(&["b"], || from_pod("near", "internal-local"))?;
         assert!(from_pod("far", "internal-local").is_err());
         assert_eq!(from_pod("far", "sticky")?.lines().collect::<BTreeSet<_>>().len(), 1);
-        // The API server responds to plain text with a TLS alert, or closes the connection.
-        let api = server
-            .kubectl(["-n", "demo", "exec", "far", "--", "/testbox", "tcp", "kubernetes.default:443", "hello"])
-            .output()?;
-        ensure!(
-            !["refused", "timed out", "unreachable", "resolve"].iter().any(|fault| api.all().contains(fault)),
-            "{}",
-            api.all()
-        );
+        let in_pod = format!("--net=/proc/{}/ns/net", processes(&container(server, "far")?)?[0]);
+        for namespace in [in_pod, format!("--net=/run/netns/{}", lan.hosts[2].name())] {
+            let kubectl =
+                Program::new(["nsenter", &namespace]).args(Sandbox::tool("CORTEN_KUBECTL")).env("NO_PROXY", "*");
+            let ready = kubectl.args(["--server=https://10.43.0.1", "get", "--raw=/readyz", "--kubeconfig"]);
+            assert_eq!(ready.args([server.kubeconfig()]).run()?, "ok");
+        }
 
         let cluster_ip = get(server, &["service", "web"])?["spec"]["clusterIP"].as_str().context("no IP")?.to_owned();
         for host in &lan.hosts {
