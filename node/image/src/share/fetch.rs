@@ -157,7 +157,7 @@ impl PeerClient {
                     self.failures().remove(&lookup.node);
                 }
                 Reply::Problem(why) => {
-                    tracing::debug!(node = lookup.node, image = %reference, why, "image lookup failed")
+                    tracing::debug!(node = lookup.node, image = %reference, why, "image lookup failed");
                 }
                 Reply::TimedOut => {}
             }

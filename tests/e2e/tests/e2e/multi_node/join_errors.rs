@@ -12,7 +12,7 @@ use super::{NONE, check, node_names};
 
 /// Asserts that the last machine's join fails with all of these phrases.
 fn assert_fails(lan: &Lan, join: Program, phrases: &[&str]) -> Result<()> {
-    let (worker, nodes) = (lan.hosts.last().unwrap(), node_names(lan.server())?);
+    let (worker, nodes) = (lan.hosts.last().expect("a machine"), node_names(lan.server())?);
     let error = join.fail()?;
     ensure!(phrases.iter().all(|phrase| error.contains(phrase)), "expected {phrases:?} in: {error}");
     assert_eq!(worker.leftovers(), NONE, "{error}");

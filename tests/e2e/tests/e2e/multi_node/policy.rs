@@ -19,10 +19,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns which ports of `target` respond to a pod: `h` for HTTP, `e` for echo, `-` for a blocked one.
 fn reachable(source_pid: i32, target: &str) -> String {
     let probe = |port: u16| {
-        let namespace = std::fs::File::open(format!("/proc/{source_pid}/ns/net")).unwrap();
-        rustix::thread::move_into_link_name_space(namespace.as_fd(), None).unwrap();
+        let namespace = std::fs::File::open(format!("/proc/{source_pid}/ns/net")).expect("the namespace of the pod");
+        rustix::thread::move_into_link_name_space(namespace.as_fd(), None).expect("entered");
         let mut stream =
-            TcpStream::connect_timeout(&SocketAddr::new(target.parse().unwrap(), port), CONNECT_TIMEOUT).ok()?;
+            TcpStream::connect_timeout(&SocketAddr::new(target.parse().expect("an address"), port), CONNECT_TIMEOUT)
+                .ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").ok()?;
         stream.read_exact(&mut [0]).ok()
@@ -30,7 +31,7 @@ fn reachable(source_pid: i32, target: &str) -> String {
     std::thread::scope(|scope| {
         let probes =
             [(8080, 'h'), (7000, 'e')].map(|(port, mark)| scope.spawn(move || probe(port).map_or('-', |()| mark)));
-        probes.map(|probe| probe.join().unwrap()).iter().collect()
+        probes.map(|probe| probe.join().expect("no panic")).iter().collect()
     })
 }
 
@@ -41,7 +42,7 @@ fn truth_table(pids: &[i32], addresses: &[String]) -> Vec<String> {
             scope.spawn(move || if from == to { "..".to_owned() } else { reachable(pids[from], &addresses[to]) })
         };
         let cells = [0, 1, 2, 3].map(|from| [0, 1, 2, 3].map(|to| cell(from, to)));
-        cells.map(|row| row.map(|cell| cell.join().unwrap()).join(" ")).into()
+        cells.map(|row| row.map(|cell| cell.join().expect("no panic")).join(" ")).into()
     })
 }
 
