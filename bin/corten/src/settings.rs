@@ -191,6 +191,16 @@ impl Settings {
         self.server.clone().map(|server| Membership { server, config: self.cluster_config() })
     }
 
+    /// Fails on a worker.
+    pub(crate) fn require_server(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.server.is_none(),
+            "this machine is a worker: run this command on the server, {}",
+            self.url()
+        );
+        Ok(())
+    }
+
     /// Returns the path of the administrator's kubeconfig; a worker has none.
     pub(crate) fn admin_kubeconfig(&self) -> Option<&Path> {
         self.server.is_none().then_some(&self.kubeconfig)

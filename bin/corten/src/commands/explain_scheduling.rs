@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{ClusterDirs, Output};
+use crate::settings::Settings;
 use crate::{control, instance};
 
 #[derive(clap::Args)]
@@ -52,7 +53,8 @@ struct NodeResult {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let (_, run_dir) = arguments.dirs.absolute()?;
+    let (data_dir, run_dir) = arguments.dirs.absolute()?;
+    Settings::load(&data_dir)?.as_ref().map_or(Ok(()), Settings::require_server)?;
     if instance::find(&run_dir)?.is_none() {
         bail!("no cluster is running with --run-dir {}: start it with `corten up`", run_dir.display());
     }

@@ -62,7 +62,7 @@ pub(super) fn run(command: &Token) -> anyhow::Result<ExitCode> {
     let Some(settings) = Settings::load(&data_dir)? else {
         bail!("there is no cluster in {}: start one with `corten up`, or pass its --data-dir", data_dir.display());
     };
-    ensure!(settings.server.is_none(), "this machine is a worker: run this command on the server, {}", settings.url());
+    settings.require_server()?;
     ensure!(instance::find(&run_dir)?.is_some(), "the cluster is not running: start it with `corten up`");
     control::query(&run_dir, async |client| {
         let secrets = Api::namespaced(client.clone(), format::NAMESPACE);

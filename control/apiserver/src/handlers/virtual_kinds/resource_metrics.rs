@@ -163,6 +163,11 @@ fn item(storage: &Storage, kind: &str, source: Metadata, mut usage: Value, field
 /// Fetches usage from a kubelet. Logs failures and returns `None`.
 async fn fetch_usage(dialer: &dyn NodeDialer, node: &Node, path: &str) -> Option<Value> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
+    // A dead node would delay every request, including those of autoscalers, by the whole timeout.
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown") {
+        return None;
+    }
     let fetch = async {
         let headers = HeaderMap::new();
         let response = kubelet::send(dialer, node, Method::GET, path, &headers).await.map_err(|why| why.message)?;

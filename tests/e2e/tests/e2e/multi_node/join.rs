@@ -176,3 +176,23 @@ fn a_node_can_refuse_the_images_of_other_nodes() {
         kubectl(server, &["wait", reason, "--timeout=60s", "pod/refused"]).map(drop)
     });
 }
+
+#[test]
+fn a_worker_watches_more_objects_than_one_connection_has_streams() {
+    check(2, |lan| {
+        start(lan, &[])?;
+        let (server, names) = (lan.server(), (0..270).map(|index| format!("c{index}")));
+        let map = |name: &str, value: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "demo"}, "data": {name: value}});
+        apply(server, &names.clone().map(|name| map(&name, "old")).collect::<Vec<_>>())?;
+        let sources: Vec<Value> = names.map(|name| json!({"configMap": {"name": name}})).collect();
+        let mut reader = pod("reader", "node-2", "web");
+        reader["spec"]["volumes"] = json!([{"name": "all", "projected": {"sources": sources}}]);
+        reader["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "all", "mountPath": "/all"}]);
+        run_pods(server, [reader])?;
+        apply(server, &[map("c269", "new")])?;
+        eventually("the file is updated", TIMEOUT, || {
+            ensure!(exec(server, "reader", &["cat", "/all/c269"])? == "new");
+            Ok(())
+        })
+    });
+}

@@ -62,6 +62,8 @@ fn a_partitioned_node_keeps_serving_while_its_pods_are_replaced_and_converges_af
         eventually("the other nodes use the replacement", TIMEOUT, || {
             serves_replacement(exec(server, "outside", &fetch))
         })?;
+        kubectl(server, &["top", "nodes"])?;
+        ensure!(!server.log().contains("resource usage from kubelet"), "the unreachable node was asked for metrics");
         let status = isolated.corten("status", super::NONE).run()?;
         ensure!(status.contains("ServerUnreachable"), "{status}");
 
