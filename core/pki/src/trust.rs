@@ -45,9 +45,9 @@ impl ClusterCa {
     }
 }
 
-/// Returns a TLS configuration that accepts any server. Only for downloading a CA certificate whose fingerprint is
-/// known: nothing secret may be sent over such a connection.
-pub fn unverified_tls() -> Result<Arc<ClientConfig>, PkiError> {
+/// Returns a TLS configuration that offers these ALPN protocols and accepts any certificate. The connection is
+/// encrypted, but the server is not authenticated.
+pub fn unverified_tls(protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, PkiError> {
     let provider = tls::provider();
     let verifier = Arc::new(AnyServer(provider.signature_verification_algorithms));
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -56,7 +56,7 @@ pub fn unverified_tls() -> Result<Arc<ClientConfig>, PkiError> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    config.alpn_protocols = vec![tls::HTTP2.to_vec()];
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
 }
 

@@ -22,7 +22,7 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// Downloads the cluster's CA certificate, and checks its fingerprint and the server's version and clock.
     pub async fn connect(url: &ServerUrl, token: &JoinToken, clock: &Clock) -> Result<Self, Error> {
-        let unverified = Connection::new(url, corten_pki::unverified_tls()?, None, clock);
+        let unverified = Connection::new(url, corten_pki::unverified_tls(&[b"h2"])?, None, clock);
         let info: ClusterInfo = unverified.document(CLUSTER_INFO).await?.map_err(|status| {
             let message = format!("{url} does not accept workers (HTTP status {})", status.as_u16());
             let remedy = "check the address and port, and that the server runs this version of corten or a later one";

@@ -204,7 +204,7 @@ impl Reply {
         }
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let is_valid =
-            |digest: &&str| digest_hex(digest).is_ok() && reference.digest().is_none_or(|own| own == *digest);
+            |digest: &&str| digest_hex(digest).is_ok() && reference.digest().is_none_or(|pinned| pinned == *digest);
         let time = header(TIME_HEADER).and_then(|time| time.parse().ok());
         match (time, header(DIGEST_HEADER).filter(is_valid), header(PLATFORM_HEADER).map(Platform::parse)) {
             (Some(time), Some(digest), Some(platform)) if platform.runs_here() => {

@@ -17,7 +17,6 @@ use rustls_pki_types::ServerName;
 
 use super::backend::Backend;
 use super::links::{HtmlRewriter, UrlRewriter};
-use super::tls;
 use crate::http::request::{Incoming, Request};
 use crate::http::response::{self, Response};
 use crate::kubelet::{NodeDialer, NodeStream};
@@ -145,7 +144,9 @@ async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<
             if !tls {
                 return Ok((stream, address.to_string()));
             }
-            let connector = tls::connector().map_err(io::Error::other)?;
+            // Unverified, as upstream: pods bring their own certificates.
+            let connector =
+                tokio_rustls::TlsConnector::from(corten_pki::unverified_tls(&[]).map_err(io::Error::other)?);
             let name = ServerName::IpAddress(address.ip().into());
             Ok((Box::new(connector.connect(name, stream).await?), address.to_string()))
         }

@@ -7,7 +7,6 @@
 mod backend;
 mod forward;
 mod links;
-mod tls;
 
 use corten_api::status::Status;
 use http::header::LOCATION;
