@@ -26,6 +26,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-join", &["corten-api", "corten-client", "corten-pki"]),
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client"]),
+    ("corten-build", &["corten-image", "corten-runtime"]),
+    ("corten-registry", &["corten-image"]),
+    ("corten-docker", &["corten-build", "corten-image", "corten-network", "corten-runtime"]),
+    ("corten-cli", &[]),
+    ("corten-compose", &["corten-api", "corten-client"]),
     ("testbox", &[]),
     ("xtask", &[]),
 ];

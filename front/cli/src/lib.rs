@@ -1,0 +1,1 @@
+//! Docker-style commands, as clients of the Docker socket.

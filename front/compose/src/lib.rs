@@ -1,0 +1,1 @@
+//! Runs Compose files as cluster workloads.
