@@ -14,8 +14,8 @@ enum Compression {
     Zstd,
 }
 
-/// A reader of the uncompressed content.
-pub(crate) fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+/// Returns a reader of the uncompressed content of a plain, gzip or zstd stream.
+pub fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (compression, head) = detect(&mut input)?;
     let input = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head).chain(input));
     Ok(match compression {

@@ -15,7 +15,7 @@ use crate::blobs::{digest_hex, digest_of};
 use crate::store::Target;
 use crate::{Error, ImageStore, Result, unpack};
 
-const CHAIN_PREFIX: &str = "chain-";
+pub(crate) const CHAIN_PREFIX: &str = "chain-";
 /// The limit of overlayfs.
 const MAX_LAYERS: usize = 500;
 
@@ -24,20 +24,26 @@ impl ImageStore {
     pub(crate) fn unpack(&self, target: &Target) -> Result<Vec<PathBuf>> {
         let (layers, diff_ids) =
             (self.manifest(&target.manifest)?.layers, self.config(&target.config)?.rootfs.diff_ids);
-        let invalid = |why| Err(Error::invalid(format!("image {}", target.config), why));
         if diff_ids.len() != layers.len() {
-            return invalid(format!("{} layers but {} diff ids", layers.len(), diff_ids.len()));
+            let why = format!("{} layers but {} diff ids", layers.len(), diff_ids.len());
+            return Err(Error::invalid(format!("image {}", target.config), why));
         }
-        if layers.len() > MAX_LAYERS {
-            return invalid(format!("it has {} layers, and overlayfs mounts at most {MAX_LAYERS}", layers.len()));
+        self.unpack_chain(&layers.into_iter().map(|layer| layer.digest).collect::<Vec<_>>(), &diff_ids)
+    }
+
+    /// Like [`Self::unpack`], for the blobs `digests` with the content `diff_ids`.
+    pub(crate) fn unpack_chain(&self, digests: &[String], diff_ids: &[String]) -> Result<Vec<PathBuf>> {
+        if digests.len() > MAX_LAYERS {
+            let why = format!("it has {} layers, and overlayfs mounts at most {MAX_LAYERS}", digests.len());
+            return Err(Error::invalid("the image", why));
         }
-        let directories = self.chain_directories(&diff_ids)?;
+        let directories = self.chain_directories(diff_ids)?;
         let mut parents = Vec::new();
-        for ((layer, diff_id), directory) in layers.iter().zip(&diff_ids).zip(&directories) {
+        for ((digest, diff_id), directory) in digests.iter().zip(diff_ids).zip(&directories) {
             let held = loop {
                 match hold(directory) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                        self.unpack_layer(&layer.digest, diff_id, directory, &parents)?;
+                        self.unpack_layer(digest, diff_id, directory, &parents)?;
                     }
                     result => break result.map_err(Error::io("open", directory))?,
                 }
@@ -75,7 +81,7 @@ impl ImageStore {
         legacy.chain(self.chain_directories(diff_ids).unwrap_or_default()).collect()
     }
 
-    fn chain_directories(&self, diff_ids: &[String]) -> Result<Vec<PathBuf>> {
+    pub(crate) fn chain_directories(&self, diff_ids: &[String]) -> Result<Vec<PathBuf>> {
         // Unlike OCI's chain ID, the first link is hashed too: no diff ID can then name another image's directory.
         let (mut chain, mut directories) = (String::new(), Vec::new());
         for diff_id in diff_ids {

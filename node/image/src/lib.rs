@@ -10,6 +10,7 @@
 //! <root>/layers/<hex of diffID>  the same from release 0.1.0; kept for running containers until the next boot
 //! <root>/empty/                  the lower directory of images without layers
 //! <root>/fresh/<boot>/<name>     an empty file for each layer that may not be on disk yet
+//! <root>/leases/<kind>/<name>/   an empty file for each blob and layer that a lease holds
 //! <root>/tmp/<number>/           temporary files of one store handle; locked while it is open
 //! <root>/names.lock              held while references change; referenced blobs and layers are not removed
 //! <root>/import.lock             held during an import
@@ -21,9 +22,11 @@
 
 mod blobs;
 mod compression;
+mod create;
 mod download;
 mod import;
 mod layers;
+mod lease;
 mod manifest;
 mod platform;
 mod pull;
@@ -36,6 +39,9 @@ mod temporary;
 mod unpack;
 mod unsynced;
 
+pub use compression::decompress;
+pub use create::{ImageDetails, Layer, UNTAGGED_REPOSITORY};
+pub use lease::{Blob, BlobWriter, Lease};
 pub use pull::{Progress, PullOptions};
 pub use reference::ImageRef;
 pub use registry::{Registries, system_ca_certificates};

@@ -24,7 +24,7 @@ pub enum Removed {
 
 impl ImageStore {
     /// Blocks [`Self::remove_named`] in all processes until the result is dropped. Hold it while starting a container.
-    pub fn lease(&self) -> Result<File> {
+    pub fn block_removals(&self) -> Result<File> {
         self.lock_shared(USE_LOCK)
     }
 
@@ -53,6 +53,10 @@ impl ImageStore {
             }
             None => by_id_prefix(&targets, name).map_err(refuse)?,
         };
+        if let Some(lease) = self.pinned_images()?.get(id) {
+            let container = lease.trim_start_matches(Self::PINNING_LEASE_PREFIX);
+            return Err(refuse(format!("container {container:.12} uses it; remove the container first")));
+        }
         for (used, container) in in_use().map_err(refuse)? {
             if used == *id {
                 return Err(refuse(format!("{container} uses it; delete the pod first")));
@@ -89,7 +93,7 @@ impl ImageStore {
         Ok(parts)
     }
 
-    /// Removes blobs and layers that belong to no image or to a damaged one, such as those left by a failed pull for
+    /// Removes blobs and layers that belong to no lease and no intact image, such as those left by a failed pull for
     /// its next attempt. Does nothing during a pull or import. No container may be running an unlisted image.
     pub fn sweep(&self) -> Result<()> {
         let locks = [self.lock_file(import::LOCK)?, self.lock_file(pull::LOCK)?];
@@ -106,15 +110,18 @@ impl ImageStore {
         self.discard(parts)
     }
 
-    /// Removes the given blobs and layers unless an image refers to them.
-    fn discard(&self, parts: BTreeSet<PathBuf>) -> Result<()> {
+    /// Removes the given blobs and layers unless an image or a lease refers to them.
+    pub(crate) fn discard(&self, parts: BTreeSet<PathBuf>) -> Result<()> {
         self.move_to_trash(parts).map(drop)
     }
 
     /// The fast half of `discard`. The files are deleted when the result is dropped.
     fn move_to_trash(&self, parts: BTreeSet<PathBuf>) -> Result<Vec<TempPath<'_>>> {
         let lock = self.lock()?;
-        let used = self.parts(&self.targets()?)?;
+        let mut used = self.parts(&self.targets()?)?;
+        if !parts.is_subset(&used) {
+            used.append(&mut self.leased_parts()?);
+        }
         let mut trash = Vec::new();
         for path in parts.difference(&used) {
             // A locked part is being unpacked, or is the parent of a layer that is.

@@ -133,7 +133,9 @@ impl ImageStore {
         let layers = root.join("layers");
         fs::set_permissions(&layers, fs::Permissions::from_mode(0o700)).map_err(Error::io("chmod", layers))?;
         let unsynced = UnsyncedLayers::open(&root)?;
-        Ok(Self { root, blobs, downloads: Arc::default(), scratch, unsynced })
+        let store = Self { root, blobs, downloads: Arc::default(), scratch, unsynced };
+        store.release_stale_leases()?;
+        Ok(store)
     }
 
     /// Finds an image by name or image ID.
@@ -188,7 +190,11 @@ impl ImageStore {
             .into_iter()
             .find(|target| target.config == id)
             .ok_or_else(|| Error::invalid(format!("image {id}"), "it is not in the store"))?;
-        let mut dirs = self.unpack(&target)?;
+        self.lower_directories(self.unpack(&target)?)
+    }
+
+    /// Converts unpacked layers, lowest first, to overlayfs lower directories.
+    pub(crate) fn lower_directories(&self, mut dirs: Vec<PathBuf>) -> Result<Vec<PathBuf>> {
         dirs.reverse();
         if dirs.is_empty() {
             // An image may have no layers, but an overlay needs a lower directory.

@@ -39,8 +39,12 @@ impl ScratchDir {
 
     /// Allocates a path for a temporary file or directory.
     pub(crate) fn temp_path(&self) -> TempPath<'_> {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        TempPath { path: self.dir.join(number.to_string()), _scratch: self }
+        TempPath { path: self.allocate(), _scratch: self }
+    }
+
+    /// Allocates a path that the caller removes.
+    pub(crate) fn allocate(&self) -> PathBuf {
+        self.dir.join(self.next_number.fetch_add(1, Ordering::Relaxed).to_string())
     }
 }
 

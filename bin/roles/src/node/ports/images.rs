@@ -107,10 +107,10 @@ impl ports::Images for Images {
             let stored = store.list()?;
             let needs_record = stored.iter().any(|image| image.origin == Origin::Unknown);
             let pulled = if needs_record { corten_agent::pulled_images(&agent_dir) } else { BTreeSet::new() };
-            Ok(stored
-                .into_iter()
-                .map(|stored| Image { pinned: !is_collectable(&stored, &pulled), ..image(stored) })
-                .collect())
+            let in_use = store.pinned_images()?;
+            let is_pinned =
+                |image: &corten_image::Image| in_use.contains_key(&image.id) || !is_collectable(image, &pulled);
+            Ok(stored.into_iter().map(|stored| Image { pinned: is_pinned(&stored), ..image(stored) }).collect())
         })
         .await?;
         if let Some(cri_runtime) = &self.cri_runtime {
