@@ -71,7 +71,7 @@ const DEFAULT: [&str; 14] = [
 ];
 
 /// Returns the container's capabilities by number. Those that this process lacks cannot be granted and are omitted.
-pub(crate) fn for_container(spec: &ContainerSpec) -> Result<Vec<u32>> {
+pub fn for_container(spec: &ContainerSpec) -> Result<Vec<u32>> {
     let all = |list: &[String]| list.iter().any(|name| name.eq_ignore_ascii_case("ALL"));
     let normalize = |name: &str| name.to_uppercase().trim_start_matches("CAP_").to_owned();
     let mut granted: Vec<&str> = if spec.privileged || all(&spec.cap_add) {

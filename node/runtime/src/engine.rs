@@ -2,23 +2,26 @@
 
 mod monitor;
 mod self_test;
+mod sessions;
 
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 
 use corten_base::{KeyedMutex, blocking};
-use corten_shim::{Container, Executable, LogLimits, PodConfig, Reply, Request, ResolvedImage, SeccompProfile};
+use corten_shim::{
+    Container, ContainerOptions, Executable, LogLimits, PodConfig, PodOptions, Reply, Request, ResolvedImage,
+    SeccompProfile,
+};
 use corten_spec::{
-    ContainerSpec, ContainerState, Event, ExecSpec, Exit, ImageFiles, MachineUsage, Mount, PodSpec, PodState, PodUsage,
-    Resources, Seccomp,
+    ContainerSpec, ContainerState, Event, ImageFiles, MachineUsage, Mount, PodSpec, PodState, PodUsage, Resources,
+    Seccomp,
 };
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use crate::app_armor;
 use crate::capabilities;
@@ -26,6 +29,7 @@ use crate::cgroup::Cgroups;
 use crate::connect::connect;
 use crate::devices;
 use crate::machine;
+use crate::oci;
 use crate::pod_cgroups::pod_usage;
 use crate::shim::{self, Connection, call, call_with_short_timeout};
 use crate::state_dirs::{Record, StateDirs, is_valid_id};
@@ -102,6 +106,11 @@ impl Engine {
 
     /// Creates the pod's namespaces, cgroups and shim. Idempotent by UID.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<PodState> {
+        self.create_pod_with(spec, PodOptions::default()).await
+    }
+
+    /// [`Self::create_pod`] with settings that Kubernetes does not have.
+    pub async fn create_pod_with(&self, spec: PodSpec, options: PodOptions) -> Result<PodState> {
         if !is_valid_id(&spec.uid) {
             return Err(Error::new("CreatePodSandboxError", format!("invalid pod UID {:?}", spec.uid)));
         }
@@ -113,7 +122,7 @@ impl Engine {
             }
         }
         self.finish_removal(&spec.uid).await?;
-        let created = self.create_sandbox(&spec).await;
+        let created = self.create_sandbox(&spec, options).await;
         if created.is_err()
             && let Err(error) = self.finish_removal(&spec.uid).await
         {
@@ -122,7 +131,7 @@ impl Engine {
         created
     }
 
-    async fn create_sandbox(&self, spec: &PodSpec) -> Result<PodState> {
+    async fn create_sandbox(&self, spec: &PodSpec, options: PodOptions) -> Result<PodState> {
         let failed = |what: &'static str| Error::io("CreatePodSandboxError", what);
         // Write the spec first, so that everything else can be found after a crash.
         self.dirs.save_spec(spec).map_err(failed("cannot write the pod's spec file"))?;
@@ -152,6 +161,7 @@ impl Engine {
             sysctls: spec.sysctls.clone(),
             first_id,
             cgroups: procs,
+            options,
         })
         .await?;
         let state = self.state(&spec.uid).await?;
@@ -233,6 +243,17 @@ impl Engine {
 
     /// Creates and starts a container. `images` must contain its image and those of its image volumes.
     pub async fn start_container(&self, spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
+        Ok(self.start_with(spec, images, ContainerOptions::default()).await?.0)
+    }
+
+    /// [`Self::start_container`] with settings that Kubernetes does not have, in a pod that this release created. Also
+    /// returns a session if `options.attach` is set.
+    pub async fn start_with(
+        &self,
+        spec: ContainerSpec,
+        images: &ImageLayers,
+        mut options: ContainerOptions,
+    ) -> Result<(ContainerState, Option<Session>)> {
         let failed = |what: &'static str| Error::io("CreateContainerError", what);
         if !is_valid_id(&spec.id) {
             return Err(Error::new("CreateContainerError", format!("invalid container ID {:?}", spec.id)));
@@ -254,8 +275,12 @@ impl Engine {
         let cgroup = self.cgroups.pod(&pod.qos, &spec.pod_uid).join(&spec.id);
         let (cgroups, resources, path, privileged) =
             (self.cgroups.clone(), spec.resources, cgroup.clone(), spec.privileged);
+        let (oci_resources, attach) = (options.oci_resources.take(), options.attach);
         let created = blocking(move || -> std::io::Result<_> {
             let procs = cgroups.create(&path, &resources)?;
+            if let Some(json) = oci_resources {
+                oci::write_resources(&cgroups, &path, &json).map_err(std::io::Error::other)?;
+            }
             cgroups.enable_oom_group(&path);
             Ok((procs, privileged || cgroups.restrict_devices(&path, &allowed)))
         });
@@ -296,16 +321,25 @@ impl Engine {
             stdin: spec.stdin,
             stdin_once: spec.stdin_once,
             oom_score_adj: spec.oom_score_adj,
+            options,
             ..Container::default()
         };
         let (id, uid) = (container.id.clone(), spec.pod_uid);
-        match call(&self.dirs.pod(&uid), &Request::Start(Box::new(container))).await {
-            Ok(Reply::Started(state)) => {
+        let started = async {
+            let mut connection = Connection::open(&self.dirs.pod(&uid)).await.map_err(shim::connection_error)?;
+            Ok::<_, Error>((connection.call(&Request::Start(Box::new(container))).await?, connection))
+        };
+        match started.await {
+            Ok((Reply::Started(state), mut connection)) => {
                 if let Err(error) = self.dirs.claim(&uid, &id, &Record { state: Some(state.clone()), ..record }) {
                     tracing::warn!(container = id, %error, "cannot record the start of a container");
                 }
                 self.self_test_failure.lock().take();
-                Ok(state)
+                if !attach {
+                    return Ok((state, None));
+                }
+                let reply = connection.receive().await.map_err(shim::connection_error)?;
+                Ok((state, Some(sessions::open(connection, &reply, None)?)))
             }
             Ok(_) => Err(Error::new("CreateContainerError", "unexpected reply from the shim")),
             Err(error) => {
@@ -330,6 +364,33 @@ impl Engine {
         }
         let (cgroups, what) = (self.cgroups.clone(), format!("cannot change the limits of {}", path.display()));
         blocking(move || cgroups.update(&path, &resources)).await?.map_err(failed(what))
+    }
+
+    /// Updates the limits of a running container from the `linux.resources` object of an OCI runtime specification.
+    pub async fn update_from_oci(&self, pod_uid: &str, id: &str, json: String) -> Result<()> {
+        let (cgroups, path) = (self.cgroups.clone(), self.cgroup_of(pod_uid, id)?);
+        blocking(move || oci::write_resources(&cgroups, &path, &json))
+            .await?
+            .map_err(|why| Error::new("ResizeError", why))
+    }
+
+    /// Freezes or thaws all processes of a container.
+    pub async fn freeze(&self, pod_uid: &str, id: &str, frozen: bool) -> Result<()> {
+        let (cgroups, path) = (self.cgroups.clone(), self.cgroup_of(pod_uid, id)?);
+        blocking(move || cgroups.freeze(&path, frozen))
+            .await?
+            .map_err(Error::io("RuntimeError", "cannot use the freezer"))
+    }
+
+    /// Returns the host PIDs of a container's processes.
+    pub fn processes(&self, pod_uid: &str, id: &str) -> Result<Vec<i32>> {
+        Ok(self.cgroups.processes(&self.cgroup_of(pod_uid, id)?))
+    }
+
+    /// Whether limits use cgroup v2.
+    #[must_use]
+    pub fn has_cgroup_v2(&self) -> bool {
+        self.cgroups.is_v2()
     }
 
     /// Sets the combined limits of all pods. `None` removes a limit.
@@ -357,65 +418,6 @@ impl Engine {
     pub fn events(&self) -> mpsc::UnboundedReceiver<Event> {
         let receiver = self.receiver.lock().take();
         receiver.unwrap_or_else(|| mpsc::unbounded_channel().1)
-    }
-
-    /// Runs a command in a container. It is killed when the exit code receiver is dropped, so that timed-out commands
-    /// do not linger. It keeps running if this process dies.
-    pub async fn exec(&self, pod_uid: &str, id: &str, spec: ExecSpec) -> Result<Session> {
-        let ExecSpec { args, tty, stdin, live: _ } = spec;
-        self.session(pod_uid, &Request::Exec { id: id.to_owned(), args, tty, stdin }, Some(Request::Kill)).await
-    }
-
-    /// Attaches to the streams of a container's init process.
-    pub async fn attach(&self, pod_uid: &str, id: &str) -> Result<Session> {
-        self.session(pod_uid, &Request::Attach { id: id.to_owned() }, None).await
-    }
-
-    /// Opens an exec or attach session. `on_abandon` is sent to the shim when the exit code receiver is dropped.
-    async fn session(&self, pod_uid: &str, request: &Request, on_abandon: Option<Request>) -> Result<Session> {
-        let mut connection = Connection::open(&self.dirs.pod(pod_uid)).await.map_err(shim::connection_error)?;
-        let streams = match connection.call(request).await? {
-            Reply::Streams { streams } => streams,
-            _ => return Err(Error::new("StartError", "unexpected reply from the shim")),
-        };
-        let mut fds = connection.take_fds().into_iter();
-        let mut next = |present: bool| -> Option<OwnedFd> { if present { fds.next() } else { None } };
-        let (stdin, stdout, stderr) = (next(streams[0]), next(streams[1]), next(streams[2]));
-        let (resize, mut sizes) = mpsc::channel::<(u16, u16)>(4);
-        let (ended, exit) = oneshot::channel();
-        tokio::spawn(async move {
-            let mut ended = Some(ended);
-            let mut open = true;
-            loop {
-                tokio::select! {
-                    size = sizes.recv(), if open => match size {
-                        Some((columns, rows)) => {
-                            if connection.send(&Request::Resize { columns, rows }).await.is_err() {
-                                return;
-                            }
-                        }
-                        None => open = false,
-                    },
-                    reply = connection.receive() => match reply {
-                        Ok(Reply::Ended(Exit { code, .. })) => {
-                            if let Some(ended) = ended.take() {
-                                let _ = ended.send(code);
-                            }
-                            return;
-                        }
-                        Ok(_) => {}
-                        Err(_) => return,
-                    },
-                    () = async { match &mut ended { Some(ended) => ended.closed().await, None => std::future::pending().await } } => {
-                        if let Some(on_abandon) = on_abandon {
-                            let _ = connection.send(&on_abandon).await;
-                        }
-                        return;
-                    }
-                }
-            }
-        });
-        Ok(Session { stdin, stdout, stderr, resize, exit })
     }
 
     /// Connects to a TCP port on the pod's loopback interface.

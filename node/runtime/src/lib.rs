@@ -24,15 +24,20 @@ pub mod oci;
 mod pod_cgroups;
 mod process;
 mod purge;
+mod rootfs;
 mod shim;
 mod state_dirs;
 mod types;
 mod used_images;
 
 pub use app_armor::default_app_armor_profile;
+pub use capabilities::for_container as container_capabilities;
 pub use cgroup::{can_limit_memory, cgroup_root};
 pub use connect::connect;
-pub use corten_shim::{Executable, LogLimits, MASKED_PATHS, READ_ONLY_PATHS};
+pub use corten_shim::{
+    ContainerOptions, ExecOptions, Executable, Limit, LogLimits, MASKED_PATHS, PodOptions, READ_ONLY_PATHS, Tmpfs,
+    WritableLayer,
+};
 pub use corten_spec::{
     AppArmor, ContainerSpec, ContainerState, Device, Event, ExecSpec, Exit, FileSystem, Identity, ImageFiles,
     Interface, MachineUsage, Mount, PodSpec, PodState, PodUsage, Propagation, Resources, Seccomp, Usage, User,
@@ -40,5 +45,6 @@ pub use corten_spec::{
 pub use engine::Engine;
 pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup};
 pub use purge::{purge, running_pods};
+pub use rootfs::{BindMount, in_root, mount_root, mount_root_with};
 pub use types::{EngineConfig, Error, ImageLayers, Result, Session};
 pub use used_images::used_images;

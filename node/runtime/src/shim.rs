@@ -18,7 +18,7 @@ use crate::types::{Error, Result};
 
 /// Version of the shim that this engine starts. Increment it for every container feature that an older shim would
 /// silently ignore, and list the feature in `check_features`.
-pub(crate) const VERSION: u32 = 4;
+pub(crate) const VERSION: u32 = 5;
 
 /// Loads the embedded shim program.
 pub(crate) fn executable() -> io::Result<Executable> {

@@ -67,6 +67,8 @@ pub type ImageLayers = HashMap<String, Vec<PathBuf>>;
 
 /// The streams of a command or of an attached container.
 pub struct Session {
+    /// Host PID of the process; 0 if the pod's shim is too old to report it.
+    pub pid: i32,
     /// Write end of stdin.
     pub stdin: Option<OwnedFd>,
     /// Read end of stdout.

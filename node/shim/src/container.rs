@@ -14,7 +14,7 @@ use crate::seccomp::Filter;
 use crate::security::ResolvedUser;
 use crate::stdio::{ChildStreams, Streams, streams};
 use crate::user_namespace::UserNamespace;
-use crate::{app_armor, root, security, sys};
+use crate::{app_armor, init, root, security, sys};
 
 /// Reason and message of a failed start.
 pub(crate) type StartFailure = (String, String);
@@ -119,7 +119,7 @@ fn child(
         root::enter(container, users)?;
         // A console that a volume provides is the host's, and a mount on it could propagate there.
         let is_console = !container.mounts.iter().any(|mount| Path::new("/dev/console").starts_with(&mount.target));
-        ends.install(is_console).map_err(context("cannot set up stdio"))?;
+        ends.install(is_console, container.options.window).map_err(context("cannot set up stdio"))?;
         Ok(filter)
     })();
     match prepared {
@@ -160,6 +160,12 @@ impl Program<'_> {
         match self.prepare(&ids, report) {
             Err(message) => failed(message),
             Ok((program, env)) => {
+                if self.is_init
+                    && self.container.options.init
+                    && let Err(error) = init::fork_under_init(self.tty)
+                {
+                    return failed(format!("cannot start the init process: {error}"));
+                }
                 let error = sys::exec(&program, self.args, &env);
                 failed(format!("exec {program:?}: {}", go_error_text(&error)))
             }
@@ -172,7 +178,8 @@ impl Program<'_> {
         let container = self.container;
         let identity = Identity { uid: ids.uid, gid: ids.gid, groups: ids.groups.clone() };
         let _ = writeln!(report, "{}", serde_json::to_string(&identity).unwrap_or_default());
-        container.limits.iter().try_for_each(sys::set_limit).map_err(context("cannot set resource limits"))?;
+        let mut limits = container.limits.iter().chain(&container.options.rlimits);
+        limits.try_for_each(sys::set_limit).map_err(context("cannot set resource limits"))?;
         sys::chown_stdio(self.users.map_or(ids.uid, |users| users.host_id(ids.uid)));
         if let Some(users) = self.users {
             users.enter().map_err(context("cannot enter the pod's user namespace"))?;

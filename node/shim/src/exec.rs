@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
 
-use corten_shim::Container;
+use corten_shim::{Container, ExecOptions};
 
 use crate::cgroup::Cgroups;
 use crate::container::{Program, StartFailure, wait_for_exec};
@@ -22,7 +22,16 @@ pub(crate) fn start(
     args: &[String],
     tty: bool,
     stdin: bool,
+    options: ExecOptions,
 ) -> Result<(i32, Streams), StartFailure> {
+    let ExecOptions { env, cwd, user, capabilities, window } = options;
+    let container = &Container {
+        env: env.unwrap_or_else(|| container.env.clone()),
+        cwd: cwd.clone().unwrap_or_else(|| container.cwd.clone()),
+        user: user.unwrap_or_else(|| container.user.clone()),
+        capabilities: capabilities.unwrap_or_else(|| container.capabilities.clone()),
+        ..container.clone()
+    };
     let failed = |what: &str, error: std::io::Error| ("StartError".to_owned(), format!("{what}: {error}"));
     let (shim_streams, ends) = streams(tty, stdin).map_err(|error| failed("cannot create stdio streams", error))?;
     let (report, report_end) = sys::pipe().map_err(|error| failed("cannot create a pipe", error))?;
@@ -44,7 +53,8 @@ pub(crate) fn start(
                 .and_then(|()| rustix::process::setsid().map(drop).map_err(std::io::Error::from))
                 .and_then(|()| sys::setns(cgroup.as_fd(), libc::CLONE_NEWCGROUP))
                 .and_then(|()| sys::setns(mounts.as_fd(), libc::CLONE_NEWNS))
-                .and_then(|()| ends.install(false))
+                .and_then(|()| ends.install(false, window))
+                .and_then(|()| cwd.as_deref().map_or(Ok(()), require_directory))
                 .and_then(|()| Filter::for_container(container).map_err(std::io::Error::other));
             let (reason, message) = match inside {
                 Err(error) => ("StartError".to_owned(), format!("cannot enter the container: {error}")),
@@ -60,4 +70,9 @@ pub(crate) fn start(
             wait_for_exec(report, child).map(|_| (child, shim_streams.finish()))
         }
     }
+}
+
+fn require_directory(path: &std::path::Path) -> std::io::Result<()> {
+    std::env::set_current_dir(path)
+        .map_err(|error| std::io::Error::other(format!("chdir to cwd ({path:?}) failed: {error}")))
 }

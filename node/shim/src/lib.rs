@@ -6,6 +6,7 @@
 
 pub mod bundle;
 mod executable;
+mod options;
 mod socket_path;
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use corten_spec::{ContainerState, Exit, Identity, Propagation, User};
 pub use executable::Executable;
+pub use options::{ContainerOptions, ExecOptions, PodOptions, Tmpfs, WritableLayer};
 pub use socket_path::SocketPath;
 
 /// Shim configuration, passed as JSON on stdin. The shim's argument, the pod's `namespace/name`, is only informational.
@@ -44,6 +46,9 @@ pub struct PodConfig {
     pub first_id: Option<u32>,
     /// `cgroup.procs` files to join.
     pub cgroups: Vec<PathBuf>,
+    /// Settings that Kubernetes does not have.
+    #[serde(default)]
+    pub options: PodOptions,
 }
 
 /// Number of UIDs and GIDs mapped into a pod's user namespace, starting at container ID 0.
@@ -162,6 +167,9 @@ pub struct Container {
     /// Number of extra file descriptors to preserve, starting at 3.
     #[serde(default)]
     pub descriptors: u32,
+    /// Settings that Kubernetes does not have.
+    #[serde(default)]
+    pub options: ContainerOptions,
 }
 
 /// Capability sets of a process, by capability number. See capabilities(7).
@@ -246,7 +254,7 @@ pub struct ResolvedImage {
 /// A request to the shim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Start a container.
+    /// Start a container. With [`ContainerOptions::attach`], `Streams` follows `Started`, as for `Attach`.
     Start(Box<Container>),
     /// Run a command in a container. Its streams are returned as file descriptors.
     Exec {
@@ -258,6 +266,9 @@ pub enum Request {
         tty: bool,
         /// Attach stdin.
         stdin: bool,
+        /// Differences from the container's settings.
+        #[serde(default)]
+        options: ExecOptions,
     },
     /// Attach to the streams of a container's init process.
     Attach {
@@ -309,6 +320,9 @@ pub enum Reply {
     Streams {
         /// Whether a descriptor was sent for stdin, stdout and stderr, in that order.
         streams: [bool; 3],
+        /// Host PID of the process; 0 from shims before version 5.
+        #[serde(default)]
+        pid: i32,
     },
     /// The command or the attached container exited.
     Ended(Exit),

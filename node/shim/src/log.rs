@@ -28,12 +28,16 @@ pub(crate) struct Log {
     partial: [Vec<u8>; 2],
     /// Formatted lines not yet flushed. Reused, because allocating costs more than copying the data.
     out: Vec<u8>,
+    /// Whether a carriage return at the end of a line is logged. A terminal ends lines with CR LF; containerd logs
+    /// neither, and Docker both.
+    pub(crate) keeps_carriage_returns: bool,
 }
 
 impl Log {
     pub(crate) fn open(path: &Path, limits: LogLimits) -> io::Result<Self> {
         let (partial, out) = ([Vec::new(), Vec::new()], Vec::new());
-        let mut log = Self { path: path.to_owned(), file: None, limits, size: 0, partial, out };
+        let mut log =
+            Self { path: path.to_owned(), file: None, limits, size: 0, partial, out, keeps_carriage_returns: false };
         log.reopen()?;
         Ok(log)
     }
@@ -71,11 +75,12 @@ impl Log {
     /// Logs container output. `stream` is 0 for stdout and 1 for stderr.
     pub(crate) fn write(&mut self, stream: usize, bytes: &[u8], now: i64) {
         let head = line_prefix(stream, now);
+        let ending: &[u8] = if self.keeps_carriage_returns { b"" } else { b"\r" };
         for chunk in bytes.split_inclusive(|&byte| byte == b'\n') {
             let (text, ends) = chunk.strip_suffix(b"\n").map_or((chunk, false), |text| (text, true));
             let partial = &mut self.partial[stream];
             if ends && partial.is_empty() && text.len() <= MAX_LINE_BYTES {
-                push_line(&mut self.out, &head, text, true);
+                push_line(&mut self.out, &head, without_ending(text, ending), true);
             } else {
                 partial.extend_from_slice(text);
                 let mut rest = partial.as_slice();
@@ -87,7 +92,7 @@ impl Log {
                 }
                 let done = partial.len() - rest.len();
                 if ends {
-                    push_line(&mut self.out, &head, rest, true);
+                    push_line(&mut self.out, &head, without_ending(rest, ending), true);
                     partial.clear();
                 } else {
                     partial.drain(..done);
@@ -131,9 +136,11 @@ fn line_prefix(stream: usize, now: i64) -> String {
     format!("{} {} ", rfc3339(now), if stream == 0 { "stdout" } else { "stderr" })
 }
 
+fn without_ending<'a>(text: &'a [u8], ending: &[u8]) -> &'a [u8] {
+    text.strip_suffix(ending).unwrap_or(text)
+}
+
 fn push_line(out: &mut Vec<u8>, head: &str, text: &[u8], is_complete: bool) {
-    // A terminal ends lines with CR LF; containerd logs neither.
-    let text = text.strip_suffix(b"\r").filter(|_| is_complete).unwrap_or(text);
     out.extend_from_slice(head.as_bytes());
     out.extend_from_slice(if is_complete { b"F " } else { b"P " });
     out.extend_from_slice(text);

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use corten_shim::{Container, ContainerState, Exit, Pod, PodConfig, Reply, Request, SOCKET, SocketPath};
+use corten_shim::{Container, ContainerState, ExecOptions, Exit, Pod, PodConfig, Reply, Request, SOCKET, SocketPath};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::container::{self, Started};
@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::stdio::Streams;
 use crate::tap::Tap;
 use crate::user_namespace::UserNamespace;
-use crate::{cgroup, exec, pid_namespace, socket, sys, sysctls};
+use crate::{cgroup, exec, namespaces, pid_namespace, socket, sys};
 
 /// Read size in bytes: the capacity of a pipe.
 const CHUNK: usize = 64 << 10;
@@ -85,26 +85,7 @@ impl Server {
         let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| context("cannot become a subreaper")(error.into()))?;
-        let mut namespaces = libc::CLONE_NEWUTS;
-        if !config.host_network {
-            namespaces |= libc::CLONE_NEWNET;
-        }
-        if !config.host_ipc {
-            namespaces |= libc::CLONE_NEWIPC;
-        }
-        let users = match config.first_id {
-            Some(first) => UserNamespace::for_pod(first, namespaces).map(Some),
-            None => sys::unshare(namespaces).map(|()| None),
-        };
-        let users = users.map_err(context("cannot create the pod's namespaces"))?;
-        sys::set_hostname(&config.hostname).map_err(context("cannot set the host name"))?;
-        if !config.host_network {
-            sys::loopback_up().map_err(context("cannot set the loopback interface up"))?;
-            // As containerd does: any user may listen on any port of the pod, and ping.
-            let _ = std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
-            let _ = std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
-        }
-        sysctls::set(&config.sysctls, users.as_ref())?;
+        let users = namespaces::enter(&config)?;
         let path = SocketPath::new(&config.dir, SOCKET).map_err(context("cannot open the pod's directory"))?;
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).map_err(context("cannot listen"))?;
@@ -209,8 +190,16 @@ impl Server {
             return self.close_connection(id);
         }
         let reply = match request {
-            Request::Start(spec) => Some(self.start_container(*spec)),
-            Request::Exec { id: container, args, tty, stdin } => self.exec(id, &container, &args, tty, stdin),
+            Request::Start(spec) => match (spec.options.attach, self.start_container(*spec)) {
+                (true, Reply::Started(state)) => {
+                    self.send(id, &Reply::Started(state.clone()), &[]);
+                    self.attach(id, &state.id)
+                }
+                (_, reply) => Some(reply),
+            },
+            Request::Exec { id: container, args, tty, stdin, options } => {
+                self.exec(id, &container, &args, tty, stdin, options)
+            }
             Request::Attach { id: container } => self.attach(id, &container),
             Request::Resize { columns, rows } => {
                 if let Some(terminal) = self.connections.get(&id).and_then(|client| client.terminal.as_ref()) {
@@ -286,10 +275,11 @@ impl Server {
                 return Reply::Failed { reason: "CreateContainerError".to_owned(), message };
             }
         };
+        log.keeps_carriage_returns = spec.options.exact_output;
         let target =
             spec.target.as_ref().map(|target| self.find(target).and_then(|entry| entry.state.pid).ok_or(target));
         let target_pid = match target.transpose() {
-            Ok(pid) => pid.or(self.pause),
+            Ok(pid) => pid.or(spec.options.pid_namespace_of).or(self.pause),
             Err(target) => return not_running(target),
         };
         match container::start(&spec, self.users.as_ref(), target_pid) {
@@ -328,11 +318,19 @@ impl Server {
         }
     }
 
-    fn exec(&mut self, connection: u64, id: &str, args: &[String], tty: bool, stdin: bool) -> Option<Reply> {
+    fn exec(
+        &mut self,
+        connection: u64,
+        id: &str,
+        args: &[String],
+        tty: bool,
+        stdin: bool,
+        options: ExecOptions,
+    ) -> Option<Reply> {
         let entry = self.containers.iter().find(|entry| entry.state.id == id);
         let Some(entry) = entry else { return Some(not_found(id)) };
         let Some(pid) = entry.state.pid else { return Some(not_running(id)) };
-        match exec::start(&entry.spec, self.users.as_ref(), pid, args, tty, stdin) {
+        match exec::start(&entry.spec, self.users.as_ref(), pid, args, tty, stdin, options) {
             Err((reason, message)) => Some(Reply::Failed { reason, message }),
             Ok((pid, streams)) => {
                 self.commands.insert(pid, ExecProcess { connection });
@@ -348,7 +346,7 @@ impl Server {
                     client.terminal = terminal;
                 }
                 let fds: Vec<OwnedFd> = fds.into_iter().flatten().collect();
-                self.send(connection, &Reply::Streams { streams: present }, &fds);
+                self.send(connection, &Reply::Streams { streams: present, pid }, &fds);
                 None
             }
         }
@@ -356,9 +354,7 @@ impl Server {
 
     fn attach(&mut self, connection: u64, id: &str) -> Option<Reply> {
         let Some(entry) = self.find(id) else { return Some(not_found(id)) };
-        if entry.state.pid.is_none() {
-            return Some(not_running(id));
-        }
+        let Some(pid) = entry.state.pid else { return Some(not_running(id)) };
         let terminal = entry.terminal.as_ref().and_then(|fd| fd.try_clone().ok());
         let input = match &entry.terminal {
             Some(terminal) => terminal.try_clone().ok(),
@@ -376,7 +372,9 @@ impl Server {
                 let _ = sys::set_nonblocking(writer.as_fd());
                 sent.push(reader);
                 present[stream + 1] = true;
-                taps.push(Tap::new(id, stream, connection, writer));
+                let mut tap = Tap::new(id, stream, connection, writer);
+                tap.times_out = !entry.spec.options.exact_output;
+                taps.push(tap);
             }
         }
         entry.attached.push(connection);
@@ -384,7 +382,7 @@ impl Server {
         if let Some(client) = self.connections.get_mut(&connection) {
             client.terminal = terminal;
         }
-        self.send(connection, &Reply::Streams { streams: present }, &sent);
+        self.send(connection, &Reply::Streams { streams: present, pid }, &sent);
         None
     }
 
@@ -439,8 +437,7 @@ impl Server {
         .read(&mut [0; 1024]);
         let mut buffer = vec![0; CHUNK];
         while let Some((pid, status)) = sys::reap() {
-            let signal = if libc::WIFSIGNALED(status) { libc::WTERMSIG(status) } else { 0 };
-            let code = if signal != 0 { 128 + signal } else { libc::WEXITSTATUS(status) };
+            let (code, signal) = sys::exit_of(status);
             let mut exit = Exit { code, signal, oom_killed: false, at: sys::now() };
             if self.pause == Some(pid) {
                 // The kernel kills the whole PID namespace with its init and allows no new processes, so the pod is
@@ -465,7 +462,8 @@ impl Server {
             }
             let entry = &mut self.containers[index];
             exit.oom_killed = code != 0 && entry.spec.oom_file.as_deref().is_some_and(was_oom_killed);
-            if entry.spec.host_pid || entry.spec.target.is_some() || self.pause.is_some() {
+            let has_joined = entry.spec.target.is_some() || entry.spec.options.pid_namespace_of.is_some();
+            if entry.spec.host_pid || has_joined || self.pause.is_some() {
                 // Without a private PID namespace, the kernel does not kill the container's remaining processes.
                 cgroup::kill_all(&entry.spec.cgroups);
             }

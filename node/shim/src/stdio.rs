@@ -56,9 +56,9 @@ impl Pending {
 
 impl ChildStreams {
     /// Installs the streams, inside the container. With `is_console`, a terminal is also mounted on /dev/console.
-    pub(crate) fn install(&self, is_console: bool) -> io::Result<()> {
+    pub(crate) fn install(&self, is_console: bool, window: Option<(u16, u16)>) -> io::Result<()> {
         match self {
-            Self::Terminal(sender) => open_terminal(sender, None, is_console),
+            Self::Terminal(sender) => open_terminal(sender, window, is_console),
             Self::Pipes { stdin, stdout, stderr } => {
                 match stdin {
                     Some(stdin) => sys::dup2(stdin.as_fd(), 0)?,

@@ -81,10 +81,16 @@ pub(crate) fn reap() -> Option<(i32, i32)> {
     (pid > 0).then_some((pid, status))
 }
 
+/// Returns the exit code and the signal (or 0) of a wait status.
+pub(crate) fn exit_of(status: i32) -> (i32, i32) {
+    let signal = if libc::WIFSIGNALED(status) { libc::WTERMSIG(status) } else { 0 };
+    (if signal != 0 { 128 + signal } else { libc::WEXITSTATUS(status) }, signal)
+}
+
 /// Closes all descriptors except stdio and the next `preserved`, so that the pod does not hold those of the daemon's
 /// parent.
 pub(crate) fn close_inherited(preserved: u32) {
-    // SAFETY: called at startup, before anything in this program owns a descriptor.
+    // SAFETY: called at startup, or by a process that never uses or drops its descriptors again.
     let _ = unsafe { libc::close_range(3 + preserved, libc::c_uint::MAX, 0) };
 }
 

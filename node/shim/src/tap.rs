@@ -21,6 +21,8 @@ pub(crate) struct Tap {
     stuck_since: i64,
     ended: bool,
     broken: bool,
+    /// Whether a stalled reader is dropped.
+    pub(crate) times_out: bool,
 }
 
 impl Tap {
@@ -28,7 +30,7 @@ impl Tap {
     pub(crate) fn new(container: &str, stream: usize, connection: u64, writer: OwnedFd) -> Self {
         let (container, writer) = (container.to_owned(), File::from(writer));
         let (pending, stuck_since, ended, broken) = (Vec::new(), 0, false, false);
-        Self { container, stream, connection, writer, pending, stuck_since, ended, broken }
+        Self { container, stream, connection, writer, pending, stuck_since, ended, broken, times_out: true }
     }
 
     pub(crate) fn matches(&self, container: &str, stream: usize) -> bool {
@@ -86,7 +88,7 @@ impl Tap {
     pub(crate) fn is_done(&self, now: i64) -> bool {
         self.broken
             || (self.ended && self.pending.is_empty())
-            || (self.is_blocked() && now - self.stuck_since > STALL_TIMEOUT_NANOS)
+            || (self.times_out && self.is_blocked() && now - self.stuck_since > STALL_TIMEOUT_NANOS)
     }
 }
 

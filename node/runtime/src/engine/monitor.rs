@@ -84,7 +84,7 @@ impl Engine {
         signalled
     }
 
-    fn cgroup_of(&self, pod_uid: &str, id: &str) -> Result<PathBuf> {
+    pub(super) fn cgroup_of(&self, pod_uid: &str, id: &str) -> Result<PathBuf> {
         if !is_valid_id(id) {
             return Err(Error::new("ContainerNotFound", format!("container {id} not found")));
         }

@@ -38,6 +38,7 @@ pub use features::features;
 use program::run;
 use record::StateDir;
 pub use signals::signal;
+pub use translate::rlimit;
 
 /// Supported version of the OCI runtime specification.
 pub const SPEC_VERSION: &str = "1.2.1";
@@ -327,6 +328,12 @@ impl Bundles {
     pub fn usage(&self, id: &str) -> Result<Usage> {
         self.cgroup(id).map(|(cgroups, paths)| cgroups.usage(&paths.container))
     }
+}
+
+/// Applies the `linux.resources` object of a runtime specification, without its devices, to a cgroup.
+pub(crate) fn write_resources(cgroups: &Cgroups, path: &Path, json: &str) -> Result<()> {
+    let limits = config::Resources::parse(json.as_bytes()).map_err(|why| format!("invalid resources: {why}"))?;
+    cgroups.write(path, &limits::values(&limits, cgroups.is_v2())?).map_err(|error| error.to_string())
 }
 
 /// Returns the huge page limits, which `Cgroups` sets itself.

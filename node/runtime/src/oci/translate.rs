@@ -28,6 +28,14 @@ const LIMITS: [&str; 16] = [
     "RLIMIT_RTPRIO",
     "RLIMIT_RTTIME",
 ];
+
+/// Returns the resource number of an rlimit name such as `nofile` or `RLIMIT_NOFILE`.
+#[must_use]
+pub fn rlimit(name: &str) -> Option<u32> {
+    let name = format!("RLIMIT_{}", name.to_uppercase().trim_start_matches("RLIMIT_"));
+    LIMITS.iter().zip(0..).find(|(known, _)| **known == name).map(|(_, number)| number)
+}
+
 /// Default umask.
 const UMASK: u32 = 0o022;
 

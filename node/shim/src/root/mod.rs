@@ -18,7 +18,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::Container;
+use corten_shim::{Container, WritableLayer};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount, mount_change, move_mount,
@@ -60,7 +60,10 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     let mut mounts = image_volumes::create(container, &storage, owner)?;
     drop(storage);
     mounts.extend(sources.into_iter().zip(container.mounts.iter().map(|spec| spec.target.clone())));
-    if !container.image_volumes.is_empty() {
+    for tmpfs in &container.options.tmpfs {
+        mounts.push((source::tmpfs_with_options(tmpfs)?, tmpfs.target.clone()));
+    }
+    if !container.image_volumes.is_empty() || !container.options.tmpfs.is_empty() {
         // Parents first, so that no mount hides another.
         mounts.sort_by_key(|(_, target)| image_volumes::normalize(target).components().count());
     }
@@ -96,10 +99,9 @@ fn make_root_read_only() -> Result<()> {
 }
 
 fn overlay(container: &Container, root: &Path, users: Option<&UserNamespace>) -> Result<()> {
-    let (upper, work) = (container.dir.join("upper"), container.dir.join("work"));
-    for dir in [&upper, &work] {
-        fs::create_dir_all(dir).map_err(io_context(format!("cannot create {}", dir.display())))?;
-    }
+    let temporary = WritableLayer { dir: container.dir.clone(), durable: false };
+    let layer = container.options.writable_layer.as_ref().unwrap_or(&temporary);
+    let (upper, work) = layer.prepare().map_err(io_context(format!("cannot create {}", layer.dir.display())))?;
     if let Some(owner) = users.map(|users| users.host_id(0)) {
         std::os::unix::fs::chown(&upper, Some(owner), Some(owner))
             .map_err(io_context("cannot change the owner of the root"))?;
@@ -107,12 +109,15 @@ fn overlay(container: &Container, root: &Path, users: Option<&UserNamespace>) ->
     let lower = layers::open(&container.layers, root, users)?;
     let (upper, work) = (layers::open_dir(&upper)?, layers::open_dir(&work)?);
     let lowerdir = layers::lowerdir_option(&lower);
-    let options = format!("{lowerdir},upperdir={},workdir={}", layers::fd_path(&upper), layers::fd_path(&work));
-    // The upper directory is never mounted again, so `volatile` can skip all syncs, including the one at unmount.
-    let volatile = sys::c_string(format!("{options},volatile"));
+    let mut options = format!("{lowerdir},upperdir={},workdir={}", layers::fd_path(&upper), layers::fd_path(&work));
+    if container.options.writable_layer.is_some() {
+        options = format!("{options},{}", WritableLayer::PLAIN_DIFF_OPTIONS);
+    }
+    // `volatile` skips all syncs, including the one at unmount.
+    let preferred = sys::c_string(if layer.durable { options.clone() } else { format!("{options},volatile") });
     let plain = sys::c_string(&options);
     let flags = if container.no_devices { MountFlags::NODEV } else { MountFlags::empty() };
-    mount("overlay", root, "overlay", flags, &*volatile)
+    mount("overlay", root, "overlay", flags, &*preferred)
         .or_else(|_| mount("overlay", root, "overlay", flags, &*plain))
         .map_err(errno_context(format!("cannot mount the image's {} layers", lower.len())))
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::{Mount, Propagation, ResolvedImage};
+use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsconfig_set_string, fsmount,
-    fsopen, mount, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen, mount, unmount,
 };
 
 use super::{Result, clone_file_mount, clone_tree, errno_context, io_context, layers};
@@ -121,10 +121,36 @@ fn restricted(mount: OwnedFd) -> Result<OwnedFd> {
     Ok(mount)
 }
 
+/// Creates a tmpfs mount with options.
+pub(super) fn tmpfs_with_options(spec: &Tmpfs) -> Result<OwnedFd> {
+    let what =
+        format!("cannot mount a tmpfs with the options {:?} on {}", spec.options.join(","), spec.target.display());
+    new_tmpfs(&spec.options).map_err(errno_context(what))
+}
+
 fn tmpfs() -> rustix::io::Result<OwnedFd> {
+    new_tmpfs(&[])
+}
+
+fn new_tmpfs(options: &[String]) -> rustix::io::Result<OwnedFd> {
+    // The options that set and clear each attribute.
+    const ATTRIBUTES: [(&str, &str, MountAttrFlags); 5] = [
+        ("ro", "rw", MountAttrFlags::MOUNT_ATTR_RDONLY),
+        ("nosuid", "suid", MountAttrFlags::MOUNT_ATTR_NOSUID),
+        ("nodev", "dev", MountAttrFlags::MOUNT_ATTR_NODEV),
+        ("noexec", "exec", MountAttrFlags::MOUNT_ATTR_NOEXEC),
+        ("noatime", "relatime", MountAttrFlags::MOUNT_ATTR_NOATIME),
+    ];
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(context.as_fd(), "mode", "1777")?;
+    let mut attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+    for option in options {
+        match (ATTRIBUTES.iter().find(|(on, off, _)| option == on || option == off), option.split_once('=')) {
+            (Some((on, _, attribute)), _) => attributes.set(*attribute, option == on),
+            (None, Some((key, value))) => fsconfig_set_string(context.as_fd(), key, value)?,
+            (None, None) => fsconfig_set_flag(context.as_fd(), option.as_str())?,
+        }
+    }
     fsconfig_create(context.as_fd())?;
-    let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
     fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }

@@ -70,7 +70,7 @@ fn timestamp(nanoseconds: i64) -> Timestamp {
 }
 
 fn session(session: runtime::Session) -> Session {
-    let runtime::Session { stdin, stdout, stderr, resize, exit } = session;
+    let runtime::Session { stdin, stdout, stderr, resize, exit, .. } = session;
     Session { stdin, stdout, stderr, resize, exit }
 }
 
@@ -86,7 +86,7 @@ impl ports::Runtime for Runtime {
 
     async fn start_container(&self, spec: ContainerSpec) -> Result<ContainerState, PortError> {
         let store = self.images.clone();
-        let _lease = store_call(move || store.lease()).await?;
+        let _guard = store_call(move || store.block_removals()).await?;
         let mut images = ImageLayers::from([(spec.image.clone(), self.layers(&spec.image).await?)]);
         for mount in &spec.mounts {
             if let Some(image) = &mount.image {
